@@ -69,7 +69,7 @@ def test_the_quorums_news_may_come_before_or_after_that_of_the_group(hosts, node
         for step in order:
             step()
         view(*nodes, primary=False)
-        until(lambda: f"corosync gives no quorum at node {C}" in nodes[0].status()["quorum"]["why"])
+        until(lambda: f"corosync reports no quorum on node {C}" in nodes[0].status()["quorum"]["why"])
         hosts.corosync[C].set_quorate(True)
         view(*nodes)
 

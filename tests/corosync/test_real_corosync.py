@@ -76,7 +76,7 @@ def test_corosync_forbids_what_the_own_votes_allow(cluster):
     with dlm.connect(cluster["a"].url) as locks:
         held = locks.acquire("forbidden", timeout=60)
         expect(9)
-        cluster.wait(lambda: "corosync gives no quorum" in found(cluster, Level.CRITICAL), "no veto", 30)
+        cluster.wait(lambda: "corosync reports no quorum" in found(cluster, Level.CRITICAL), "no veto", 30)
         cluster.wait(lambda: not held.valid, "the lock stays valid", 30)
         with pytest.raises(dlm.LockError):
             locks.acquire("another", timeout=0.3)

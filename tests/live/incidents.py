@@ -28,7 +28,7 @@ PATIENCE_S = 90
 #: What differs from run to run: times, process ids, numbers of open files.
 VARIES = re.compile(r"[\d.]+ ?(?:ms|s|min)\b|(?<=process )\d+|(?<=pid )\d+|(?<=-CONT )\d+|\d+(?= of \d+ are open)")
 #: Findings about the last minutes. A busy machine causes them, too.
-PAST = re.compile("stood still for|is slow|formed anew|dropped out|have lost")
+PAST = re.compile("stalled for|is slow|re-formed|dropped out|have lost")
 
 
 def sections():

@@ -55,18 +55,19 @@ def edited(cluster, change):
 def test_a_node_that_would_not_start_again_is_a_warning(cluster, change):
     with edited(cluster, change):
         (cause,) = until(lambda: causes(cluster))
-        assert cause.startswith("b would not start again")
+        assert cause.startswith("b would fail to restart")
         assert "secret" not in str(cluster.status("a"))
 
 
 def test_a_change_that_needs_a_restart_is_a_warning(cluster):
     with edited(cluster, lambda text: text.replace("[daemon]", '[daemon]\nrecorder_mb = 3\nlog_level = "error"')):
-        until(lambda: causes(cluster) == ["the file of b has changes that are not in force: daemon.recorder_mb"])
+        expected = "the configuration file of b has changes that are not in effect: daemon.recorder_mb"
+        until(lambda: causes(cluster) == [expected])
 
 
 def test_a_drain_shows_at_other_nodes(cluster):
     with vsync.connect(cluster["b"].url) as operator:
-        for on, expected in ((True, ["b drains and grants no new locks"]), (False, [])):
+        for on, expected in ((True, ["b is draining and grants no new locks"]), (False, [])):
             operator.channel.call("dlm", "drain", {"on": on}, 90)
             until(lambda expected=expected: causes(cluster, "locks") == expected)
 
@@ -90,7 +91,8 @@ def test_a_deleted_socket_is_made_anew(cluster, everything):
 def test_another_key_in_the_file_is_named(cluster, tmp_path):
     create_key_file(tmp_path / "other.key")
     with edited(cluster, lambda text: re.sub(r'key = ".*"', f'key = "{tmp_path}/other.key"', text, count=1)):
-        until(lambda: causes(cluster) == ["the file of b has changes that are not in force: the cluster keys"])
+        expected = "the configuration file of b has changes that are not in effect: the cluster keys"
+        until(lambda: causes(cluster) == [expected])
 
 
 def test_a_crash_that_nobody_has_seen_is_named_and_a_restart_is_not():
@@ -103,11 +105,11 @@ def test_a_crash_that_nobody_has_seen_is_named_and_a_restart_is_not():
         alone.restart("a")
         alone.wait_view("a")
         (cause,) = causes(alone, "members")
-        assert cause.endswith("is back: its process ended without a goodbye")
+        assert cause.endswith("is back: its process exited unexpectedly")
 
 
 @pytest.mark.parametrize("name", ["a", "nobody"])
 def test_a_file_that_names_another_node_is_a_warning(cluster, name):
     with edited(cluster, lambda text: re.sub(r'(\[node\]\n)\w+ = .*', rf'\1name = "{name}"', text)):
         (cause,) = until(lambda: causes(cluster))
-        assert cause.startswith("b would not start again")
+        assert cause.startswith("b would fail to restart")

@@ -98,7 +98,10 @@ def test_what_a_file_says_otherwise_is_told(cluster: LocalCluster) -> None:
     (line,) = log_lines(cluster["b"], "nodes_differ")
     assert "node 1 has votes 1, not 2" in line
     shown = vsync(cluster, "b", "status")
-    assert "Nodes   this host's file: node 1 has votes 1, not 2; the cluster's own word goes first" in shown.stdout
+    assert (
+        "Nodes   this host's file: node 1 has votes 1, not 2; the cluster's node list takes precedence"
+        in shown.stdout
+    )
     assert shown.returncode == 0
 
     exported = vsync(cluster, "b", "nodes", "export").stdout

@@ -112,7 +112,7 @@ def test_a_quorum_that_rests_on_an_override(rig):
     b.power_off()
     c.power_off()
     override(a)
-    assert "switch it on" not in a.run("vsync check").said
+    assert "power it on" not in a.run("vsync check").said
     follow(a, diagnosed(a, "overridden", "warning", "overridden the quorum"), "gone")
     d = rig.add("d")
     d.must(f"{a.invite()} --dir DIR")

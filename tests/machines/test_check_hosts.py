@@ -264,6 +264,6 @@ def test_two_nodes_have_moved_without_a_quorum_and_the_third_was_not_told(hosts)
     wait_for_members(a, "a")
     for machine in (b, c):
         machine.must(f"vsync move --address {machine.address} --dir DIR")
-    diagnosed(a, "other_address", "warning", "calls from 10.0.8.")
+    diagnosed(a, "other_address", "warning", "connects from 10.0.8.")
     heal(hosts, lambda machine, found: "moved")
     healthy(hosts)

@@ -21,8 +21,8 @@ CAUSES = {
     S.NEW: "is not a node",
     S.INITIALIZING: "was interrupted",
     S.JOINING: "has begun to join",
-    S.MEMBER: "is node b of cluster vsync already",
-    S.STOPPED: "is node b of cluster vsync already",
+    S.MEMBER: "is already node b of cluster vsync",
+    S.STOPPED: "is already node b of cluster vsync",
     S.REMOVED: "was removed",
     S.REPLACED: "was replaced",
     S.WIPED: "vsync invite --replace",
@@ -173,7 +173,7 @@ def expect_stop(stage, command):
 
 def expect_create(stage, command):
     if stage.state is S.WIPED:
-        assert "is calling" in stage.host.run(stage.line(command)).said
+        assert "is trying to reach" in stage.host.run(stage.line(command)).said
         stage.first.power_off()
     stage.host.must(stage.line(command))
     stage.rig.together([stage.host])

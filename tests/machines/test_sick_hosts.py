@@ -178,7 +178,7 @@ def test_a_probation_is_shown_and_the_printed_command_ends_it(rig):
     found = []
     for machine in (a, c):
         assert eventually(lambda machine=machine: is_shown(machine), PATIENCE_S)
-        assert not re.search("nodes remove|switch it on|bootstrap", str(found))
+        assert not re.search("nodes remove|power it on|bootstrap", str(found))
     with dlm.connect(c.url) as locks, pytest.raises(TimeoutError):
         locks.acquire("job", timeout=0.2)
     for machine, node, why in ((c, "c", "on a member"), (a, "b", "not on probation"), (a, "x", "no node 'x'")):

@@ -135,7 +135,7 @@ def test_restore_is_refused_while_a_node_calls_that_joined_after_the_backup(host
     lose_disk(hosts, "a")
     refused = hosts.attempt("a", "restore", "saved", "--yes")
     assert refused.returncode == 1
-    assert "is calling at" in refused.stderr
+    assert "is trying to reach" in refused.stderr
 
 
 def test_a_restored_host_takes_its_old_name_and_address(hosts):

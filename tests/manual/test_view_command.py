@@ -45,7 +45,7 @@ def test_an_operator_leads_three_daemons_through_failures(capsys):
             assert "absent: c" not in command("check")[1]
 
         cluster.restart("c")
-        shows("check", "this node is not named", at="c")
+        shows("check", "this node is not on the list", at="c")
         shows("status", "c, not named")
         with vsync.connect(cluster["b"].url) as node:
             assert asyncio.run(node.set_view_async(["a", "b", "c"], after=2, timeout=60))["word"] == 3

@@ -30,7 +30,7 @@ def test_nothing_is_granted_until_the_dead_node_is_left_out():
     desk.crash(3)
     assert not desk.acting()
     assert waits not in desk.replies
-    assert "away: n3; run vsync view set n1 n2," in desk.sim[1].view.quorum.why
+    assert "absent: n3; run vsync view set n1 n2," in desk.sim[1].view.quorum.why
     assert desk.set(2, "n1", "2")["word"] == 2
     assert desk.replies[waits]["fence"] > fence
 
@@ -102,12 +102,12 @@ def test_a_new_cluster_begins_without_a_node_that_is_off():
 
 def test_refused_words_change_nothing():
     desk = Desk()
-    assert "not off: n3" in desk.set(1, 1, 2, off=[3], wait_ms=500)["message"]
+    assert "but are members: n3" in desk.set(1, 1, 2, off=[3], wait_ms=500)["message"]
     assert desk.set(1, 1, 2, after=1)["word"] == desk.set(1, 1, 2)["word"] == 2
     assert desk.set(1, 1, after=1)["code"] == "overtaken"
-    assert "lock table must stay" in desk.set(1, 3, wait_ms=2000)["message"]
+    assert "one of the nodes with the newest lock table" in desk.set(1, 3, wait_ms=2000)["message"]
     desk.crash(3)
-    assert "have not come: n3" in desk.set(1, 1, 2, 3, wait_ms=500)["message"]
+    assert "have not joined: n3" in desk.set(1, 1, 2, 3, wait_ms=500)["message"]
     for wrong in ({"nodes": []}, {"nodes": "n1"}, {"nodes": [9]}, {"off": [1]}, {"after": "2"}, {"wait_ms": 0}):
         assert desk.call(1, "nodes", "set_view", **{"nodes": [1], **wrong})["code"] == "invalid"
     desk.post(1, "nodes", "set_view", nodes=[1, 2, 3])
@@ -134,7 +134,7 @@ def test_nodes_are_added_before_they_are_named_and_removed_after():
     new = desk.sim.enlist(Peer(4, "n4", ("127.0.0.1:7004",)), desk.sim[1].core.node_list.peers)
     good, new.config = new.config, replace(new.config, quorum=QuorumConfig())
     desk.start(4)
-    assert "in the file of n4" in desk.set(1, 1, 2, 4, wait_ms=3000)["message"]
+    assert "in the configuration file of n4" in desk.set(1, 1, 2, 4, wait_ms=3000)["message"]
     desk.crash(4)
     new.config = good
     desk.start(4)
@@ -147,7 +147,10 @@ def test_a_running_cluster_takes_the_policy_from_all_files_and_leaves_it_when_al
     assert len(msgpack.unpackb(desk.sim[1].core.node_list.packed)) == 5  # as older releases read it
     assert desk.set(1, 1, 2)["code"] == "invalid"
     assert PROPOSAL not in desk.sim[1].view.entries[1].announcements
-    assert "in all files" in desk.call(1, "nodes", "configure", settings={"quorum.policy": "manual"})["message"]
+    assert (
+        "in all configuration files"
+        in desk.call(1, "nodes", "configure", settings={"quorum.policy": "manual"})["message"]
+    )
     desk.edit_files("manual")
     assert desk.set(1, 1, 2)["word"] == 2
     assert desk.call(1, "nodes", "configure", settings={"timing.lease_ms": 3000})["agreed"]

@@ -140,7 +140,7 @@ def test_the_command_listens_on_loopback_and_needs_no_daemon(tmp_path):
     with start("vsync", "metrics", "--url", tmp_path / "none", "--listen", "0") as process:
         try:
             port = int(re.search(r"http://127\.0\.0\.1:(\d+)/metrics", process.stderr.readline())[1])
-            assert get(port, "/livez") == (503, "vsyncd does not run\n")
+            assert get(port, "/livez") == (503, "vsyncd is not running\n")
             found = samples(port)
             assert (found["vsync_up"], found["vsync_check_level"]) == (0, 2)
         finally:

@@ -134,7 +134,7 @@ def test_half_a_key_list_changes_nothing_and_is_reported(site):
     whole = site.key_list.read_text()
     site.stack.callback(site.key_list.write_text, whole)
     site.key_list.write_text(whole.partition("[[clients]]")[0])
-    until(lambda: any("stay in force" in each.cause for each in health.findings(site.cluster.status("a"))))
+    until(lambda: any("remain in effect" in each.cause for each in health.findings(site.cluster.status("a"))))
     site.connect(site.url("a"))
 
 

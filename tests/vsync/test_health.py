@@ -56,7 +56,7 @@ def status():
 @pytest.mark.parametrize(
     ("fact", "cause"),
     [
-        ({"pauses": {"last_us": 20 * S, "last_ago_us": 30 * S}}, "a stood still for 20 s, 30 s ago"),
+        ({"pauses": {"last_us": 20 * S, "last_ago_us": 30 * S}}, "a stalled for 20 s, 30 s ago"),
         ({"disk": {"state": "slow", "slow_us": 20 * S}}, "is slow: a write took 20 s"),
         ({"disk": {"state": "failed"}}, "has failed"),
         ({"clock_offset_us": -30 * S}, "the clock of a is 30 s behind"),
@@ -149,7 +149,7 @@ def test_a_probation_is_named_and_no_node_is_given_up(status, node, absent, caus
     make_sick(status, node, absent, cause)
     found = {each.code: each for each in findings(status)}
     assert list(found) == codes
-    assert not re.search("nodes remove|switch it on|bootstrap", str(found))
+    assert not re.search("nodes remove|power it on|bootstrap", str(found))
     assert found["on_probation"].remedy.endswith(f"on {host}: vsync nodes end-probation {NODES[node]}")
     words = rf"{NODES[node]} is on probation for another 7 s.* too late.* no locks.* keep_ms \(10 s\)"
     assert re.search(words, found["on_probation"].cause)
@@ -227,9 +227,9 @@ def test_views_that_commands_cause_are_no_breaks_even_if_another_node_began_them
 )
 def test_commands_fit_the_kind_of_cluster(status, site, start, variable):
     status["nodes"][2]["member"] = status["facts"][2]["fresh"] = False
-    status["absent"] = [{"id": 3, "cause": "left", "text": "said goodbye"}]
+    status["absent"] = [{"id": 3, "cause": "left", "text": "left gracefully"}]
     (found,) = findings(status, replace(site, node="a"))
-    assert found.remedy == f"{start}; or if c is gone for good: on a: {variable}vsync nodes remove c"
+    assert found.remedy == f"{start}; or if c is permanently gone: on a: {variable}vsync nodes remove c"
 
 
 @pytest.mark.parametrize("code", sorted(HINTS.keys() - {"nodes_differ"}))

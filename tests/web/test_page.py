@@ -64,7 +64,7 @@ def test_a_node_leaves_and_selected_text_stays(page, cluster):
     page.wait("#figures", "3 of 3")
     cluster.leave("c")
     assert page.wait("#ring .node.critical").startswith("c, ")
-    page.wait("#history li", "c said goodbye")
+    page.wait("#history li", "c left gracefully")
     page.wait("#findings .warning")
     assert page.value("String(getSelection())") == ODD_SHOWN
 

@@ -28,7 +28,7 @@ def go(browser, address, path):
 
 def test_from_a_search_to_a_lock_and_a_node_and_back(browser, address):
     browser.open(address, height=700)
-    assert "1 node" in browser.wait("#figures div", "May still fail")
+    assert "1 node" in browser.wait("#figures div", "Fault tolerance")
     assert browser.boxes("#graph rect")[0]["bottom"] < 700
     browser.press("/sche")
     browser.wait("#names-note", "1 name.")
@@ -38,7 +38,7 @@ def test_from_a_search_to_a_lock_and_a_node_and_back(browser, address):
     assert "api" in browser.wait("#waiters")
     assert "shared" not in browser.wait("#events", "api")
     browser.click("#holders a", "b")
-    browser.wait("#facts", "the quorum stays")
+    browser.wait("#facts", "the quorum is retained")
     browser.wait("#node-waits", "migrate")
     assert "row/" not in browser.wait("#names", "schema", scroll=True)
     browser.call("/back")
@@ -91,7 +91,7 @@ def test_a_view_stays_live_and_follows_a_chain_of_waits(browser, address, cluste
         programs.start(cluster["a"].url, "first", ["live"], "orders", one_thread=True)
         programs.start(cluster["b"].url, "second", wants="live")
         browser.open(f"{address}/lock/default/live")
-        assert "backup" in browser.wait("#reasons li li li", "waits for no lock")
+        assert "backup" in browser.wait("#reasons li li li", "is not waiting for a lock")
     browser.wait("#summary", "Nobody holds this name")
     browser.wait("#events", "first")
 
@@ -101,9 +101,9 @@ def test_it_says_what_does_not_exist(browser, address):
     for path, words in {
         "/node/z": "The nodes are a, b, c",
         "/lock/none/x": "no such lockspace",
-        "/node/%ff": "names no lock and no node",
+        "/node/%ff": "does not refer to a lock or a node",
         "/lock/default/" + "x" * 301: "the limit is 300",
-        "/lock/default": "names no lock and no node",
+        "/lock/default": "does not refer to a lock or a node",
     }.items():
         go(browser, address, path)
         browser.wait("#summary", words)
@@ -122,6 +122,6 @@ def test_a_dead_daemon_leaves_the_last_view_and_says_so(browser, address, cluste
         assert browser.each("#holders") == []
     browser.open(f"{address}/node/c")
     browser.wait("#summary", "absent")
-    browser.wait("#node-history", "c said goodbye")
+    browser.wait("#node-history", "c left gracefully")
     browser.click("#back")
     assert "0 nodes" in browser.wait("#figures div", "the quorum needs every member")

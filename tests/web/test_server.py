@@ -53,7 +53,9 @@ def test_a_public_page_has_nothing_of_closed_lockspaces(cluster):
 def test_a_public_view_of_a_lock_ends_at_closed_lockspaces(cluster, address):
     with web(cluster["a"].url, "--public") as public, Programs() as programs:
         for space in ("closed", "none"):
-            text = answer(public, f"/lock?path={space}/salaries", "no such lockspace, or it is closed")
+            text = answer(
+                public, f"/lock?path={space}/salaries", "no such lockspace, or this page has no permission"
+            )
             assert "pid" not in text
         locks = programs.start(cluster["a"].url, "former")
         locks.create_space("reused", permissions=0o600)

@@ -72,7 +72,7 @@ def test_keys_a_new_size_and_a_restart_of_the_daemon(cluster):
         termios.tcsetwinsize(terminal.inner, (30, 300))
         terminal.wait(lambda screen: "UPTIME" not in screen and ODD_SHOWN in screen)
         cluster.leave("c")
-        terminal.wait(lambda screen: "The daemon does not answer. What you see is" in screen)
+        terminal.wait(lambda screen: "The daemon does not answer. The data shown is" in screen)
         cluster.restart("c")
         terminal.wait(lambda screen: "3 of 3 members" in screen)
         os.write(terminal.outer, b"q")
@@ -105,7 +105,7 @@ def test_every_wait_can_be_reached_on_a_small_screen(cluster, tmp_path):
             cluster["a"].url, [sys.executable, "-c", WITH_ONE_SNAPSHOT, tmp_path / "snapshot"]
         ) as terminal:
             screen, page = press(b"", 1)
-            assert "May still fail: 1 node" in screen
+            assert "Fault tolerance: 1 node" in screen
             assert "j/k  scroll" in screen
             assert screen.index("orders") < screen.index("UPTIME")
             assert "row/25" not in screen

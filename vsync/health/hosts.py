@@ -59,14 +59,14 @@ def check(status: Status) -> Iterator[Diagnosis]:
         yield from _descriptors(row)
         yield from _next_start(row)
         if row.get("drains") and not row["local"]:  # its own lock service says more
-            yield warning("locks", "draining", f"{row['name']} drains and grants no new locks", row["name"])
+            yield warning("locks", "draining", f"{row['name']} is draining and grants no new locks", row["name"])
     yield from _clocks(facts)
 
 
 def _pauses(row: NodeFacts) -> Iterator[Diagnosis]:
     name, pauses = row["name"], row["pauses"]
     if pauses["last_ago_us"] is not None and pauses["last_ago_us"] < LATELY_US:
-        cause = f"{name} stood still for {duration(pauses['last_us'])}, {duration(pauses['last_ago_us'])} ago"
+        cause = f"{name} stalled for {duration(pauses['last_us'])}, {duration(pauses['last_ago_us'])} ago"
         yield warning("pauses", "paused", cause, name)
 
 
@@ -96,10 +96,10 @@ def _descriptors(row: NodeFacts) -> Iterator[Diagnosis]:
 def _next_start(row: NodeFacts) -> Iterator[Diagnosis]:
     name = row["name"]
     if row.get("start_fails"):
-        cause = f"{name} would not start again: its configuration or a key file cannot be used"
+        cause = f"{name} would fail to restart: its configuration or a key file cannot be used"
         yield warning("configuration", "next_start_fails", cause, name)
     for keys, how in row.get("not_applied", ()):
-        cause = f"the file of {name} has changes that are not in force: {keys}"
+        cause = f"the configuration file of {name} has changes that are not in effect: {keys}"
         yield warning("configuration", "file_not_applied", cause, name, how=how)
 
 

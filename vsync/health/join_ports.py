@@ -33,11 +33,12 @@ def check(status: Status) -> Iterator[Diagnosis]:
         if row["member"] and seen[row["id"]] in _NO_ANSWER:
             port = _first_port(row) + _JOIN_PORT
             cause = (
-                f"the join port {port} of {row['name']} does not answer, so no key can change and no host can join"
+                f"the join port {port} of {row['name']} does not answer, "
+                "so keys cannot be changed and hosts cannot join"
             )
             yield warning("keys", "join_port_closed", cause, row["name"], port=port)
         elif row["member"] and seen[row["id"]] == "no_tls":
-            cause = f"TLS fails at the join port of {row['name']}, so no key can change and no host can join"
+            cause = f"TLS fails at the join port of {row['name']}, so keys cannot be changed and hosts cannot join"
             yield warning("keys", "join_port_no_tls", cause, row["name"])
         elif found := _absent(status, row, seen[row["id"]]):
             yield found
@@ -65,7 +66,7 @@ def _absent(status: Status, row: NodeRow, seen: Sighting) -> Diagnosis | None:
         first = _first_port(row)
         is_udp = status["transport"]["name"] == "udp"
         ports = f"UDP ports {first} and {first + 1}" if is_udp else f"TCP port {first}"
-        cause = f"absent: {name} runs and answers at its join port, but the ring's traffic does not get through"
+        cause = f"absent: {name} is running and responds on its join port, but ring traffic does not get through"
         return warning("members", "ring_port_closed", cause, name, ports=ports)
     return None
 

@@ -76,7 +76,10 @@ def _quorum(status: Status) -> Iterator[Diagnosis]:
         cause = f"{me} has no quorum and grants no locks: {why}"
         yield critical("quorum", code, cause, *missing, **details)
     elif missing and code == "overridden":
-        cause = "an operator has overridden the quorum: the members lack the votes, and a restart or a join ends it"
+        cause = (
+            "an operator has overridden the quorum: the members have too few votes, "
+            "and a restart or a join cancels the override"
+        )
         yield warning("quorum", code, cause, *missing, **_if_all_are_gone(status))
 
 
@@ -141,7 +144,7 @@ def _absent(status: Status) -> Iterator[Diagnosis]:
 def _why_absent(status: Status, node: int) -> tuple[str, str]:
     """Return the code, and the words that follow the node's name."""
     told = {row["id"]: (row["cause"], row["text"]) for row in status.get("absent", ())}
-    cause, text = told.get(node, ("silent", "for a cause that this daemon does not tell"))
+    cause, text = told.get(node, ("silent", "for a reason that this daemon does not report"))
     if node in refused_nodes(status):
         return "absent_refused", "refused"
     if quorum_code(status) == "overridden" and cause not in _RUNNING:  # a start could make a second primary view
@@ -149,7 +152,7 @@ def _why_absent(status: Status, node: int) -> tuple[str, str]:
     if cause in ("cut", "apart") and broken_paths(status):
         return "absent_cut", text
     if cause == "apart" and node in troubled_nodes(status):
-        return "absent_lossy", "kept out for its bad paths"
+        return "absent_lossy", "kept out because its network paths lose packets"
     if cause == "never_heard" and "corosync" in status.get("transport", {}):
         return "absent_from_group", text
     if cause in ("silent", "never_heard") and sightings(status).get(node) == "closed":
@@ -169,5 +172,5 @@ def _breaks(status: Status) -> Iterator[Diagnosis]:
     breaks = [[row for row in lately if node["id"] in row["left"]] for node in status["nodes"]]
     most = max([*breaks, [row for row in lately if not row["left"] and not row["joined"]]], key=len)
     if len(most) >= BREAKS:
-        cause = f"the ring was formed anew {len(most)} times in the last minute; last: {most[-1]['text']}"
+        cause = f"the ring was re-formed {len(most)} times in the last minute; latest cause: {most[-1]['text']}"
         yield warning("ring", "ring_unstable_lossy" if troubled_nodes(status) else "ring_unstable", cause)

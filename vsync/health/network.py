@@ -134,7 +134,7 @@ def _refused(status: Status) -> Iterator[Diagnosis]:
         who = absent.get(row["node"] or 0) or row.get("source", "a sender")
         if code == "other_key" and _was_always_alone(status):
             cause = f"another cluster counts this address as one of its nodes, and can grant the same locks: {who}"
-            yield critical("refused", "called_by_other_cluster", f"{cause} has another cluster key")
+            yield critical("refused", "called_by_other_cluster", f"{cause} has a different cluster key")
             continue
         level = Level.CRITICAL if code == "other_lineage" else Level.WARNING
         address = problem.get("address", "")
@@ -149,7 +149,7 @@ def _refused(status: Status) -> Iterator[Diagnosis]:
 def _at_other_address(status: Status, name: str, address: str) -> Diagnosis:
     """The node is absent, so the caller may be that node after a move which no quorum could order."""
     listed = next(row["address"] for row in status["nodes"] if row["name"] == name).split(", ")
-    cause = f"{name} is refused: it calls from {address}, but this node expects it at {listed[0]}"
+    cause = f"{name} is refused: it connects from {address}, but this node expects it at {listed[0]}"
     return warning("refused", "other_address", cause, name, address=address, links=len(listed))
 
 
@@ -163,7 +163,9 @@ def _paths(status: Status) -> Iterator[Diagnosis]:
     broken = broken_paths(status)
     for node, others in _by_common_end({(a, b) for a, b in broken if a < b and (b, a) in broken}):
         ends = f"{names(status, [node])} and {names(status, others)}"
-        yield warning("paths", "path_broken", f"{ends} do not hear each other, though they run", ends=ends)
+        yield warning(
+            "paths", "path_broken", f"{ends} do not hear each other, although they are running", ends=ends
+        )
     one_way = {(a, b) for a, b in broken if (b, a) not in broken}
     for node in sorted({b for _, b in one_way}):
         receiver, senders = names(status, [node]), names(status, (a for a, b in one_way if b == node))

@@ -14,70 +14,76 @@ from vsync.health.steps import ANY_MEMBER, Site, Step, as_text, only_if
 
 __all__ = ["CODES", "with_remedy"]
 
-_REPAIR_PATH = "repair what the finding about paths names"
+_REPAIR_PATH = "repair the network fault that the finding about paths reports"
 
 #: Remedies of one step by hand: its action and its words. They may name ``nodes``, ``log`` and the details.
 _BY_HAND = {
-    "absent_cut": ("wait", "repair the broken path; the nodes then join by themselves"),
+    "absent_cut": ("wait", "repair the broken path; the nodes then rejoin automatically"),
     "absent_disk_hung": ("repair_disk", "repair the disk of the state directory on {nodes}"),
-    "absent_lossy": ("wait", f"{_REPAIR_PATH}; the nodes then join by themselves"),
-    "absent_apart": ("wait", "wait a moment; if it lasts, run vsync check on {nodes}"),
-    "absent_overridden": ("wait", "see the finding about the override"),
-    "absent_refused": ("look", "correct the side that differs from the rest, and restart it"),
+    "absent_lossy": ("wait", f"{_REPAIR_PATH}; the nodes then rejoin automatically"),
+    "absent_apart": ("wait", "wait a moment; if this persists, run vsync check on {nodes}"),
+    "absent_overridden": ("wait", "see the finding about the quorum override"),
+    "absent_refused": ("look", "correct the node whose configuration differs from the rest, and restart it"),
     "absent_from_group": (
         "look",
-        "run vsync check on {nodes}; if vsyncd runs there, compare the names of the cluster",
+        "run vsync check on {nodes}; if vsyncd runs there, compare the cluster names",
     ),
-    "address_taken": ("free_address", "switch that machine off, or give it another address"),
+    "address_taken": ("free_address", "power off that machine, or give it a different address"),
     "address_unusable": ("repair_network", "correct the address, or repair the name server or the route"),
     "bad_frame": ("look", "correct the configuration of the sender, or stop it"),
     "clock_differs": ("set_clock", "synchronize the clocks (timedatectl); leases do not depend on them"),
     "corosync_timers": ("look", "raise the timers as shown, or lower those of corosync"),
-    "corosync_unusable": ("look", "read its log (journalctl -u corosync), or restart it"),
-    "daemon_too_old": ("upgrade", "upgrade and restart it"),
+    "corosync_unusable": ("look", "read the corosync log (journalctl -u corosync), or restart corosync"),
+    "daemon_too_old": ("upgrade", "upgrade and restart vsyncd"),
     "descriptors_short": (
         "look",
-        "raise LimitNOFILE of vsyncd on {nodes}, or end programs that leak connections (ss -xp)",
+        "raise LimitNOFILE of vsyncd on {nodes}, or stop programs that leak connections (ss -xp)",
     ),
-    "disk_full": ("free_space", "free space on {nodes}: vsyncd cannot start without it"),
+    "disk_full": ("free_space", "free space on {nodes}: vsyncd cannot start with a full disk"),
     "disk_hung": ("repair_disk", "repair that disk or its mount (dmesg on {nodes})"),
     "disk_slow": ("look", "move state_dir to a disk that is faster or less busy"),
     "dropped_out": ("look", "read the log of {nodes} ({log}), and check the programs that held locks there"),
-    "file_not_applied": ("edit_file", "undo them, or on {nodes}: {how}"),
+    "file_not_applied": ("edit_file", "undo the changes, or on {nodes}: {how}"),
     "join_port_closed": ("open_port", "open TCP port {port} of {nodes} for all nodes and for hosts that join"),
     "join_port_no_tls": ("look", "allow TLS 1.3 and Ed25519 on both hosts, and run vsync check on {nodes}"),
-    "join_port_unusable": ("free_port", "stop the program that has that port (ss -ltnp); vsyncd then opens it"),
+    "join_port_unusable": (
+        "free_port",
+        "stop the process that is using that port (ss -ltnp); vsyncd then opens it",
+    ),
     "kept_out": (
         "look",
-        "look on {nodes} for {hint}; if that host is always slower than the others, raise token_ms and lease_ms",
+        "check {nodes} for {hint}; if that host is always slower than the others, raise token_ms and lease_ms",
     ),
-    "key_list_unusable": ("edit_file", "copy it from another node"),
+    "key_list_unusable": ("edit_file", "copy the client key list from another node"),
     "key_lists_differ": ("edit_file", "copy the newest list to all nodes (vsync clients ls shows its fingerprint)"),
     "key_store_unwritable": ("repair_disk", "make the state directory of {nodes} writable, and free space there"),
-    "link_down": ("repair_network", "check cable, interface and switch port of link {link} at {nodes}"),
+    "link_down": ("repair_network", "check the cable, interface and switch port of link {link} at {nodes}"),
     "no_quorum_here": ("wait", "see the other finding about this host"),
     "no_quorum_lossy": ("wait", _REPAIR_PATH),
-    "no_view": ("wait", "wait a moment; if it lasts, read the log ({log})"),
+    "no_view": ("wait", "wait a moment; if this persists, read the log ({log})"),
     "replica_awaited": (
         "look",
         "bring back {nodes}; or call resume() in a program, which may take 5 min and lose writes",
     ),
     "replica_lags": ("look", "look for a slow or blocked callback in that program, or restart it"),
-    "replica_silent": ("look", "see whether that process is stopped or its event loop is blocked"),
+    "replica_silent": ("look", "check whether that process is stopped or its event loop is blocked"),
     "replicas_lost": ("look", "call resume() in a program to continue from the best copy, which may lose writes"),
-    "node_lists_differ": ("edit_file", "give all files the same [[nodes]], and restart those that were changed"),
+    "node_lists_differ": (
+        "edit_file",
+        "use the same [[nodes]] in all configuration files, and restart the nodes whose files changed",
+    ),
     "not_joined": ("wait", "restore contact with {nodes}"),
-    "packet_loss": ("repair_network", "check cable, interface and switch port of {where} (ip -s link)"),
+    "packet_loss": ("repair_network", "check the cable, interface and switch port of {where} (ip -s link)"),
     "path_broken": ("repair_network", "repair the path between {ends}: firewall, route or switch"),
     "path_one_way": ("repair_network", "repair the path from {senders} to {nodes}: firewall, route or ARP entry"),
-    "paused": ("look", "look on {nodes} for overload, swapping, a CPU quota or a paused machine"),
-    "remote_off": ("edit_file", "choose another policy, or remove [remote]"),
+    "paused": ("look", "check {nodes} for overload, swapping, a CPU quota or a paused machine"),
+    "remote_off": ("edit_file", "choose a different quorum policy, or remove [remote]"),
     "ring_port_closed": (
         "open_port",
         "open {ports} between {nodes} and the other nodes, in both directions; "
-        "if no firewall is in the way, run vsync check on {nodes}",
+        "if no firewall blocks the traffic, run vsync check on {nodes}",
     ),
-    "ring_unstable": ("look", "look for pauses and loss in vsync status; or raise token_ms and lease_ms"),
+    "ring_unstable": ("look", "look for pauses and packet loss in vsync status; or raise token_ms and lease_ms"),
     "ring_unstable_lossy": ("wait", _REPAIR_PATH),
     "route_diverted": ("repair_route", "remove or narrow that route of {interface} (ip route get {peer})"),
     "route_missing": ("repair_route", "bring {interface} up, and restore the route (ip route show match {peer})"),
@@ -86,14 +92,14 @@ _BY_HAND = {
 
 #: What keeps a daemon from running, in the same form. Its start follows.
 _BEFORE_START = {
-    "absent_died": ("look", "read why it ended ({log}); if it still runs, run vsync check there"),
-    "absent_failed": ("look", "remove that cause"),
+    "absent_died": ("look", "find out why vsyncd exited ({log}); if it is still running, run vsync check there"),
+    "absent_failed": ("look", "fix the cause of the failure"),
     "disk_failed": ("repair_disk", "repair that disk (dmesg on {nodes})"),
-    "start_bad_file": ("edit_file", "correct that in {config}"),
+    "start_bad_file": ("edit_file", "correct the error in {config}"),
     "start_disk_full": ("free_space", "free space on the disk of {state_dir}"),
-    "start_disk_read_only": ("repair_disk", "repair the disk of {state_dir} (dmesg), and mount it for writing"),
+    "start_disk_read_only": ("repair_disk", "repair the disk of {state_dir} (dmesg), and mount it read-write"),
     "start_no_access": ("repair_disk", "give the daemon's user access to that path"),
-    "start_port_in_use": ("free_port", "stop the program that has port {port} (ss -ltunp)"),
+    "start_port_in_use": ("free_port", "stop the process that is using port {port} (ss -ltunp)"),
 }
 
 _Remedy = Callable[[Diagnosis, Site], list[Step]]
@@ -146,7 +152,7 @@ def _clear(site: Site, host: str) -> Step:
 
 
 def _if_gone(found: Diagnosis, steps: Iterable[Step]) -> list[Step]:
-    return only_if("gone", f"if {found.names} {'are' if len(found.nodes) > 1 else 'is'} gone for good", steps)
+    return only_if("gone", f"if {found.names} {'are' if len(found.nodes) > 1 else 'is'} permanently gone", steps)
 
 
 def _removals(found: Diagnosis, site: Site) -> list[Step]:
@@ -170,14 +176,14 @@ def _start(found: Diagnosis, site: Site) -> list[Step]:
 
 @_remedy_of("daemon_not_running")
 def _not_there(found: Diagnosis, site: Site) -> list[Step]:
-    elsewhere = only_if("elsewhere", "if it runs", [Step("look", "set VSYNC_URL or --url to its socket")])
-    return [Step("look", f"read why it ended ({site.log()})"), site.daemon("start", ""), *elsewhere]
+    elsewhere = only_if("elsewhere", "if vsyncd is running", [Step("look", "set VSYNC_URL or --url to its socket")])
+    return [Step("look", f"find out why vsyncd exited ({site.log()})"), site.daemon("start", ""), *elsewhere]
 
 
 @_remedy_of("socket_missing")
 def _restart(found: Diagnosis, site: Site) -> list[Step]:
     return [
-        Step("wait", "wait a moment; if it lasts, restart it"),
+        Step("wait", "wait a moment; if this persists, restart vsyncd"),
         site.daemon("stop", ""),
         site.daemon("start", ""),
     ]
@@ -185,7 +191,7 @@ def _restart(found: Diagnosis, site: Site) -> list[Step]:
 
 @_remedy_of("absent_silent")
 def _silent(found: Diagnosis, site: Site) -> list[Step]:
-    steps = [Step("power_on", f"if the host of {name} is down, switch it on", name) for name in found.nodes]
+    steps = [Step("power_on", f"if the host of {name} is down, power it on", name) for name in found.nodes]
     steps += [Step("repair_network", f"run vsync check on {found.names}; if vsyncd runs there, repair the network")]
     return steps + _if_gone(found, _removals(found, site))
 
@@ -193,7 +199,7 @@ def _silent(found: Diagnosis, site: Site) -> list[Step]:
 @_remedy_of("next_start_fails")
 def _next_start(found: Diagnosis, site: Site) -> list[Step]:
     command = "vsync check" if site.directory else "vsyncd --check-config"
-    return [Step("edit_file", f"run {command} on {found.node}, and correct what it names", found.node)]
+    return [Step("edit_file", f"run {command} on {found.node}, and correct the errors that it reports", found.node)]
 
 
 @_remedy_of("file_unusable")
@@ -208,8 +214,8 @@ def _correct_file(found: Diagnosis, site: Site) -> list[Step]:
 def _on_probation(found: Diagnosis, site: Site) -> list[Step]:
     end = site.at_daemon(site.member, shlex.join(["vsync", "nodes", "end-probation", found.node]))
     return [
-        _by_hand("look", "look on {nodes} for {hint}", found, site),
-        Step("wait", "wait until the probation is over; it starts again whenever the node falls silent"),
+        _by_hand("look", "check {nodes} for {hint}", found, site),
+        Step("wait", "wait until the probation is over; it restarts whenever the node stops responding"),
         *only_if("repaired", f"if {found.node} is repaired", [end]),
     ]
 
@@ -260,8 +266,8 @@ def _outside(found: Diagnosis, site: Site) -> list[Step]:
         return _add_by_hand(found, site, host)
     if host or found.code in ("replaced", "cloned"):
         again = [_clear(site, host), *_join(site, host, "", replaces=False)]
-        return [_clear(site, host), *only_if("wanted", "if that machine is to be a further node", again)]
-    unwanted = only_if("unwanted", "if it is to stay out", [_clear(site, host)])
+        return [_clear(site, host), *only_if("wanted", "if that machine should be an additional node", again)]
+    unwanted = only_if("unwanted", "if it should stay out of the cluster", [_clear(site, host)])
     return [_clear(site, host), *_join(site, host, site.node, replaces=False), *unwanted]
 
 
@@ -269,7 +275,7 @@ def _add_by_hand(found: Diagnosis, site: Site, host: str) -> list[Step]:
     arguments = found.details.get("as_node")
     if not arguments or found.code == "replaced":
         return _as_reported(found, site)
-    unwanted = only_if("unwanted", "if it is to stay out", [site.daemon("stop", host)])
+    unwanted = only_if("unwanted", "if it should stay out of the cluster", [site.daemon("stop", host)])
     return [site.at_daemon(site.member, f"vsync nodes add {arguments}"), *unwanted]
 
 
@@ -283,12 +289,12 @@ def _foreign_cluster(found: Diagnosis, site: Site) -> list[Step]:
     """Without a quorum this side cannot invite, and may be what is left of a cluster that was restored."""
     name = found.node
     if site.member == site.node:
-        keep = only_if("gone", "if that host is to stay in the other cluster", _removals(found, site))
+        keep = only_if("gone", "if that host should stay in the other cluster", _removals(found, site))
         return [_clear(site, name), *_join(site, name, name, replaces=True), *keep]
     change_sides = [_clear(site, ""), *_join(replace(site, member=name), "", site.node, replaces=False)]
     return [
         *only_if("wanted", "if this cluster is the right one", [_clear(site, name)]),
-        *only_if("unwanted", "if the other one is", change_sides),
+        *only_if("unwanted", "if the other cluster is the right one", change_sides),
     ]
 
 
@@ -309,7 +315,9 @@ def _without_state(found: Diagnosis, site: Site) -> list[Step]:
         steps.append(_clear(site, ""))
     site = replace(site, member=found.details.get("member") or ANY_MEMBER)
     as_new = only_if("new", "if the cluster has no node for this host", steps + _join(site, "", "", replaces=False))
-    restore = only_if("all_lost", "if no node has its disk", [*steps, site.on_host("", "vsync restore FILE")])
+    restore = only_if(
+        "all_lost", "if all nodes have lost their disks", [*steps, site.on_host("", "vsync restore FILE")]
+    )
     if found.details.get("only_node"):
         return as_new + restore
     rejoin = steps + _join(site, "", site.node, replaces=True)
@@ -327,7 +335,7 @@ def _finish_init(found: Diagnosis, site: Site) -> list[Step]:
 @_remedy_of("address_lost")
 def _address_lost(found: Diagnosis, site: Site) -> list[Step]:
     me, everyone = site.node, found.details.get("everyone", ())
-    steps = [Step("restore_address", "give it that address again (ip address)", me)]
+    steps = [Step("restore_address", "restore that address on the host (ip address)", me)]
     steps += [site.daemon("start", me)] if found.details.get("stopped") else []
     if site.managed:
         move = [site.on_host(me, "vsync move" + " --address ADDRESS" * found.details.get("links", 1))]
@@ -335,10 +343,10 @@ def _address_lost(found: Diagnosis, site: Site) -> list[Step]:
         move = [
             site.daemon("stop", me),
             site.at_daemon(ANY_MEMBER, f"vsync nodes set {me} --address ADDRESS"),
-            Step("edit_file", "paste what vsync nodes export prints into all files"),
+            Step("edit_file", "paste the output of vsync nodes export into all configuration files"),
             site.daemon("start", me),
         ]
-    steps += only_if("moved", "if it is to keep its new address", move)
+    steps += only_if("moved", "if the host should keep its new address", move)
     if site.managed and len(everyone) > 1:
         command = f"vsync move {' '.join(f'{name}=ADDRESS' for name in everyone)}"
         moves = [site.on_host(name, command) for name in everyone]
@@ -364,7 +372,7 @@ def _other_address(found: Diagnosis, site: Site) -> list[Step]:
 @_remedy_of("key_change_unfinished")
 def _finish_key_change(found: Diagnosis, site: Site) -> list[Step]:
     if not site.managed:
-        return [Step("edit_file", "finish the change of the key: see vsync keys show")]
+        return [Step("edit_file", "finish the key rotation: see vsync keys show")]
     rotate = site.at_daemon(site.member, "vsync keys rotate")
     if not found.nodes:
         return [rotate]
@@ -382,7 +390,7 @@ def _give_votes(found: Diagnosis, site: Site) -> list[Step]:
 def _setting(found: Diagnosis, site: Site) -> list[Step]:
     for_all = site.at_daemon(site.member, f"vsync config set {found.details['setting']}")
     correct = Step("edit_file", "correct the file and restart vsyncd there", found.node)
-    return [correct, *only_if("wanted", "if all nodes are to use that value", [for_all])]
+    return [correct, *only_if("wanted", "if all nodes should use that value", [for_all])]
 
 
 @_remedy_of("small_packets_only")
@@ -403,7 +411,9 @@ def _draining(found: Diagnosis, site: Site) -> list[Step]:
 def _fencing(found: Diagnosis, site: Site) -> list[Step]:
     if not found.node:
         return _as_reported(found, site)
-    agent = f"wait for the agent in [dlm.fencing.{found.node}]; if it is missing or fails, configure or repair it"
+    agent = (
+        f"wait for the fence agent in [dlm.fencing.{found.node}]; if it is missing or fails, configure or repair it"
+    )
     confirm = site.at_daemon(site.node, f"dlm fence-ack {found.node}")
     return [Step("wait", agent), *only_if("down", f"if {found.node} is certainly down", [confirm])]
 
@@ -411,9 +421,13 @@ def _fencing(found: Diagnosis, site: Site) -> list[Step]:
 @_remedy_of("long_wait")
 def _long_wait(found: Diagnosis, site: Site) -> list[Step]:
     if "lock" not in found.details:
-        return [site.at_daemon(site.node, f"dlm ls --waiting --space {found.details['space']}", "to see for whom")]
+        return [
+            site.at_daemon(
+                site.node, f"dlm ls --waiting --space {found.details['space']}", "to see what blocks the request"
+            )
+        ]
     take = site.at_daemon(site.node, f"dlm break {found.details['lock']}")
-    return [Step("look", "if that process is stuck, end it"), *only_if("stuck", "if it cannot be ended", [take])]
+    return [Step("look", "if that process is stuck, kill it"), *only_if("stuck", "if it cannot be killed", [take])]
 
 
 CODES = frozenset((*_BY_HAND, *_PROCEDURES))  #: those that have a remedy here

@@ -23,7 +23,9 @@ def check(status: Status) -> Iterator[Diagnosis]:
         yield from _key_store(status, store)
     remote = status.get("remote")
     if remote and remote["keys_error"]:
-        yield warning("keys", "key_list_unusable", f"the former client keys stay in force: {remote['keys_error']}")
+        yield warning(
+            "keys", "key_list_unusable", f"the previous client keys remain in effect: {remote['keys_error']}"
+        )
     if remote and remote["off"]:
         yield warning("configuration", "remote_off", remote["off"])
     by_list: dict[str, list[int]] = {}

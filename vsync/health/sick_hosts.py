@@ -22,10 +22,12 @@ class _Words(NamedTuple):
 
 SYMPTOMS = {
     "silent": _Words("it stopped answering", "pauses, a hung disk or a network port that goes up and down"),
-    "slow": _Words("it answers too late", "overload, swapping, a CPU quota, or a slow or unsteady network"),
-    "lossy": _Words("it answers only some calls", "a faulty cable, interface or switch port (ip -s link)"),
-    "deaf": _Words("it is heard but does not answer", "a firewall, or a switch port that drops large packets"),
-    "path": _Words("it did not reach every member", "a firewall, a wrong route or an unsteady network"),
+    "slow": _Words("it answers too late", "overload, swapping, a CPU quota, or a slow or unstable network"),
+    "lossy": _Words("it answers only some probes", "a faulty cable, interface or switch port (ip -s link)"),
+    "deaf": _Words(
+        "its packets arrive, but it does not answer", "a firewall, or a switch port that drops large packets"
+    ),
+    "path": _Words("it did not reach every member", "a firewall, a wrong route or an unstable network"),
     "view_change": _Words("view changes with it stall", "a slow or hung disk under the state directory (dmesg)"),
     "crashes": _Words("its daemon keeps crashing", "the cause of the crashes, in the daemon's log and in dmesg"),
 }
@@ -65,7 +67,7 @@ def condition(row: SickNode) -> str:
 
 def consequence(status: Status, row: SickNode) -> str:
     """Return what this means for the programs on the sick host."""
-    text = "its programs get no locks meanwhile"
+    text = "its programs are granted no locks meanwhile"
     keep_ms = status["services"].get("dlm", {}).get("keep_ms")
     if keep_ms and row["probation_us"]:
         text += f", and lose their kept locks if the probation outlasts keep_ms ({keep_ms / 1000:g} s)"

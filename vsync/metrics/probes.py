@@ -8,9 +8,9 @@ from vsync.status.locks import LockStatus
 __all__ = ["TROUBLES", "why_not_live", "why_not_ready"]
 
 _NOT_LIVE = {
-    "not_running": "vsyncd does not run",
+    "not_running": "vsyncd is not running",
     "stopped": "vsyncd is stopped or frozen",
-    "disk_hung": "the ring's thread waits for the disk",
+    "disk_hung": "the ring's thread is waiting for the disk",
     "no_answer": "the ring's thread does not reply",
 }
 #: With these the ring may well turn, and a restart would cost all clients of the node their locks.
@@ -30,7 +30,7 @@ def why_not_live(seen: Probe) -> str | None:
 def why_not_ready(seen: Probe) -> str | None:
     """Return why a new client would get no lock at this node, if that is so."""
     if seen.trouble:
-        return TROUBLES.get(seen.trouble.kind, "vsyncd gives no status")
+        return TROUBLES.get(seen.trouble.kind, "vsyncd did not report its status")
     assert seen.status is not None
     view, locks = seen.status["view"], seen.status["services"].get("dlm")
     if not (view and view["primary"]):

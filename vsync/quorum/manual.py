@@ -67,12 +67,12 @@ def judge(entries: Mapping[int, Entry], voters: Collection[int], bases: Sequence
     assert node_list is not None
     assert word is not None
     votes = sum(entry.votes for entry in entries.values()), max(entry.expected_votes for entry in entries.values())
-    said = f"word {word.number} names {names(node_list, word.nodes)}"
+    said = f"membership list {word.number} names {names(node_list, word.nodes)}"
     absent = set(node_list.nodes) - set(entries)
     margin = min((_margin(base, voters) for base in bases), default=-1)
     if away := set(word.nodes) - set(entries):
         remedy = _remedy(node_list, word, entries, margin > 0)
-        return _unmet(votes, f"{said}; away: {names(node_list, away)}", remedy)
+        return _unmet(votes, f"{said}; absent: {names(node_list, away)}", remedy)
     if flaw := _flaw(node_list, word, entries):
         return QuorumResult.refused(*votes, Problem("word_unmet", f"{said}; {flaw}"))
     if margin > 0:
@@ -80,10 +80,10 @@ def judge(entries: Mapping[int, Entry], voters: Collection[int], bases: Sequence
     off = {node for each in proposals(entries, word.number) if each.word == word for node in each.off}
     if not absent <= off:
         remedy = _remedy(node_list, word, entries, False)
-        return _unmet(votes, f"{said}; the members are no majority of the word before", remedy)
+        return _unmet(votes, f"{said}; the members are not a majority of the previous list", remedy)
     chained = margin == 0 or not voters  # with exactly half of the votes the others cannot have gone on either
-    said += f"; an operator vouches that these are off: {names(node_list, absent)}" if absent else ""
-    return QuorumResult(True, *votes, said if chained else f"{said}; what was held is lost", chained)
+    said += f"; an operator has declared these nodes powered off: {names(node_list, absent)}" if absent else ""
+    return QuorumResult(True, *votes, said if chained else f"{said}; all held locks are lost", chained)
 
 
 def _unmet(votes: tuple[int, int], cause: str, remedy: str) -> QuorumResult:
@@ -100,9 +100,11 @@ def _flaw(node_list: NodeList, word: Word, entries: Mapping[int, Entry]) -> str:
     if not any(entry.votes for entry in entries.values()):
         return "none of them has a vote"
     if unfit := [node for node in word.nodes if not _knows_policy(entries[node])]:
-        return f'set [quorum] policy = "manual" in the file of {names(node_list, unfit)}, and restart it'
+        return (
+            f'set [quorum] policy = "manual" in the configuration file of {names(node_list, unfit)}, and restart it'
+        )
     if early := invited(entries, word) & set(entries):
-        return f"an operator waits for the next word, for which these have come: {names(node_list, early)}"
+        return f"a new membership list is pending, for which these nodes have joined: {names(node_list, early)}"
     return ""
 
 
@@ -118,9 +120,9 @@ def _remedy(node_list: NodeList, word: Word, members: Collection[int], majority:
     here, absent = set(word.nodes) & set(members), set(node_list.nodes) - set(members)
     if not here:
         wanted = names(node_list, {*word.nodes, *members})
-        return f"this node is not named: run vsync view set {wanted} at a named node"
+        return f"this node is not on the list: run vsync view set {wanted} on a listed node"
     command = f"vsync view set {names(node_list, here)}"
     if majority:
-        return f"run {command}, or bring back who is away"
+        return f"run {command}, or bring back the absent nodes"
     off = " ".join(f"--off {names(node_list, [node])}" for node in sorted(absent))
-    return f"run vsync view on the other hosts; only if all of them are switched off: {command} {off}"
+    return f"run vsync view on the other hosts; only if all of them are powered off: {command} {off}"

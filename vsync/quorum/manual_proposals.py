@@ -32,11 +32,11 @@ def objection(entries: Mapping[int, Entry], proposal: Proposal) -> str:
     """Return why a view with these entries cannot take the proposal, or nothing if it can."""
     node_list, named = _node_list(entries), set(proposal.word.nodes)
     if running := set(proposal.off) & set(entries):
-        return f"these are members, and not off: {names(node_list, running)}"
+        return f"these nodes were declared powered off, but are members: {names(node_list, running)}"
     if (keepers := _keepers(entries)) and not keepers & named:
-        return f"one of those that have the newest lock table must stay: {names(node_list, keepers)}"
+        return f"the list must include one of the nodes with the newest lock table: {names(node_list, keepers)}"
     if away := named - (set(entries) & set(node_list.nodes)):
-        return f"these have not come: {names(node_list, away)}"
+        return f"these nodes have not joined: {names(node_list, away)}"
     said = {PROPOSAL: proposal.encode()}
     proposing = {
         node: replace(each, announcements={**each.announcements, **said}) for node, each in entries.items()

@@ -50,7 +50,7 @@ from vsync.settings import ANSWER
 
 __all__ = ["KINDS", "MOVES_ASIDE", "RULES", "Change", "Situation", "changed", "overlap"]
 
-NOT_AGREED = "the nodes have not agreed on their settings yet: all of them must be members at once"
+NOT_AGREED = "the nodes have not agreed on their settings yet: all of them must be members simultaneously"
 REMEMBERED = 64  #: removed ids, so that their nodes can be told why they are refused
 NODE_KINDS = ("add", "remove", "replace", "set")
 LINK_KINDS = ("add_link", "remove_link")
@@ -156,7 +156,7 @@ class _Case:
 
     def clash(self, of: Callable[[Peer], Sequence[str]]) -> list[str]:
         others = {text: p.name for p in self.after.peers if p.node != self.change.node for text in of(p)}
-        return [f"{text} is {others[text]}'s" for text in of(self.new) if text in others]
+        return [f"{text} belongs to {others[text]}" for text in of(self.new) if text in others]
 
 
 def _is_address(text: str) -> bool:
@@ -210,72 +210,75 @@ def _all_can_read_answer(c: _Case) -> bool:
 #: For which kinds of change, what must hold, and the refusal if it does not. The first refusal is given.
 RULES: tuple[tuple[tuple[str, ...], Callable[[_Case], object], str], ...] = (
     (("add",), lambda c: c.old is None,
-     "node {node} belongs to the cluster already; for another machine in its place: vsync nodes replace {node}"),
+     "node {node} already belongs to the cluster; to replace its machine, run vsync nodes replace {node}"),
     (("remove", "replace", "set"), lambda c: c.old is not None,
-     "there is no node {node}: vsync nodes lists them"),
+     "there is no node {node}: run vsync nodes to list the nodes"),
     (("add", "replace", "set"), lambda c: 0 < c.new.node <= MAX_NODE and NAME.fullmatch(c.new.name),
-     "node {node} needs an id up to 4294967295 and a name: up to 63 letters, digits and . _ -"),
+     "node {node} needs an id up to 4294967295 and a name of up to 63 letters, digits and . _ -"),
     (("add", "replace", "set", "add_link", "move"), lambda c: all(map(_is_address, c.change.addresses)),
-     "an address is host:port, as in 10.0.0.4:7410 or [fd00::4]:7410"),
+     "an address must be host:port, as in 10.0.0.4:7410 or [fd00::4]:7410"),
     (("add", "replace", "set"), lambda c: not c.clash(lambda peer: [peer.name]),
-     "the name {name} is another node's; each needs its own"),
+     "the name {name} is used by another node; names must be unique"),
     (("add", "replace", "set"), lambda c: not c.clash(lambda peer: peer.addresses),
-     "an address is another node's: {clash}; each needs its own"),
+     "an address is used by another node: {clash}; addresses must be unique"),
     (("add", "replace", "set"), lambda c: len(set(c.new.addresses)) == len(c.new.addresses),
      "an address is given twice; each link needs its own"),
     (("add", "replace", "set"), _same_links,
-     "every node needs the same number of addresses, in the same order of links: here {links}"),
-    (("add", "replace", "set"), lambda c: 0 <= c.new.votes <= MAX_VOTES, "votes are 0 to 1000"),
+     "every node needs the same number of addresses, in the same link order: this cluster uses {links}"),
+    (("add", "replace", "set"), lambda c: 0 <= c.new.votes <= MAX_VOTES, "votes must be between 0 and 1000"),
     (("add_link", "move"), _all_differ, "an address would be used twice; each node needs its own on each link"),
     (("move",), lambda c: c.situation.all_apply_moves,
      "a member runs a release without vsync move: upgrade all nodes first"),
     (("move",), _members_stay, "a member of the view cannot be moved: run vsync move on its host"),
-    (("move",), lambda c: c.after.peers != c.node_list.peers, "the nodes have these addresses already"),
+    (("move",), lambda c: c.after.peers != c.node_list.peers, "the nodes already have these addresses"),
     (LINK_KINDS, lambda c: all(0 < len(peer.addresses) <= MAX_LINKS for peer in c.after.peers),
-     "a cluster has 1 to 8 links"),
+     "a cluster must have 1 to 8 links"),
     (LINK_KINDS, lambda c: c.node_list.settings is not None, NOT_AGREED),
-    (("set",), lambda c: c.new != c.old, "node {node} is so already"),
-    (("configure",), lambda c: c.after.settings != c.node_list.settings, "it is so already"),
+    (("set",), lambda c: c.new != c.old, "nothing to change: node {node} already has these values"),
+    (("configure",), lambda c: c.after.settings != c.node_list.settings,
+     "nothing to change: the settings already have these values"),
     (("configure",), lambda c: _may_split(c.node_list) == _may_split(c.after),
-     "policies two_node and none go with STONITH agents, which are read at the start: change the policy in "
-     "all files, and restart the daemons one after another"),
+     "policies two_node and none depend on fence agents, which are read only at startup: change the policy in "
+     "all configuration files, and restart the daemons one at a time"),
     (("configure",), lambda c: c.node_list.word or not c.after.word or c.situation.manual_files,
-     "policy manual cannot begin by a command: set it in all files, and restart the daemons one after another"),
+     "policy manual cannot be enabled by a command: set it in all configuration files, and restart the daemons "
+     "one at a time"),
     (("remove", "replace"), lambda c: not c.node_list.word or c.change.node not in c.node_list.word.nodes,
-     "the word names node {node}: first run vsync view set without it"),
+     "node {node} is on the manual membership list: first run vsync view set without it"),
     (("key_store",), lambda c: c.node_list.settings is not None, NOT_AGREED),
     (("key_store", *NODE_KINDS), _all_can_read,
-     "a cluster is adopted only while all nodes are members: vsync status shows who is absent"),
+     "a cluster can be adopted only while all nodes are members: vsync status lists absent nodes"),
     (("configure",), _all_can_read,
-     "timing.keep_ms begins only while all nodes are members: vsync status shows who is absent"),
+     "timing.keep_ms can be enabled only while all nodes are members: vsync status lists absent nodes"),
     (("configure",), lambda c: ANSWER not in c.change.settings or c.situation.all_know_answer,
      "a member runs a release without locks.answer: upgrade all nodes first"),
     (("configure",), _all_can_read_answer,
-     "locks.answer becomes stable only while all nodes are members: vsync status shows who is absent"),
+     "locks.answer can be set to stable only while all nodes are members: vsync status lists absent nodes"),
     (("configure",), _keeps_policy,
-     "the [quorum] settings change only while all nodes are members: vsync status shows who is absent"),
+     "the [quorum] settings can be changed only while all nodes are members: vsync status lists absent nodes"),
     (("remove",), lambda c: len(c.node_list.peers) > 1,
-     "node {node} is the only one: stop it, and clear its state"),
+     "node {node} is the only node and cannot be removed: stop it, and clear its state directory"),
     (KINDS, lambda c: any(c.after.votes.values()),
-     "no node would have a vote, so no view could ever be primary: give another one a vote first"),
+     "no node would have a vote, so no view could ever be primary: give another node a vote first"),
     (("replace",), lambda c: c.change.node not in c.situation.present,
      "node {node} is a member of the view: stop its vsyncd first; to change only its votes: vsync nodes set"),
     (("set",), lambda c: not c.node_list.is_managed or (c.old and c.new.addresses[0] == c.old.addresses[0]),
      "node {node} would not learn its new address: in a managed cluster run vsync move --address ADDRESS on "
      "its host"),
     (("set",), lambda c: c.change.node not in c.situation.present or (c.old and c.new.addresses == c.old.addresses),
-     "node {node} is a member of the view, and would be looked for where it is not: stop its vsyncd first, or in a "
-     "managed cluster run vsync move on its host"),
-    (KINDS, lambda c: len(c.after.packed) <= MAX_BYTES, "there is no room for so many nodes and addresses"),
+     "node {node} is a member of the view, and would be unreachable at the new address: stop its vsyncd first, "
+     "or in a managed cluster run vsync move on its host"),
+    (KINDS, lambda c: len(c.after.packed) <= MAX_BYTES,
+     "the node list would be too large: use fewer nodes or addresses"),
     (KINDS, _overlaps,
-     "a majority before and a majority after it could have no node in common, and both act: change the votes of "
-     "node {node} one by one (vsync nodes set {node} --votes N)"),
+     "the old and the new majority could have no node in common, which risks split brain: change the votes of "
+     "node {node} one at a time (vsync nodes set {node} --votes N)"),
     (("add",), lambda c: c.situation.stays(c.after),
-     "a new node has no vote before it has joined, and those that are present would have too few: add it with "
-     "--votes 0, and when it is a member: vsync nodes set {node} --votes N"),
+     "a new node has no vote before it has joined, and the current members would have too few votes: add it with "
+     "--votes 0, and once it is a member, run vsync nodes set {node} --votes N"),
     (KINDS, lambda c: c.situation.stays(c.after),
-     "the nodes that are present would have too few votes after it, and the cluster would stop: start others "
-     "first, or take fewer votes"),
+     "the members would have too few votes after this change, and the cluster would stop: start more nodes "
+     "first, or take away fewer votes"),
 )  # fmt: skip
 
 

@@ -91,7 +91,7 @@ def evaluate(entries: Mapping[int, Entry]) -> QuorumResult:
             policy = int(policy_flags(node_list.settings.quorum))
             result = _evaluate({node: replace(entry, policy=policy) for node, entry in entries.items()})
     if result.primary and (vetoed := vetoed_at(entries)):
-        why = f"corosync gives no quorum at node {', '.join(map(str, vetoed))}"
+        why = f"corosync reports no quorum on node {', '.join(map(str, vetoed))}"
         return QuorumResult.refused(result.votes, result.expected, Problem("corosync_veto", why))
     return result
 
@@ -132,7 +132,7 @@ def _evaluate(entries: Mapping[int, Entry]) -> QuorumResult:
         problem = None if _without_override(entries).primary else Problem("overridden", why)
         return QuorumResult(True, votes, expected, why, _keeps_state(entries), problem)
     if len({_certain_cluster_id(entry) for entry in every} - {0}) > 1:
-        why = "nodes of two lineages: one has the disk of another cluster"
+        why = "the members come from different clusters: a node has the state directory of another cluster"
         return QuorumResult.refused(votes, expected, Problem("two_lineages", why))
     voters = eligible(every)
     if policy & PolicyFlags.MANUAL and manual.word_of(entries) is not None:
@@ -141,13 +141,13 @@ def _evaluate(entries: Mapping[int, Entry]) -> QuorumResult:
     if not voters:
         if not all_present and not any(entry.flags & MemberFlags.BOOTSTRAP for entry in every):
             missing = max(entry.nodes for entry in every) - len(every)
-            why = "no node here has been in this cluster yet"
-            hint = f"{missing} more must come, or run vsync bootstrap"
+            why = "no node in this view has been in a primary view yet"
+            hint = f"{missing} more must join, or run vsync bootstrap"
             return QuorumResult.refused(0, expected, Problem("not_begun", why, hint))
         voters = every
     result = _count(voters, policy, expected, all_present or _only_voteless_absent(entries))
     if all_present and not result.primary:
-        why = f"all nodes are here, though {result.why} are of nodes that know this cluster: what was held is lost"
+        why = f"all nodes are present, but {result.why} belong to nodes with stored state: all held locks are lost"
         return QuorumResult(True, votes, expected, why, chained=False)
     new = [str(entry.member.node) for entry in every if entry not in voters and entry.votes]
     if new:
@@ -194,7 +194,7 @@ def _count(voters: list[Entry], policy: PolicyFlags, expected: int, all_awaited_
         and all(entry.flags & MemberFlags.WAITING for entry in voters)
     ):
         votes = sum(entry.votes for entry in voters)
-        why = "wait_for_all: all nodes must come together once after a start"
+        why = "wait_for_all: after startup, all nodes must be members simultaneously once"
         return QuorumResult.refused(votes, expected, Problem("waits_for_all", why))
     result = QuorumResult(False, 0, expected, "")
     for required in _required_majorities(voters, policy, expected):

@@ -25,7 +25,7 @@ __all__ = ["WordCommands"]
 
 WAIT_MS = 10_000
 MAX_WAIT_MS = 3_600_000
-NOT_MANUAL = 'the members are set by hand only with [quorum] policy = "manual": see docs/manual-membership.md'
+NOT_MANUAL = 'setting the members manually requires [quorum] policy = "manual": see docs/manual-membership.md'
 
 
 @dataclass(slots=True)
@@ -75,13 +75,20 @@ class WordCommands:
         named, off = _ids(node_list, args.get("nodes")), _ids(node_list, args.get("off", ()))
         after, wait = args.get("after"), args.get("wait_ms", WAIT_MS)
         if not named or set(named) & set(off):
-            raise RequestFailed("invalid", "name at least one node, and none that is off")
+            raise RequestFailed("invalid", "name at least one node, and none that you also declare powered off")
         if not fits((after, wait), (either(None, int), range(1, MAX_WAIT_MS + 1))):
-            raise RequestFailed("invalid", "after is the number of a word, and the timeout is at most an hour")
+            raise RequestFailed(
+                "invalid", "'after' must be a membership list number, and the timeout at most an hour"
+            )
         if after not in (None, word.number):
-            raise RequestFailed("overtaken", f"the last word here is {word.number}, not {after}: see vsync view")
+            raise RequestFailed(
+                "overtaken",
+                f"the latest membership list on this node is {word.number}, not {after}: see vsync view",
+            )
         if self.command is not None:
-            raise RequestFailed("busy", "another word is on its way: wait for its end, then repeat the command")
+            raise RequestFailed(
+                "busy", "another membership change is in progress: wait until it finishes, then repeat the command"
+            )
         if named == word.nodes == view.nodes and view.primary and self._host.lease_basis is not None:
             self._host.reply(session, rid, self.listing())
             return
@@ -117,7 +124,7 @@ class WordCommands:
                     self.command = None
                     host.reply(command.session, command.rid, self.listing())
             elif word is None or (word != wanted and word.number != wanted.number - 1):
-                self._refuse(command, "overtaken", "another word has come first: see vsync view")
+                self._refuse(command, "overtaken", "a different membership list took effect first: see vsync view")
         self._announce_anew(view)
 
     def _announce_anew(self, view: View) -> None:
@@ -139,7 +146,11 @@ class WordCommands:
         if command is not None and now >= command.deadline:
             view = self._present()[0]
             why = objection(view.entries, command.proposal) or "the ring is still being formed"
-            self._refuse(command, "timeout", f"not in force in time: {why}; vsync view shows which word counts")
+            self._refuse(
+                command,
+                "timeout",
+                f"the membership list did not take effect in time: {why}; vsync view shows the current list",
+            )
             self._announce_anew(view)
 
     def _refuse(self, command: _Command, code: str, text: str) -> None:
@@ -159,10 +170,12 @@ class WordCommands:
 def _ids(node_list: NodeList, given: Any) -> tuple[int, ...]:
     """Return the ids of nodes that are given by name or id, ascending. A name goes first."""
     if not fits(given, [either(str, int)]):
-        raise RequestFailed("invalid", "nodes and off are lists of names or ids")
+        raise RequestFailed("invalid", "'nodes' and 'off' must be lists of names or ids")
     known = {key: node for node in node_list.nodes for key in (node, str(node))}
     known |= {peer.name: peer.node for peer in node_list.peers}
     for each in given:
         if each not in known:
-            raise RequestFailed("invalid", f"there is no node {reprlib.repr(each)}: vsync nodes lists them")
+            raise RequestFailed(
+                "invalid", f"there is no node {reprlib.repr(each)}: run vsync nodes to list the nodes"
+            )
     return tuple(sorted({known[each] for each in given}))

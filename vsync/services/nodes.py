@@ -40,13 +40,15 @@ __all__ = ["OUTSIDE", "NodesService"]
 
 TAG = 3
 VERBS = ("ls", "settings", *KINDS, "word", "set_view", "end_probation")
-BUSY = "another change is on its way: wait until it is in force, then repeat the command"
-OVERTAKEN = "the set of nodes has changed meanwhile: look at vsync nodes, and repeat the command if still needed"
-OWN_REMOVAL = "a node cannot see the end of its own removal: run the command at another node"
-LOST = "the view broke before the change was in force: nothing has been changed; repeat the command"
+BUSY = "another change is in progress: wait until it takes effect, then repeat the command"
+OVERTAKEN = "the node list has changed meanwhile: check vsync nodes, and repeat the command if still needed"
+OWN_REMOVAL = "a node cannot confirm its own removal: run the command on another node"
+LOST = "the view changed before the command took effect: nothing has been changed; repeat the command"
 NO_QUORUM = "the view is not primary, so nothing can be changed here: {why}"
-CORRECT = "correct the file; or change it for all nodes, with vsync config set or in all files"
-OUTSIDE = Problem("unlisted", "the cluster's nodes do not include this one")
+CORRECT = (
+    "correct the configuration file; or change the setting for all nodes, with vsync config set or in all files"
+)
+OUTSIDE = Problem("unlisted", "this node is not in the cluster's node list")
 
 
 @dataclass(slots=True)
@@ -117,7 +119,7 @@ class NodesService(Service):
         elif verb == "end_probation":
             self.host.reply(session, rid, end_probation(self.host, session, args.get("node")))
         elif verb not in KINDS:
-            raise RequestFailed("unknown_verb", f"nodes know {', '.join(VERBS)}, not {verb!r}")
+            raise RequestFailed("unknown_verb", f"the nodes service supports {', '.join(VERBS)}, not {verb!r}")
         else:
             check_administrator(self.host, session)
             self._command(session, rid, self._wanted(verb, args))
@@ -126,15 +128,15 @@ class NodesService(Service):
         if verb == "configure":
             change = Change.of([verb, args.get("settings")])
             if change is None:
-                raise RequestFailed("invalid", "settings are values by key, as in {'timing.lease_ms': 2000}")
+                raise RequestFailed("invalid", "settings must map keys to values, as in {'timing.lease_ms': 2000}")
             return change
         if verb in ("key_store", "move"):
             if verb == "move":
                 change = Change.of([verb, 0, "", args.get("addresses"), None])
-                refusal = "addresses is a list of texts"
+                refusal = "addresses must be a list of strings"
             else:
                 change = Change.of([verb, args.get("digest"), args.get("stored_at"), args.get("beside")])
-                refusal = "a key store changes by vsync adopt, invite, keys and clients"
+                refusal = "the key store can be changed only by vsync adopt, invite, keys and clients"
             if change is None:
                 raise RequestFailed("invalid", refusal)
             if args.get("after") != self.host.node_list.digest:
@@ -152,17 +154,21 @@ class NodesService(Service):
         if verb == "add" and peer is None and isinstance(node, str) and node.isdecimal() and len(node) < 20:
             node = int(node)
         if type(node) is not int:
-            raise RequestFailed("invalid", f"there is no node {reprlib.repr(named)}: vsync nodes lists them")
+            raise RequestFailed(
+                "invalid", f"there is no node {reprlib.repr(named)}: run vsync nodes to list the nodes"
+            )
         addresses = list(given) if isinstance(given := args.get("addresses", ()), tuple) else given
         change = Change.of([verb, node, args.get("name", ""), addresses, args.get("votes")])
         if change is None:
-            raise RequestFailed("invalid", "node and votes are numbers, name is text, addresses is a list of texts")
+            raise RequestFailed(
+                "invalid", "node and votes must be integers, name a string, and addresses a list of strings"
+            )
         return change
 
     def _command(self, session: int, rid: int, change: Change) -> None:
         view, node_list = self.host.view, self.host.node_list
         if view is None or not view.primary:
-            why = view.quorum.why if view is not None else "there is none yet"
+            why = view.quorum.why if view is not None else "there is no view yet"
             raise RequestFailed("no_quorum", NO_QUORUM.format(why=why))
         if self._changed_in == view.id:
             raise RequestFailed("busy", BUSY)
@@ -352,7 +358,10 @@ class NodesService(Service):
 
 
 def _file_differs(what: Sequence[str]) -> Problem:
-    return Problem("nodes_differ", f"this host's file: {'; '.join(what)}; the cluster's own word goes first")
+    return Problem(
+        "nodes_differ",
+        f"this host's file: {'; '.join(what)}; the cluster's node list takes precedence",
+    )
 
 
 def _link_addresses(node_list: NodeList, given: object) -> tuple[str, ...]:

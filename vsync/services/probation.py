@@ -16,7 +16,7 @@ def end_probation(host: NodeHost, session: int, named: object) -> SickNode:
     check_administrator(host, session)
     peer = next((each for each in host.node_list.peers if named in (each.node, each.name, str(each.node))), None)
     if peer is None or type(named) not in (int, str):
-        raise RequestFailed("invalid", f"there is no node {reprlib.repr(named)}: vsync nodes lists them")
+        raise RequestFailed("invalid", f"there is no node {reprlib.repr(named)}: run vsync nodes to list the nodes")
     sick = {row["node"]: row for row in host.engine.status()["sick_nodes"]}
     if host.view is None or not host.view.primary or host.me.node in sick:
         raise RequestFailed(

@@ -28,7 +28,9 @@ MANAGEMENT_VERBS = (
     "backup",
 )  # fmt: skip
 VERBS = ("status", "members", "groups", "watch", "bootstrap", "record", "reload_keys", *MANAGEMENT_VERBS)
-TOO_EARLY = "this node has just started and does not know yet who is absent: look at vsync status, and try again"
+TOO_EARLY = (
+    "this node has just started and does not know yet which nodes are absent: check vsync status, and try again"
+)
 
 
 class StatusService(Service):
@@ -67,7 +69,7 @@ class StatusService(Service):
         """Handle one of ``VERBS``."""
         host = self.host
         if verb not in VERBS:
-            raise RequestFailed("unknown_verb", f"the node knows {', '.join(VERBS)}, not {verb!r}")
+            raise RequestFailed("unknown_verb", f"the node supports {', '.join(VERBS)}, not {verb!r}")
         if verb == "status":
             most = BRIEF_GROUPS if args.get("brief") else None
             host.groups.list_for(session, partial(self._reply_status, session, rid), now, most=most)
@@ -104,7 +106,10 @@ class StatusService(Service):
             host.reply(session, rid, {"needed": False})
             return
         if host.config.quorum.policy == "manual" or (view is not None and word_of(view.entries)):
-            raise RequestFailed("invalid", "under policy manual, name the members instead: vsync view says how")
+            raise RequestFailed(
+                "invalid",
+                "bootstrap does not apply under policy manual: run vsync view to see how to set the members",
+            )
         if not override and (why := self._why_not(view)):
             raise RequestFailed("invalid", why)
         if override:
@@ -121,11 +126,11 @@ class StatusService(Service):
         """Return why the view cannot be made primary by a bootstrap, or nothing if it can."""
         if self.host.engine.record.last_primary.seq:
             now = view.quorum.why if view is not None else "no view yet"
-            return f"this node has been in a primary view, so others may go on without it: {now}"
+            return f"this node has been in a primary view, so other nodes may be continuing without it: {now}"
         if view is None:
             return TOO_EARLY
         result = evaluate(bootstrapped(view.entries))
-        return "" if result.primary else f"that would not make this view primary: {result.why}"
+        return "" if result.primary else f"a bootstrap would not make this view primary: {result.why}"
 
     # ------------------------------------------------------------ the status
 

@@ -20,23 +20,23 @@ VIEWS = 32  #: that are kept
 
 _CAUSES = {Reason.LEAVE: "left", Reason.CONNECTION: "died", Reason.STALLED: "stalled", Reason.LOSSY: "lossy"}
 _WORDS = {
-    "left": "said goodbye",
-    "died": "left: the process ended",
-    "stalled": "left: no messages arrived there",
+    "left": "left gracefully",
+    "died": "left: its process died",
+    "stalled": "left: it received no messages",
     "lossy": "left: its host loses packets",
-    "silent": "left: not heard by all",
+    "silent": "left: not heard by all members",
     "removed": "left: removed from the cluster",
-    "unnamed": "left: not named",
+    "unnamed": "left: not on the manual membership list",
     "restarted": "restarted",
     "joined": "joined",
-    "apart": "joined again after a time apart",
+    "apart": "rejoined after a separation",
 }
 #: How a node drops out, in words that follow its name.
 _DROPS = {
-    "died": "its process ended without a goodbye",
-    "stalled": "no messages arrived there",
+    "died": "its process exited unexpectedly",
+    "stalled": "it received no messages",
     "lossy": "its host lost packets",
-    "silent": "it was not heard by all",
+    "silent": "it was not heard by all members",
 }
 _SAME_MEMBERS = {
     Reason.NODES: "the nodes or settings of the cluster were changed",
@@ -74,7 +74,7 @@ class ViewHistory:
         dropped = {node: _DROPS[cause] for node, cause in causes.items() if cause in _DROPS}
         if self._primary and not view.primary:  # it may be this node that is cut off
             died = {node: why for node, why in dropped.items() if causes[node] == "died"}
-            dropped = died if died == dropped else {config.node: "it lost contact with the others"}
+            dropped = died if died == dropped else {config.node: "it lost contact with the other nodes"}
         if self._primary:
             self._dropped |= {node: (now, why) for node, why in dropped.items()}
         self._primary = view.primary
@@ -90,7 +90,7 @@ class ViewHistory:
             text = "; ".join(_changes(former, node_list)) or text
         was_vetoed, self._vetoed = self._vetoed, bool(vetoed_at(view.entries))
         if self._views and not causes and (was_vetoed or self._vetoed):
-            text = "corosync gives no quorum" if self._vetoed else "corosync has quorum again"
+            text = "corosync reports no quorum" if self._vetoed else "corosync has quorum again"
             code = "corosync"
         row: PastView = {
             "id": str(view.id), "primary": view.primary, "members": list(view.nodes), "joined": joined,

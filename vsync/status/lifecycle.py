@@ -96,46 +96,53 @@ TABLE = {
     (state, command): action for state, row in _ROWS.items() for command, action in zip(Command, row, strict=True)
 }
 
-_INVITE = "run vsync invite at a member, and the line that it prints on this host"
-_REPLACE = "run vsync invite --replace {node} at a member, and the line that it prints on this host"
+_INVITE = "run vsync invite on a member, then run the printed line on this host"
+_REPLACE = "run vsync invite --replace {node} on a member, then run the printed line on this host"
 _JOIN_OR_CLEAR = f"to join as a new node, {_INVITE}; to delete its files, run vsync leave{{option}}"
-_IS_A_NODE = "this host is node {node} of cluster {cluster} already; run vsync leave{option} first"
+_IS_A_NODE = "this host is already node {node} of cluster {cluster}; run vsync leave{option} first"
 
 _REFUSALS = {
     _S.NEW: f"this host is not a node, because {{config}} does not exist; to join a cluster, {_INVITE}; "
     "to create one, run vsync init{option}",
     _S.INITIALIZING: "the creation of cluster {cluster} was interrupted; repeat vsync init{option} or "
-    "vsync restore FILE{option}, whichever began it",
-    _S.JOINING: "this host has begun to join cluster {cluster}; finish that with vsync join and the same "
+    "vsync restore FILE{option}, whichever you ran before",
+    _S.JOINING: "this host has begun to join cluster {cluster}; to finish, run vsync join with the same "
     "invitation, or run vsync leave{option}",
     _S.MEMBER: _IS_A_NODE,
     _S.STOPPED: _IS_A_NODE,
     _S.REMOVED: f"node {{node}} was removed from cluster {{cluster}}; {_JOIN_OR_CLEAR}",
-    _S.REPLACED: f"node {{node}} was replaced by another machine, so this one is removed; {_JOIN_OR_CLEAR}",
+    _S.REPLACED: "node {node} was replaced by another machine, so this host is removed from the "
+    f"cluster; {_JOIN_OR_CLEAR}",
     _S.WIPED: f"this host was a node, and has lost {{state_dir}}; {_REPLACE}; if all nodes have lost their disks, "
     "run vsync restore FILE{option}, or without a backup vsync leave{option} and vsync init{option} once all old "
-    "nodes have been off for a lease and the keep time",
-    _S.REBUILT: "a node at {caller} is calling at {address}, so this host belongs to an existing cluster, and a "
-    f"second one could grant the same locks; {_REPLACE}; if that cluster is not wanted, stop its nodes first",
+    "nodes have been off for one lease period plus the keep time",
+    _S.REBUILT: "a node at {caller} is trying to reach {address}, so this host belongs to an existing cluster, "
+    f"and a second cluster could grant the same locks; {_REPLACE}; if the existing cluster is not wanted, "
+    "stop its nodes first",
     _S.CLONED: f"this host has a copy of the files of node {{node}}, which runs on another host; {_JOIN_OR_CLEAR}",
     _S.RENUMBERED: "this host does not have {address}, the address of node {node}; restore that address, or run "
     "vsync move --address ADDRESS{option}",
     _S.FOREIGN: "this host is a node of another cluster; run vsync leave{option} first",
-    _S.HAND_WRITTEN: "{config} has a cluster already; vsync adopt lets that one manage itself",
+    _S.HAND_WRITTEN: "{config} already defines a cluster; to make it a managed cluster, run vsync adopt",
 }
-_BY_HAND = "{config} lists the nodes by hand; run vsync stop{option}, then at a member "
+_BY_HAND = "{config} is a static configuration; run vsync stop{option}, then on a member run "
 _SPECIAL_REFUSALS = {
-    (_S.NEW, Command.DAEMON): "{config}: cannot be read: No such file or directory; give the right file with "
+    (_S.NEW, Command.DAEMON): "{config}: cannot be read: No such file or directory; specify the correct file with "
     "--config, or make this host a node with vsync join or vsync init",
     (_S.WIPED, Command.DAEMON): "no node is listed, and {state_dir} has no key store; if that is the wrong "
     "directory, set name under [node] or state_dir under [daemon]; if this node has lost its "
-    f"disk, {_REPLACE}; otherwise add a [[nodes]] table with id, name and address for each",
-    (_S.FOREIGN, Command.INIT): "this host is a node of cluster {cluster}; leave out --cluster, or run "
+    f"disk, {_REPLACE}; otherwise add a [[nodes]] table with id, name and address for each node",
+    (_S.FOREIGN, Command.INIT): "this host is a node of cluster {cluster}; omit --cluster, or run "
     "vsync leave{option} first",
-    (_S.HAND_WRITTEN, Command.RESTORE): "{config} lists nodes by hand; if their cluster is lost, delete [[nodes]] "
+    (
+        _S.HAND_WRITTEN,
+        Command.RESTORE,
+    ): "{config} is a static configuration; if its cluster is lost, delete [[nodes]] "
     "there, or run vsync leave --force{option}",
-    (_S.HAND_WRITTEN, Command.MOVE): _BY_HAND + "vsync nodes set {node} --address ADDRESS, and correct the files",
-    (_S.HAND_WRITTEN, Command.LEAVE): _BY_HAND + "vsync nodes remove {node}, and here vsync leave --force{option}",
+    (_S.HAND_WRITTEN, Command.MOVE): _BY_HAND
+    + "vsync nodes set {node} --address ADDRESS, and update all configuration files",
+    (_S.HAND_WRITTEN, Command.LEAVE): _BY_HAND
+    + "vsync nodes remove {node}, then on this host run vsync leave --force{option}",
 }
 
 

@@ -28,8 +28,8 @@ HINTS = {
     "other_key": "every node needs the same key file: compare the fingerprints (vsync keygen --show FILE)",
     "no_key_here": "set [cluster] key here, too",
     "no_key_there": "set [cluster] key there, too",
-    "files_differ": "make them alike",
-    "nodes_differ": "paste what vsync nodes export prints",
+    "files_differ": "make them identical",
+    "nodes_differ": "paste the output of vsync nodes export into the file",
     "corosync_veto": "run corosync-quorumtool there",
     "not_joined": "open the ports of each node between all hosts",
 }

@@ -65,7 +65,7 @@ def _host(facts: NodeFacts) -> list[list[str]]:
         ["Pauses", paused],
         ["Disk", disk["state"].replace("_", " ") + free],
         ["Open files", f"{files['open']:,} of {files['limit']:,}"],
-        *([["Drains", "it gives no new locks"]] if facts.get("drains") else []),
+        *([["Draining", "the node grants no new locks"]] if facts.get("drains") else []),
     ]
 
 

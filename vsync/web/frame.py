@@ -96,7 +96,7 @@ def _head(state: Row, width: int | None) -> list[Text]:
     cluster = state["cluster"]
     verdict = state["level"].upper(), f"bold reverse {COLOURS[state['level']]}"
     if state["gone"]:
-        age = f" What you see is {duration(boot_us() - state['taken_us'])} old." if cluster else ""
+        age = f" The data shown is {duration(boot_us() - state['taken_us'])} old." if cluster else ""
         return [Text.assemble(verdict, (f"  The daemon does not answer.{age}", "bold"))]
     members = f"{sum(node['member'] for node in cluster['nodes'])} of {len(cluster['nodes'])} members"
     view = f"{'Primary' if cluster['primary'] else 'NON-PRIMARY'} view for {cluster['since']}"
@@ -117,7 +117,7 @@ def _margin(margin: Row | None, width: int | None) -> list[Text]:
     if margin is None:
         return []
     nodes = f"{margin['nodes']} node{'' if margin['nodes'] == 1 else 's'}"
-    return _prose(f"May still fail: {nodes} ({margin['text']})", width, "" if margin["nodes"] else "yellow")
+    return _prose(f"Fault tolerance: {nodes} ({margin['text']})", width, "" if margin["nodes"] else "yellow")
 
 
 def _findings(findings: Sequence[Row], width: int | None) -> list[Text]:
@@ -152,7 +152,7 @@ def _waits(locks: Row, width: int | None) -> list[Text]:
         rows.append(("", (wait["waited"], wait["space"], wait["name"], wait["asked"], _program(wait), by)))
     result = _table(("WAITED", "SPACE", "NAME", "MODE", "PID/PROGRAM", "WAITS FOR"), rows, width)
     if missing := locks["total"] - len(rows):
-        result += _prose(f"({missing} more, {locks['hidden']} of them in closed lockspaces)", width, "dim")
+        result += _prose(f"({missing} more, {locks['hidden']} of them in restricted lockspaces)", width, "dim")
     return result
 
 

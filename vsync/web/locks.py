@@ -22,7 +22,7 @@ MAX_HOLDERS = 3  #: that are shown of one name
 ANSWER_S = 2.0
 SEARCH_S = 6.0  #: the daemon itself waits 5 s for other nodes
 OPEN_TO_ALL = 0o666
-NO_SPACE = "There is no such lockspace, or it is closed to this page."
+NO_SPACE = "There is no such lockspace, or this page has no permission to read it."
 
 InSpace = TypeVar("InSpace", Wait, NameRow)
 

@@ -33,7 +33,7 @@ def margin(status: Status) -> Margin | None:
     if policy == "manual":
         guests = status["services"].get("nodes", {}).get("manual", {}).get("not_named", ())
         named = [row["name"] for row in members if row["name"] not in guests]
-        return Margin(0, 0, named, "locks wait for every named node, until vsync view set leaves it out")
+        return Margin(0, 0, named, "if a listed node fails, locks wait until vsync view set excludes it")
     needed = [row["name"] for row in members if not _goes_on(status, members, [r for r in members if r is not row])]
     at_once = in_turn = 0
     while _goes_on(status, members, members[at_once + 1 :]):
@@ -44,9 +44,9 @@ def margin(status: Status) -> Margin | None:
     if needed:
         text = f"the quorum needs {'every member' if len(needed) == len(members) else ', '.join(needed)}"
     elif in_turn > at_once:
-        text = f"at once, or {in_turn} one after another"
+        text = f"simultaneously, or {in_turn} one after another"
     else:
-        text = "whichever it is" if at_once == 1 else "whichever they are"
+        text = "any member may fail" if at_once == 1 else f"any {at_once} members may fail"
     if at_once and policy in ("two_node", "none"):
         text += "; locks need STONITH, or unsafe = true"
     if at_once and "corosync" in status.get("transport", {}):

@@ -117,7 +117,7 @@ class Monitor:
 
 def _problem(error: Exception) -> Row:
     too_old = isinstance(error, RequestFailed) and error.code == "unknown_verb"
-    return {"problem": TOO_OLD if too_old else one_line(f"The locks are not known: {error}.")}
+    return {"problem": TOO_OLD if too_old else one_line(f"Cannot read the locks: {error}.")}
 
 
 def _escaped(value: Any) -> Any:

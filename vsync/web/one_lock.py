@@ -21,9 +21,9 @@ Nodes = Mapping[int, str]  #: names by id
 
 #: Events of the name itself. They explain the gaps in a history.
 _PLACES = {
-    "private": "{} manages the name alone",
-    "handover": "{} hands the name over",
-    "shared": "all nodes manage the name",
+    "private": "the name becomes private to {}",
+    "handover": "{} hands the name over to all nodes",
+    "shared": "the name becomes replicated",
     "free": "the name leaves the lock table",
 }
 
@@ -58,7 +58,7 @@ def who(nodes: Nodes, lock: Mapping[str, Any], program: str) -> Row:
     is_pin = (lock["node"], lock.get("mode"), lock.get("fence")) == (0, "NL", 0)
     if is_pin:
         return {"program": "periodic job", "pid": 0, "node": "no node (pinned)"}
-    label = (program or "?") + (" (ended)" if lock.get("orphan") else "")
+    label = (program or "?") + (" (exited)" if lock.get("orphan") else "")
     return {"program": label, "pid": lock["pid"], "node": node_name(nodes, lock["node"])}
 
 
@@ -81,7 +81,7 @@ def queue(nodes: Nodes, row: NameRow | None) -> Row:
 def _lock(nodes: Nodes, lock: LockRow, converting: bool) -> Row:
     """A lock that converts has only the time of its wait."""
     remarks = {
-        "waits for another mode": converting,
+        "waiting to convert": converting,
         "cached": lock["cached"],
         "kept": lock.get("kept"),
         f"one of {len(lock['together'])} names in a multi-lock": lock["together"],

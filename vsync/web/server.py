@@ -59,16 +59,16 @@ class PageServer(BoundedServer):
         if not self._is_own(host):
             return _refusal(421, "vsync web does not know this host name. Start it with --allow-host NAME.")
         if len(target) > MAX_PATH:
-            return _refusal(414, "The address is too long.")
+            return _refusal(414, "The URL is too long.")
         if path not in ("/state", "/names", "/lock"):
             return self._files.get(path) or _refusal(404, "There is no such page.")
         if self._secret and not hmac.compare_digest(secret.encode(), self._secret.encode()):
-            return _refusal(403, "Open the whole address that vsync web has printed.")
+            return _refusal(403, "Open the full URL that vsync web printed.")
         try:
             asked = dict(parse_qsl(fields))
             query = LockAddress.parse(asked.get("path", "")) if path == "/lock" else Query.parse(asked)
         except ValueError:
-            return _refusal(400, "This is no search of the page.")
+            return _refusal(400, "The query parameters are invalid.")
         answer = self._answers.state() if path == "/state" else self._answers.names(query)
         return 200, "application/json", json.dumps(answer, separators=(",", ":")).encode()
 

@@ -10,7 +10,7 @@ from tests.machines.rig import are_together, eventually
 REPAIR_S = 180
 IGNORED = advice.PAST | {"long_wait"}  #: the judge's programs wait for one lock on purpose
 
-_INVITE = re.compile(r"run (vsync invite(?: --replace \S+)?) at a member, and the line that it prints")
+_INVITE = re.compile(r"run (vsync invite(?: --replace \S+)?) on a member, then run the printed")
 _MOVE = re.compile(r"run (vsync move --address ADDRESS --dir [^\s;,]+)")
 _ON_OTHER_HOSTS = re.compile(r"Run this on every other host.*?: (vsync move .*)")
 _LEAVE = re.compile(r"run (vsync leave --dir [^\s;,]+)")

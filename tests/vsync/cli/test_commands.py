@@ -80,9 +80,9 @@ def test_bootstrap_is_not_needed_when_primary(url: str, capsys: pytest.CaptureFi
 
 def test_bootstrap_that_would_not_be_enough(minority: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["bootstrap", "--url", minority]) == 1
-    assert "that would not make this view primary: only 1 of 2 votes" in capsys.readouterr().err
+    assert "a bootstrap would not make this view primary: only 1 of 2 votes" in capsys.readouterr().err
     assert run(["status", "--url", minority]) == 3
-    assert "Quorum  no node here has been in this cluster yet" in capsys.readouterr().out
+    assert "Quorum  no node in this view has been in a primary view yet" in capsys.readouterr().out
 
 
 def test_override_asks_first(

@@ -86,15 +86,15 @@ def test_several_addresses_are_exported_as_a_list() -> None:
     ("words", "says"),
     [
         (["add", "beta", "127.0.0.1:7002", "--votes", "9"], "add it with --votes 0"),
-        (["add", "beta", "127.0.0.1"], "an address is host:port"),
-        (["add", "beta", "127.0.0.1:99999"], "an address is host:port"),
-        (["add", "alpha", "127.0.0.1:7002"], "the name alpha is another node's"),
-        (["add", "x", "127.0.0.1:7002", "--id", "1"], "node 1 belongs to the cluster already"),
+        (["add", "beta", "127.0.0.1"], "an address must be host:port"),
+        (["add", "beta", "127.0.0.1:99999"], "an address must be host:port"),
+        (["add", "alpha", "127.0.0.1:7002"], "the name alpha is used by another node"),
+        (["add", "x", "127.0.0.1:7002", "--id", "1"], "node 1 already belongs to the cluster"),
         (["add", "beta", "127.0.0.1:7002", "127.0.0.2:7002"], "every node needs the same number of addresses"),
-        (["remove", "beta", "--yes"], "there is no node 'beta': vsync nodes lists them"),
-        (["remove", "alpha", "--yes"], "a node cannot see the end of its own removal"),
+        (["remove", "beta", "--yes"], "there is no node 'beta': run vsync nodes to list the nodes"),
+        (["remove", "alpha", "--yes"], "a node cannot confirm its own removal"),
         (["set", "alpha", "--votes", "0"], "no node would have a vote"),
-        (["set", "alpha"], "node 1 is so already"),
+        (["set", "alpha"], "node 1 already has these values"),
         (["replace", "alpha"], "stop its vsyncd first"),
     ],
 )
@@ -162,8 +162,8 @@ def test_the_stored_nodes_go_before_the_file(tmp_path: Path, capsys: pytest.Capt
         printed = capsys.readouterr()
         assert "beta" not in printed.out
         assert printed.err == (
-            "vsync: this host's file: has node 2 (beta); the cluster's own word goes first; paste what vsync nodes "
-            "export prints\n"
+            "vsync: this host's file: has node 2 (beta); the cluster's node list takes precedence; "
+            "paste the output of vsync nodes export into the file\n"
         )
         assert run(["status", "--url", url]) == 0
         assert "Nodes   this host's file: has node 2 (beta)" in capsys.readouterr().out

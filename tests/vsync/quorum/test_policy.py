@@ -103,7 +103,7 @@ class TestMajority:
     def test_not_whose_configurations_differ(self) -> None:
         found = verdict(entry(1), entry(2), entry(3, quorum=TIE))
         assert not found.primary
-        assert found.why == "the [quorum] sections of these nodes differ: make them alike"
+        assert found.why == "the [quorum] sections of these nodes differ: make them identical"
 
 
 class TestMarks:
@@ -126,7 +126,7 @@ class TestMarks:
         found = verdict(*some((1, 2, 3), last_primary=0))
         assert not found.primary
         assert found.why == (
-            "no node here has been in this cluster yet: 2 more must come, or run vsync bootstrap"
+            "no node in this view has been in a primary view yet: 2 more must join, or run vsync bootstrap"
         )
         assert verdict(*some(range(1, 6), last_primary=0)).primary
 
@@ -154,7 +154,7 @@ class TestMarks:
         found = verdict(*some((1, 2, 3), last_primary=0), entry(4), entry(5))
         assert found.primary
         assert not found.chained
-        assert "all nodes are here, though only 2 of 5 votes" in found.why
+        assert "all nodes are present, but only 2 of 5 votes" in found.why
 
 
 class TestLineage:
@@ -163,7 +163,10 @@ class TestLineage:
     def test_two_of_them(self) -> None:
         found = verdict(*some((1, 2, 3)), entry(4, cluster_id=LINE + 1))
         assert not found.primary
-        assert found.why == "nodes of two lineages: one has the disk of another cluster"
+        assert (
+            found.why
+            == "the members come from different clusters: a node has the state directory of another cluster"
+        )
 
     def test_even_if_all_are_there(self) -> None:
         assert not verdict(*some((1, 2, 3, 4)), entry(5, cluster_id=LINE + 1)).primary
@@ -235,7 +238,7 @@ class TestTieBreaker:
 class TestWaitForAll:
     def test_after_a_start_of_all(self) -> None:
         waiting = some((1, 2, 3), quorum=WAIT, flags=MemberFlags.WAITING)
-        assert verdict(*waiting).why == "wait_for_all: all nodes must come together once after a start"
+        assert verdict(*waiting).why == "wait_for_all: after startup, all nodes must be members simultaneously once"
         assert not verdict(*waiting).primary
 
     def test_once_all_are_there(self) -> None:

@@ -165,9 +165,9 @@ def test_the_history_says_why_and_is_bounded():
 
     assert add([1], "") == "this node started"
     assert add([1, 1, 1], "another ring was found") == "host2, host3 joined"
-    assert add([1, 2], "a member left (node 3)") == "host3 said goodbye; host2 restarted"
-    assert add([1, 2], "token lost", (Member(2, 2),)) == "host2 joined again after a time apart"
-    assert add([1], "token lost") == "host2 left: not heard by all"
+    assert add([1, 2], "a member left (node 3)") == "host3 left gracefully; host2 restarted"
+    assert add([1, 2], "token lost", (Member(2, 2),)) == "host2 rejoined after a separation"
+    assert add([1], "token lost") == "host2 left: not heard by all members"
     for _ in range(VIEWS):
         assert add([1], "token lost") == "the ring's token was lost; the members are the same"
     assert len(history.rows(0)) == VIEWS

@@ -155,7 +155,7 @@ class TestAdd:
         c = Cluster()
         c.host(4, 1, 2, 3)
         c.until(lambda: c.core(4).view is not None and c.core(4).engine.peers.is_removed)
-        assert c.core(4).nodes.status()["remedy"].startswith("the cluster's nodes do not include this one: run")
+        assert c.core(4).nodes.status()["remedy"].startswith("this node is not in the cluster's node list: run")
         assert any("node 4 at 127.0.0.1:7004 is not in" in f["why"] and "run vsync nodes add" in f["why"]
                    for f in c.noted(1, "bad_frame"))  # fmt: skip
         c.does(1, "add", 4)
@@ -196,7 +196,7 @@ class TestAdd:
         c.stop(4)
         c.together(1, 2, 3)
         assert c.refused(1, "add", 5, name="x", addresses=["127.0.0.1:9"], votes=3).startswith(
-            "invalid: a new node has no vote before it has joined, and those that are present would have too few"
+            "invalid: a new node has no vote before it has joined, and the current members would have too few"
         )
         assert c.view(1).primary
 
@@ -261,7 +261,7 @@ class TestRemove:
         c.does(1, "remove", 2)  # it runs: one of two nodes alone could not do it
         assert c.node_list(1) == {1: 1}
         assert c.together(1).primary
-        assert c.refused(1, "remove", 1).startswith("invalid: a node cannot see the end of its own removal")
+        assert c.refused(1, "remove", 1).startswith("invalid: a node cannot confirm its own removal")
 
     def test_who_was_primary_goes_on_as_such(self) -> None:
         """Members of the view keep their lives: only the set has changed."""
@@ -338,7 +338,7 @@ class TestSet:
     def test_who_was_off_finds_those_who_have_moved(self) -> None:
         """All that 3 knows is outdated; the others know where it is."""
         c = Cluster(5)
-        assert "would be looked for where it is not" in c.refused(1, "set", 2, addresses=["127.0.0.1:1"])
+        assert "would be unreachable at the new address" in c.refused(1, "set", 2, addresses=["127.0.0.1:1"])
         c.stop(3)
         rest = (1, 2, 4, 5)
         c.together(*rest)
@@ -406,7 +406,7 @@ class TestOneAtATime:
         [
             ("paint", {}, "unknown_verb: nodes know ls, settings, add, remove, replace, set, configure"),
             ("remove", {"node": "nobody"}, "invalid: there is no node 'nobody'"),
-            ("set", {"node": 1, "votes": "two"}, "invalid: node and votes are numbers"),
+            ("set", {"node": 1, "votes": "two"}, "invalid: node and votes must be integers"),
             ("add", {"node": 9}, "invalid: node 9 needs an id"),
             ("remove", {"node": [1]}, "invalid: there is no node [1]"),
         ],

@@ -425,7 +425,7 @@ class TestC5:
             chain.restart(node, wiped=True)
         chain.together(1, 2, primary=False)
         view = chain.together(1, 2, 3, primary=True)
-        assert "what was held is lost" in chain.why(3)
+        assert "all held locks are lost" in chain.why(3)
         assert chain.stored(1).cluster_id == view.entries[3].cluster_id
         chain.end()
 
@@ -643,7 +643,7 @@ class TestPolicies:
         for node in (1, 2):
             chain.restart(node)
         chain.together(2, primary=False)
-        assert chain.why(2) == "wait_for_all: all nodes must come together once after a start"
+        assert chain.why(2) == "wait_for_all: after startup, all nodes must be members simultaneously once"
         chain.together(1, 2, primary=True)
         chain.restart(1)
         chain.together(1, primary=False)
@@ -661,7 +661,7 @@ class TestOperator:
     def test_a_new_cluster_begins_with_a_majority(self) -> None:
         chain = Chain(start=False)
         chain.together(1, 2, primary=False)
-        assert chain.why(1).endswith("1 more must come, or run vsync bootstrap")
+        assert chain.why(1).endswith("1 more must join, or run vsync bootstrap")
         chain.cluster[1].request(1, 0, "node", "bootstrap", {})
         chain.until(lambda: chain.view(1).primary and chain.view(2).primary)
         ring = str(chain.view(2).id)

@@ -70,7 +70,7 @@ def test_a_majority_that_nobody_knows() -> None:
     assert not node.primary
     answer = node.say()
     assert answer["code"] == "invalid"
-    assert answer["message"] == "that would not make this view primary: only 2 of 4 votes"
+    assert answer["message"] == "a bootstrap would not make this view primary: only 2 of 4 votes"
     assert node.noted("bootstrap") == []
 
 
@@ -109,7 +109,9 @@ def test_not_for_who_has_been_in_a_primary_view() -> None:
     assert not again.primary
     answer = again.say()
     assert answer["code"] == "invalid"
-    assert answer["message"].startswith("this node has been in a primary view, so others may go on without it")
+    assert answer["message"].startswith(
+        "this node has been in a primary view, so other nodes may be continuing without it"
+    )
     assert again.say(override=True) == {"needed": True}
     assert again.primary
 
@@ -120,11 +122,11 @@ def test_the_status_says_what_is_missing() -> None:
         "policy": "majority",
         "wait_for_all": False,
         "auto_tie_breaker": False,
-        "why": "no node here has been in this cluster yet: 2 more must come, or run vsync bootstrap",
+        "why": "no node in this view has been in a primary view yet: 2 more must join, or run vsync bootstrap",
         "problem": {
             "code": "not_begun",
-            "cause": "no node here has been in this cluster yet",
-            "hint": "2 more must come, or run vsync bootstrap",
+            "cause": "no node in this view has been in a primary view yet",
+            "hint": "2 more must join, or run vsync bootstrap",
         },
         "mark": None,
         "lineage": None,

@@ -71,7 +71,7 @@ class Group:
         if asked is None or not self.members or any(access.serves(asked) for access in self.carried):
             return ""
         has = f"with {min(self.carried)}" if self.carried else "and is open to all users"
-        return f"the group {self.name!r} exists {has}, so it cannot get {asked}"
+        return f"the group {self.name!r} exists {has}, so it cannot be given {asked}"
 
     def _count(self, process: Process, step: int) -> None:
         if process.data:

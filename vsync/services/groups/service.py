@@ -164,18 +164,19 @@ class GroupService(Service):
             return
         group = args.get("group")
         if not isinstance(group, str) or not 0 < len(group.encode()) <= NAME_LIMIT:
-            raise RequestFailed("invalid", f"a group name is 1..{NAME_LIMIT} bytes of text")
+            raise RequestFailed("invalid", f"a group name must be 1..{NAME_LIMIT} bytes of text")
         handler = self._verbs.get(verb)
         if handler is None:
             raise RequestFailed(
-                "unknown_verb", f"groups know ls, replicas, flush, {', '.join(self._verbs)}, not {verb!r}"
+                "unknown_verb",
+                f"the group service supports ls, replicas, flush, {', '.join(self._verbs)}, not {verb!r}",
             )
         if client := self.clients.by_session.get(session):
             handler(client, rid, group, args)
 
     def _request_join(self, client: Client, rid: int, group: str, args: Args) -> None:
         if group in client.memberships:
-            raise RequestFailed("exists", f"this session is a member of {group!r} already")
+            raise RequestFailed("exists", f"this session is already a member of {group!r}")
         access = self._checked_access(client.who, group, args.get("permissions"))
         data = self._checked_data(group, args.get("data"))
         self.clients.join(
@@ -187,9 +188,11 @@ class GroupService(Service):
         group, asked = self.table.get(name), None
         if permissions is not None:
             if type(permissions) is not int or not 0o600 <= permissions <= 0o777:
-                raise RequestFailed("invalid", "permissions are a number from 0o600 to 0o777, such as 0o660")
+                raise RequestFailed("invalid", "permissions must be a number from 0o600 to 0o777, such as 0o660")
             if self._service_of(name):
-                raise RequestFailed("denied", f"{name!r} belongs to a service: only the configuration can close it")
+                raise RequestFailed(
+                    "denied", f"{name!r} belongs to a service: only the configuration can restrict access to it"
+                )
             asked = None if self._rules.configured(name) else Access(who.uid, who.gid, permissions)
         if why := self._rules.refusal(who, USE, name, group.carried) or group.conflict(asked):
             raise RequestFailed("denied", why)
@@ -199,9 +202,11 @@ class GroupService(Service):
         if data is None:
             return None
         if not isinstance(data, bytes) or len(data) > DATA_LIMIT:
-            raise RequestFailed("invalid", f"a member's data is at most {DATA_LIMIT} bytes")
+            raise RequestFailed("invalid", f"a member's data must be at most {DATA_LIMIT} bytes")
         if self.table.get(group).data_size + self.clients.joining_data.get(group, 0) + len(data) > GROUP_DATA_LIMIT:
-            raise RequestFailed("too_many", f"the members of a group have at most {GROUP_DATA_LIMIT} bytes of data")
+            raise RequestFailed(
+                "too_many", f"the members of a group can have at most {GROUP_DATA_LIMIT} bytes of data in total"
+            )
         return data
 
     def _request_watch(self, client: Client, rid: int, group: str, args: Args) -> None:
@@ -225,7 +230,7 @@ class GroupService(Service):
     def _request_leave(self, client: Client, rid: int, group: str, args: Args) -> None:
         membership = _admitted(client, group)
         if membership.leave is not None:  # the first request must get its reply
-            raise RequestFailed("not_member", f"this session is leaving {group!r} already")
+            raise RequestFailed("not_member", f"this session is already leaving {group!r}")
         self.host.submit(encode(LEAVE, group, client.session, None))
         membership.leave = rid
         self.restarts.left(client.session, group, self._now)
@@ -242,7 +247,7 @@ class GroupService(Service):
             raise RequestFailed("invalid", "data must be bytes")
         safe = _safe(client, group, args)
         if (session, group) in self._parked:
-            raise Backpressure("earlier messages of this session wait for the ring's token")
+            raise Backpressure("earlier messages of this session are still waiting for the ring's token")
         if len(data) > MAX_MESSAGE:
             raise MessageTooLarge(f"message of {len(data)} bytes; the limit is {MAX_MESSAGE}")
         if args.get("wait"):
@@ -262,11 +267,11 @@ class GroupService(Service):
             raise RequestFailed("invalid", "batch must be a list of bytes, packed with msgpack")
         safe = _safe(client, group, args)
         if (session, group) in self._parked:
-            raise Backpressure("send the next batch when the last one is accepted")
+            raise Backpressure("send the next batch after the previous batch is accepted")
         if len(batch) > MAX_MESSAGE + BATCH_HEAD:
             raise MessageTooLarge(f"message of {len(batch) - BATCH_HEAD} bytes; the limit is {MAX_MESSAGE}")
         if (to := args.get("to")) is not None and not fits(to, PAIR):
-            raise RequestFailed("invalid", "to is the node and the session of a member")
+            raise RequestFailed("invalid", "'to' must be the node and the session of a member")
         payload = (
             encode(BATCH, group, session, batch) if to is None else encode(DIRECT, group, session, (*to, batch))
         )
@@ -276,7 +281,7 @@ class GroupService(Service):
     def _request_accepted(self, client: Client, rid: int, group: str, args: Args) -> None:
         """For a client that was interrupted, and does not know whether it has sent a batch."""
         if (client.session, group) in self._parked:
-            raise Backpressure("a batch of this session waits for the ring's token")
+            raise Backpressure("a batch of this session is still waiting for the ring's token")
         self.host.reply(client.session, rid, {})
 
     def _request_flush(self, session: int, rid: int) -> None:
@@ -284,7 +289,7 @@ class GroupService(Service):
             self.host.reply(session, rid, {})
             return
         if self.clients.unsent:
-            raise Backpressure("earlier messages wait for the ring's token")
+            raise Backpressure("earlier messages are still waiting for the ring's token")
         self.clients.flush(WaitingSend(session, rid, True, self.stream.ring.get("primary", False)))
 
     def _request_reconnects(self, client: Client, rid: int, group: str, args: Args) -> None:
@@ -341,7 +346,7 @@ class GroupService(Service):
 
         queue = f"listings of user {who.uid}".ljust(NAME_LIMIT + 1)  # no group has so long a name
         if len(self.backlog.queues.get(queue, ())) >= MAX_LISTINGS:
-            raise Backpressure(f"{MAX_LISTINGS} listings of this user wait already")
+            raise Backpressure(f"{MAX_LISTINGS} group listings of this user are already pending: try again later")
         self.backlog.add(queue, lambda _: collect(self.table, visible, after, most, done), now)
 
     def _service_of(self, group: str) -> Service | None:
@@ -420,5 +425,5 @@ def _safe(client: Client, group: str, args: Args) -> bool:
     _admitted(client, group)
     order = args.get("order", "agreed")
     if order not in ("agreed", "safe"):
-        raise RequestFailed("invalid", "order is 'agreed' or 'safe'")
+        raise RequestFailed("invalid", "order must be 'agreed' or 'safe'")
     return bool(order == "safe")

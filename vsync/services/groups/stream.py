@@ -50,7 +50,7 @@ from vsync.types import NO_RING, REPLICA_DATA, Member, View
 __all__ = ["Stream"]
 
 _NOT_SAFE = (
-    "the message was delivered here, but this node has been cut off: the members that it has lost may never get it"
+    "the message was delivered here, but this node is partitioned: the unreachable members may never receive it"
 )
 
 

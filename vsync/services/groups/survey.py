@@ -93,7 +93,9 @@ class Surveys:
         self._number += 1
         try:
             if sum(each.client.who.uid == client.who.uid for each in self._surveys.values()) >= MAX_SURVEYS:
-                raise Backpressure(f"{MAX_SURVEYS} surveys of this user are running already")
+                raise Backpressure(
+                    f"{MAX_SURVEYS} replica surveys of this user are already running: try again later"
+                )
             if rows:
                 self._send(self._number, list(rows))
         except Backpressure as error:
@@ -106,7 +108,7 @@ class Surveys:
     def report(self, session: int, group: str, data: object, now: int) -> None:
         """Take the report of a local member. Its first one shows that it answers questions."""
         if not isinstance(data, bytes) or len(data) > MAX_REPORT:
-            raise RequestFailed("invalid", f"a report is at most {MAX_REPORT} bytes")
+            raise RequestFailed("invalid", f"a report must be at most {MAX_REPORT} bytes")
         report = self._reports.setdefault(session, {}).setdefault(group, _Report(data))
         report.data, report.asked = data, False
         for question in self._questions:

@@ -8,7 +8,7 @@ export const PATHS = {
   fine: ["●", "hears"],
   degraded: ["◐", "has a link down to"],
   broken: ["✕", "does not hear"],
-  unknown: ["?", "has not said whether it hears"],
+  unknown: ["?", "has not reported whether it hears"],
 };
 
 export function showFindings(findings) {
@@ -33,11 +33,11 @@ function figures(cluster, locks) {
   return [
     ["Quorum", cluster.primary ? "Primary" : "None", cluster.votes, cluster.primary ? "ok" : "critical"],
     ["Members", `${members} of ${all}`, since, members < all ? "warning" : ""],
-    margin ? ["May still fail", count(margin.nodes, "node"), margin.text, margin.nodes ? "" : "warning"]
-      : ["May still fail", "–", "there is no quorum"],
+    margin ? ["Fault tolerance", count(margin.nodes, "node"), margin.text, margin.nodes ? "" : "warning"]
+      : ["Fault tolerance", "–", "there is no quorum"],
     ["Names", number(cluster.names), "locked or recently used"],
     ["Waiting requests", number(locks.total), locks.waits?.length ? `for up to ${locks.waits[0].waited}` : ""],
-    ["Grants a second", number(cluster.grants_per_s), "at this node"],
+    ["Grants per second", number(cluster.grants_per_s), "on this node"],
   ].map(([title, value, detail, tone = ""]) =>
     html("div", { class: tone }, html("dt", {}, title), html("dd", {}, html("strong", {}, value), small(detail))));
 }

@@ -23,29 +23,29 @@ export function showLock(lock, { cluster: { node: seenFrom }, locks }) {
   byId("why").hidden = !lock.waiting && lock.withheld.length === 0;
   byId("queue").hidden = !lock.held && !lock.waiting;
   show("reasons", reasons(lock, locks.waits ?? []));
-  show("holders", remarked(["Program", "Mode", "For", "Fence"], lock.holders.map((row) =>
-    [program(row), chip("ok", row.mode), row.since, fence(row), row.remark])) || none("Nobody."),
+  show("holders", remarked(["Program", "Mode", "Held for", "Fence"], lock.holders.map((row) =>
+    [program(row), chip("ok", row.mode), row.since, fence(row), row.remark])) || none("No holders."),
   more(lock.held, lock.holders));
-  show("waiters", remarked(["Program", "Place", "Wants", "Waited"], lock.waiters.map((row, index) => [
+  show("waiters", remarked(["Program", "Position", "Wants", "Waited"], lock.waiters.map((row, index) => [
     program(row), index + 1, chip("warning", row.asked), row.since,
     [row.mode && `holds ${row.mode}`, row.remark].filter(Boolean).join(", "),
-  ])) || none("Nobody waits."), more(lock.waiting, lock.waiters));
+  ])) || none("No requests are waiting."), more(lock.waiting, lock.waiters));
   show("events", remarked(["When", "Event", "Mode", "Program", "Fence"], lock.events.map((row) => [
     `${row.ago} ago`,
     ...row.place ? [small(row.place), null, null, null, null]
       : [chip(TONES[row.what] ?? "unknown", row.what), row.mode, program(row), fence(row), row.remark],
   ])));
-  show("events-note", lock.events.length === 0 ? `${seenFrom} remembers no event of this name.`
-    : `The last events that ${seenFrom} remembers. It sees none while another node manages the name alone.`);
+  show("events-note", lock.events.length === 0 ? `${seenFrom} has recorded no events for this name.`
+    : `The latest events recorded by ${seenFrom}. None are recorded while the name is private to another node.`);
 }
 
 function summary({ known, owner, held, waiting, holders }) {
-  if (!known) return `Only ${owner} knows the locks on this name, and it cannot be asked.`;
+  if (!known) return `Only ${owner} knows the locks on this name, and it cannot be queried.`;
   if (!held && !waiting) return "Nobody holds this name or waits for it.";
   const modes = [...new Set(holders.map((row) => row.mode))].join(", ");
   return [
     chip(held ? "ok" : "unknown", held ? `${count(held, "holder")}: ${modes}` : "no holder"),
-    chip(waiting ? "warning" : "unknown", waiting ? `${number(waiting)} waiting` : "nobody waits"),
+    chip(waiting ? "warning" : "unknown", waiting ? `${number(waiting)} waiting` : "no waiters"),
   ];
 }
 
@@ -55,7 +55,7 @@ function reasons({ withheld, blockers, behind }, waits) {
     blockers.length > 0 && html("ul", {}, blockers.map((who) => blocker(who, waits))),
     behind && html("p", {}, "Some requests wait only for earlier ones in the queue."),
   ].filter(Boolean);
-  return found.length > 0 ? found : none("This node knows of no lock that is in the way.");
+  return found.length > 0 ? found : none("This node knows of no conflicting lock.");
 }
 
 // The daemon follows the thread that owns a lock. The graph shows whole programs, so their other waits are named.
@@ -65,9 +65,9 @@ function blocker(who, waits) {
   const beside = waits.filter((each) => ["node", "pid", "program"].every((key) => each[key] === who[key]));
   const then = who.then.length > 0 ? who.then.map((row) => wait(row, waits))
     : beside.slice(0, MAX_BESIDE).map((row) =>
-      html("li", {}, `and another thread or task of it has waited ${row.waited} for `, wanted(row)));
+      html("li", {}, `and another of its threads or tasks has waited ${row.waited} for `, wanted(row)));
   return html("li", {}, program(who), holds,
-    then.length > 0 ? html("ul", {}, then) : who.mode && [" and ", html("b", {}, "waits for no lock")]);
+    then.length > 0 ? html("ul", {}, then) : who.mode && [" and ", html("b", {}, "is not waiting for a lock")]);
 }
 
 const wanted = (row) => [
@@ -75,7 +75,7 @@ const wanted = (row) => [
 ];
 
 function wait(row, waits) {
-  if (row.closed) return html("li", {}, "and waits in a closed lockspace");
+  if (row.closed) return html("li", {}, "and waits in a restricted lockspace");
   return html("li", {}, `and has waited ${row.waited} for `, wanted(row),
     row.cycle ? [" ", chip("critical", "a cycle")] : row.again && small(" (see above)"),
     row.by.length > 0 && html("ul", {}, row.by.map((who) => blocker(who, waits)),

@@ -35,16 +35,16 @@ function remarks({ waits, total, hidden, graph: { drawn, arrows } }) {
   return [
     total === 0 && "No request waits for another lock.",
     arrows.some((each) => each.cycle) && "Red arrows form a cycle: a deadlock, unless another thread releases a lock.",
-    drawn < waits.length && `The graph has ${drawn} of ${number(total)} requests.`,
-    waits.length + hidden < total && `The table has the ${waits.length} longest waits of ${number(total)}.`,
-    hidden > 0 && `Not shown: ${count(hidden, "request")} in closed lockspaces.`,
+    drawn < waits.length && `The graph shows ${drawn} of ${number(total)} requests.`,
+    waits.length + hidden < total && `The table shows the ${waits.length} longest waits of ${number(total)}.`,
+    hidden > 0 && `Not shown: ${count(hidden, "request")} in restricted lockspaces.`,
   ];
 }
 
 export function showNames(names) {
-  show("names", table(["Name", "Lockspace", "Mode", "Held by", "For", "Waiting", "Fence"], names.map((row) => [
+  show("names", table(["Name", "Lockspace", "Mode", "Held by", "Held for", "Waiting", "Fence"], names.map((row) => [
     lockLink(row), code(row.space), row.mode && chip("ok", row.mode),
-    row.known ? programs(row.holders, row.others) : small("not known: its node cannot be asked"),
+    row.known ? programs(row.holders, row.others) : small("unknown: its node cannot be queried"),
     row.held, row.waiters ? chip("warning", number(row.waiters)) : null, row.fence && small(row.fence),
   ])));
 }
@@ -59,7 +59,7 @@ function graph({ boxes, arrows }) {
   }));
   const width = Math.max(...placed.map(({ x }) => x)) + WIDTH + 10;
   const height = Math.max(...placed.map(({ y }) => y)) + 36;
-  return svg("svg", { width, height, role: "group", "aria-label": "The waits of the following table" },
+  return svg("svg", { width, height, role: "group", "aria-label": "Graph of the waits in the following table" },
     arrows.map((each) => (upright ? arrowUp : arrow)(placed[each.from], placed[each.to], each)), placed.map(box));
 }
 

@@ -13,7 +13,7 @@ export function showNode(name, node, { cluster, locks }) {
   show("heading", node ? [name, " ", small(`node ${node.id}`)] : "No such node");
   if (!node) {
     const names = cluster.nodes.map((each) => each.name).join(", ");
-    show("summary", `It was removed, or has never been in this cluster. The nodes are ${names}.`);
+    show("summary", `This node was removed, or has never been in this cluster. The nodes are ${names}.`);
     return;
   }
   show("summary", chip(toneOf(node), node.state), " ", node.why);
@@ -27,9 +27,9 @@ export function showNode(name, node, { cluster, locks }) {
   ])) || small("There is no other node."));
   const named = (each) => ({ ...each, text: each.text.replace("this node", () => cluster.node) });
   const views = cluster.history.filter((each) => node.local || each.changed.includes(node.id));
-  show("node-history", views.length > 0 ? views.map(named).map(view) : html("li", {}, small("None lately.")));
+  show("node-history", views.length > 0 ? views.map(named).map(view) : html("li", {}, small("None recently.")));
   const waits = (locks.waits ?? []).filter((wait) => [wait, ...wait.by].some((who) => who.node === name));
-  const some = locks.total > locks.waits?.length ? ` among the ${locks.waits.length} that this page has` : "";
+  const some = locks.total > locks.waits?.length ? ` among the ${locks.waits.length} waits loaded` : "";
   show("node-waits", waitsTable(waits));
   show("node-waits-note", locks.problem ?? (waits.length === 0 ? `None${some}.` : some && `Only those${some}.`));
 }
@@ -37,7 +37,7 @@ export function showNode(name, node, { cluster, locks }) {
 function facts(node, { margin, node: seenFrom }) {
   const links = node.links.map((link) =>
     html("div", {}, chip(link.up ? "ok" : "critical", link.text), small(link.detail)));
-  const fails = margin?.needed.includes(node.name) ? chip("warning", "the quorum is lost") : "the quorum stays";
+  const fails = margin?.needed.includes(node.name) ? chip("warning", "the quorum is lost") : "the quorum is retained";
   return [
     ["Address", node.address],
     ["Votes", String(node.votes)],

@@ -10,8 +10,8 @@ import { showNode } from "./node.js";
 const POLL_MS = 1000, SOON_MS = 250, OLD_MS = 5000, PATIENCE_MS = 10000;
 const VERDICTS = { ok: "OK", warning: "Warning", critical: "Critical", unknown: "Unknown" };
 const NO_SERVER = "vsync web does not answer. The page keeps trying.";
-const NO_SECRET = "The secret is missing or wrong. Open the whole address that vsync web has printed.";
-const NO_VIEW = "This address names no lock and no node.";
+const NO_SECRET = "The secret is missing or wrong. Open the full URL that vsync web printed.";
+const NO_VIEW = "This URL does not refer to a lock or a node.";
 
 let here = place(); // the view that is open
 const visited = new Map(); // search and scrolling of the views that were left
@@ -113,12 +113,12 @@ async function refreshNames() {
 }
 
 function namesNote() {
-  if (!found) return state?.gone || failure ? "The search waits for the daemon." : "Searching…";
+  if (!found) return state?.gone || failure ? "The search is waiting for the daemon." : "Searching…";
   const age = Date.now() - found.taken;
   return found.problem ?? found.missing ?? [
     `${count(found.names.length, "name")}${pages.length || found.next ? ` on page ${pages.length + 1}` : ""}.`,
-    found.next && "The search goes on with Next.",
-    (state.public || found.closed > 0) && "Closed lockspaces are left out.",
+    found.next && "Select Next to continue the search.",
+    (state.public || found.closed > 0) && "Restricted lockspaces are not shown.",
     age > OLD_MS && `This list is ${duration(age)} old.`,
   ].filter(Boolean).join(" ");
 }
@@ -127,12 +127,12 @@ function whyOld() {
   if (paused) return "Paused.";
   if (failure || !state) return failure;
   if (state.gone) return "The daemon does not answer. The page keeps trying.";
-  return Date.now() - state.taken > OLD_MS ? "No news from vsync web." : "";
+  return Date.now() - state.taken > OLD_MS ? "No updates from vsync web." : "";
 }
 
 function whyLockIsOld() {
   if (!lock?.events || document.hidden) return "";
-  return lockProblem || (Date.now() - lock.taken > OLD_MS ? "This view waits for its turn at the daemon." : "");
+  return lockProblem || (Date.now() - lock.taken > OLD_MS ? "The update is queued behind other queries." : "");
 }
 
 function showFreshness() {
@@ -141,7 +141,7 @@ function showFreshness() {
   const notice = reason || whyLockIsOld(), taken = lock?.events ? lock.taken : state?.taken;
   byId("notice").hidden = !notice;
   show("reason", notice);
-  show("age", notice && state?.cluster ? `What you see is ${duration(Date.now() - taken)} old.` : "");
+  show("age", notice && state?.cluster ? `The data shown is ${duration(Date.now() - taken)} old.` : "");
   show("verdict", chip(level, VERDICTS[level]));
   show("names-note", namesNote());
   byId("data").classList.toggle("old", Boolean(notice || lockProblem) && !paused);
