@@ -96,8 +96,8 @@ TABLE = {
     (state, command): action for state, row in _ROWS.items() for command, action in zip(Command, row, strict=True)
 }
 
-_INVITE = "run vsync invite on a member, then run the printed line on this host"
-_REPLACE = "run vsync invite --replace {node} on a member, then run the printed line on this host"
+_INVITE = "run vsync invite on a member, then run the printed command on this host"
+_REPLACE = "run vsync invite --replace {node} on a member, then run the printed command on this host"
 _JOIN_OR_CLEAR = f"to join as a new node, {_INVITE}; to delete its files, run vsync leave{{option}}"
 _IS_A_NODE = "this host is already node {node} of cluster {cluster}; run vsync leave{option} first"
 
@@ -134,11 +134,8 @@ _SPECIAL_REFUSALS = {
     f"disk, {_REPLACE}; otherwise add a [[nodes]] table with id, name and address for each node",
     (_S.FOREIGN, Command.INIT): "this host is a node of cluster {cluster}; omit --cluster, or run "
     "vsync leave{option} first",
-    (
-        _S.HAND_WRITTEN,
-        Command.RESTORE,
-    ): "{config} is a static configuration; if its cluster is lost, delete [[nodes]] "
-    "there, or run vsync leave --force{option}",
+    (_S.HAND_WRITTEN, Command.RESTORE): "{config} is a static configuration; if its cluster is lost, "
+    "delete [[nodes]] there, or run vsync leave --force{option}",
     (_S.HAND_WRITTEN, Command.MOVE): _BY_HAND
     + "vsync nodes set {node} --address ADDRESS, and update all configuration files",
     (_S.HAND_WRITTEN, Command.LEAVE): _BY_HAND
