@@ -24,9 +24,10 @@ def test_faults_at_random_with_answers_at_delivery(tmp_path: Path, keep: int) ->
     """Five nodes; short timers, so that there is more trouble in less time."""
     with Storm(Plan(seed=23, nodes=5, fast=True, stable=False, keep_leases=keep), short(tmp_path)) as storm:
         storm.blow(effort(35, 60))
+        while storm.counts.total() <= effort(3, 5):  # a slow machine needs more time for that many faults
+            storm.blow(1)
         verdict = storm.finish()
     assert verdict.good, f"{verdict.report()}\nevidence: {tmp_path}"
-    assert sum(storm.counts.values()) > effort(3, 5)
 
 
 @pytest.mark.parametrize("nodes", [1, 2, 3])
