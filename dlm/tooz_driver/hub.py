@@ -96,7 +96,7 @@ class Hub:
             self._calls.remove(call)
         except ValueError:
             return
-        raise ToozError("this coordinator's thread runs no green threads; create it in the main thread")
+        raise ToozError("this coordinator's thread runs no eventlet or gevent hub; create it in the main thread")
 
     def _listen(self) -> None:
         self._pid, self._calls = os.getpid(), deque()

@@ -42,7 +42,7 @@ def _drain(service: LockNode, session: int, rid: int, args: Args) -> None:
         service.drain.switch(on, caller_text(service.host, who))
         service.kept.tell(on)
     elif on is not None:
-        raise arguments.BadArgument("on must be true, false or nil")
+        raise arguments.BadArgument("the argument 'on' must be true, false or omitted")
     service.drain.report(session, rid)
 
 

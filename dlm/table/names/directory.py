@@ -152,5 +152,5 @@ class DirectoryEntry:
             entry.resource = Resource.decode(row[7], context, now, row[0])
             entry.resource.run_node, entry.resource.run = row[4], row[5]
         elif row[4] or row[5]:
-            raise ValueError("only shared names count runs")
+            raise ValueError("corrupt lock table entry: a name that is not replicated has a usage counter")
         return entry
