@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import argparse
 import ast
+import gc
 import sys
 from collections.abc import Iterator, Sequence
 from functools import cache
+from importlib import import_module
 from pathlib import Path
-from types import CodeType, FrameType
+from types import CodeType, FunctionType
 from typing import Any
 
 import dlm
@@ -28,7 +30,6 @@ GOAL = 0.95
 Place = tuple[str, int]  #: a file and a line
 
 _ROOT = Path(dlm.__file__).parent
-_open_lines: dict[CodeType, set[int]] = {}  # of this process: the lines of each function that have not run yet
 
 
 @cache
@@ -57,31 +58,54 @@ def _makes_code(statement: ast.stmt) -> bool:
     return not isinstance(statement, ast.Nonlocal | ast.Global)
 
 
-def _newly_reached(seed: int) -> set[Place]:
-    """Run a seed, and return the statements that this process has reached for the first time."""
-    known, reached = statements(), set()
+class _AddProbes(ast.NodeTransformer):
+    """Puts ``_reached_lines.add(LINE)`` before each statement that counts."""
 
-    def line(frame: FrameType, event: str, arg: Any) -> Any:
-        lines = _open_lines[frame.f_code]
-        if event == "line" and frame.f_lineno in lines:
-            lines.remove(frame.f_lineno)
-            reached.add(known[frame.f_code.co_filename, frame.f_lineno])
-        return line
+    def __init__(self, tree: ast.AST) -> None:
+        self._counted = set(_in_functions(tree, False))
 
-    def call(frame: FrameType, event: str, arg: Any) -> Any:
-        code = frame.f_code
-        if (lines := _open_lines.get(code)) is None:
-            own = {number for _, _, number in code.co_lines() if number and (code.co_filename, number) in known}
-            lines = _open_lines[code] = own
-        return line if lines else None  # a function whose lines have all run costs little
+    def visit(self, node: ast.AST) -> Any:
+        self.generic_visit(node)
+        if not isinstance(node, ast.stmt) or node not in self._counted:
+            return node
+        probe = ast.parse(f"_reached_lines.add({node.lineno})").body[0]
+        return [ast.increment_lineno(probe, node.lineno - 1), node]
 
-    before = sys.gettrace()
-    sys.settrace(call)
-    try:
-        run_seed(seed)
-    finally:
-        sys.settrace(before)
+
+def _nested(code: CodeType) -> Iterator[CodeType]:
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield constant
+            yield from _nested(constant)
+
+
+@cache
+def _add_probes() -> dict[str, set[int]]:
+    """Make the functions of this process record their statements, and return the reached lines of each file.
+
+    ``sys.settrace`` would be simpler, but makes a seed several times slower.
+    """
+    reached: dict[str, set[int]] = {file: set() for file, _ in statements()}
+    probed = {}
+    for file, lines in reached.items():
+        parts = Path(file).relative_to(_ROOT.parent).with_suffix("").parts
+        vars(import_module(".".join(parts).removesuffix(".__init__")))["_reached_lines"] = lines
+        tree = ast.parse(Path(file).read_text(encoding="utf-8"))
+        for code in _nested(compile(_AddProbes(tree).visit(tree), file, "exec", dont_inherit=True)):
+            probed[file, code.co_qualname, code.co_firstlineno] = code
+    for function in gc.get_objects():
+        if type(function) is FunctionType and (code := function.__code__).co_name != "<lambda>":
+            function.__code__ = probed.get((code.co_filename, code.co_qualname, code.co_firstlineno), code)
     return reached
+
+
+def _reached_by(seed: int) -> set[Place]:
+    """Run a seed, and return the statements that it reaches."""
+    reached = _add_probes()
+    for lines in reached.values():
+        lines.clear()
+    run_seed(seed)
+    return {(file, line) for file, lines in reached.items() for line in lines}
 
 
 def unreached(seeds: Sequence[int], jobs: int = 1, enough: float = 1.0) -> tuple[list[Place], int]:
@@ -89,10 +113,9 @@ def unreached(seeds: Sequence[int], jobs: int = 1, enough: float = 1.0) -> tuple
 
     It leaves out the rest of the seeds when the share ``enough`` is reached.
     """
-    _open_lines.clear()
     every = set(statements().values())
     left = set(every)
-    for reached in spread(_newly_reached, seeds, jobs):
+    for reached in spread(_reached_by, seeds, jobs):
         left -= reached
         if len(left) <= (1 - enough) * len(every):
             break
