@@ -69,6 +69,10 @@ class Stage(NetnsCluster):
 
     def __init__(self, incident, ending, nodes=3, links=1, **settings):
         super().__init__(nodes=nodes, links=links, prefix=f"i{os.getpid()}n", net="10.0", **settings)
+        for node in self.nodes:  # the manual shows the default port
+            node.addresses = tuple(address.replace(":7400", ":7410") for address in node.addresses)
+        for node in self.nodes:
+            self._configure(node)
         self.incident, self.ending = incident, ending
         self.programs = {}  #: Python code that a node runs instead of the plain daemon
         self._own_folder = False  # file systems in it are unmounted first
@@ -125,7 +129,7 @@ class Stage(NetnsCluster):
         self.restart(host)
 
     def output(self, host, line):
-        """Return what a command prints on this host, with the paths and the port of an installed node."""
+        """Return what a command prints on this host, with the paths of an installed node."""
         program, *arguments = line.split()
         if program == "journalctl":
             text = "\n".join(self[host].log.read_text().splitlines()[-int(arguments[-1]) :])
@@ -140,7 +144,7 @@ class Stage(NetnsCluster):
             if arguments[0] == "check" and "--json" not in arguments:
                 assert text.startswith(f"{Level(code).name}: ")
                 assert max(map(len, text.splitlines()[1:]), default=0) <= 80, text
-        text = text.replace(str(self[host].socket), "/run/vsync/vsyncd.sock").replace(":7400", ":7410")
+        text = text.replace(str(self[host].socket), "/run/vsync/vsyncd.sock")
         return text.replace(str(self.folder), "/var/lib/vsync")
 
     def as_on_the_page(self):

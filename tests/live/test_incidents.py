@@ -27,7 +27,7 @@ from vsync.transport.cluster_key import create_key_file
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
-LISTENER = "import signal, socket; s = socket.create_server(('{}', 7400)); print(1, flush=True); signal.pause()"
+LISTENER = "import signal, socket; s = socket.create_server(('{}', 7410)); print(1, flush=True); signal.pause()"
 CLOCK_AHEAD = """
 import runpy, time
 true_ns = time.time_ns
