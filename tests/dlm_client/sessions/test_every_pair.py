@@ -9,7 +9,6 @@ Kept locks add the keeper, the reader and a move to another session. Those trial
 import contextlib
 import inspect
 import sys
-from pathlib import Path
 from random import Random
 
 import pytest
@@ -56,7 +55,7 @@ def traced(stage, name, at_line):
         if frame.f_code.co_filename not in SHARED:
             return None
         if event == "line":
-            at_line(f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno}")
+            at_line(f"{frame.f_code.co_filename.rpartition('/')[2]}:{frame.f_lineno}")
         return trace
 
     before = sys.gettrace()
