@@ -307,6 +307,6 @@ def test_files_that_say_what_is_not_in_force(stage):
         named(host, "vsync status", "quorum.policy = last_man_standing", "timing.token_ms = 1500")
     until(lambda: "quorum.policy" in stage.read("c.log"), "c is told", PATIENCE_S)
     assert "there is no agent for" in run("vsync.daemon", "--check-config", "-c", stage["c"].config).stdout
-    named("c", "vsync check", "file says fencing = true remedy dlm space set default --fencing")
+    named("c", "vsync check", "configuration says fencing = true remedy dlm space set default --fencing")
     stage.output("a", "dlm space set default --fencing")
     named("c", "vsync check", "requires STONITH, but there is no agent for a, b", "remedy add [dlm.fencing.NODE]")

@@ -39,7 +39,7 @@ def test_ring_port_closed_at_a_joiner(rig, transport):
     assert b.join(a.invite(), "--wait 3").code
     diagnosed(b, "not_joined", "critical", "has not reached the members")
     assert "bootstrap" not in b.run("vsync check; vsync status").said + b.log()
-    found = diagnosed(a, "ring_port_closed", "warning", "b runs")
+    found = diagnosed(a, "ring_port_closed", "warning", "b is running")
     assert ("UDP ports 7410 and 7411" if transport == "udp" else "TCP port 7410") in found["remedy"]
     follow(a, found, hands={"open_port": open_firewall})
     healthy([a, b])
@@ -122,7 +122,7 @@ def test_a_quorum_that_rests_on_an_override(rig):
 def test_an_override_beside_a_running_majority_is_a_second_primary(rig):
     a, b, c = rig.cluster()
     a.firewall("tcp dport 7410", "tcp sport 7410")
-    diagnosed(a, "ring_port_closed", "warning", "b runs")
+    diagnosed(a, "ring_port_closed", "warning", "b is running")
     assert not steps_of(diagnosed(a, "no_quorum", "critical", "1 of 3"), "gone")
     override(a)
     diagnosed(a, "second_primary", "critical", "two primary views")

@@ -404,7 +404,11 @@ class TestOneAtATime:
     @pytest.mark.parametrize(
         ("kind", "what", "text"),
         [
-            ("paint", {}, "unknown_verb: nodes know ls, settings, add, remove, replace, set, configure"),
+            (
+                "paint",
+                {},
+                "unknown_verb: the nodes service supports ls, settings, add, remove, replace, set, configure",
+            ),
             ("remove", {"node": "nobody"}, "invalid: there is no node 'nobody'"),
             ("set", {"node": 1, "votes": "two"}, "invalid: node and votes must be integers"),
             ("add", {"node": 9}, "invalid: node 9 needs an id"),
