@@ -188,4 +188,4 @@ def test_random_words_cuts_and_restarts_break_no_rule():
 def test_the_lock_checkers_alone_notice_words_without_a_majority(monkeypatch):
     monkeypatch.setattr(QuorumRules, "on_viewed", lambda self, event: None)
     with Mutant("any word counts", "manual", (manual.judge, "if margin > 0:", "if voters:")).alive():
-        assert any(random_run(seed)[0].rule == "GRANT-Q2" for seed in (48, *range(3, 60)))
+        assert any(random_run(seed)[0].rule == "GRANT-Q2" for seed in (31, *range(3, 60)))
