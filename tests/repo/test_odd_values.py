@@ -119,7 +119,7 @@ def test_a_name_that_begins_with_a_dash(running, capsys):
     assert (options.name, options.command, options.wait_s) == ("-x", ("ls", "--", "-l"), 1)
     with pytest.raises(SystemExit):
         parse(["-job", "--", "ls"])
-    assert "If a name begins with -" in capsys.readouterr().err
+    assert "a name that begins with -" in capsys.readouterr().err
     assert dlm.cli.main(["-u", url, "show", "-x"]) == 2
     assert "after --" in capsys.readouterr().err
     with dlm.Client(node) as locks, locks.lock("-x", timeout=MAX_SECONDS):

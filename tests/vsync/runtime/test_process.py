@@ -174,7 +174,7 @@ def test_what_cannot_be_in_another_process() -> None:
 
 def test_no_python_to_start(monkeypatch: pytest.MonkeyPatch, folders: Path) -> None:
     monkeypatch.setattr(sys, "executable", "/no/such/python")
-    with pytest.raises(vsync.VsyncError, match="/no/such/python cannot be started"):
+    with pytest.raises(vsync.VsyncError, match=r"/no/such/python\) cannot be started"):
         vsync.Node(config=configs()[0], process=True).start()
     monkeypatch.setattr(sys, "executable", "/bin/false")
     with pytest.raises(vsync.VsyncError, match="exited with code 1 during startup"):
