@@ -1,5 +1,4 @@
-"""What happens to the files of a running daemon: other nodes' checks tell of it, and a deleted socket comes back.
-"""
+"""Checks at other nodes report changes to the files of a running daemon, and a deleted socket comes back."""
 
 import contextlib
 import re
@@ -110,6 +109,6 @@ def test_a_crash_that_nobody_has_seen_is_named_and_a_restart_is_not():
 
 @pytest.mark.parametrize("name", ["a", "nobody"])
 def test_a_file_that_names_another_node_is_a_warning(cluster, name):
-    with edited(cluster, lambda text: re.sub(r'(\[node\]\n)\w+ = .*', rf'\1name = "{name}"', text)):
+    with edited(cluster, lambda text: re.sub(r"(\[node\]\n)\w+ = .*", rf'\1name = "{name}"', text)):
         (cause,) = until(lambda: causes(cluster))
         assert cause.startswith("b would fail to restart")

@@ -224,7 +224,7 @@ RULES: tuple[tuple[tuple[str, ...], Callable[[_Case], object], str], ...] = (
     (("add", "replace", "set"), lambda c: len(set(c.new.addresses)) == len(c.new.addresses),
      "an address is given twice; each link needs its own"),
     (("add", "replace", "set"), _same_links,
-     "every node needs the same number of addresses, in the same link order: this cluster uses {links}"),
+     "every node needs the same number of addresses, in the same link order; they would have {links}"),
     (("add", "replace", "set"), lambda c: 0 <= c.new.votes <= MAX_VOTES, "votes must be between 0 and 1000"),
     (("add_link", "move"), _all_differ, "an address would be used twice; each node needs its own on each link"),
     (("move",), lambda c: c.situation.all_apply_moves,

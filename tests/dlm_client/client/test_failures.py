@@ -136,7 +136,9 @@ class TestCommands:
         assert daemon.last("recovered") == {"space": "web", "node": node}
         assert "space_create" not in daemon.verbs()
 
-    @pytest.mark.parametrize(("word", "said"), [("z", "there are a, b, c"), ("0", "from 1 to"), ("9" * 30, "id")])
+    @pytest.mark.parametrize(
+        ("word", "said"), [("z", "the nodes are a, b, c"), ("0", "from 1 to"), ("9" * 30, "id")]
+    )
     def test_recovered_of_no_node(self, daemon: Any, capsys: Any, word: str, said: str) -> None:
         assert main(["recovered", "web", word]) == 2
         assert said in capsys.readouterr().err

@@ -91,8 +91,8 @@ def test_the_id_of_a_removed_node_is_not_used_again() -> None:
         ({}, {"cluster": "name", "was": 7}, "as a node that is not in the cluster"),
         ({}, {"addresses": []}, "one --address for each network"),
         ({}, {"addresses": ["a:1", "b:1"]}, "one --address for each network"),
-        ({}, {"name": "n3"}, "has a node n3 already"),
-        ({"replaces": 3}, {"name": "n2"}, "has a node n2 already"),
+        ({}, {"name": "n3"}, "already has a node n3"),
+        ({"replaces": 3}, {"name": "n2"}, "already has a node n2"),
         ({}, {"addresses": ["10.0.0.3:7410"]}, "10.0.0.3:7410 is the address of node n3"),
     ],
 )

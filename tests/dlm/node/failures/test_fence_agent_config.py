@@ -86,10 +86,10 @@ def test_the_name_of_the_node_does_not_override_the_plug() -> None:
         ({"agent": "x", "timeout_s": 0}, r"\[dlm.fencing.b\] timeout_s: 0 is not between"),
         ({"agent": "x", "retries": -1}, r"\[dlm.fencing.b\] retries: -1 is not between"),
         ({"agent": "x", "delay_s": "1"}, r"\[dlm.fencing.b\] delay_s: must be a number \(seconds\)"),
-        ({"agent": "x", "options": {"a b": 1}}, r"\[dlm.fencing.b.options\] a b: is no key"),
+        ({"agent": "x", "options": {"a b": 1}}, r"\[dlm.fencing.b.options\] a b: is not a valid option name"),
         ({"agent": "x", "options": {"action": "off"}}, r"\[dlm.fencing.b.options\] action: .* next to `options`"),
         ({"agent": "x", "options": {"passwd": "hunter\n2"}}, r"\[dlm.fencing.b.options\] passwd: must be one line"),
-        ({"agent": "x", "options": {"passwd": ["hunter2"]}}, r"\[dlm.fencing.b.options\] passwd: must be a text"),
+        ({"agent": "x", "options": {"passwd": ["hunter2"]}}, r"\[dlm.fencing.b.options\] passwd: must be a string"),
         ({"agent": "x", "options": "passwd=hunter2"}, r"\[dlm.fencing.b\] options: must be a table"),
     ],
 )

@@ -73,7 +73,7 @@ def test_tables_stay_equal_when_files_differ():
     assert done(bus, 1, "space_create", user(bus, 1, BOB), space="web") == "permission"
     notices = [node.service.status()["notice"] for node in bus.alive()]
     assert notices[:2] == ["", ""]
-    assert f"file says owner = {BOB}" in notices[2]
+    assert f"configuration says owner = {BOB}" in notices[2]
 
 
 def test_a_release_brings_a_new_file_into_force():
