@@ -36,7 +36,6 @@ ENV = {
     "container": "bwrap",
     "SYSTEMD_UNIT_PATH": "/etc/systemd/system:/usr/local/lib/systemd/system",
     "SYSTEMD_GENERATOR_PATH": "/etc/none",
-    "PYTHONPYCACHEPREFIX": "/var/cache/python",
 }
 
 
