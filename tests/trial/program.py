@@ -1,0 +1,121 @@
+"""An application with one thread for each task. It runs on the last release's library and on the current one."""
+
+import contextlib
+import functools
+import json
+import sys
+import threading
+import time
+from pathlib import Path
+
+import dlm
+import vsync
+from tests.trial.records import MIXED_DICTIONARY, NEW_DICTIONARY, PERIOD_S, UPGRADED, Recorder
+
+SAMPLE_S = 0.1
+RETRY_S = 0.5
+TERM_S = 15
+JOB_S = 3
+WRITE_PAUSE_S = 3
+CALL_S = 30
+
+
+class Application:
+    def __init__(self, directory, name, is_old):
+        self.directory, self.name, self.is_old = directory, name, is_old
+        self.record = Recorder(directory, name)
+        self.locks = dlm.Client(name=name)
+
+    def repeat(self, task, step):
+        while True:
+            with self._recording_errors(task):
+                step()
+
+    @contextlib.contextmanager
+    def _recording_errors(self, task):
+        try:
+            yield
+        except (dlm.DLMError, vsync.VsyncError, TimeoutError) as error:
+            self.record(task, "error", kind=type(error).__name__, text=str(error))
+            time.sleep(RETRY_S)
+
+    def _watch(self, task, held, seconds):
+        """Record the validity of a lock until the time is over or the lock is lost."""
+        end = time.monotonic() + seconds
+        node, kept, recorded_reason = _node_of(held), held.kept, None
+        while True:
+            before = time.monotonic()
+            try:
+                held.check()
+            except dlm.LockLost as loss:
+                if loss.reason != recorded_reason:
+                    self.record(task, "invalid", reason=loss.reason, node=node, kept=kept)
+                recorded_reason = loss.reason
+                if loss.reason != "lease":
+                    return
+            else:
+                self.record(task, "valid", fence=held.fence, before=before)
+                node, kept, recorded_reason = _node_of(held), held.kept, None
+            if before >= end:
+                return
+            time.sleep(SAMPLE_S)
+
+    def hold(self, name, seconds):
+        with self.locks.lock(name) as held:
+            self._watch(name, held, seconds)
+
+    def lead(self):
+        with self.locks.election("leader", identity=self.name).campaign() as term:
+            self._watch("leader", term.held, TERM_S)
+
+    def offer_job(self):
+        time.sleep(JOB_S)
+        if not (self.directory / UPGRADED).exists():
+            return
+        now = time.monotonic()
+        period = int(now // PERIOD_S)
+
+        def job(held):
+            self.record("job", "run", period=period)
+            self._watch("job", held, JOB_S)
+
+        has_run = self.locks.once_per("job", PERIOD_S, job, clock=lambda: now)
+        self.record("job", "offered", period=period, has_run=has_run)
+
+    def replicate(self, name):
+        """The old library does not reconnect, so its programs open a new dictionary after an error."""
+        with vsync.connect() as client, vsync.ReplicatedDict(client, name) as counters:
+            while True:
+                with contextlib.nullcontext() if self.is_old else self._recording_errors(name):
+                    self._increment(name, counters)
+                time.sleep(WRITE_PAUSE_S)
+
+    def _increment(self, name, counters):
+        """Each write builds on a recorded read, so it cannot hide the loss of the previous write."""
+        before = time.monotonic()
+        values = counters.copy(timeout=CALL_S)
+        self.record(name, "read", values=values, before=before, generation=counters.generation)
+        value = values.get(self.name, 0) + 1
+        if counters.compare_and_set(self.name, values.get(self.name, vsync.MISSING), value, timeout=CALL_S):
+            self.record(name, "written", value=value)
+
+
+def _node_of(held):
+    return held._session.channel.welcome["node"]["name"]
+
+
+def main(directory, name, is_old, holds):
+    """``holds`` has for each lock the time for which the program keeps a grant."""
+    assert Path(dlm.__file__).is_relative_to(directory) == is_old, f"the wrong library: {dlm.__file__}"
+    application = Application(Path(directory), name, is_old)
+    steps = {lock: functools.partial(application.hold, lock, seconds) for lock, seconds in holds.items()}
+    steps |= {"leader": application.lead, MIXED_DICTIONARY: lambda: application.replicate(MIXED_DICTIONARY)}
+    if not is_old:
+        steps |= {"job": application.offer_job, NEW_DICTIONARY: lambda: application.replicate(NEW_DICTIONARY)}
+    for task, step in steps.items():
+        threading.Thread(target=application.repeat, args=(task, step)).start()
+    threading.Event().wait()
+
+
+if __name__ == "__main__":
+    main(*json.loads(sys.argv[1]))

@@ -1,0 +1,41 @@
+"""The records of a trial. All processes append to one file and share the monotonic clock."""
+
+import json
+import os
+import time
+from typing import NamedTuple
+
+PERIOD_S = 20  #: of the periodic job; longer than a failed holder can block its lock
+REMOTE = "remote"  #: the host of the remote programs
+#: The manual requires the new library in all members before a restart. The mixed dictionary ignores that advice.
+NEW_DICTIONARY, MIXED_DICTIONARY = "dictionary", "mixed-dictionary"
+OPERATOR = "operator"
+RECORDS = "records.jsonl"
+UPGRADED = "upgraded"  #: a file that tells the programs that all nodes support periodic jobs
+
+
+class Record(NamedTuple):
+    """``Verdict`` has a method for each event, which takes the details as arguments."""
+
+    time: float
+    program: str
+    task: str  #: "job", "leader", or the name of a lock or a dictionary
+    event: str
+    details: dict
+
+
+class Recorder:
+    def __init__(self, directory, program):
+        self._file = os.open(directory / RECORDS, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
+        self._program = program
+
+    def __call__(self, task, event, **details):
+        record = Record(time.monotonic(), self._program, task, event, details)
+        os.write(self._file, json.dumps(record).encode() + b"\n")
+
+
+def new_records(file):
+    """Yield the complete records after the position of a binary file."""
+    while (line := file.readline()).endswith(b"\n"):
+        yield Record(*json.loads(line))
+    file.seek(-len(line), os.SEEK_CUR)

@@ -1,0 +1,151 @@
+"""The five hosts of a trial, a sixth one for remote clients, and the programs on all of them."""
+
+import compileall
+import contextlib
+import json
+import math
+import shlex
+import shutil
+import sys
+import time
+
+from tests.machines.rig import ROOT, eventually
+from tests.released.cluster import LAST, Package
+from tests.trial.monitor import say
+from tests.trial.records import MIXED_DICTIONARY, NEW_DICTIONARY, OPERATOR, REMOTE, Recorder
+from tests.trial.storm import Storm
+
+NAMES = "abcde"
+REMOTE_PLACES = ("remote1", "remote2")
+LIBRARIES = ("old", "new")
+TURN_S = 0.3
+RIVAL_S = 2
+RECOVERY_S = 120  #: includes the longest probation
+
+
+class Site:
+    """Each place has one program for each library.
+
+    A program never releases its own lock, which shows needless losses. A rival waits for all these locks, so a
+    premature grant shows as two holders. In addition, all programs take turns with one lock.
+    """
+
+    def __init__(self, rig, directory, monitor):
+        self.rig, self.directory, self._monitor = rig, directory, monitor
+        self.record = Recorder(directory, OPERATOR)
+        self.storm = None
+        self._old = Package.install(LAST, directory / LAST.name)
+        self._key = rig.folder / "trial.key"
+        self._programs = {}  # by name: the machine
+
+    @property
+    def hosts(self):
+        return [self.rig[name] for name in NAMES]
+
+    def create(self):
+        """Set the cluster up with the commands of the last release, and start the programs."""
+        first, *others = [self.rig.add(name) for name in NAMES]
+        remote = self.rig.add(REMOTE)
+        for host in self.hosts:
+            host.env |= {"PATH": f"{self._old.programs}:{host.env['PATH']}", "PYTHONPATH": str(self._old.modules)}
+        first.must("vsync init --dir DIR")
+        for host in others:
+            host.must(f"{first.invite()} --dir DIR")
+        self.wait_for_cluster()
+        first.must("vsync clients add trial --user nobody")
+        shutil.move(first.disk / "trial.key", self._key)
+        remote.env["VSYNC_URL"] = f"vsync://{','.join(host.address for host in self.hosts)}?key={self._key}"
+        for host in self.hosts:
+            self.start_programs(host, host.name)
+        for place in REMOTE_PLACES:
+            self.start_programs(remote, place)
+        wanted = {f"own-{place}-{library}": RIVAL_S for place in (*NAMES, *REMOTE_PLACES) for library in LIBRARIES}
+        self._start_program(remote, "rival", "new", wanted)
+        self.wait_for_programs()
+
+    def install_current_code(self, host):
+        for package in ("vsync", "dlm"):
+            compileall.compile_dir(ROOT / package, quiet=1)  # as pip does, or it would use up the keep time
+        host.env |= {name: self.rig[REMOTE].env[name] for name in ("PATH", "PYTHONPATH")}
+
+    # Programs
+
+    def start_programs(self, machine, place):
+        for library in LIBRARIES:
+            name = f"{place}.{machine.number}-{library}"
+            self._start_program(machine, name, library, {f"own-{place}-{library}": math.inf})
+
+    def _start_program(self, machine, name, library, holds):
+        tasks = ["turns", MIXED_DICTIONARY, *(lock for lock, seconds in holds.items() if seconds == math.inf)]
+        is_old = library == "old"
+        if not is_old:
+            tasks.append(NEW_DICTIONARY)
+        self.record("", "started", name=name, host=machine.name, is_old=is_old, tasks=tasks)
+        arguments = json.dumps([str(self.directory), name, is_old, holds | {"turns": TURN_S}])
+        command = shlex.join([sys.executable, "-m", "tests.trial.program", arguments])
+        machine.spawn(f"exec env {self._variables(library)} {command} > {self.directory / name}.log 2>&1")
+        self._programs[name] = machine
+
+    def _variables(self, library):
+        return shlex.quote(f"PYTHONPATH={self._old.modules}:{ROOT}" if library == "old" else f"PYTHONPATH={ROOT}")
+
+    def power_off(self, host):
+        host.power_off()
+        self.storm.note_power_off(host)
+        for name, machine in self._programs.items():
+            if machine is host:
+                self.record("", "killed", name=name)
+
+    @contextlib.contextmanager
+    def storming(self, number, chance):
+        """Run a local and a remote storm client with each library during the block, and then judge them."""
+        self.storm = Storm(self.directory / f"storm-{number}", chance.getrandbits(32))
+        for library, host in zip(LIBRARIES, chance.sample(self.hosts, 2), strict=True):
+            for machine in chance.sample([host, self.rig[REMOTE]], 2):  # only every other client keeps locks
+                self.storm.start_client(machine, self._variables(library), machine.env["VSYNC_URL"])
+        yield
+        verdict = self.storm.finish()
+        self.count("grants to storm clients", verdict.grants)
+        for problem in verdict.problems:
+            self.violation(f"storm, {problem.rule}", problem.text)
+
+    # Operations
+
+    @contextlib.contextmanager
+    def disturbing(self, host, cause):
+        """The host counts as disturbed until it is a member again and all programs have made progress."""
+        say(f"  {host.name}: {cause}")
+        self.record("", "disturbed", host=host.name, cause=cause)
+        yield
+        self.wait_for_cluster()
+        self.wait_for_programs()
+        member = self.rig[host.name]
+        assert eventually(lambda: "parked" not in member.must("dlm ls").out, RECOVERY_S), "a lock stays parked"
+        self.record("", "recovered")
+
+    def wait_for_cluster(self):
+        assert eventually(lambda: all(host.has_equal_votes() for host in self.hosts), RECOVERY_S), "unequal votes"
+        self.rig.together(self.hosts, RECOVERY_S)
+
+    def wait_for_programs(self):
+        """Wait until each task of each program has succeeded again."""
+        now, idle_since = time.monotonic(), self._monitor.idle_since
+        assert eventually(lambda: not idle_since(now), RECOVERY_S), f"no progress of {idle_since(now)}"
+
+    # Results
+
+    def count(self, what, number=1):
+        self.record("", "counted", what=what, number=number)
+
+    def violation(self, kind, text):
+        self.record("", "violation", kind=kind, text=text)
+
+    def collect_logs(self):
+        """Copy the logs out of the rig, and report the tracebacks in all logs."""
+        (self.directory / "commands.txt").write_text("\n".join(self.rig.transcript))
+        for machine in self.rig.machines:
+            if log := machine.log():
+                (self.directory / f"vsyncd-{machine.name}.{machine.number}.log").write_text(log)
+        for path in self.directory.glob("*.log"):
+            if "Traceback" in path.read_text(errors="replace"):
+                self.violation("traceback", str(path))

@@ -1,0 +1,129 @@
+"""The verdict of the trial notices each kind of violation, and excuses only what the manual allows."""
+
+import io
+
+import pytest
+
+from tests.trial.records import MIXED_DICTIONARY, NEW_DICTIONARY, OPERATOR, PERIOD_S, REMOTE, Record, new_records
+from tests.trial.verdict import HANG_S, RESTART, Verdict
+
+HOSTS = {"a": "a", "old": "a", "b": "b", "far": REMOTE}  #: by program
+
+
+def operator(event, **details):
+    return Record(0, OPERATOR, "", event, details)
+
+
+def judged(*records, now=0):
+    verdict = Verdict(print)
+    for name, host in HOSTS.items():
+        verdict.add(operator("started", name=name, host=host, is_old=name == "old", tasks=["turns"]))
+    for record in records:
+        verdict.add(record)
+    verdict.check(now)
+    verdict.check(now)  # must report nothing twice
+    return verdict
+
+
+def valid(program, task, fence, *times):
+    return [Record(time, program, task, "valid", {"fence": fence, "before": time}) for time in times]
+
+
+def error(program, task, kind, text=""):
+    return Record(1, program, task, "error", {"kind": kind, "text": text})
+
+
+def run(program, period):
+    return [
+        Record(1, program, "job", "run", {"period": period}),
+        Record(2, program, "job", "offered", {"period": period, "has_run": True}),
+    ]
+
+
+def read(values, before, generation="first"):
+    return Record(9, "b", NEW_DICTIONARY, "read", {"values": values, "before": before, "generation": generation})
+
+
+@pytest.mark.parametrize(("task", "kind"), [("turns", "two holders"), ("leader", "two leaders")])
+def test_an_overlap_is_a_violation_even_on_a_failed_host(task, kind):
+    first = operator("disturbed", host="a", cause="killed"), *valid("a", task, 1, 1, 3)
+    assert judged(*first, *valid("b", task, 2, 4)).violations == {}
+    assert judged(*first, *valid("b", task, 2, 2)).violations == {kind: 1}
+    assert judged(*first, *valid("b", task, 1, 4)).violations == {"fencing token": 1}
+
+
+@pytest.mark.parametrize(
+    ("program", "node", "kept", "cause", "is_excused"),
+    [
+        ("a", "a", False, "killed", True),
+        ("a", "a", False, RESTART, False),
+        ("b", "b", False, "killed", False),
+        ("far", "a", False, "killed", True),
+        ("far", "a", True, "killed", False),
+        ("far", "b", False, "killed", False),
+    ],
+)
+def test_only_a_failure_of_its_own_node_excuses_a_loss(program, node, kept, cause, is_excused):
+    fault = operator("disturbed", host="a", cause=cause)
+    loss = Record(1, program, "turns", "invalid", {"reason": "lease", "node": node, "kept": kept})
+    verdict = judged(fault, loss)
+    assert (verdict.excused.total(), verdict.violations["needless loss"]) == (is_excused, not is_excused)
+    assert judged(fault, operator("recovered"), loss).violations == {"needless loss": 1}
+
+
+@pytest.mark.parametrize(
+    ("program", "kind", "cause", "is_excused"),
+    [
+        ("old", "NotConnected", RESTART, True),
+        ("a", "NotConnected", RESTART, False),
+        ("a", "NotConnected", "killed", True),
+        ("b", "NotConnected", "killed", False),
+        ("a", "StateLost", "killed", False),
+    ],
+)
+def test_an_exception_needs_an_excuse(program, kind, cause, is_excused):
+    verdict = judged(operator("disturbed", host="a", cause=cause), error(program, MIXED_DICTIONARY, kind))
+    assert verdict.violations == ({} if is_excused else {"unexpected error": 1})
+
+
+def test_only_old_members_excuse_a_write_with_an_unknown_outcome():
+    restart, unknown = operator("disturbed", host="a", cause=RESTART), ("NotConnected", "whether it was applied")
+    assert judged(restart, error("a", MIXED_DICTIONARY, *unknown)).violations == {}
+    assert judged(restart, error("a", NEW_DICTIONARY, *unknown)).violations == {"unexpected error": 1}
+
+
+def test_each_program_and_some_leader_must_make_progress():
+    turns = [valid(name, "turns", time, time)[0] for time, name in enumerate(HOSTS, 2)]
+    leader, now = valid("b", "leader", 1, 2), HANG_S + 1
+    assert judged(*turns, *leader, now=now).violations == {}
+    assert judged(*turns, now=now).violations == {"hang": 1}
+    assert judged(*turns[1:], *leader, now=now).violations == {"hang": 1}
+    assert judged(*turns[1:], *leader).idle_since(1) == [("a", "turns")]
+    assert judged(operator("killed", name="a"), *turns[1:], *leader, now=now).violations == {}
+
+
+def test_a_job_may_run_again_only_after_an_interruption():
+    (begin, end), again = run("a", 1), run("b", 1)
+    assert judged(begin, operator("killed", name="a"), *again).violations == {}
+    assert judged(begin, end, again[0]).violations == {"doubled period": 1}
+    assert judged(begin, again[0], end, again[1]).violations == {"doubled period": 1}
+
+
+def test_a_period_without_a_run_is_a_violation():
+    records, now = [operator("upgraded"), *run("a", 1), *run("a", 3)], 5 * PERIOD_S
+    assert judged(*records, now=now).violations["skipped period"] == 1
+    assert judged(*records, *run("b", 2), now=now).violations["skipped period"] == 0
+
+
+def test_a_read_must_see_the_writes_that_were_confirmed_before_it_began():
+    write = Record(5, "a", NEW_DICTIONARY, "written", {"value": 7})
+    assert judged(write, read({"a": 6}, 4), read({"a": 7}, 6)).violations == {}
+    assert judged(write, read({"a": 6}, 6)).violations == {"lost write": 1}
+    assert judged(write, read({}, 6)).violations == {"lost write": 1}
+    assert judged(read({}, 1), read({}, 2, "second")).violations == {"lost state": 1}
+
+
+def test_an_incomplete_record_is_left_for_the_next_read():
+    file = io.BytesIO(b'[0, "operator", "", "recovered", {}]\n[1, "oper')
+    assert list(new_records(file)) == [operator("recovered")]
+    assert file.read() == b'[1, "oper'

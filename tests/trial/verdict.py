@@ -1,0 +1,205 @@
+"""Judges the records of a trial while it runs. It reads no clock and no file."""
+
+import bisect
+import itertools
+from collections import Counter, defaultdict
+from typing import NamedTuple
+
+from tests.machines.programs import Span, spans_by_name, two_holders
+from tests.trial.records import MIXED_DICTIONARY, PERIOD_S, REMOTE
+
+HANG_S = 45  #: several times the lease plus the keep time, for which a failed holder blocks a lock
+RESTART = "restart"  #: the only disturbance that is not a failure
+ANYONE = "any program"
+#: The exceptions that the manual announces for a program whose node fails.
+FAILURE_ERRORS = {"NotConnected", "TimeoutError", "NoQuorum", "LockTimeout", "LockLost", "LockSuspended"}
+
+
+class Program(NamedTuple):
+    host: str
+    is_old: bool
+
+
+class Verdict:
+    """``report`` is called with the text of each new violation."""
+
+    def __init__(self, report):
+        self.violations, self.excused, self.counts = Counter(), Counter(), Counter()
+        self.longest_wait_s = 0
+        self._report, self._reported = report, set()
+        self._programs = {}
+        self._progress = {}  # by program and task: the time of the last success
+        self._disturbed, self._cause = None, None  # the operator works on one host at a time
+        self._spans = {}  # by program, lock and fencing token
+        self._writes = defaultdict(list)  # by dictionary and program: the time and value of each confirmed write
+        self._generations = {}  # by dictionary
+        self._running = {}  # by program: the period of its unconfirmed run
+        self._finished_periods, self._uncertain_periods = set(), set()
+        self._first_period = None
+
+    def add(self, record):
+        getattr(self, f"_on_{record.event}")(record, **record.details)
+
+    def check(self, now):
+        """Apply the rules that need more than one record. All records until ``now`` must have been added."""
+        self._check_holders()
+        self._check_periods(now)
+        for (program, task), since in self._progress.items():
+            if not self._is_on_failed_host(program):
+                self.longest_wait_s = max(self.longest_wait_s, now - since)
+                if now - since > HANG_S:
+                    self.violation("hang", f"no progress of {program} with {task} since {since:.1f}")
+
+    def idle_since(self, time):
+        """Return the programs and tasks that have had no success since this time."""
+        return [key for key, last in self._progress.items() if last <= time]
+
+    def violation(self, kind, text):
+        if (kind, text) not in self._reported:
+            self._reported.add((kind, text))
+            self.violations[kind] += 1
+            self._report(f"{kind}: {text}")
+
+    def spans(self):
+        return self._spans.values()
+
+    # The operator
+
+    def _on_started(self, record, name, host, is_old, tasks):
+        self._programs[name] = Program(host, is_old)
+        self._progress |= {(name, task): record.time for task in tasks}
+        self._progress.setdefault((ANYONE, "leader"), record.time)
+        self._expect_jobs(record.time)
+
+    def _on_killed(self, record, name):
+        self._progress = {key: last for key, last in self._progress.items() if key[0] != name}
+        self._interrupt_run(name)
+
+    def _on_upgraded(self, record):
+        self._first_period = int(record.time // PERIOD_S) + 1
+        self._expect_jobs(record.time)
+
+    def _on_disturbed(self, record, host, cause):
+        self._disturbed, self._cause = host, cause
+
+    def _on_recovered(self, record):
+        self._disturbed, self._cause = None, None
+
+    def _on_violation(self, record, kind, text):
+        self.violation(kind, text)
+
+    def _on_counted(self, record, what, number):
+        self.counts[what] += number
+
+    @property
+    def _failed_host(self):
+        return None if self._cause == RESTART else self._disturbed
+
+    def _is_on_failed_host(self, name):
+        return name != ANYONE and self._programs[name].host == self._failed_host
+
+    def _succeeded(self, record):
+        for key in ((record.program, record.task), (ANYONE, record.task)):
+            if key in self._progress:
+                self._progress[key] = record.time
+
+    # Locks and leaders
+
+    def _on_valid(self, record, fence, before):
+        """A span includes suspensions, because a lock must not become valid again after another grant."""
+        key = record.program, record.task, fence
+        if key not in self._spans:
+            self._spans[key] = Span(*key, record.time, before)
+            self.counts["terms of leaders" if record.task == "leader" else "grants"] += 1
+        self._spans[key].last = before
+        self._succeeded(record)
+
+    def _check_holders(self):
+        for earlier, later in two_holders([self]):
+            kind = "two leaders" if later.name == "leader" else "two holders"
+            self.violation(kind, f"{earlier.holder} and {later.holder} have {later.name} at {later.first:.3f}")
+        for spans in spans_by_name([self]):
+            for earlier, later in itertools.pairwise(spans):
+                if later.fence <= earlier.fence:
+                    self.violation("fencing token", f"that of {later.name} does not rise at {later.first:.3f}")
+
+    def _on_invalid(self, record, reason, node, kept):
+        """The excuses are those of "When a lock can be lost" in docs/guarantees.md."""
+        what = "lock suspended" if reason == "lease" else f"lock lost ({reason})"
+        if self._is_on_failed_host(record.program):
+            self.excused[f"{what} on a host that is {self._cause}"] += 1
+        elif node == self._failed_host and not kept:
+            self.excused[f"ordinary remote {what} at a node that is {self._cause}"] += 1
+        else:
+            self.violation("needless loss", f"{_where(record)}: {what} at node {node}, {kept=}")
+
+    def _on_error(self, record, kind, text):
+        program = self._programs[record.program]
+        may_use_node = self._disturbed is not None and program.host in (self._disturbed, REMOTE)
+        is_mixed_disconnect = may_use_node and (record.task, kind) == (MIXED_DICTIONARY, "NotConnected")
+        if may_use_node and self._failed_host and kind in FAILURE_ERRORS:
+            side = "remote" if program.host == REMOTE else "local"
+            self.excused[f"{kind} in a {side} program while a node is {self._cause}"] += 1
+        elif is_mixed_disconnect and program.is_old:
+            self.excused["NotConnected in a restart, because old dictionaries do not reconnect"] += 1
+        elif is_mixed_disconnect and "whether it was applied" in text:
+            self.excused["unknown outcome of a write in a restart, because the dictionary has old members"] += 1
+        else:
+            self.violation("unexpected error", f"{_where(record)}: {kind}: {text}")
+        if record.task == "job":
+            self._interrupt_run(record.program)
+
+    # The periodic job
+
+    def _expect_jobs(self, now):
+        if self._first_period is not None:
+            for name, _ in list(self._progress):
+                if name != ANYONE and not self._programs[name].is_old:
+                    self._progress.setdefault((name, "job"), now)
+
+    def _on_run(self, record, period):
+        if period in self._finished_periods:
+            self.violation("doubled period", f"the job runs again in period {period}")
+        self._running[record.program] = period
+
+    def _on_offered(self, record, period, has_run):
+        if has_run:
+            if period in self._finished_periods:
+                self.violation("doubled period", f"the job runs again in period {period}")
+            self._finished_periods.add(self._running.pop(record.program))
+            self.counts["runs of the periodic job"] += 1
+        self._succeeded(record)
+
+    def _interrupt_run(self, name):
+        """The cluster may or may not have recorded such a run, so another run is neither needed nor wrong."""
+        if name in self._running:
+            self._uncertain_periods.add(self._running.pop(name))
+            self.counts["interrupted runs of the periodic job"] += 1
+
+    def _check_periods(self, now):
+        if self._first_period is None:
+            return
+        served = self._finished_periods | self._uncertain_periods | set(self._running.values())
+        for period in range(self._first_period, int(now // PERIOD_S) - 1):  # a run may begin one period late
+            if period not in served:
+                self.violation("skipped period", f"the job has not run in period {period}")
+
+    # The dictionaries, in which each program increments a counter of its own
+
+    def _on_written(self, record, value):
+        self._writes[record.task, record.program].append((record.time, value))
+        self.counts[f"confirmed writes, {'old' if self._programs[record.program].is_old else 'new'} library"] += 1
+        self._succeeded(record)
+
+    def _on_read(self, record, values, before, generation):
+        for (name, writer), writes in self._writes.items():
+            if name == record.task and (confirmed := bisect.bisect_left(writes, (before,))):
+                _, value = writes[confirmed - 1]
+                if values.get(writer, 0) < value:
+                    self.violation("lost write", f"{record.program} misses write {value} of {writer} in {name}")
+        if generation and generation != self._generations.setdefault(record.task, generation):
+            self.violation("lost state", f"{record.task} has the new generation {generation}")
+
+
+def _where(record):
+    return f"{record.task} of {record.program} at {record.time:.3f}"
