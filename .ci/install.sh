@@ -50,18 +50,23 @@ conda_install() {  # a directory in .venv, then packages of conda-forge
 install_venv() {
   python3 -c 'import ensurepip, venv' 2> /dev/null || apt_install python3-venv
   python3 -m venv .venv
+  .venv/bin/pip install -q 'uv==0.13.*'
+}
+
+uv_install() {  # a Python, then the arguments of "pip install". With pip itself, the extras take minutes
+  timeout 600 .venv/bin/uv pip install -q --link-mode copy --python "$@"
 }
 
 install_linters() {
   [ -z "${installed[extras]:-}" ] || return 0  # they are included, and tests may already be running
   need venv
-  .venv/bin/pip install -q --no-compile -e '.[test,lint]'
+  uv_install .venv -e '.[test,lint]'
 }
 
 install_extras() {
   need venv
-  .venv/bin/pip install -q --no-compile -e '.[test,lint,packages,peers,frameworks,fuzz,tooz-tests]'
-  .venv/bin/pip install -q --upgrade --target .venv/eventlet 'eventlet==0.41.*'  # apart: once imported it warns of forks
+  uv_install .venv -e '.[test,lint,packages,peers,frameworks,fuzz,tooz-tests]'
+  uv_install .venv --upgrade --target .venv/eventlet 'eventlet==0.41.*'  # apart: once imported it warns of forks
 }
 
 install_kubernetes() {

@@ -15,7 +15,7 @@ from hypothesis import HealthCheck, settings
 
 from tests import forking
 from tests.effort import THOROUGH, source_seed
-from tests.simulated import is_simulated, limit_cpu_time
+from tests.simulated import PATHS, is_simulated, limit_cpu_time
 
 # Every run tries the same examples, so a failure repeats. ``--hypothesis-profile=search`` draws new ones.
 # Hypothesis judges no times, as they depend on the load of the machine.
@@ -43,9 +43,15 @@ def pytest_configure(config: pytest.Config) -> None:
         forking.install()
 
 
-def pytest_collection_finish() -> None:
-    """Hide what pytest keeps from the collector: scanning it takes time, and stops embedded nodes."""
-    gc.freeze()
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Hide what pytest keeps from the garbage collector: scanning it takes time, and stops embedded nodes."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.fixture(autouse=True)
@@ -62,6 +68,9 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
         return None
     if config.option.markexpr == "not long":
         return bool(ALL_LONG.search(collection_path.read_text())) or None
+    if config.option.markexpr == "simulated":
+        is_listed = collection_path.relative_to(config.rootpath).as_posix().startswith(PATHS)
+        return not (is_listed or "mark.simulated" in collection_path.read_text()) or None
     return (config.option.markexpr == "alone" and "mark.alone" not in collection_path.read_text()) or None
 
 
