@@ -28,6 +28,13 @@ from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.tools.spread import spread
 from vsync.testing.violation import Violation
 
+#: These reach the coverage goal together, until a change shifts what seeds do. Then the others are needed too.
+BEST_SEEDS = {
+    6, 8, 14, 30, 35, 58, 59, 60, 63, 69, 73, 87, 90, 93, 97, 129, 136, 137, 139, 141, 151, 157, 159, 169, 170, 171,
+    172, 173, 179, 185, 192, 201, 204, 205, 215, 225, 226, 227, 237, 238, 246, 247, 249, 250, 255, 258, 266, 268,
+    269, 275, 280, 288, 290, 299,
+}  # fmt: skip
+
 
 def broken(outcomes: list[Outcome]) -> list[str]:
     return [f"{PROG} --seed {each.seed}: {each.text}" for each in outcomes if each.rule]
@@ -124,7 +131,8 @@ def test_seeds_of_this_commit_break_no_rule(record_property: Callable[[str, obje
 @pytest.mark.long
 @pytest.mark.timeout(900)
 def test_300_seeds_reach_nearly_all_statements() -> None:
-    left, count = coverage.unreached(range(1, 301), jobs=2, enough=coverage.GOAL)
+    seeds = sorted(range(1, 301), key=lambda seed: seed not in BEST_SEEDS)
+    left, count = coverage.unreached(seeds, jobs=2, enough=coverage.GOAL)
     assert len(left) <= (1 - coverage.GOAL) * count, "python -m dlm.testing.swarm.coverage prints what is left"
 
 

@@ -6,6 +6,8 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
+from functools import cache
 
 import pytest
 
@@ -20,6 +22,7 @@ from vsync.wire.membership_frames import Join, encode_join
 pytestmark = pytest.mark.long
 
 MOST = 150  #: seeds; a third of them has been enough
+BEST = (4, 7, 8, 9, 10, 25, 27, 37, 44, 46)  #: together they meet every step, until a change shifts what seeds do
 
 
 def steps(seed: int) -> Options:
@@ -38,12 +41,17 @@ def steps(seed: int) -> Options:
     )
 
 
-def met(seeds: range) -> Counter[Cell]:
+@cache
+def fired_by(seed: int) -> Counter[Cell]:
+    result = run(steps(seed))
+    assert result.violation is None, f"seed {seed}: {result.violation}"
+    return result.fired
+
+
+def met(seeds: Iterable[int]) -> Counter[Cell]:
     fired: Counter[Cell] = Counter()
     for seed in seeds:
-        result = run(steps(seed))
-        assert result.violation is None, f"seed {seed}: {result.violation}"
-        fired += result.fired
+        fired += fired_by(seed)
         if all(fired[cell] for cell in CELLS):
             break
     return fired
@@ -52,7 +60,7 @@ def met(seeds: range) -> Counter[Cell]:
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_every_step_that_can_occur_is_met() -> None:
-    fired = met(range(1, MOST + 1))
+    fired = met((*BEST, *range(1, MOST + 1)))
     assert not [cell for cell in CELLS if not fired[cell]], "\n".join(coverage(fired))
 
 
