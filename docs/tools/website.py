@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import gc
 import shutil
 import sys
 import tempfile
@@ -15,6 +16,7 @@ from docs.tools.text import ROOT
 
 def build(source: Path, target: Path) -> int:
     """Build the site of the repository ``source`` in ``target``. Return the exit code."""
+    gc.set_threshold(100_000)  # Sphinx creates millions of objects, and frequent collections would scan them all
     with tempfile.TemporaryDirectory() as cache:  # with an old one, warnings would not come again
         options = ["--quiet", "--fail-on-warning", "--doctree-dir", cache, "--conf-dir", str(Path(__file__).parent)]
         code = build_main([*options, str(source), str(target)])

@@ -37,7 +37,7 @@ To add a release, make such a folder with that release's own programs, and appen
 
 from __future__ import annotations
 
-import functools
+import fcntl
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -62,9 +62,20 @@ def today() -> Package:
 
 
 @pytest.fixture(scope="session")
-def installed(tmp_path_factory: pytest.TempPathFactory) -> Callable[[Path], Package]:
-    """A function that returns the package of any release. Each is installed only once."""
-    return functools.cache(lambda release: Package.install(release, tmp_path_factory.mktemp(release.name)))
+def installed(tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytest.Config) -> Callable[[Path], Package]:
+    """A function that returns the package of any release. All workers of xdist share one installation."""
+    base = tmp_path_factory.getbasetemp()
+    shared = base.parent if hasattr(pytestconfig, "workerinput") else base
+
+    def package_of(release: Path) -> Package:
+        directory = shared / release.name
+        with directory.with_suffix(".lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if directory.exists():
+                return Package(directory / "bin", directory)
+            return Package.install(release, directory)
+
+    return package_of
 
 
 @pytest.fixture(scope="session")

@@ -144,8 +144,10 @@ def test_any_two_calls_leave_handles_and_node_in_agreement(stages, first):
 @pytest.mark.parametrize("story", kept_events.STORIES)
 def test_a_kept_lock_stands_any_event_at_any_line(story):
     rng, found = Random(f"{source_seed()} {story}"), []
+    # The event has no other effect on the undisturbed story than that a restart needs one more node.
+    visits = {event: kept_events.places_of(story, event) for event in ("nothing", "restart")}
     for event in kept_events.EVENTS:
-        places = kept_events.one_visit_per_line(kept_events.places_of(story, event), rng.random())
+        places = kept_events.one_visit_per_line(visits.get(event, visits["nothing"]), rng.random())
         for place in rng.sample(places, min(KEPT_TRIALS, len(places))):
             found += kept_events.faults_of(story, event, place, rng.choice(kept_events.PAUSES_S))
     assert found == []
