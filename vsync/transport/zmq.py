@@ -229,8 +229,7 @@ class ZmqTransport(SocketLinks):
         connection = self._connections.pop((node, link))
         for fd in (_descriptor(connection.monitor), connection.probing):
             if fd is not None:
-                self._epoll.unregister(fd)
-                del self._handlers[fd]
+                self._unwatch(fd)
         connection.close()
         connection.push.disable_monitor()
         connection.monitor.close()
@@ -350,9 +349,13 @@ class ZmqTransport(SocketLinks):
         self._handlers[fd] = handler
         self._epoll.register(fd, events)
 
+    def _unwatch(self, fd: int) -> None:
+        del self._handlers[fd]
+        self._epoll.unregister(fd)
+
     def _monitored(self, connection: Connection) -> None:
         now = boot_us()
-        for kind, value in read_events(connection.monitor):
+        for kind, value in connection.take_events():
             if kind == zmq.EVENT_CONNECTED:
                 connection.accepted(value, now)
             elif kind == zmq.EVENT_HANDSHAKE_SUCCEEDED:
@@ -382,12 +385,14 @@ class ZmqTransport(SocketLinks):
 
     def _probe(self, connection: Connection) -> None:
         def probed(fd: int) -> None:
-            del self._handlers[fd]
-            self._epoll.unregister(fd)
+            self._unwatch(fd)
             connection.probed()
             self._judge(connection)
             self._plan_retry()
 
+        if connection.probing is not None:  # the connection has broken again, so that probe's result is obsolete
+            self._unwatch(connection.probing)
+            connection.close_probe()
         connection.probe(lambda fd: self._watch(fd, lambda: probed(fd), select.EPOLLOUT))
         self._judge(connection)
 

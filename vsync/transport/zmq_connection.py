@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import itertools
 import socket
 import struct
 from collections import deque
@@ -88,6 +89,19 @@ class Connection:
         self._reconnect_at: int | None = None
         self._curves = list(curves)  # the one that the socket has comes first
         self._attempts = 0  # to connect again, since it last worked
+        self._expects_connect = False  # it has abandoned a connection, and the peer has not accepted the next one
+
+    def take_events(self) -> list[tuple[int, int]]:
+        """Return the monitor's events, except those of a connection that this node has abandoned.
+
+        libzmq closes that connection in its own thread, so it may still report the result of its handshake. A
+        failure with the previous key must not be taken for a failure with the present one.
+        """
+        events = read_events(self.monitor)
+        if self._expects_connect:
+            events = list(itertools.dropwhile(lambda event: event[0] != zmq.EVENT_CONNECTED, events))
+            self._expects_connect = not events
+        return events
 
     def use_keys(self, curves: Sequence[Curve]) -> None:
         """Go on with these keys. A connection that was made with another one is closed."""
@@ -188,6 +202,8 @@ class Connection:
         self._reconnect_at = self.tcp = None
         with contextlib.suppress(zmq.ZMQError):  # it may have given up, or not
             self.push.disconnect(self.url)
+        read_events(self.monitor)  # they are obsolete
+        self._expects_connect = True
         if self._curves:
             self._curves[0].present(self.push)
         self.push.connect(self.url)
@@ -224,8 +240,7 @@ class Connection:
         """The descriptor is ready, and not watched any more."""
         assert self._probe is not None
         error = self._probe.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-        self._probe.close()
-        self._probe = None
+        self.close_probe()
         self._judge(error)
 
     @property
@@ -237,6 +252,10 @@ class Connection:
         """Close the probes."""
         self._outage.stop()
         self._close_udp()
+        self.close_probe()
+
+    def close_probe(self) -> None:
+        """Close the pending probe, if there is one. Its descriptor must not be watched any more."""
         if self._probe is not None:
             self._probe.close()
             self._probe = None
