@@ -29,7 +29,9 @@ SYMPTOMS = {
     ),
     "path": _Words("it did not reach every member", "a firewall, a wrong route or an unstable network"),
     "view_change": _Words("view changes with it stall", "a slow or hung disk under the state directory (dmesg)"),
-    "crashes": _Words("its daemon keeps crashing", "the cause of the crashes, in the daemon's log and in dmesg"),
+    "crashes": _Words(
+        "its daemon crashed soon after joining", "the cause of the crash, in the daemon's log and in dmesg"
+    ),
 }
 
 

@@ -119,7 +119,7 @@ class SickNode(TypedDict):
     * ``deaf``: it is heard but does not answer, because of a one-way cut or a port that drops large packets.
     * ``path``: it does not reach one of the members.
     * ``view_change``: view changes with it stall, usually because of its disk.
-    * ``crashes``: its daemon keeps crashing soon after it has joined.
+    * ``crashes``: its daemon crashed soon after it had joined.
     """
 
     node: int
