@@ -169,7 +169,7 @@ def test_the_ring_has_no_import_cycle() -> None:
 
 def names_of(path: Path, module: str) -> set[str]:
     """What a file imports out of a module: perhaps other modules."""
-    found = (node for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.ImportFrom))
+    found = (node for node in nodes_of(path) if isinstance(node, ast.ImportFrom))
     return {alias.name for node in found if node.module == module for alias in node.names}
 
 

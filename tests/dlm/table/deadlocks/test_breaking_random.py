@@ -7,7 +7,7 @@ deadlock, or behind one.
 
 from __future__ import annotations
 
-import copy
+import pickle
 import random
 from collections.abc import Iterator
 from itertools import count
@@ -56,6 +56,11 @@ def stuck(models: Models) -> set[tuple[bytes, Who]]:
     return lost or set()
 
 
+def copy_of(value: Any) -> Any:
+    """Like ``copy.deepcopy``, but faster."""
+    return pickle.loads(pickle.dumps(value))
+
+
 class Play:
     """The models of all names on their way to the end.
 
@@ -65,7 +70,7 @@ class Play:
     """
 
     def __init__(self, models: Models, seed: int) -> None:
-        self.models = copy.deepcopy(models)
+        self.models = copy_of(models)
         self.rng = random.Random(seed)
         self.early = seed % 2 == 1  # they step aside before anything forces them to
         self.in_place = seed % 3 == 1  # those aside are served before those behind them
@@ -110,7 +115,7 @@ class Play:
     def _one_aside_is_served(self) -> bool:
         """It could be granted if it stood in its place, the others aside."""
         for index, (name, entry, behind) in enumerate(self.aside):
-            model, one = copy.deepcopy((self.models[name], entry))
+            model, one = copy_of((self.models[name], entry))
             queue = model.converting if one.held else model.waiting
             place = next((i for i, other in enumerate(queue) if other.who in behind), len(queue))
             queue.insert(place, one)
