@@ -194,6 +194,7 @@ class ZmqTransport(SocketLinks):
 
     def bind(self, link: int, at: str) -> None:
         os.eventfd_write(self._unread, 1)
+        self._refused_clients(read_events(self._pull_monitor))  # ``bind`` blocks while the monitor is full
         try:
             self._pull.bind(f"tcp://{at}")
         except zmq.ZMQError as e:
@@ -214,7 +215,7 @@ class ZmqTransport(SocketLinks):
             with contextlib.ExitStack() as opened:
                 push = opened.enter_context(self._sender())
                 address = self._peers[node].peer.addresses[link]
-                connection = Connection(node, link, address, at, push, self._curves)
+                connection = Connection(node, link, address, at, push, self._curves, self._renew)
                 opened.enter_context(connection.monitor)
                 opened.callback(push.disable_monitor)
                 read_events(connection.monitor)  # a zmq descriptor is not readable before it was once found empty
@@ -353,9 +354,27 @@ class ZmqTransport(SocketLinks):
         del self._handlers[fd]
         self._epoll.unregister(fd)
 
+    def _renew(self, connection: Connection) -> None:
+        """Give the connection a new socket.
+
+        After ``disconnect`` libzmq keeps the previous TCP connection until the socket is next used, and even
+        reconnects it. The monitor does not say which of the two connections a handshake belongs to.
+        """
+        with contextlib.ExitStack() as opened:
+            push = opened.enter_context(self._sender())
+            monitor = push.get_monitor_socket(EVENTS)
+            opened.pop_all()
+        self._unwatch(_descriptor(connection.monitor))
+        connection.push.disable_monitor()
+        connection.monitor.close()
+        connection.push.close()
+        connection.push, connection.monitor = push, monitor
+        read_events(monitor)
+        self._watch(_descriptor(monitor), lambda: self._monitored(connection))
+
     def _monitored(self, connection: Connection) -> None:
         now = boot_us()
-        for kind, value in connection.take_events():
+        for kind, value in read_events(connection.monitor):
             if kind == zmq.EVENT_CONNECTED:
                 connection.accepted(value, now)
             elif kind == zmq.EVENT_HANDSHAKE_SUCCEEDED:

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import itertools
 import socket
 import struct
 from collections import deque
@@ -21,6 +20,7 @@ from collections.abc import Callable, Sequence
 
 import zmq
 
+from vsync.helpers.clock import boot_us
 from vsync.transport.address import target_of
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.link_monitor import NEVER
@@ -34,6 +34,7 @@ RECONNECT_US = 1_000_000  #: after a handshake that failed
 OTHER_KEY_US = (0, 10_000, 50_000, 200_000)  #: the same if there is another key to try, by the attempts so far
 SILENT_US = 1_000_000  #: a handshake that ends after this time was not answered
 TRIES_US = (0, 5_000, 15_000, 40_000, 100_000)  #: after the break
+STALE_US = 200_000  #: a probe whose result is read later is repeated, because the peer may have restarted
 REPEATED = 8  #: frames from the end of an outage that the next connection sends again
 EVENTS = (
     zmq.EVENT_CONNECTED
@@ -62,11 +63,19 @@ def read_events(monitor: zmq.Socket[bytes]) -> list[tuple[int, int]]:
 class Connection:
     """A PUSH socket to ``address`` of ``node``, which leads to ``at``. It has the first of ``curves``.
 
-    Raises ``OSError``.
+    ``renew`` is a function that replaces ``push`` and ``monitor``, or raises ``ZMQError``. The constructor can
+    raise ``OSError``.
     """
 
     def __init__(
-        self, node: int, link: int, address: str, at: str, push: zmq.Socket[bytes], curves: Sequence[Curve] = ()
+        self,
+        node: int,
+        link: int,
+        address: str,
+        at: str,
+        push: zmq.Socket[bytes],
+        curves: Sequence[Curve],
+        renew: Callable[[Connection], None],
     ) -> None:
         self.node = node
         self.link = link
@@ -84,24 +93,12 @@ class Connection:
         self._hang_ups = 0  # handshakes in a row that the peer has ended
         self._udp: socket.socket | None = None
         self._probe: socket.socket | None = None
-        self._broke = 0
+        self._broke = self._probe_began = 0
         self._tries = len(TRIES_US)  # made since it broke
         self._reconnect_at: int | None = None
         self._curves = list(curves)  # the one that the socket has comes first
         self._attempts = 0  # to connect again, since it last worked
-        self._expects_connect = False  # it has abandoned a connection, and the peer has not accepted the next one
-
-    def take_events(self) -> list[tuple[int, int]]:
-        """Return the monitor's events, except those of a connection that this node has abandoned.
-
-        libzmq closes that connection in its own thread, so it may still report the result of its handshake. A
-        failure with the previous key must not be taken for a failure with the present one.
-        """
-        events = read_events(self.monitor)
-        if self._expects_connect:
-            events = list(itertools.dropwhile(lambda event: event[0] != zmq.EVENT_CONNECTED, events))
-            self._expects_connect = not events
-        return events
+        self._renew = renew
 
     def use_keys(self, curves: Sequence[Curve]) -> None:
         """Go on with these keys. A connection that was made with another one is closed."""
@@ -200,10 +197,11 @@ class Connection:
 
     def _connect_again(self) -> None:
         self._reconnect_at = self.tcp = None
-        with contextlib.suppress(zmq.ZMQError):  # it may have given up, or not
-            self.push.disconnect(self.url)
-        read_events(self.monitor)  # they are obsolete
-        self._expects_connect = True
+        try:
+            self._renew(self)
+        except zmq.ZMQError:  # no descriptor is free
+            with contextlib.suppress(zmq.ZMQError):  # libzmq may have given up already
+                self.push.disconnect(self.url)
         if self._curves:
             self._curves[0].present(self.push)
         self.push.connect(self.url)
@@ -230,7 +228,7 @@ class Connection:
             return
         error = probe.connect_ex(address)
         if error == errno.EINPROGRESS:
-            self._probe = probe
+            self._probe, self._probe_began = probe, boot_us()
             watch(probe.fileno())
         else:
             probe.close()
@@ -241,7 +239,9 @@ class Connection:
         assert self._probe is not None
         error = self._probe.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         self.close_probe()
-        self._judge(error)
+        is_last, is_fresh = self._tries >= len(TRIES_US), boot_us() - self._probe_began < STALE_US
+        if is_last or is_fresh:
+            self._judge(error)
 
     @property
     def probing(self) -> int | None:
