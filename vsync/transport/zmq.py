@@ -232,6 +232,7 @@ class ZmqTransport(SocketLinks):
             if fd is not None:
                 self._unwatch(fd)
         connection.close()
+        read_events(connection.monitor)  # disabling a full monitor blocks forever
         connection.push.disable_monitor()
         connection.monitor.close()
         connection.push.close(linger=_LINGER_MS)
@@ -360,6 +361,7 @@ class ZmqTransport(SocketLinks):
         After ``disconnect`` libzmq keeps the previous TCP connection until the socket is next used, and even
         reconnects it. The monitor does not say which of the two connections a handshake belongs to.
         """
+        read_events(connection.monitor)  # disabling a full monitor blocks forever
         with contextlib.ExitStack() as opened:
             push = opened.enter_context(self._sender())
             monitor = push.get_monitor_socket(EVENTS)

@@ -242,6 +242,8 @@ class Connection:
         is_last, is_fresh = self._tries >= len(TRIES_US), boot_us() - self._probe_began < STALE_US
         if is_last or is_fresh:
             self._judge(error)
+        elif error == errno.ECONNREFUSED:
+            self._tries = len(TRIES_US) - 1  # one repetition is enough
 
     @property
     def probing(self) -> int | None:

@@ -94,7 +94,11 @@ def test_a_refusal_that_is_read_late_does_not_accuse_a_restarted_peer(nodes, mon
     monkeypatch.setattr(zmq_connection, "boot_us", lambda: boot_us() + zmq_connection.STALE_US)
     node._handlers[connection.probing]()
     assert node.take_gone() == []
-    until(node.take_gone, node)  # a new probe shows that this peer has not restarted
+    node._probe(connection)
+    wait_for(connection.probing, select.POLLOUT)
+    monkeypatch.setattr(zmq_connection, "STALE_US", 0)
+    node._handlers[connection.probing]()
+    assert node.take_gone(), "a node that is always late must still notice the death"
 
 
 @pytest.mark.long
@@ -105,6 +109,24 @@ def test_a_key_change_does_not_hang_if_the_monitor_is_full(nodes):
             socket.create_connection(("127.0.0.1", port), timeout=1.5).close()
     nodes[0].change_keys(Keys(NEW, previous_key=OLD), force=True)
     until(lambda: all_use(NEW, nodes[1:]), *nodes)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("removed", [False, True])
+def test_a_socket_with_a_full_monitor_can_be_closed(nodes, removed):
+    node, connection = nodes[0], nodes[0]._connections[2, 0]
+    monitor = connection.monitor
+    with socket.create_server(("127.0.0.1", 0)) as server, contextlib.suppress(TimeoutError):
+        for _ in range(30):
+            connection.push.connect(f"tcp://127.0.0.1:{server.getsockname()[1]}")
+        server.settimeout(1)  # libzmq stops reconnecting when its monitor is full
+        for _ in range(3000):
+            server.accept()[0].close()
+    if removed:
+        node.disconnect(2, 0)
+    else:
+        node.change_keys(Keys(NEW), force=True)
+    assert monitor.closed
 
 
 @pytest.mark.parametrize("nodes", [4], indirect=True)
