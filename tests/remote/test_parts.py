@@ -6,6 +6,7 @@ import os
 import pytest
 
 import dlm
+from tests.mutation import fails_with, reverted
 from vsync import cli
 from vsync.errors import ConfigError, NotConnected
 from vsync.helpers.url import parse
@@ -31,7 +32,7 @@ def test_the_clients_deadline_is_never_after_the_nodes():
     for client, node, delay, left in itertools.product((99, 101), (99, 101), (0, 5 * S), (100, S, 9 * S)):
         promise, came = Promise(), 70 * S + delay * node // 100  # the request leaves at the real time 0
         promise.ask(3 * S, came)
-        answer = promise.answer(1, came + left, 2 * S, 4 * S)
+        answer = promise.answer(1, came + left, 2 * S, 4 * S, came)
         assert (answer.deadline - 3 * S) * node <= (promise.until - 70 * S) * client
         assert promise.until == came + min(left, 2 * S)
 
@@ -39,9 +40,27 @@ def test_the_clients_deadline_is_never_after_the_nodes():
 def test_a_promise_is_not_taken_back():
     promise = Promise()
     promise.ask(5, S)
-    promise.answer(1, 3 * S, 2 * S, 4 * S)
-    assert promise.answer(2, 0, S, 4 * S).deadline == 0
+    promise.answer(1, 3 * S, 2 * S, 4 * S, S)
+    assert promise.answer(2, 0, S, 4 * S, S).deadline == 0
     assert promise.until == 3 * S
+
+
+@fails_with(reverted(Promise.answer, "if is_overdue:", "if False:"))
+@pytest.mark.parametrize("reads_requests", [True, False])
+def test_a_starved_node_tells_its_client_in_time_that_it_has_no_lease(reads_requests):
+    """The client asks four times a second, and the node reads at most one request a second."""
+    promise, deadline, timeout = Promise(), 2 * S, 4 * S
+    promise.ask(50 * S, 0)
+    for second in range(9):
+        if reads_requests:
+            promise.ask(50 * S + second * S // 4, second * S)
+        answer = promise.answer(1, deadline, 2 * S, timeout, second * S)
+        if answer.span:
+            granted = answer.asked
+        client_leaves = answer.asked - granted > timeout
+        assert client_leaves == (second * S > deadline + timeout)
+    renewed = promise.answer(1, 11 * S, 2 * S, timeout, 9 * S)
+    assert (renewed.asked, renewed.span) == (52 * S if reads_requests else 50 * S, 2 * S)
 
 
 def test_files_of_keys(tmp_path):

@@ -177,7 +177,7 @@ class RemoteEnd(NodeEnd):
             self.dismiss("policy", "the quorum policy allows split brain")
         if not self._ending:
             lease = config.timing.lease
-            answer = self._promise.answer(*self._lease, lease, SILENT_LEASES * lease)
+            answer = self._promise.answer(*self._lease, lease, SILENT_LEASES * lease, self.door.node.clock())
             if answer is not None and answer.is_news(self._told):
                 self._told = answer
                 self.send(["lease", *answer])

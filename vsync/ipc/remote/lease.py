@@ -62,23 +62,37 @@ class Promise:
         self.until = 0  #: the client may rely on its locks until then. It never falls: a later frame may be lost
         self._request: tuple[int, int] | None = None  # by the client's clock, and by the node's
         self._told = 0, 0  # generation and span of the last answer to that request
+        self._last_granted = 0  # by the client's clock: the last request that got a span, or else the first one
+        self._leased_until = 0  # the latest deadline that the node has had during the session
 
     def ask(self, asked: int, now: int) -> None:
         """A request has come."""
+        if self._request is None:
+            self._last_granted, self._leased_until = asked, now
         self._request, self._told = (asked, now), (0, 0)
 
-    def answer(self, generation: int, deadline: int, lease: int, timeout: int) -> Answer | None:
+    def answer(self, generation: int, deadline: int, lease: int, timeout: int, now: int) -> Answer | None:
         """Return what the client may be told of the node's lease. A request may be answered more than once.
 
         A shorter lease does not take back a span: the client has asked by the longer one, and is about to ask
         again.
+
+        A client leaves when the requests of a whole ``timeout`` have been refused. A starved node reads them too
+        slowly for that, and yet is never silent. So after that time without a lease, it also refuses the requests
+        that it has not read yet. A refusal promises nothing.
         """
         if self._request is None:
             return None
         asked, came = self._request
+        self._leased_until = max(self._leased_until, deadline)
+        is_overdue = generation != 0 and now - self._leased_until > timeout
+        if is_overdue:
+            return Answer(max(asked, self._last_granted + timeout + 1), generation, 0, lease, timeout)
         span = max(min(deadline - came, lease), 0)
         if deadline and generation == self._told[0]:
             span = max(span, self._told[1])
+        if span:
+            self._last_granted = asked
         self._told = generation, span
         self.until = max(self.until, came + span)
         return Answer(asked, generation, span, lease, timeout)

@@ -96,7 +96,7 @@ class RemoteSession(SocketSession):
         self._remote.follow_keys()
         config = self._remote.host.config
         if not self.ending and config.quorum.excludes:
-            answer = self.promise.answer(*self._lease, config.timing.lease, self._remote.timeout)
+            answer = self.promise.answer(*self._lease, config.timing.lease, self._remote.timeout, boot_us())
             if answer is not None and answer.is_news(self.told):
                 self.told, self.patience = answer, max(self.patience, answer.timeout)
                 self._told_little = answer.is_short
