@@ -51,10 +51,13 @@ def test_a_starved_node_tells_its_client_in_time_that_it_has_no_lease(reads_requ
     """The client asks four times a second, and the node reads at most one request a second."""
     promise, deadline, timeout = Promise(), 2 * S, 4 * S
     promise.ask(50 * S, 0)
+    told = None
     for second in range(9):
         if reads_requests:
             promise.ask(50 * S + second * S // 4, second * S)
         answer = promise.answer(1, deadline, 2 * S, timeout, second * S)
+        assert answer.is_news(told) or not reads_requests, "a client without another address must hear the node"
+        told = answer
         if answer.span:
             granted = answer.asked
         client_leaves = answer.asked - granted > timeout

@@ -87,7 +87,8 @@ class Promise:
         self._leased_until = max(self._leased_until, deadline)
         is_overdue = generation != 0 and now - self._leased_until > timeout
         if is_overdue:
-            return Answer(max(asked, self._last_granted + timeout + 1), generation, 0, lease, timeout)
+            is_old_request = asked - self._last_granted <= timeout
+            return Answer(asked + timeout + 1 if is_old_request else asked, generation, 0, lease, timeout)
         span = max(min(deadline - came, lease), 0)
         if deadline and generation == self._told[0]:
             span = max(span, self._told[1])
