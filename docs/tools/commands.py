@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import re
 import signal
+import textwrap
 from collections.abc import Iterator
 
 import click
 
 from dlm.cli.run import job, locked_command
-from docs.tools.text import sentence
+from docs.tools.text import markdown
 from vsync.cli.options import EXIT_ERROR, EXIT_NOT_PRIMARY, EXIT_UNREACHABLE
 from vsync.health.finding import Level
 from vsync.install.commands import Command, Option, all_commands
 
+CODE = re.compile(r'"([^"]+)"|(?<!\S)(--?[a-zA-Z][\w-]*|\$\w+)')  #: a quoted command, an option or a variable
 COMMON = """\
-- `-h`, `--help`: Show the full help for a command. The man pages also contain it.
+- `-h`, `--help`: Show the help for a command. The man pages also contain it.
 - `-u`, `--url`: The daemon to connect to: its Unix socket, or `vsync://HOST:PORT`.
   The default is `$VSYNC_URL` if that is set, and otherwise `unix:///run/vsync/vsyncd.sock`.
 - `--version`: Show the version of the program.
@@ -79,10 +81,18 @@ def _entry(command: Command) -> str:
     options = [option for option in command.options if EVERYWHERE.isdisjoint(option.flags)]
     as_json = " [--json]" * any("--json" in option.flags for option in options)
     usage = re.sub(r" \[COMMAND\] \[ARGS\]\.\.\.", "", re.sub(r" \[(OPTIONS|options)\]", as_json, command.usage[0]))
-    lines = [f"- **`{usage}`**: {sentence(command.text, command.words)}"]
+    text = textwrap.indent("\n\n".join(map(_paragraph, command.text.split("\n\n"))), "  ")
+    lines = [f"- **`{usage}`**: {text.lstrip()}"]
     if "bench" not in command.words.split():  # docs/benchmarks.md has their options
         lines += [f"  - {_option(option)}" for option in options if "--json" not in option.flags]
     return "\n".join(lines)
+
+
+def _paragraph(text: str) -> str:
+    """Convert a paragraph of a command's help to Markdown."""
+    if text.startswith("\b"):  # click's mark for preformatted text
+        return "\n".join(["```text", textwrap.dedent(text[1:]).strip("\n"), "```"])
+    return markdown(CODE.sub(lambda found: f"`{found[1] or found[2]}`", " ".join(text.split())))
 
 
 def _option(option: Option) -> str:

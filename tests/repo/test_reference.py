@@ -8,7 +8,7 @@ import pytest
 import dlm.aio
 from docs.tools import api, reference
 from docs.tools.exceptions import RULES
-from docs.tools.text import ROOT, sentence
+from docs.tools.text import ROOT
 from vsync.install.commands import all_commands
 
 
@@ -30,6 +30,13 @@ def test_every_command_is_there():
         assert command.children or re.search(rf"^- \*\*`{words}[ `]", page, re.MULTILINE), words
 
 
+def test_every_command_has_its_complete_help():
+    page = re.sub(r"\W", "", (reference.FOLDER / "commands.md").read_text())
+    for words, command in all_commands().items():
+        assert command.text.strip(), words
+        assert command.children or re.sub(r"\W", "", command.text) in page, words
+
+
 def test_every_rule_of_the_source_has_a_meaning_and_no_other():
     files = [path for path in ROOT.glob("dlm/**/*.py") if not path.is_relative_to(ROOT / "dlm/testing")]
     nodes = (node for path in files for node in ast.walk(ast.parse(path.read_text())))
@@ -47,8 +54,3 @@ def test_what_is_left_out_as_internal_exists(monkeypatch):
                 for key in api.members(package, name):
                     found |= {key, f"{package.__name__}.{name}.{key}"}
     assert internal - found == set()
-
-
-def test_a_name_without_a_docstring_is_refused():
-    with pytest.raises(ValueError, match="lock needs a docstring"):
-        sentence(None, "lock")
