@@ -16,7 +16,7 @@ import pytest
 import dlm
 from dlm.session.conversion import Conversion
 from dlm.session.handle import LockHandle
-from dlm.session.keeping.keeper import Keeper
+from dlm.session.keeping.keeper import Keeper, _run_at_exit_of_child
 from dlm.session.keeping.keeps import Keeps
 from dlm.session.keeping.kept import Kept
 from dlm.session.session import Session
@@ -168,6 +168,12 @@ def test_a_kept_lock_stands_any_event_at_any_line(story):
 def test_a_story_reaches_the_code_that_it_is_for(story, function):
     assert story in kept_events.STORIES
     assert places_in(function, story, "nothing")
+
+
+def test_the_first_trial_of_a_process_reaches_the_same_places_as_the_next():
+    _run_at_exit_of_child.cache_clear()
+    first = kept_events.places_of("remote: acquire", "nothing")
+    assert kept_events.places_of("remote: acquire", "nothing") == first
 
 
 def places_in(function, story, event):
