@@ -52,6 +52,13 @@ def test_the_same_with_a_longer_join_interval():
         assert others_stay_together(3, 2, 2, moment, seed, FormerCore, timing)
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(("size", "timing"), [(5, Timing(join=300_000, consensus=600_000)), (16, Timing())])
+def test_with_roll_calls_the_same_holds_for_rare_joins_and_many_nodes(size, timing):
+    for seed, moment in list(enumerate(MOMENTS, 1))[::6]:
+        assert others_stay_together(size, 1, 1 + seed % size, moment, seed, Core, timing)
+
+
 @fails_with(reverted(gather.on_consensus_timeout, "not g.failed or", "True or"))
 def test_a_representative_that_fails_as_the_second_node_costs_only_one_consensus_timeout():
     """Any further wait would let the leases of the healthy nodes expire."""
