@@ -147,9 +147,7 @@ class Keeper:
 
     def has_moved_releases(self) -> bool:
         """True if no release waits for a move. A new request for its name would wait for its own caller."""
-        return False not in [
-            kept.refresh_validity() == "forked" or not kept.place.over for kept in self.releasing.copy()
-        ]
+        return True not in [kept.is_release_delayed() for kept in self.releasing.copy()]
 
     def still_holds(self, note: Registration) -> bool:
         """True if a lock of a former session is not lost."""

@@ -63,6 +63,7 @@ class Place:
     generation: int  #: of the leases that count
     until: int  #: the lock is valid until then, in µs of boot time
     over: str | None = None  #: why this session has the lock no longer; then its leases do not count (M7)
+    is_arriving: bool = False  #: the lock has just moved here, and a pending release may not have been sent yet
 
 
 class Kept:
@@ -116,6 +117,11 @@ class Kept:
             return not self._release_over and bool(self.place.over or self.place.session.channel.remote)
         return bool(self.place.over and not self.lost)
 
+    def is_release_delayed(self) -> bool:
+        """True if a request that is sent now could reach the table before the release of this lock."""
+        is_forked, place = self.refresh_validity() == "forked", self.place
+        return not is_forked and bool(place.over or place.is_arriving)
+
     def refresh_validity(self) -> str | None:
         """Return why the lock is not valid at this moment."""
         place = self.place
@@ -130,7 +136,8 @@ class Kept:
         leases_count = not place.over and not self.lost and self.keep_us  # M1, M7
         if leases_count and last_lease:
             place.until = max(place.until, last_lease + self.keep_us)
-        place.over = place.over or session.closed or ("evicted" if generation > place.generation else None)
+        ended = session.closed or ("evicted" if generation > place.generation else None)
+        place.over = place.over or ended  # without a call, or it could erase the reason of another thread
         late = session.clock_us() >= place.until
         if True in [hung_up() for hung_up in self.hang_ups]:
             self.lose("daemon_gone")
@@ -177,8 +184,10 @@ class Kept:
         assert self.place.over, "a lock takes leases from one session at a time (M7)"
         self.resumed, self.hang_ups = result, self.hang_ups[-1:]
         self.next_secret, self.asked_us = None, 0
+        place.is_arriving = True  # first: a new request for the name must not overtake the release
         self.place = place
         self.send_unlock()
+        place.is_arriving = False
 
     def vanish(self, code: str) -> None:
         """RESUME has shown that the table no longer has the lock, or has sealed it."""

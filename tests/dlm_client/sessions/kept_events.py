@@ -37,6 +37,7 @@ STORIES = [
     "remote acquire_kept: reset release",
     "remote acquire_kept: reset convert",
     "remote acquire_kept disconnect: release",
+    "remote acquire_kept disconnect: abandon",
     "remote space acquire_kept: reset",
     "remote acquire: restart",
     "local acquire: check",
@@ -47,7 +48,7 @@ STORIES = [
 #: One of these happens during the pause.
 EVENTS = [
     "nothing", "check", "release", "convert", "persist", "close", "break_lock", "raise_keep", "reset", "expire",
-    "drain", "restart",
+    "drain", "restart", "retake",
 ]  # fmt: skip
 
 
@@ -70,6 +71,7 @@ class Trial:
         self.held, self.calls, self.faults = None, [], []
         self.stops_keeping = False  #: the program sends a request for that, which the end of the session may lose
         self.asked_to_keep = False
+        self.has_abandoned = False  #: a release that does not wait for its confirmation has returned
         self.may_lose = False  #: an event has given the lock a reason to be lost
         self.may_stay_parked = False  #: the program cannot know that the table has kept the lock, or cannot free it
         stage.call(self.program, self.client.open)
@@ -127,6 +129,33 @@ class Trial:
 
     def release(self):
         self._use(lambda: self.held.release(wait=self.held.entry is None))
+
+    def abandon(self):
+        async def flow():
+            self.held.abandon()
+            self.has_abandoned = True
+
+        self._use(flow)
+
+    def retake(self):
+        """Release the lock and request it again. The request must not overtake the release."""
+
+        async def flow():
+            is_released_by_another_thread = self.held.released and not self.has_abandoned
+            if is_released_by_another_thread or {"drain", "undrain"} & set(self.events):
+                return
+            if not self.held.released:
+                self.held.abandon()
+            first_channel = self.channel
+            may_be_repeated = not first_channel._closed
+            again = await self.client.try_lock("r")
+            first_try_may_hold_it = may_be_repeated and first_channel._closed
+            if again is not None:
+                again.abandon()
+            elif not (self.may_lose or first_try_may_hold_it):
+                self.faults.append("the program's own released lock was in its way")
+
+        self._use(flow)
 
     def convert(self):
         self._use(lambda: self.held.convert(Mode.PR))

@@ -243,3 +243,13 @@ def test_a_conversion_continues_if_the_move_overtakes_its_failure():
 @fails_with(reverted(Kept.release, "may_write = ", "self.unlock = args\n    may_write = "))
 def test_closing_waits_for_a_release_that_another_thread_has_begun():
     search(Kept.release, "remote acquire_kept disconnect: release", "close")
+
+
+@fails_with(reverted(Kept.is_release_delayed, " or place.is_arriving", ""))
+def test_a_request_does_not_overtake_the_release_that_has_waited_for_a_move():
+    search(Kept.arrive, "remote acquire_kept disconnect: abandon", "retake")
+
+
+@fails_with(reverted(Kept.refresh_validity, "place.over or ended", "place.over or session.closed or ended"))
+def test_a_check_does_not_erase_the_refusal_of_a_release():
+    search(Session.closed.fget, "remote acquire_kept: break_lock", "release")
