@@ -338,10 +338,13 @@ class Connection:
 
     # -- ending
 
-    def ended(self, session: Session) -> None:
-        """Note the end of a session."""
+    def expect_restart(self, session: Session) -> None:
+        """A session is about to end. If its daemon stops gracefully, calls wait for the next one."""
         if session.phase == STOPPING:
             self._back_by = self.clock_us() + session.keep_us
+
+    def ended(self, session: Session) -> None:
+        """Note the end of a session."""
         if self.keeper.locks:
             self.keeper.news(session)
         if session.closed == "daemon_gone" and self.on_state:

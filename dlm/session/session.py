@@ -321,6 +321,7 @@ class Session:
 
     def end_all(self, reason: str) -> None:
         """Mark all handles as lost."""
+        self.connection.expect_restart(self.root)  # first: a caller that finds the session closed reads this
         reason = self.root._closed = self.closed or reason
         for handle in self.handles():
             handle.mark_lost(reason, self)

@@ -111,7 +111,8 @@ class SendBuffer:
 
     def end(self, error: Exception) -> None:
         """Send nothing any more. From now on ``add`` raises this error."""
-        self.dropped = self.dropped or not self.is_idle()
+        if not self.is_idle():  # never write False: another thread may have set it during this call
+            self.dropped = True
         self.failure = self.failure or error
         self._waiting = deque()
         self.changed.notify()

@@ -147,7 +147,10 @@ class Keeper:
 
     def has_moved_releases(self) -> bool:
         """True if no release waits for a move. A new request for its name would wait for its own caller."""
-        return True not in [kept.is_release_delayed() for kept in self.releasing.copy()]
+        for kept in reversed(self.releasing.copy()):  # noqa: SIM110 - the newest usually moves last
+            if kept.is_release_delayed():
+                return False
+        return True
 
     def still_holds(self, note: Registration) -> bool:
         """True if a lock of a former session is not lost."""

@@ -253,3 +253,29 @@ def test_a_request_does_not_overtake_the_release_that_has_waited_for_a_move():
 @fails_with(reverted(Kept.refresh_validity, "place.over or ended", "place.over or session.closed or ended"))
 def test_a_check_does_not_erase_the_refusal_of_a_release():
     search(Session.closed.fget, "remote acquire_kept: break_lock", "release")
+
+
+def test_a_restart_is_expected_while_the_reader_ends_the_session():
+    story, answers = "local acquire: restart", []
+
+    class Asking(kept_events.Trial):
+        def ask(self):
+            answers.append(self.client.connection.expects_daemon())
+
+    for place in places_in(Session.end_all, story, "nothing"):
+        Asking(story).play(place, "ask")
+    assert set(answers) == {True}
+
+
+def test_a_waiting_request_does_not_check_every_delayed_release():
+    checked = []
+
+    class Delayed:
+        def is_release_delayed(self):
+            checked.append(self)
+            return True
+
+    keeper = kept_events.Trial("local:").client.connection.keeper
+    keeper.releasing = {Delayed(): None for _ in range(100)}
+    assert not keeper.has_moved_releases()
+    assert len(checked) == 1

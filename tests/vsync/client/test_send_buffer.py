@@ -149,3 +149,18 @@ def test_the_end_wakes_who_waits(wire: Wire, monkeypatch: pytest.MonkeyPatch) ->
     wire.out.end(NotMember("left"))
     thread.join(10)
     assert len(raised) == 1
+
+
+def test_two_threads_that_end_the_buffer_still_report_dropped_messages():
+    buffer = SendBuffer(lambda *_: None)
+    buffer.put(b"never accepted", "agreed")
+
+    def is_idle_after_another_end():
+        del buffer.is_idle
+        buffer.end(NotConnected("the reader found the end"))
+        return buffer.is_idle()
+
+    buffer.is_idle = is_idle_after_another_end
+    buffer.end(NotConnected("a sender found the end"))
+    with pytest.raises(NotConnected):
+        buffer.finish(0)
