@@ -25,6 +25,7 @@ from vsync.testing.simulator.options import LinkOptions, quiet, scaled
 from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.trace import Noted
 from vsync.types import Member, Peer, QuorumConfig, View
+from vsync.wire.membership_frames import NodeListFrame
 
 pytestmark = pytest.mark.sampled(3)
 
@@ -694,3 +695,25 @@ def test_nodes_with_empty_disks_forget_a_node_list_that_none_of_them_has_stored(
     c.sim[2].start()
     c.together(1, 2)
     assert known_nodes(c, 1) == known_nodes(c, 2) == [1, 2, 3]
+
+
+@fails_with(reverted(node_lists.learn, "e.update_peers()", "is_news and e.update_peers()"))
+def test_a_removed_node_is_forgotten_if_the_list_arrives_before_its_view(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Node 3 misses the change. A member that has installed the next view sends the list before node 3 has."""
+    cluster = Cluster(4)
+    cluster.sim[4].crash()
+    cluster.until(lambda: all(cluster.view(node).nodes == (1, 2, 3) for node in (1, 2, 3)))
+    slow = cluster.core(3)
+    tell_ring = slow._tell_ring
+
+    def after_the_list(view: View, now: int) -> None:
+        first = cluster.core(1)
+        frame = NodeListFrame(first.engine.record.cluster_id, view.id, first.node_list.packed)
+        node_lists.on_node_list(slow.engine, first.me, frame)
+        tell_ring(view, now)
+
+    monkeypatch.setattr(slow.nodes, "_apply", lambda *_: None)
+    monkeypatch.setattr(slow, "_tell_ring", after_the_list)
+    cluster.does(1, "remove", 4)
+    cluster.until(lambda: 4 not in cluster.node_list(3))
+    assert [row["id"] for row in slow.status()["nodes"]] == [1, 2, 3]

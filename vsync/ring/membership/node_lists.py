@@ -58,8 +58,9 @@ def exclude_removed(e: EngineState, node_list: NodeList) -> bool:
 
 def learn(e: EngineState, node_list: NodeList, last_primary: RingId, cluster_id: int) -> None:
     """There is this list, which goes with ``last_primary``: send to its nodes, if no newer one is known."""
-    if e.peers.learn(node_list, last_primary, cluster_id, e.record):
-        e.update_peers()
+    is_news = e.peers.learn(node_list, last_primary, cluster_id, e.record)
+    e.update_peers()  # also without news, because the caller may have just stored a list that was already known
+    if is_news:
         e.info = replace(e.info, node_list=max(e.info.node_list, e.peers.added_again_in(e.record)))
 
 

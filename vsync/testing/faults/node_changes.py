@@ -85,14 +85,15 @@ class NodeChanges(Plugin):
         return self._last if newest is not None else None
 
     def disorder(self) -> str:
-        """Return what is missing until no command is under way and exactly the nodes of the list run; else empty.
-        """
+        """Return why the cluster has not settled on its node list yet, or an empty string."""
         node_list = self.node_list()
         if node_list is None:
             return "no view is primary"
         for node in self.cluster.nodes.values():
             if node.up and node.core.nodes.status()["under_way"]:
                 return f"a command waits at node {node.id}"
+            if node.up and (stale := _stale_peers(node)):
+                return f"node {node.id} still lists the removed nodes {sorted(stale)}"
         running = {node.id for node in self.cluster.nodes.values() if node.up and not node.leaving}
         odd = running ^ set(node_list.nodes)
         return f"nodes {sorted(odd)} should run or stop" if odd else ""
@@ -196,3 +197,13 @@ class NodeChanges(Plugin):
         self._under = _Under(kind, node, self._rid, self.cluster.scheduler.now + patience)
         self.cluster.disturbed()
         self._rng.choice(willing).request(SESSION, self._rid, "nodes", kind, {"node": node, **args})
+
+
+def _stale_peers(node: SimNode) -> set[int]:
+    """Return the peers of a node that are neither in its stored node list nor in the newest one that it knows."""
+    engine = node.core.engine
+    return {peer.node for peer in engine.config.peers} - {
+        node.id,
+        *engine.node_list.nodes,
+        *engine.peers.newest.nodes,
+    }
