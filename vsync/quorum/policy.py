@@ -16,9 +16,11 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from enum import IntFlag
 
+from vsync.node_list import NodeList
 from vsync.quorum import manual
 from vsync.status.problem import Problem
 from vsync.types import NO_RING, Entry, QuorumConfig, QuorumResult, RingId, View, VoterSet
+from vsync.wire.versions import ROLL_CALL_ASIDE
 
 __all__ = [
     "REMOVED", "MemberFlags", "PolicyFlags", "bootstrapped", "cluster_id_of", "eligible", "evaluate",
@@ -145,7 +147,7 @@ def _evaluate(entries: Mapping[int, Entry]) -> QuorumResult:
             hint = f"{missing} more must join, or run vsync bootstrap"
             return QuorumResult.refused(0, expected, Problem("not_begun", why, hint))
         voters = every
-    result = _count(voters, policy, expected, all_present or _only_voteless_absent(entries))
+    result = _count(voters, policy, expected, all_present or _only_joining_absent(entries))
     if all_present and not result.primary:
         why = f"all nodes are present, but {result.why} belong to nodes with stored state: all held locks are lost"
         return QuorumResult(True, votes, expected, why, chained=False)
@@ -179,12 +181,25 @@ def _all_present(entries: Mapping[int, Entry]) -> bool:
     return all(node in entries for node in node_list.nodes)
 
 
-def _only_voteless_absent(entries: Mapping[int, Entry]) -> bool:
-    """In a managed cluster a join that has failed leaves such a node, which may never come."""
+def _only_joining_absent(entries: Mapping[int, Entry]) -> bool:
+    """True if each absent node of a managed cluster has no vote, or cannot start before a view is primary.
+
+    A failed join leaves a node without a vote, which may never come. A host that replaces a node can inherit its
+    votes, but it gets its keys only when a primary view has put the replacement in force.
+    """
     node_list = next(entry.node_list for entry in entries.values())
     if node_list is None or not node_list.is_managed:
         return False
-    return all(node in entries for node, votes in node_list.votes.items() if votes)
+    absent_voters = [node for node, votes in node_list.votes.items() if votes and node not in entries]
+    are_just_added = all(node_list.added_in(node) == node_list.version for node in absent_voters)
+    return not absent_voters or (are_just_added and _awaits_primary_view(node_list, entries))
+
+
+def _awaits_primary_view(node_list: NodeList, entries: Mapping[int, Entry]) -> bool:
+    """True if no member has seen this list in force. False with a member before wire version 5, which waits."""
+    all_know_rule = all(ROLL_CALL_ASIDE in entry.announcements for entry in entries.values())
+    in_force = {entry.names[-1][1] for entry in entries.values() if entry.names and not entry.pending}
+    return all_know_rule and node_list.digest not in in_force
 
 
 def _count(voters: list[Entry], policy: PolicyFlags, expected: int, all_awaited_here: bool) -> QuorumResult:

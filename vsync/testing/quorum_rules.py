@@ -24,6 +24,7 @@ from vsync.ring.state_record import StateRecord
 from vsync.testing.trace import Started, Viewed
 from vsync.testing.violation import Violation
 from vsync.types import Entry, Peer, QuorumConfig, RingId, View
+from vsync.wire.versions import ROLL_CALL_ASIDE
 
 __all__ = ["QuorumRules"]
 
@@ -169,7 +170,8 @@ class QuorumRules:
         for votes in self._required_majorities(known, node_list, quorum):
             have, of = sum(votes.get(node, 0) for node in voters), sum(votes.values())
             enough, said = enough and _enough(votes, voters, quorum), f"{said}, {have} of {of}"
-        awaited = not node_list.is_managed or any(p.votes for p in node_list.peers if p.node not in entries)
+        absent = [peer for peer in node_list.peers if peer.node not in entries]
+        awaited = not node_list.is_managed or any(p.votes and not _lacks_keys(p, node_list, view) for p in absent)
         if quorum.wait_for_all and awaited and all(entries[node].flags & MemberFlags.WAITING for node in voters):
             return False, f"{said}, of nodes that have just started"
         return enough, said
@@ -248,6 +250,15 @@ def _check_word(view: View, node_list: NodeList, counted: bool) -> None:
     alone = set(node_list.nodes) <= {*view.nodes, *_vouched(view)}
     if view.primary and not (set(node_list.word.nodes) <= set(view.nodes) and (counted or alone)):
         raise Violation("QUO-Q1", f"view {view.id} of nodes {view.nodes} is primary with {node_list.word}")
+
+
+def _lacks_keys(peer: Peer, node_list: NodeList, view: View) -> bool:
+    """True if all members can tell that the change that adds this node has not been in force."""
+    entries = view.entries.values()
+    if any(ROLL_CALL_ASIDE not in entry.announcements for entry in entries):
+        return False
+    storing = [entry for entry in entries if entry.names and entry.names[-1][1] == node_list.digest]
+    return node_list.added_in(peer.node) == node_list.version and all(entry.pending for entry in storing)
 
 
 def _overridden(view: View) -> bool:

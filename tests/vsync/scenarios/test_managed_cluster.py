@@ -5,8 +5,10 @@ from __future__ import annotations
 import pytest
 
 from tests.effort import effort, source_seed
+from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.managed import Cluster
 from vsync.node_list import DIGEST_BYTES
+from vsync.quorum.policy import _awaits_primary_view
 from vsync.services.status import MANAGEMENT_VERBS
 from vsync.testing.simulator.host import SESSION
 from vsync.testing.violation import Violation
@@ -70,6 +72,56 @@ def test_wait_for_all_does_not_wait_for_a_host_whose_join_has_failed(nodes: int)
         sim.restart(node)
         sim.advance(1)
     assert cluster.acts(members)
+
+
+def restart_during_replacement(old_nodes=()) -> Cluster:
+    """Node 3 is replaced with its vote. The others restart when they have accepted that, before it is in force."""
+    cluster = Cluster(3, first=3, wait_for_all=True, auto_tie_breaker=True)
+    sim, members = cluster.sim, (1, 2)
+    sim.crash(3)
+    sim.run_until(lambda: cluster.acts(members), 10)
+    cluster.stores.join(sim[1], replaces=3)
+    sim.run_until(lambda: any(sim[node].core.engine.record.pending_views for node in members), 10)
+    for node in members:
+        sim.crash(node)
+    for node in members:
+        sim[node].former = node in old_nodes
+        sim.restart(node)
+    return cluster
+
+
+@fails_with(reverted(_awaits_primary_view, "return all_know_rule and", "return False and"))
+def test_wait_for_all_does_not_wait_for_a_successor_that_cannot_get_its_keys() -> None:
+    cluster = restart_during_replacement()
+    cluster.rest()
+    assert cluster.acts((1, 2, 3))
+    assert cluster.sim[3].core.node_list.added_in(3) == cluster.sim[3].core.node_list.version
+
+
+@fails_with(reverted(_awaits_primary_view, "return all_know_rule and", "return"))
+def test_wait_for_all_waits_for_any_successor_while_a_member_runs_the_last_release() -> None:
+    """That member waits, and all members must compute the same result."""
+    sim = restart_during_replacement(old_nodes={2}).sim
+    sim.run_until(lambda: sim[1].view and sim[1].view.nodes == (1, 2), 10)
+    assert sim[1].view.quorum.problem.code == "waits_for_all"
+
+
+@fails_with(reverted(_awaits_primary_view, " and node_list.digest not in in_force", ""))
+def test_wait_for_all_waits_for_a_successor_that_has_been_a_member() -> None:
+    """It may be the only node that still has the lock table."""
+    cluster = Cluster(3, first=3, wait_for_all=True, auto_tie_breaker=True)
+    sim = cluster.sim
+    sim.crash(3)
+    sim.run_until(lambda: cluster.acts((1, 2)), 10)
+    cluster.stores.join(sim[1], replaces=3)
+    sim.run_until(lambda: cluster.acts((1, 2, 3)), 10)
+    sim.partition({1, 2}, {3})
+    for node in 1, 2:
+        sim.crash(node)
+    for node in 1, 2:
+        sim.restart(node)
+    sim.run_until(lambda: sim[1].view and sim[1].view.nodes == (1, 2), 10)
+    assert sim[1].view.quorum.problem.code == "waits_for_all"
 
 
 @pytest.mark.long
