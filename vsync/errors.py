@@ -86,7 +86,7 @@ class Backpressure(VsyncError):
 
 
 class RecordingError(VsyncError):
-    """A file is not a recording of the flight recorder, is damaged, or cannot be written or replayed."""
+    """A file is not a flight recording, is corrupt, or cannot be written or replayed."""
 
 
 class FrameError(VsyncError):

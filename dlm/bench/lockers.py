@@ -171,7 +171,7 @@ class Locker(Workers):
         """
         times = self.ask(0, kind, start, end)
         if times is None:
-            raise VsyncError(f"the locker at node {self._name} stood still")
+            raise VsyncError(f"the locker at node {self._name} did not respond")
         return Pauses(*times)
 
 

@@ -16,7 +16,7 @@ from vsync.helpers.text_table import say
 __all__ = ["COLUMNS", "cells", "history"]
 
 COLUMNS = ("POSITION", "AGO", "EVENT", "NODE", "PID", "PROGRAM", "MODE", "FENCE", "REMARK")
-WORDS = {"shared": "common"}  #: for people, who take "shared" for the lock mode
+WORDS = {"shared": "replicated"}  #: for people, who take "shared" for the lock mode
 
 
 @click.command("history")

@@ -137,7 +137,7 @@ def replay(file: Path, until: int | None, name: str | None, space_name: str, sta
         rows, torn = read(read_file(file, MAX_RECORDING_MIB), str(file))
         run = Replay(rows, str(file))
     except OSError as error:
-        raise dlm.DLMError(f"{file}: cannot be read: {error.strerror}; give a file of dlm record") from error
+        raise dlm.DLMError(f"{file}: cannot be read: {error.strerror}; specify a file from dlm record") from error
     except RecordingError as error:
         raise dlm.DLMError(str(error)) from error
     key = None if name is None else key_of(space_name, os.fsencode(name))

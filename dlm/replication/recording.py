@@ -106,7 +106,7 @@ def read(data: bytes, where: str) -> tuple[list[Any], str]:
     """
     start = len(MAGIC) + 2
     if not data.startswith(MAGIC):
-        raise RecordingError(f"{where}: is not a recorded lock table")
+        raise RecordingError(f"{where}: is not a lock recording")
     version = int.from_bytes(data[len(MAGIC) : start], "big")
     if not OLDEST <= version <= VERSION:
         raise RecordingError(f"{where}: is of format {version}, this release reads {OLDEST} to {VERSION}")
@@ -114,8 +114,8 @@ def read(data: bytes, where: str) -> tuple[list[Any], str]:
     for begin, packed, code in _frames(data, start):
         if packed is None or crc32(packed) != code:
             if packed is not None and begin + 8 + len(packed) < len(data):
-                raise RecordingError(f"{where}: is damaged at byte {begin}")
-            return rows, f"the file ends within a record, at byte {begin} of {len(data)}: that one is left out"
+                raise RecordingError(f"{where}: is corrupt at byte {begin}")
+            return rows, f"the file ends within a record, at byte {begin} of {len(data)}; that record is ignored"
         try:
             rows.append(unpacked(packed, (str, ...)))
         except ValueError as error:
@@ -141,7 +141,7 @@ class Replay:
     def __init__(self, rows: Sequence[Any], where: str) -> None:
         """Raise ``RecordingError`` if the file ends before the table is complete."""
         if not rows or rows[0][0] != "head" or not fits(rows[0], (str, {"node": int, "now": int})):
-            raise RecordingError(f"{where}: has no head: nothing was recorded")
+            raise RecordingError(f"{where}: has no header: nothing was recorded")
         self.head: dict[str, Any] = rows[0][1]
         size = 1
         while size < len(rows) and rows[size][0] == "table" and fits(rows[size], (str, bytes)):
@@ -151,7 +151,7 @@ class Replay:
         try:
             self.table = Table.decode(OBSERVER, snapshot, self.head["now"])
         except Damage as damage:
-            text = f"{where}: the table at its beginning is not whole: {damage}: nothing can be run again"
+            text = f"{where}: the initial table is corrupt ({damage}), so nothing can be replayed"
             raise RecordingError(text) from damage
         self.table.history.resize(1 << 20)
         self.began = self.table.applied
@@ -167,7 +167,7 @@ class Replay:
             try:
                 self._step(row)
             except Exception as error:  # noqa: BLE001 - a row that no node wrote, or the bug that was recorded
-                self.problems.append(f"position {self.table.applied}: a record cannot be run: {error!r}")
+                self.problems.append(f"position {self.table.applied}: a record cannot be replayed: {error!r}")
                 return
             for each in self.table.history.shared:
                 if on_event is not None:

@@ -165,7 +165,7 @@ class Joiner:
             units -= reading - left
             self._unread = not done
             if done and self._all and not self.whole:
-                raise Damage("it ends before its end")
+                raise Damage("it is truncated")
         if self._unread or not self.whole:
             return units, False
         if not self._replaying:

@@ -57,7 +57,7 @@ def decode(table: TableState, data: bytes, now: int) -> None:
     reader = StateReader(table, now)
     reader.feed(data)
     if not reader.whole:
-        raise Damage("it ends before its end")
+        raise Damage("it is truncated")
 
 
 # -- writing -------------------------------------------------------------------------------------------------
@@ -197,7 +197,7 @@ class StateReader:
 
     def _take(self, row: tuple[Any, ...]) -> None:
         if self.whole:
-            raise Damage("it goes on after its end")
+            raise Damage("it has data after its end")
         if not self._count:
             _put_head(self._table, row, self._now)
             again = _head(self._table)

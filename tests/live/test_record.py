@@ -61,9 +61,7 @@ def test_record_and_replay(tmp_path: Path) -> None:
         with dlm.connect(url_a) as at_a, dlm.connect(url_b) as at_b:
             held = at_a.acquire("nightly")
             with recording(url_a, file):
-                waiter = threading.Thread(
-                    target=lambda: at_b.acquire("nightly", timeout=LONG_S).release(wait=True)
-                )
+                waiter = threading.Thread(target=lambda: at_b.acquire("nightly", timeout=LONG_S).release(wait=True))
                 waiter.start()
                 for locks in (at_a, at_b):
                     until(partial(events_of_b, locks), "node b's request has not come", LONG_S)
@@ -91,4 +89,4 @@ def test_record_and_replay(tmp_path: Path) -> None:
     torn = program("replay", str(file))
     assert torn.returncode == 0
     assert "ends within a record" in torn.stderr
-    assert "is not a recorded lock table" in program("replay", __file__).stderr
+    assert "is not a lock recording" in program("replay", __file__).stderr

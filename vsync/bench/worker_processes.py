@@ -99,10 +99,10 @@ def cpu_s(pid: int) -> float:
 def _answer(pipe: Connection) -> Any:
     try:
         if not pipe.poll(ANSWER_S):
-            raise VsyncError(f"a process of the bench has not answered within {ANSWER_S:g} s")
+            raise VsyncError(f"a benchmark process has not responded within {ANSWER_S:g} s")
         answer = pipe.recv()
     except (EOFError, ConnectionError):
-        raise VsyncError("a process of the bench has ended") from None
+        raise VsyncError("a benchmark process has exited") from None
     if isinstance(answer, Exception):
         raise answer
     return answer
@@ -129,4 +129,4 @@ def _work(pipe: Connection, body: Body, arguments: tuple[Any, ...]) -> None:
             pass
         except Exception as e:  # noqa: BLE001 - the parent gets it
             with contextlib.suppress(OSError):
-                pipe.send(VsyncError(f"a process of the bench failed: {e!r}"))
+                pipe.send(VsyncError(f"a benchmark process failed: {e!r}"))

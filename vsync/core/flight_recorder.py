@@ -248,7 +248,7 @@ class Recording:
         """Decode a file. Raises ``RecordingError``, which names ``where`` and what is wrong."""
         start = len(MAGIC) + 2
         if not data.startswith(MAGIC):
-            raise RecordingError(f"{where}: is not a recording of the flight recorder")
+            raise RecordingError(f"{where}: is not a flight recording")
         version = int.from_bytes(data[len(MAGIC) : start], "big")
         if version != VERSION:
             writer = _writer(data[start:])
@@ -257,7 +257,7 @@ class Recording:
             )
         body, checksum = data[:-DIGEST_BYTES], data[-DIGEST_BYTES:]
         if hashlib.blake2b(body, digest_size=DIGEST_BYTES).digest() != checksum:
-            raise RecordingError(f"{where}: is damaged or was changed (the checksum is wrong); take another dump")
+            raise RecordingError(f"{where}: is corrupt or was changed (the checksum is wrong); take another dump")
         try:
             return cls._decoded(memoryview(body)[start:])
         except Exception as e:

@@ -110,7 +110,7 @@ def _served(scene: Watched, size: Size, line: str) -> Iterator[LoadRow]:
                 lambda: server.poll() is not None or "http://" in log.read_text(), f"{line} does not start"
             )
             if server.poll() is not None:
-                raise VsyncError(f"{line} has ended: {log.read_text()}")
+                raise VsyncError(f"{line} has exited: {log.read_text()}")
             for path, expected in SERVERS[line].items():
                 time.sleep(CACHED_S)
                 with scene.measure(f"{line.split()[1]}: GET {path}", size.names) as row:

@@ -44,7 +44,7 @@ def rows(options: Options, tell: Tell) -> Iterator[Row]:
         tell(f"{WHAT}: {number + 1} of {options.rounds}")
         lab.run(SPAN)
     if host.views != views:
-        raise VsyncError(f"{WHAT}: a new view has begun to count its fencing tokens anew; take fewer rounds")
+        raise VsyncError(f"{WHAT}: a view change has restarted the count of fencing tokens; use fewer rounds")
     tokens = (host.locks.table.last_fence - first) / len(grants)
     hours = NUMBERS_LIMIT / tokens / RATE / 3600
     yield from simulated_rows(WHAT, "used by a pair", NODES, "tokens", Sample(tokens))

@@ -71,7 +71,7 @@ def _summary(rows: Mapping[tuple[str, int], list[Outcome]]) -> dict[str, str]:
     pauses = [run.sick_lapsed for (name, _), row in rows.items() if name == ONE_PAUSE for run in row]
     return {
         "runs in which a healthy holder lapses": f"{sum(run.healthy_lapsed for run in runs)} of {len(runs)}",
-        "longest wait beside one sick host": f"{max(waits) / S:.2f} s" if waits else "-",
+        "longest wait with one sick host": f"{max(waits) / S:.2f} s" if waits else "-",
         "time served: mean; worst row": f"{_served(runs):.0%}; {min(map(_served, rows.values())):.0%}",
         f"{ONE_PAUSE} costs ordinary locks": f"{sum(pauses)} of {len(pauses)}" if pauses else "-",
     }

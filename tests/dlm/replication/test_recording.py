@@ -133,11 +133,11 @@ def test_a_torn_tail_is_left_out() -> None:
 @pytest.mark.parametrize(
     ("data", "words"),
     [
-        (b"", "is not a recorded lock table"),
-        (b"vsyncrec\0\1", "is not a recorded lock table"),
+        (b"", "is not a lock recording"),
+        (b"vsyncrec\0\1", "is not a lock recording"),
         (b"dlmrec\0\7", "of format 7"),
         (header(), "nothing was recorded"),
-        (header() + frame(("head", {"node": 1, "now": 0})), "is not whole: it ends before its end"),
+        (header() + frame(("head", {"node": 1, "now": 0})), "it is truncated"),
     ],
 )
 def test_what_is_no_recording(data: bytes, words: str) -> None:
@@ -151,7 +151,7 @@ def test_damage_in_the_middle() -> None:
     busy(bus, random.Random(1), 10)
     data = bytearray(recorder.end())
     data[60] ^= 1
-    with pytest.raises(RecordingError, match="damaged at byte"):
+    with pytest.raises(RecordingError, match="corrupt at byte"):
         read(bytes(data), "f")
 
 

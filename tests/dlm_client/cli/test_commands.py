@@ -134,7 +134,7 @@ def test_history_has_names_of_nodes_and_no_word_shared(daemon, capsys):
     daemon.script["held_at"] = lambda _: {**event, "state": "shared", "owner": None}
     assert main(["history", "x"]) == 0
     row = capsys.readouterr().out.splitlines()[1].split()
-    assert (row[2:4], row[-1]) == (["common", "b"], "a/4001:EX")
+    assert (row[2:4], row[-1]) == (["replicated", "b"], "a/4001:EX")
     daemon.closed = False
     assert main(["history", "x", "--at", "8"]) == 0
     first, _, holder = capsys.readouterr().out.splitlines()

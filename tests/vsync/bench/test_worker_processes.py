@@ -90,7 +90,7 @@ def test_what_fails_there_is_told_here() -> None:
         one.ask(0, "nonsense")
     with Workers([(counting, (0,))]) as one:
         for _ in range(2):  # also when it is asked again
-            with pytest.raises(VsyncError, match="has ended"):
+            with pytest.raises(VsyncError, match="has exited"):
                 one.ask(0, "die")
 
 
@@ -106,5 +106,5 @@ def test_one_that_cannot_begin_ends_all() -> None:
 
 def test_one_that_does_not_answer_is_not_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(workers, "ANSWER_S", 0.1)
-    with pytest.raises(VsyncError, match=r"has not answered within 0\.1 s"), Workers([(silent, ())]):
+    with pytest.raises(VsyncError, match=r"has not responded within 0\.1 s"), Workers([(silent, ())]):
         pass

@@ -227,11 +227,11 @@ def test_a_forged_view_breaks_a_rule(recordings: list[Recording]) -> None:
 @pytest.mark.parametrize(
     ("damage", "text"),
     [
-        (lambda data: b"", "is not a recording of the flight recorder"),
-        (lambda data: b"PK" + data, "is not a recording of the flight recorder"),
+        (lambda data: b"", "is not a flight recording"),
+        (lambda data: b"PK" + data, "is not a flight recording"),
         (lambda data: MAGIC + b"\x00\x09" + data[10:], "is of format 9, this release reads 1"),
-        (lambda data: data[: len(data) // 2], "is damaged or was changed"),
-        (lambda data: data[:5000] + bytes([data[5000] ^ 1]) + data[5001:], "is damaged or was changed"),
+        (lambda data: data[: len(data) // 2], "is corrupt or was changed"),
+        (lambda data: data[:5000] + bytes([data[5000] ^ 1]) + data[5001:], "is corrupt or was changed"),
     ],
 )
 def test_a_damaged_file_is_refused(
@@ -255,7 +255,7 @@ def whole(recording: Recording) -> bytes:
 
 def test_a_missing_file(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--replay", "/nowhere/at/all"], "vsync.testing", lambda seed: ()) == 1
-    why = "cannot be read: No such file or directory; give a file of vsync record dump"
+    why = "cannot be read: No such file or directory; specify a file from vsync record dump"
     assert capsys.readouterr().out == f"vsync.testing: /nowhere/at/all: {why}\n"
 
 

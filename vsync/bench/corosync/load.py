@@ -52,7 +52,7 @@ class CorosyncLoad(Opened):
         sender.stdin.flush()
         words = sender.stdout.readline().split()
         if not words:
-            raise VsyncError(f"the load of corosync has ended with code {sender.wait()}")
+            raise VsyncError(f"the load generator for corosync exited with code {sender.wait()}")
         return words
 
     def _open(self, stack: contextlib.ExitStack) -> None:
@@ -65,7 +65,7 @@ class CorosyncLoad(Opened):
             stack.callback(_end, member)
             assert member.stdout is not None
             if member.stdout.readline() != "ready\n":
-                raise VsyncError(f"the load of corosync has ended with code {member.wait()}")
+                raise VsyncError(f"the load generator for corosync exited with code {member.wait()}")
             self._members.append(member)
 
 
@@ -90,5 +90,5 @@ def _compile(folder: Path) -> Path:
     )  # fmt: skip
     if done.returncode:
         print(done.stderr, file=sys.stderr)
-        raise VsyncError(f"{SOURCE.name} was not compiled: {compiler} has ended with {done.returncode}")
+        raise VsyncError(f"{SOURCE.name} was not compiled: {compiler} exited with code {done.returncode}")
     return program

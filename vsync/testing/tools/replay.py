@@ -302,7 +302,7 @@ def _bytes(file: str) -> bytes:
     try:
         return read_file(file, MAX_RECORDING_MIB)
     except OSError as e:
-        raise RecordingError(f"{file}: cannot be read: {e.strerror}; give a file of vsync record dump") from e
+        raise RecordingError(f"{file}: cannot be read: {e.strerror}; specify a file from vsync record dump") from e
 
 
 def _line(recording: Recording, run: Rerun, file: str) -> str:
