@@ -196,10 +196,14 @@ def _only_joining_absent(entries: Mapping[int, Entry]) -> bool:
 
 
 def _awaits_primary_view(node_list: NodeList, entries: Mapping[int, Entry]) -> bool:
-    """True if no member has seen this list in force. False with a member before wire version 5, which waits."""
+    """True if members have accepted this list, but none has seen it in force.
+
+    A list that no member has stored comes from a pending view, and may differ only in its settings from one that
+    has long been in force. Members before wire version 5 do not know this rule, and wait.
+    """
     all_know_rule = all(ROLL_CALL_ASIDE in entry.announcements for entry in entries.values())
-    in_force = {entry.names[-1][1] for entry in entries.values() if entry.names and not entry.pending}
-    return all_know_rule and node_list.digest not in in_force
+    storing = [entry for entry in entries.values() if entry.names and entry.names[-1][1] == node_list.digest]
+    return all_know_rule and bool(storing) and all(entry.pending for entry in storing)
 
 
 def _count(voters: list[Entry], policy: PolicyFlags, expected: int, all_awaited_here: bool) -> QuorumResult:

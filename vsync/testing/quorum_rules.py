@@ -257,8 +257,8 @@ def _lacks_keys(peer: Peer, node_list: NodeList, view: View) -> bool:
     entries = view.entries.values()
     if any(ROLL_CALL_ASIDE not in entry.announcements for entry in entries):
         return False
-    storing = [entry for entry in entries if entry.names and entry.names[-1][1] == node_list.digest]
-    return node_list.added_in(peer.node) == node_list.version and all(entry.pending for entry in storing)
+    are_pending = {bool(e.pending) for e in entries if e.names and e.names[-1][1] == node_list.digest}
+    return node_list.added_in(peer.node) == node_list.version and are_pending == {True}
 
 
 def _overridden(view: View) -> bool:

@@ -106,7 +106,7 @@ def test_wait_for_all_waits_for_any_successor_while_a_member_runs_the_last_relea
     assert sim[1].view.quorum.problem.code == "waits_for_all"
 
 
-@fails_with(reverted(_awaits_primary_view, " and node_list.digest not in in_force", ""))
+@fails_with(reverted(_awaits_primary_view, " and all(entry.pending for entry in storing)", ""))
 def test_wait_for_all_waits_for_a_successor_that_has_been_a_member() -> None:
     """It may be the only node that still has the lock table."""
     cluster = Cluster(3, first=3, wait_for_all=True, auto_tie_breaker=True)
