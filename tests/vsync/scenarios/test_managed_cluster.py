@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from functools import partial
+
 import pytest
 
 from tests.effort import effort, source_seed
@@ -74,19 +77,38 @@ def test_wait_for_all_does_not_wait_for_a_host_whose_join_has_failed(nodes: int)
     assert cluster.acts(members)
 
 
+def replace_third_node(cluster: Cluster) -> None:
+    cluster.sim.crash(3)
+    cluster.sim.run_until(lambda: cluster.acts((1, 2)), 10)
+    cluster.stores.join(cluster.sim[1], replaces=3)
+
+
+def restart_first_two(sim, old_nodes=()) -> None:
+    for node in 1, 2:
+        sim.crash(node)
+    for node in 1, 2:
+        sim[node].former = node in old_nodes
+        sim.restart(node)
+
+
+def has_other_list_pending(node) -> bool:
+    record = node.up and node.core.engine.record
+    return bool(record) and any(view.node_list not in (None, record.node_list) for view in record.pending_views)
+
+
+def assert_first_two_wait(sim) -> None:
+    sim.run_until(lambda: sim[1].view and sim[1].view.nodes == (1, 2), 10)
+    assert not sim[1].view.primary
+    assert sim[1].view.quorum.problem.code == "waits_for_all"
+
+
 def restart_during_replacement(old_nodes=()) -> Cluster:
     """Node 3 is replaced with its vote. The others restart when they have accepted that, before it is in force."""
     cluster = Cluster(3, first=3, wait_for_all=True, auto_tie_breaker=True)
-    sim, members = cluster.sim, (1, 2)
-    sim.crash(3)
-    sim.run_until(lambda: cluster.acts(members), 10)
-    cluster.stores.join(sim[1], replaces=3)
-    sim.run_until(lambda: any(sim[node].core.engine.record.pending_views for node in members), 10)
-    for node in members:
-        sim.crash(node)
-    for node in members:
-        sim[node].former = node in old_nodes
-        sim.restart(node)
+    sim = cluster.sim
+    replace_third_node(cluster)
+    sim.run_until(lambda: any(sim[node].core.engine.record.pending_views for node in (1, 2)), 10)
+    restart_first_two(sim, old_nodes)
     return cluster
 
 
@@ -101,9 +123,7 @@ def test_wait_for_all_does_not_wait_for_a_successor_that_cannot_get_its_keys() -
 @fails_with(reverted(_awaits_primary_view, "return all_know_rule and", "return"))
 def test_wait_for_all_waits_for_any_successor_while_a_member_runs_the_last_release() -> None:
     """That member waits, and all members must compute the same result."""
-    sim = restart_during_replacement(old_nodes={2}).sim
-    sim.run_until(lambda: sim[1].view and sim[1].view.nodes == (1, 2), 10)
-    assert sim[1].view.quorum.problem.code == "waits_for_all"
+    assert_first_two_wait(restart_during_replacement(old_nodes={2}).sim)
 
 
 @fails_with(reverted(_awaits_primary_view, " and all(entry.pending for entry in storing)", ""))
@@ -111,17 +131,31 @@ def test_wait_for_all_waits_for_a_successor_that_has_been_a_member() -> None:
     """It may be the only node that still has the lock table."""
     cluster = Cluster(3, first=3, wait_for_all=True, auto_tie_breaker=True)
     sim = cluster.sim
-    sim.crash(3)
-    sim.run_until(lambda: cluster.acts((1, 2)), 10)
-    cluster.stores.join(sim[1], replaces=3)
+    replace_third_node(cluster)
     sim.run_until(lambda: cluster.acts((1, 2, 3)), 10)
     sim.partition({1, 2}, {3})
-    for node in 1, 2:
+    restart_first_two(sim)
+    assert_first_two_wait(sim)
+
+
+@fails_with(reverted(_awaits_primary_view, " and bool(storing)", ""))
+def test_wait_for_all_waits_for_a_successor_after_an_interrupted_change_of_settings() -> None:
+    """Settings from the files give the node list a new digest, but no new version."""
+    cluster = Cluster(3, first=3, wait_for_all=True, auto_tie_breaker=True)
+    sim = cluster.sim
+    replace_third_node(cluster)
+    cluster.rest()
+    for node in 3, 2, 1:
+        sim.run_until(lambda: cluster.acts((1, 2, 3)), 10)
         sim.crash(node)
-    for node in 1, 2:
+        sim.run_until(partial(cluster.acts, tuple(sorted({1, 2, 3} - {node}))), 10)
+        config = sim[node].config
+        sim[node].config = replace(config, timing=replace(config.timing, token=config.timing.token + 10_000))
         sim.restart(node)
-    sim.run_until(lambda: sim[1].view and sim[1].view.nodes == (1, 2), 10)
-    assert sim[1].view.quorum.problem.code == "waits_for_all"
+    sim.run_until(lambda: all(has_other_list_pending(sim[node]) for node in (1, 2, 3)), 10)
+    sim.partition({1, 2}, {3})
+    restart_first_two(sim)
+    assert_first_two_wait(sim)
 
 
 @pytest.mark.long
