@@ -125,6 +125,18 @@ def test_a_long_wait_is_a_warning_only_above_a_limit(status):
     assert [longest_wait(status, limit).level for limit in (None, 60 * S, 40 * S)] == [0, 0, 1]
 
 
+@pytest.mark.parametrize(
+    ("code", "absent", "is_offered"),
+    [("waits_for_all", "c", True), ("waits_for_all", "bc", False), ("no_quorum", "c", False)],
+)
+def test_a_cluster_that_waits_for_an_interrupted_join_is_told_how_to_finish_it(code, absent, is_offered):
+    """With any other absent node, the override could make a second primary view."""
+    found = warning("quorum", code, "no quorum", *absent, removable=dict.fromkeys(absent, 1))
+    steps = [str(step) for step in with_remedy(found, Site(managed=True, node="a")).steps if step.when == "joining"]
+    expected = ["on a: vsync bootstrap --override", "repeat the vsync join command on c"]
+    assert steps == (expected if is_offered else [])
+
+
 def make_sick(status, node, absent, cause, seconds=7, symptom="slow"):
     status["ring"]["sick_nodes"] = [{"node": node, "symptom": symptom, "failures": 2, "probation_us": seconds * S}]
     status["services"]["dlm"]["keep_ms"] = 10000

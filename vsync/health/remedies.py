@@ -234,6 +234,11 @@ def _no_quorum(found: Diagnosis, site: Site) -> list[Step]:
             f"make sure that vsyncd is off on {found.names} and stays off, or locks can have two holders",
         )
         override = site.at_daemon(site.node, "vsync bootstrap --override")
+        may_wait_for_joiner = found.code == "waits_for_all" and site.managed and len(found.nodes) == 1
+        if may_wait_for_joiner:  # that host has no keys, and gets them only from a primary view
+            finish = Step("join", f"repeat the vsync join command on {found.names}", found.nodes[0])
+            condition = f"if vsync join on {found.names} was interrupted before it started vsyncd"
+            steps += only_if("joining", condition, [override, finish])
         steps += _if_gone(found, [keep_off, override, *_removals(found, site)])
     return steps
 
