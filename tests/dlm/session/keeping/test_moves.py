@@ -52,6 +52,33 @@ def test_waiters_that_fill_a_name_do_not_keep_its_holder_from_resuming(monkeypat
     stage.takes_over(waiter, held)
 
 
+def test_a_lock_stays_kept_in_the_table_while_its_name_exceeds_the_limit(monkeypatch):
+    monkeypatch.setattr("dlm.node.locks.handles.LOCKS_PER_NAME", 2)
+    stage = KeepStage()
+    holder, held = stage.holder(remote=False, keep=None)
+    holder.goes_to = None
+    stage.stop(1)
+    stage.start(1)
+    stage.waiter(node=1), stage.waiter(node=1)
+    holder.goes_to = 1
+    stage.until(lambda: not stage.parked())
+    stage.cluster.advance(LEASE_S)
+    assert (held.valid, held.kept, len(stage.kept())) == (True, False, 1)
+
+
+@pytest.mark.parametrize("is_recorded", [True, False])
+def test_the_exit_of_a_local_program_frees_a_kept_lock_only_if_the_daemon_records_it(monkeypatch, is_recorded):
+    stage = KeepStage()
+    holder, _ = stage.holder(remote=False)
+    waiter = stage.waiter()
+    if not is_recorded:  # the server reports a hang-up to the core only after it has written the lease page
+        monkeypatch.setattr(stage.cluster[1], "hung_up", lambda session: None)
+    holder.goes_to = None
+    holder.channel.hang_up()
+    stage.cluster.advance(LEASE_S / 2)
+    assert (waiter.ended(), len(stage.parked())) == ((True, 0) if is_recorded else (False, 1))
+
+
 def resumed_too_late(stage):
     """Node 1 restarts behind a network partition, which heals just after the handle has expired."""
     holder, held = stage.holder(remote=False)
