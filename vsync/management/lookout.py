@@ -2,29 +2,37 @@
 
 from __future__ import annotations
 
+import random
 import threading
+import time
 
 from vsync.errors import NotConnected, RequestFailed
 from vsync.management.local_store import LocalStore
 from vsync.management.members import Members
 from vsync.management.own_node import OwnNode
 from vsync.management.sightings import sight_all
+from vsync.node_list import Peer
 from vsync.status.node import JoinPortRow, Sighting
 
 __all__ = ["Lookout"]
 
-CALM_S = 10.0  #: between two rounds while all nodes are members and answer
-ALERT_S = 3.0  #: between two rounds otherwise
+CALM_S = 10.0  #: between two probes of a member whose port works, on average
+ALERT_S = 3.0  #: between two rounds while a node is absent or has a fault
 CONFIRM_S = 1.0  #: after a new view, and after a round that has seen something new
 
 
 class Lookout:
-    """Has a thread. It reports only what two rounds in one view have seen, because a node may just be starting."""
+    """Has a thread. It reports only what two rounds in one view have seen, because a node may just be starting.
+
+    Each probe is a TLS handshake. If all nodes probed each other after a view change, they would take CPU time
+    from the ring just when it is busiest. So a member whose port works is probed on its own random schedule.
+    """
 
     def __init__(self, node: OwnNode, members: Members, local: LocalStore) -> None:
         self._node, self._members, self._local = node, members, local
         self._last_round: set[tuple[str, int, Sighting]] = set()  # own view, node, what was seen
         self._confirmed: set[tuple[str, int, Sighting]] = set()
+        self._due: dict[Peer, float] = {}  # the members whose ports work, and when to probe each one again
         self._woken, self._closed = threading.Event(), threading.Event()
 
     def rows(self, view: str) -> list[JoinPortRow]:
@@ -57,7 +65,14 @@ class Lookout:
         standing, stored = self._node.standing(), self._local.stored
         if stored is None:
             return CONFIRM_S
-        seen = sight_all(standing.node_list.peers, stored)
+        now, members = time.monotonic(), standing.members
+        self._due = {peer: due for peer, due in self._due.items() if peer in members and now < due}
+        seen = sight_all([peer for peer in standing.node_list.peers if peer not in self._due], stored)
+        for peer in members:
+            if peer in self._due:
+                seen[peer] = "same"
+            elif seen.get(peer) == "same":
+                self._due[peer] = now + CALM_S * random.uniform(0.7, 1.3)
         running_apart = [peer for peer in standing.absent if seen.get(peer) == "same"]
         for peer, state in self._members.ask(running_apart, "state").items():
             if not isinstance(state, RequestFailed):  # only a node in a primary view tells its state
@@ -65,5 +80,5 @@ class Lookout:
         this_round = {(standing.view, peer.node, sighting) for peer, sighting in seen.items()}
         self._confirmed, self._last_round = this_round & self._last_round, this_round
         if not standing.absent and all(sighting == "same" for sighting in seen.values()):
-            return CALM_S
+            return min(self._due.values(), default=now + CALM_S) - time.monotonic()
         return ALERT_S if self._confirmed == this_round else CONFIRM_S
