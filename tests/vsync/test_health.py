@@ -132,9 +132,9 @@ def test_a_long_wait_is_a_warning_only_above_a_limit(status):
 def test_a_cluster_that_waits_for_an_interrupted_join_is_told_how_to_finish_it(code, absent, is_offered):
     """With any other absent node, the override could make a second primary view."""
     found = warning("quorum", code, "no quorum", *absent, removable=dict.fromkeys(absent, 1))
-    steps = [str(step) for step in with_remedy(found, Site(managed=True, node="a")).steps if step.when == "joining"]
-    expected = ["on a: vsync bootstrap --override", "repeat the vsync join command on c"]
-    assert steps == (expected if is_offered else [])
+    steps = [step for step in with_remedy(found, Site(managed=True, node="a")).steps if step.when == "joining"]
+    expected = [("keep_off", "", ""), ("run", "a", "vsync bootstrap --override"), ("join", "c", "")]
+    assert [(step.action, step.host, step.command) for step in steps] == (expected if is_offered else [])
 
 
 def make_sick(status, node, absent, cause, seconds=7, symptom="slow"):

@@ -235,12 +235,18 @@ def _no_quorum(found: Diagnosis, site: Site) -> list[Step]:
         )
         override = site.at_daemon(site.node, "vsync bootstrap --override")
         may_wait_for_joiner = found.code == "waits_for_all" and site.managed and len(found.nodes) == 1
-        if may_wait_for_joiner:  # that host has no keys, and gets them only from a primary view
-            finish = Step("join", f"repeat the vsync join command on {found.names}", found.nodes[0])
-            condition = f"if vsync join on {found.names} was interrupted before it started vsyncd"
-            steps += only_if("joining", condition, [override, finish])
+        if may_wait_for_joiner:
+            steps += _finish_join(found.nodes[0], override)
         steps += _if_gone(found, [keep_off, override, *_removals(found, site)])
     return steps
+
+
+def _finish_join(name: str, override: Step) -> list[Step]:
+    """That host has no keys, and gets them only from a primary view."""
+    keep_off = Step("keep_off", f"make sure that the previous {name} is off, or locks can have two holders")
+    repeat = f"repeat vsync join on {name}, with a new invitation from vsync invite --replace {name} if necessary"
+    condition = f"if vsync join on {name} was interrupted before it started vsyncd"
+    return only_if("joining", condition, [keep_off, override, Step("join", repeat, name)])
 
 
 @_remedy_of("overridden")
