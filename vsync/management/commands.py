@@ -85,7 +85,7 @@ class Commands:
         return {"text": backup.text()}
 
     def _rotate_key(self, force: bool) -> dict[str, Any]:
-        rotation = Rotation(force)
+        rotation = Rotation(force, self._node.let_ring_recover)
         standing, store = self._changes.make(rotation.next_draft)
         return {"key": store.keys.fingerprints.key, "resumed": rotation.resumed, **_absent(standing)}
 

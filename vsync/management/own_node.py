@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from typing import Any, NamedTuple, TypeVar
@@ -19,6 +20,8 @@ from vsync.transport.redundant import RedundantLinks
 __all__ = ["OwnNode", "Standing"]
 
 ANSWER_S = 5.0
+RECOVERY_S = 3.0  #: at most, because the roll call can continue for a whole probation
+RECOVERY_POLL_S = 0.1
 
 _T = TypeVar("_T")
 
@@ -98,6 +101,12 @@ class OwnNode:
         if standing.changing:
             raise RequestFailed("busy", "a view change is in progress: repeat the command")
         return standing
+
+    def let_ring_recover(self) -> None:
+        """Wait until the roll call has stopped, which shows that all members respond promptly again."""
+        deadline = time.monotonic() + RECOVERY_S
+        while self._on_ring(lambda: bool(self._core.engine.roll.attendances)) and time.monotonic() < deadline:
+            time.sleep(RECOVERY_POLL_S)
 
     def change_nodes(self, verb: str, args: Mapping[str, Any]) -> None:
         """Make a change of the node list, and return when it is in force."""

@@ -7,6 +7,7 @@ in force, and no node that it was sent to has left the cluster.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 
 from vsync.errors import RequestFailed
@@ -20,11 +21,16 @@ __all__ = ["Rotation"]
 
 
 class Rotation:
-    """One command. ``force``: go on without the absent nodes."""
+    """One command. ``force``: go on without the absent nodes.
 
-    def __init__(self, force: bool) -> None:
+    ``let_ring_recover`` is called once before each step but the first. Every step is a view change, and the second
+    one also replaces all ``zmq`` connections. Without a pause, the stalls add up until a healthy node is excluded.
+    """
+
+    def __init__(self, force: bool, let_ring_recover: Callable[[], None] = lambda: None) -> None:
         self.resumed = False  #: it has found another command's rotation under way
-        self._force = force
+        self._force, self._let_ring_recover = force, let_ring_recover
+        self._recovered_with: Keys | None = None
         self._new = ClusterKey.generate()
         self._replaces: ClusterKey | None = None
         self._accepted = False  # by a key store that was in force
@@ -54,6 +60,9 @@ class Rotation:
             # Whoever knew the former key may have made invitations.
             return Draft(replace(store, keys=Keys(keys.key, next_key=self._new), invitations=()))
         self.resumed |= not self._accepted
+        if keys != self._recovered_with:
+            self._let_ring_recover()
+            self._recovered_with = keys
         after = Keys(keys.next_key, previous_key=keys.key) if keys.next_key else Keys(keys.key)
         return Draft(replace(store, keys=after))
 

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 from itertools import pairwise
+from types import SimpleNamespace
 
 import pytest
 
 from tests.vsync.key_stores import FULL, KEY, managed_list, standing
 from vsync.errors import RequestFailed
 from vsync.keystore.contents import KeyStore
+from vsync.management import own_node
 from vsync.management.own_node import Standing
 from vsync.management.rotation import Rotation
 from vsync.transport.key_change import Keys, obstacle
@@ -36,6 +38,32 @@ def test_three_steps_end_with_the_new_key_alone() -> None:
     assert new not in (None, KEY)
     assert [each.keys for each in stores[1:]] == [Keys(KEY, new), Keys(new, previous_key=KEY), Keys(new)]
     assert not rotation.resumed
+
+
+def test_the_ring_may_recover_once_between_two_steps() -> None:
+    """A repeated attempt must not wait again, or it would use up the command's patience."""
+    pauses = []
+    rotation, store, counts = Rotation(False, lambda: pauses.append(True)), BEFORE, []
+    while (draft := rotation.next_draft(ALL, store)) is not None:
+        assert rotation.next_draft(ALL, store) == draft
+        store = draft.store
+        counts.append(len(pauses))
+    assert (counts, len(pauses)) == ([0, 1, 2], 2)
+
+
+@pytest.mark.parametrize(("calls_end_s", "waited_s"), [(0, 0), (1, 1), (60, own_node.RECOVERY_S)])
+def test_the_pause_lasts_as_long_as_the_roll_call_but_is_limited(monkeypatch, calls_end_s, waited_s) -> None:
+    clock, roll = SimpleNamespace(now=0), SimpleNamespace()
+
+    def sleep(seconds):
+        clock.now += seconds
+        roll.attendances = {2: "is called"} if clock.now < calls_end_s else {}
+
+    sleep(0)
+    monkeypatch.setattr(own_node, "time", SimpleNamespace(monotonic=lambda: clock.now, sleep=sleep))
+    node = SimpleNamespace(_core=SimpleNamespace(engine=SimpleNamespace(roll=roll)), _on_ring=lambda call: call())
+    own_node.OwnNode.let_ring_recover(node)
+    assert waited_s <= clock.now <= waited_s + 2 * own_node.RECOVERY_POLL_S
 
 
 def test_a_node_that_is_one_step_behind_is_not_lost() -> None:
