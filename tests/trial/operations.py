@@ -37,14 +37,15 @@ def _restart(site, host):
     with site.disturbing(host, RESTART):
         site.storm.note_stop(host)
         host.kill_daemon(signal.SIGTERM)
-        _start_daemon(host)
+        _start_daemon(site, host)
         host.must("vsync status --wait 60")
 
 
-def _start_daemon(host):
+def _start_daemon(site, host):
     """Unlike ``Machine.boot``, detach the daemon, because nsenter would stop together with a paused child."""
     host.must("setsid -f vsyncd --config DIR/vsyncd.toml < /dev/null >> DIR/vsyncd.log 2>&1")
     assert eventually(host.status, COMMAND_S), f"vsyncd does not start on {host}"
+    site.prioritize_daemon(host)
 
 
 def crash(site, chance):
@@ -52,7 +53,7 @@ def crash(site, chance):
     with site.disturbing(host, "killed"):
         host.kill_daemon()
         time.sleep(2)  # as systemd does
-        _start_daemon(host)
+        _start_daemon(site, host)
 
 
 def key_rotation(site, chance):
@@ -82,6 +83,7 @@ def replacement(site, chance):
         site.wait_for_programs()
         new = site.rig.add(old.name, old.address)
         new.must(f"{member.invite(f'--replace {old.name}')} --dir DIR")
+        site.prioritize_daemon(new)
         site.start_programs(new, new.name)
 
 

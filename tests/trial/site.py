@@ -4,6 +4,7 @@ import compileall
 import contextlib
 import json
 import math
+import re
 import shlex
 import shutil
 import sys
@@ -21,6 +22,7 @@ LIBRARIES = ("old", "new")
 TURN_S = 0.3
 RIVAL_S = 2
 RECOVERY_S = 120  #: includes the longest probation
+NICE = re.search(r"^Nice=(.+)$", (ROOT / "vsync/install/files/vsyncd.service").read_text(), re.M)[1]
 
 
 class Site:
@@ -51,6 +53,8 @@ class Site:
         first.must("vsync init --dir DIR")
         for host in others:
             host.must(f"{first.invite()} --dir DIR")
+        for host in self.hosts:
+            self.prioritize_daemon(host)
         self.wait_for_cluster()
         first.must("vsync clients add trial --user nobody")
         shutil.move(first.disk / "trial.key", self._key)
@@ -67,6 +71,11 @@ class Site:
         for package in ("vsync", "dlm"):
             compileall.compile_dir(ROOT / package, quiet=1)  # as pip does, or it would use up the keep time
         host.env |= {name: self.rig[REMOTE].env[name] for name in ("PATH", "PYTHONPATH")}
+
+    def prioritize_daemon(self, host):
+        """Give it the priority of the unit that ``vsync init`` installs. An autogroup would override ``renice``."""
+        autogroup = f"[ ! -e /proc/$pid/autogroup ] || echo {NICE} > /proc/$pid/autogroup"
+        host.must(f"pid=$(cat DIR/state/lock); renice {NICE} -g $pid && {{ {autogroup}; }}")
 
     # Programs
 
