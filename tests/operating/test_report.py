@@ -109,7 +109,7 @@ def test_everything_is_broken(report, tmp_path, monkeypatch):
     )
     texts = report(*options)
     assert "b-private" not in str(texts)
-    for words in ("is not valid TOML", "status and locks", "is not a file", "is not a recording"):
+    for words in ("is not valid TOML", "status and locks", "is not a file", "is not a flight recording"):
         assert words in texts["README.txt"]
     disk = threading.Event()
     monkeypatch.setattr(host, "listing", lambda folder: disk.wait())
