@@ -34,11 +34,8 @@ def test_a_break_follows_a_lock_into_a_session_with_the_same_number(monkeypatch)
     assert held.lost.reason == "broken"
 
 
-@fails_with(
-    reverted(Sessions.add, " and not handle.resuming", ""),
-    reverted(HandleCounts.may_exceed_limit, FIRST, "return False"),
-)
-def test_waiters_that_fill_a_name_do_not_keep_its_holder_from_resuming(monkeypatch):
+def fill_name_during_restart(monkeypatch):
+    """Waiters reach the limit of the name at the restarted node before its holder returns."""
     monkeypatch.setattr("dlm.node.locks.handles.LOCKS_PER_NAME", 2)
     stage = KeepStage()
     holder, held = stage.holder(remote=False, keep=None)
@@ -47,20 +44,22 @@ def test_waiters_that_fill_a_name_do_not_keep_its_holder_from_resuming(monkeypat
     stage.start(1)
     waiter, _ = stage.waiter(node=1), stage.waiter(node=1)
     holder.goes_to = 1
+    return stage, holder, held, waiter
+
+
+@fails_with(
+    reverted(Sessions.add, " and not handle.resuming", ""),
+    reverted(HandleCounts.may_exceed_limit, FIRST, "return False"),
+)
+def test_waiters_that_fill_a_name_do_not_keep_its_holder_from_resuming(monkeypatch):
+    stage, holder, held, waiter = fill_name_during_restart(monkeypatch)
     stage.outlives(held, waiter, at=1)
     stage.call(holder, held.release)
     stage.takes_over(waiter, held)
 
 
 def test_a_lock_stays_kept_in_the_table_while_its_name_exceeds_the_limit(monkeypatch):
-    monkeypatch.setattr("dlm.node.locks.handles.LOCKS_PER_NAME", 2)
-    stage = KeepStage()
-    holder, held = stage.holder(remote=False, keep=None)
-    holder.goes_to = None
-    stage.stop(1)
-    stage.start(1)
-    stage.waiter(node=1), stage.waiter(node=1)
-    holder.goes_to = 1
+    stage, _, held, _ = fill_name_during_restart(monkeypatch)
     stage.until(lambda: not stage.parked())
     stage.cluster.advance(LEASE_S)
     assert (held.valid, held.kept, len(stage.kept())) == (True, False, 1)
