@@ -81,6 +81,8 @@ class ClusterConfig:
     #: ``peers`` is from the key store, so it changes without an edit of ``sections``
     stored_peers: bool = field(default=False, repr=False)
     answer: str = field(default="delivery", repr=False)  #: The value of the setting ``locks.answer``.
+    #: How many waiting messages a node sends when the token arrives. At most ``1 << INDEX_BITS``.
+    messages_per_visit: int = field(default=512, repr=False)
 
     @property
     def settings(self) -> Settings:

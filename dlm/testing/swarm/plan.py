@@ -122,7 +122,7 @@ def _with_episodes(plan: Plan, rng: Random, planned: bool) -> Plan:
     ring = replace(
         plan.ring, timing=replace(plan.ring.timing, keep=rng.choice([KEEP_TIMES[0], *KEEP_TIMES[:2]])), chaos=0,
         links=LinkOptions(hop // 2, hop), fault_interval=10**9 * TOKEN, lost_disk=0.0, evidence=0.0,
-        send_queue=Options().send_queue,
+        send_queue=Options().send_queue, messages_per_visit=Options().messages_per_visit,
     )  # fmt: skip
     programs = _with_lasting_locks(plan.locks.programs, rng)
     if planned:
@@ -286,6 +286,7 @@ def _draw_ring(seed: int, focus: tuple[str, ...], rng: Random) -> Options:
         evidence=rng.choice([0.0, 1.0, 1.0, 1.0]),
         packet_bytes=rng.choice([60_000, 60_000, 60_000, 400]),
         send_queue=rng.choice([4_096, 4_096, 4]),
+        messages_per_visit=Random(f"swarm/visit/{seed}").choice([512, 512, 512, 512, 512, 3]),
         quorum=QuorumConfig(auto_tie_breaker=nodes % 2 == 0),
         crash=crash,
         leave=leave,

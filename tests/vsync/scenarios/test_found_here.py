@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 import pytest
 
 from tests.vsync.scenarios.world import LOSE, PASS, World
@@ -160,6 +162,25 @@ def test_a_packet_stays_below_its_limit_however_small_its_messages_are() -> None
     world.do("run 500")
     assert len(world.got[2]) == 4001
     assert max(sizes) <= world.engines[1].config.packet_bytes + 100
+
+
+def test_a_burst_of_small_messages_is_spread_over_several_visits() -> None:
+    """A restarted node sent 4,096 RESUMEs in one visit. Applying them took longer than the token timeout."""
+    world = World(3).together()
+    delivered_at_token: list[int] = []
+
+    def measure(kind: str, source: int, target: int, frame: bytes) -> str:
+        if kind == "TOKEN" and source == 3:
+            delivered_at_token.append(len(world.got[3]))
+        return PASS
+
+    world.rule = measure
+    burst = [b"%0100d" % number for number in range(4000)]
+    world.engines[1].queue.extend((0, message) for message in burst[:-1])
+    world.send(1, burst[-1])
+    world.do("run 500")
+    assert world.data(1) == world.data(2) == world.data(3) == burst
+    assert max(after - before for before, after in pairwise([0, *delivered_at_token])) == 512
 
 
 def test_a_token_is_accepted_from_the_member_before_only() -> None:

@@ -21,7 +21,8 @@ Recovery and Operational share these steps; only the packets come from another q
    all behind it, must wait until step 2 shows that every member has it.
 
 Flow control counts packets: ``fcc`` is what all members sent in the last rotation, and is kept below ``WINDOW``.
-One packet a visit is always allowed, so every member can send.
+One packet a visit is always allowed, so every member can send. A visit is also limited to ``messages_per_visit``,
+because the token waits while a member delivers them, and its packets could hold thousands of small messages.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ from vsync.ring.states import (
     TOKEN_TIMER,
     State,
 )
-from vsync.types import INDEX_BITS, Member, RingId
+from vsync.types import Member, RingId
 from vsync.wire.frames import (
     DATA,
     MAX_REQUESTS,
@@ -315,12 +316,13 @@ def _update_token(e: EngineState, ring: RingWindow, token: Token) -> None:
 def _new_frames(e: EngineState, ring: RingWindow, token: Token, frames: list[bytes]) -> tuple[int, int]:
     """Sequence new packets and fill ``frames``. Return how many there are, and how many up to the last SAFE one."""
     new = safe = 0
+    must_stay = max(len(e.queue) - e.config.messages_per_visit, 0)
     room = token.seq - token.aru <= MAX_OUTSTANDING
     while room:
         if e.forming is not None:
             body, flags = recovery.next_body(e, e.config.packet_bytes), int(PacketFlag.ENCAPSULATED)
         else:
-            body, flags = _next_body(e)
+            body, flags = _next_body(e, must_stay)
         if body is None:
             break
         token.seq += 1
@@ -331,7 +333,7 @@ def _new_frames(e: EngineState, ring: RingWindow, token: Token, frames: list[byt
         ring.sent += 1
         if flags & SAFE:
             safe = new
-        if not (e.queue or e.pieces or e.forming):
+        if not (len(e.queue) > must_stay or e.pieces or e.forming):
             break
         room = ring.sent < PACKETS_PER_VISIT and ring.sent < WINDOW - token.fcc
     if new:
@@ -340,10 +342,10 @@ def _new_frames(e: EngineState, ring: RingWindow, token: Token, frames: list[byt
     return new, safe
 
 
-def _next_body(e: EngineState) -> tuple[bytes, int]:
+def _next_body(e: EngineState, must_stay: int) -> tuple[bytes, int]:
     """Return the body of the next packet and its flags: small messages of the same kind, or a piece of a large one.
 
-    The counter ``messages_tx`` counts messages, ``mcast_tx`` packets.
+    ``must_stay`` messages are left in the queue. The counter ``messages_tx`` counts messages, ``mcast_tx`` packets.
     """
     queue = e.queue
     size = 0 if e.pieces else len(queue[0][1])
@@ -355,7 +357,7 @@ def _next_body(e: EngineState) -> tuple[bytes, int]:
         return pack_plain([piece]), flags
     level, message = queue.popleft()
     messages, count = [message], 1
-    while queue and count < 1 << INDEX_BITS:
+    while len(queue) > must_stay:
         flags, message = queue[0]
         size += len(message) + FRAMING
         if size + FRAMING > e.config.packet_bytes or flags != level:

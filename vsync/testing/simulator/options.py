@@ -65,6 +65,7 @@ class Options:
     packet_bytes: int = 60_000  #: small ones give many packets: recoveries of more than a visit, more pieces
     accelerated: int = 0  #: packets sent behind the token
     send_queue: int = 4_096  #: messages that may wait for the token: small ones give back-pressure
+    messages_per_visit: int = 512  #: with small ones, messages wait for several visits of the token
     quorum: QuorumConfig = field(default_factory=QuorumConfig)
     votes: tuple[int, ...] = ()  #: of node 1, 2, ..; empty: each has one
     bootstrap: bool = False  #: an operator makes the first view primary before all nodes are there
@@ -192,6 +193,7 @@ def _draw(seed: int, nodes: int) -> Options:
         packet_bytes=rng.choice([60_000, 60_000, 1_400, 100]),
         accelerated=rng.choice([0, 0, 4, 20]),
         send_queue=rng.choice([4_096, 4_096, 4_096, 20]),
+        messages_per_visit=Random(f"options/visit/{seed}/{nodes}").choice([512, 512, 512, 512, 512, 3]),
         group_interval=int(sometimes(0.4, drawn // rng.choice([60, 150, 300]))),
         lost_disk=sometimes(0.25, rng.choice([0.1, 0.5])),
         evidence=rng.choice([0.0, 0.5, 1.0]),
