@@ -305,11 +305,8 @@ class TableState:
             if entry is None or entry.change_number >= number:
                 yield 1
                 continue
-            locks = len(entry.resource.locks) if entry.resource is not None else 0
+            before = list(entry.resource.locks) if entry.resource is not None else []  # parking changes a key
             left = self.bring_up_to_date(key, entry, number)
-            yield (
-                1
-                if left is not None and (left.resource is None or len(left.resource.locks) == locks)
-                else ITEM_COST
-            )
+            is_unchanged = left is not None and (left.resource is None or list(left.resource.locks) == before)
+            yield 1 if is_unchanged else ITEM_COST
         self.deferred = [change for change in self.deferred if change.number > number or change.on_demand]

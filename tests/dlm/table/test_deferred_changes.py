@@ -116,6 +116,15 @@ class TestLater:
         assert scene.table.names.keys() >= {A}
         scene.table.invariants()
 
+    def test_parking_a_lock_costs_as_much_as_dropping_it(self) -> None:
+        scene = Scene()
+        for key in (key_of("default", b"n%d" % number) for number in range(100)):
+            scene.shared(key, (3, EX))
+            scene.send(3, Kind.KEEP, key, 1, scene.h, 0, 10_000, b"1" * 16)
+        scene.die(3)
+        scene.table.apply_some(20 * ITEM_COST)
+        assert sum(3 not in name.resource.locks_per_node for name in scene.table.names.values()) == 20
+
     def test_names_that_do_not_change_are_cheap(self) -> None:
         scene = self.crowd()
         scene.die(3)
