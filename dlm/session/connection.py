@@ -120,6 +120,7 @@ class Connection:
         self.new_channel = new_channel
         self._new_driver = new_driver
         self.url = ""  #: of remote nodes, for messages
+        self._socket = ""  #: of a local daemon
         self._users: Callable[[], Users | None] = lambda: None
         self._reset()
         close_in_child(self._reset)
@@ -150,6 +151,8 @@ class Connection:
         """Note what the program has named: a URL, nothing, or a node of its own process."""
         if node is None or isinstance(node, str | os.PathLike):
             self.url = url_of(node) if url_of(node).startswith("vsync://") else ""
+            with contextlib.suppress(VsyncError):  # the first attempt to connect reports it
+                self._socket = "" if self.url else parse(url_of(node)).path
         else:
             self.moves = False
 
@@ -290,6 +293,7 @@ class Connection:
                 if self.session is not None and self.session.closed == "daemon_gone":
                     self.former.add(self.session)
                     self.session.channel.close()  # the node ends it first, so that nobody waits behind it
+                self._read_restart_note()  # first: the next daemon may remove it right after this attempt
                 self._begin(await self.new_channel())
             elif self.session is instead_of:
                 self._replace(self.session, await self.new_channel())
@@ -306,6 +310,10 @@ class Connection:
             self.dialed.notify()
         if self._failure is None:
             self.notice()
+
+    def _read_restart_note(self) -> None:
+        if self._socket and (remaining := restart_note.remaining_us(self._socket)):
+            self._back_by = max(self._back_by, self.clock_us() + remaining)
 
     def _begin(self, channel: Channel) -> None:
         self._remote, self._cause = channel.remote, ("", 0)

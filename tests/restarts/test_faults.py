@@ -1,15 +1,18 @@
 """Which locks outlive which fault of node a, as their programs see it. Each has a waiter at node c."""
 
 import asyncio
+import contextlib
 import os
 import signal
 import subprocess
 import sys
+import threading
 
 import pytest
 from click.testing import CliRunner
 
 import dlm
+from dlm.session.connection import Connection
 from tests.dlm_client.fakes import InThread
 from tests.restarts.site import KEEP_MS, LONG_S, Watch
 from tests.waiting import until
@@ -80,6 +83,25 @@ def test_a_call_waits_for_a_daemon_that_has_left_unless_it_has_a_limit(site):
         usual.acquire("short", timeout=0.2)
     site.heal()
     assert all(call.outcome().valid for call in calls)
+
+
+def test_a_new_program_does_not_fail_if_the_daemon_returns_right_after_its_attempt(site, monkeypatch):
+    """The new daemon has already removed its restart note when the call decides whether to wait."""
+    note_setback, has_failed, is_back = Connection._note_setback, threading.Event(), threading.Event()
+
+    def stall_until_the_daemon_is_back(connection, error):
+        note_setback(connection, error)
+        has_failed.set()
+        is_back.wait(LONG_S)
+
+    monkeypatch.setattr(Connection, "_note_setback", stall_until_the_daemon_is_back)
+    assert site.cluster.leave("a") == 0
+    with contextlib.closing(dlm.Client(site.cluster["a"].url)) as locks:
+        call = InThread(lambda: locks.acquire("report", timeout=LONG_S))
+        assert has_failed.wait(LONG_S)
+        site.heal()
+        is_back.set()
+        assert call.outcome().valid
 
 
 def test_a_release_with_a_value_waits_for_the_daemon(site):

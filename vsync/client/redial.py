@@ -43,9 +43,9 @@ class Redial(ABC):
             self._start()
         return session
 
-    def expects_daemon(self) -> bool:
-        """True if a local daemon has stopped for a restart less than its keep time ago."""
-        return not self._remote and restart_note.is_expected(parse(self.url).path)
+    def restart_wait_s(self) -> float:
+        """Return the rest of the keep time if a local daemon has stopped for a restart, or else 0."""
+        return 0 if self._remote else restart_note.remaining_us(parse(self.url).path) / 1e6
 
     def close(self) -> None:
         """End the session and the attempts. A signal handler may call it."""

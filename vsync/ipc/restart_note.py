@@ -11,7 +11,7 @@ from pathlib import Path
 
 from vsync.helpers.clock import wall_us
 
-__all__ = ["is_expected", "remove", "write"]
+__all__ = ["is_expected", "remaining_us", "remove", "write"]
 
 
 def _path(socket: str | os.PathLike[str]) -> Path:
@@ -33,8 +33,17 @@ def remove(socket: Path) -> None:
 
 def is_expected(socket: str) -> bool:
     """True if the daemon of this socket has stopped in order less than its keep time ago."""
+    return remaining_us(socket) > 0
+
+
+def remaining_us(socket: str) -> int:
+    """Return for how much longer a new daemon is expected, or 0.
+
+    Remember the result: that daemon removes the note as soon as it listens, before any client has a session.
+    """
     try:
         left, keep = map(int, _path(socket).read_bytes().split())
     except (OSError, ValueError):
-        return False
-    return 0 <= wall_us() - left < keep
+        return 0
+    elapsed = wall_us() - left
+    return keep - elapsed if 0 <= elapsed < keep else 0

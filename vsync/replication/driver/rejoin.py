@@ -26,7 +26,7 @@ class Rejoin:
         self._redial, self._former, self._permissions = redial, former, permissions
         #: Taken over from other members. Without them, the first member to return would open the group to all.
         self._inherited = former.permissions if permissions is None else None
-        self._began = now
+        self._due = now + PATIENCE_S
         self._refusal = ""
         self._attempt: tuple[SessionGroups, Membership, str, Reply] | None = None
         redial.changed.listeners.add(self.inbox.wake)
@@ -56,7 +56,8 @@ class Rejoin:
 
     def is_overdue(self, now: float) -> bool:
         """True if the daemon has been away for longer than a restart takes."""
-        return now >= self._began + PATIENCE_S and not self._redial.expects_daemon()
+        self._due = max(self._due, now + self._redial.restart_wait_s())
+        return now >= self._due
 
     def cause(self) -> str:
         """Return why there is no membership, for people."""

@@ -7,6 +7,7 @@ import contextlib
 import logging
 import os
 import threading
+from pathlib import Path
 
 import pytest
 
@@ -14,6 +15,7 @@ import vsync
 from tests.vsync.memory_nodes import WAIT
 from tests.waiting import until
 from vsync import ReplicatedDict
+from vsync.ipc import restart_note
 from vsync.replication.driver import rejoin
 from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.remote_access import RemoteAccess
@@ -128,6 +130,27 @@ def test_writes_under_way_at_a_crash_are_applied_once(cluster):
         cluster.kill(first)
         assert not any(future.result(WAIT) for future in futures)
         assert list(reader) == list(range(2000))
+
+
+def test_a_call_still_waits_when_the_new_daemon_has_removed_its_restart_note(cluster, monkeypatch):
+    monkeypatch.setattr(rejoin, "PATIENCE_S", 0)
+    node, request, polls = cluster.nodes[0], rejoin.Rejoin._request, []
+    socket = Path(node.url.removeprefix("unix://"))
+
+    def request_after_the_note_has_gone(self):
+        polls.append(restart_note.is_expected(str(socket)))
+        if polls.count(False) > 2:
+            request(self)
+
+    monkeypatch.setattr(rejoin.Rejoin, "_request", request_after_the_note_has_gone)
+    with vsync.connect(node.url) as client, ReplicatedDict(client, "slow restart") as shared:
+        shared["k"] = 1
+        cluster.leave(node.name)
+        restart_note.write(socket, 10**6 * 600)  # as with a keep time that is longer than the usual patience
+        until(lambda: polls.count(True) > 1)
+        polls.clear()
+        cluster.restart(node.name)
+        shared["k"] = 2
 
 
 def test_calls_fail_while_the_daemon_stays_away_and_work_when_it_is_back(cluster, monkeypatch, caplog):
