@@ -40,9 +40,10 @@ def remote_holders(bench: Bench) -> Iterator[LoadRow]:
 def _compare_sizes(bench: Bench, size: int, remote: bool) -> Iterator[LoadRow]:
     small = _restart(bench, size // SCALE, remote)
     yield small
-    large = _restart(bench, size, remote)
-    large.note += f"; {large.seconds / small.seconds:.1f} times as long as {small.size}"
-    yield large
+    for larger in (size // 2, size) if bench.options.full else (size,):
+        row = _restart(bench, larger, remote)
+        row.note += f"; {row.seconds / small.seconds:.1f} times as long as {small.size}"
+        yield row
 
 
 def _restart(bench: Bench, size: int, remote: bool) -> LoadRow:
@@ -84,7 +85,11 @@ class _Program:
             if locks is None or self._remote:
                 locks = dlm.connect(self._url, name="holder")
             self._handles.append(locks.acquire(f"held/{number}", timeout=WAIT_S))
-        self._unmoved = [(held, held._session) for held in self._handles]
+        places = [(held, held._session) for held in self._handles]
+        # A remote client may have skipped node c because it was slow to accept. Such a client never moves.
+        self._unmoved = [
+            (held, session) for held, session in places if session.channel.welcome["node"]["name"] == "c"
+        ]
 
     def is_settled(self) -> bool:
         """True if every lock has been resumed or is no longer valid."""
