@@ -112,3 +112,8 @@ def test_a_flight_recording_with_the_former_texts_of_refusals_is_replayed(name: 
     """Release 68a3f4d wrote both while a removed node tried to return."""
     assert replay.main([str(Path(__file__).with_name("recordings") / f"{name}.rec")]) == 0
     assert "words differently; no rule is broken" in capsys.readouterr().out
+
+
+def test_a_flight_recording_with_more_messages_in_one_visit_than_today_is_replayed() -> None:
+    """Release 68a3f4d wrote it while 700 sessions sent messages simultaneously."""
+    assert replay.main([str(Path(__file__).with_name("recordings") / "burst.rec")]) == 0

@@ -49,9 +49,7 @@ _ADDED: dict[type, dict[str, Any]] = {
     node_list.NodeList: {"word": None, "key_store": b""},
     peers.Peers: {"is_replaced": False, "is_silent": False},
     timing.Timing: {"keep": 0},
-    types.ClusterConfig: {
-        "former_keep": 0, "stored_peers": False, "answer": "delivery", "messages_per_visit": 1 << types.INDEX_BITS,
-    },
+    types.ClusterConfig: {"former_keep": 0, "stored_peers": False, "answer": "delivery"},
     settings.Settings: {"answer": "delivery"},
 }  # fmt: skip
 #: By class: attributes that the recordings of the last release have, and that no longer exist.
