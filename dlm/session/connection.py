@@ -135,6 +135,7 @@ class Connection:
         self._watches: list[HandleWatch] = []
         self._unused: _Unused | None = None
         self._back_by = 0  #: a daemon that has stopped in order is expected until then
+        self._noted_until = 0  #: the same according to its note, but only for failed attempts to connect
         self._setbacks = 0  #: attempts in a row that have found no node that serves
         self._remote = False
         self._next_look = 0
@@ -247,7 +248,11 @@ class Connection:
         session = self.session
         if session is not None and not session.closed and session.phase == STOPPING:
             return True
-        return self.clock_us() < self._back_by or (url is not None and restart_note.is_expected(parse(url).path))
+        if self.clock_us() < self._back_by:
+            return True
+        return url is not None and (
+            self.clock_us() < self._noted_until or restart_note.is_expected(parse(url).path)
+        )
 
     def pause_s(self) -> float:
         """Return how long to wait before the next attempt."""
@@ -313,7 +318,7 @@ class Connection:
 
     def _read_restart_note(self) -> None:
         if self._socket and (remaining := restart_note.remaining_us(self._socket)):
-            self._back_by = max(self._back_by, self.clock_us() + remaining)
+            self._noted_until = self.clock_us() + remaining
 
     def _begin(self, channel: Channel) -> None:
         self._remote, self._cause = channel.remote, ("", 0)
@@ -348,6 +353,8 @@ class Connection:
 
     def expect_restart(self, session: Session) -> None:
         """A session is about to end. If its daemon stops gracefully, calls wait for the next one."""
+        if not session.closed:
+            self._noted_until = 0  # that restart was before this session
         if session.phase == STOPPING:
             self._back_by = self.clock_us() + session.keep_us
 

@@ -104,6 +104,28 @@ def test_a_new_program_does_not_fail_if_the_daemon_returns_right_after_its_attem
         assert call.outcome().valid
 
 
+def test_a_program_that_began_during_a_restart_does_not_take_a_crash_for_another_one(site):
+    assert site.cluster.leave("a") == 0
+    with contextlib.closing(dlm.Client(site.cluster["a"].url)) as locks:
+        call = InThread(lambda: locks.acquire("first", timeout=LONG_S).release())
+        until(lambda: locks.connection.failed_dials)
+        site.heal()
+        call.outcome()
+        assert not locks.connection.expects_daemon()  # elections would not report a lost quorum
+        site.cluster.kill("a")
+        until(lambda: locks.state == "offline")
+        with pytest.raises(dlm.NotConnected, match="is not running"):
+            locks.acquire("second", timeout=KEEP_MS / 10_000)
+
+
+def test_a_pipe_in_place_of_the_restart_note_blocks_no_client(site):
+    os.mkfifo(note := site.cluster["a"].url.removeprefix("unix://") + ".restarting")
+    try:
+        assert InThread(lambda: site.local("a").acquire("report", timeout=LONG_S)).outcome().valid
+    finally:
+        os.unlink(note)
+
+
 def test_a_release_with_a_value_waits_for_the_daemon(site):
     held, waiter = site.local("a").acquire("value"), waiter_for(site, "value")
     assert site.cluster.leave("a") == 0

@@ -13,6 +13,8 @@ from vsync.helpers.clock import wall_us
 
 __all__ = ["is_expected", "remaining_us", "remove", "write"]
 
+_MAX_BYTES = 64
+
 
 def _path(socket: str | os.PathLike[str]) -> Path:
     return Path(f"{os.fspath(socket)}.restarting")
@@ -42,7 +44,11 @@ def remaining_us(socket: str) -> int:
     Remember the result: that daemon removes the note as soon as it listens, before any client has a session.
     """
     try:
-        left, keep = map(int, _path(socket).read_bytes().split())
+        descriptor = os.open(_path(socket), os.O_RDONLY | os.O_NONBLOCK)  # a named pipe must not block the client
+        try:
+            left, keep = map(int, os.read(descriptor, _MAX_BYTES).split())
+        finally:
+            os.close(descriptor)
     except (OSError, ValueError):
         return 0
     elapsed = wall_us() - left
