@@ -165,7 +165,7 @@ def test_a_packet_stays_below_its_limit_however_small_its_messages_are() -> None
 
 
 def test_a_burst_of_small_messages_is_spread_over_several_visits() -> None:
-    """A restarted node sent 4,096 RESUMEs in one visit. Applying them took longer than the token timeout."""
+    """A restarted node sent thousands of RESUMEs in one visit. Applying them took longer than the token timeout."""
     world = World(3).together()
     delivered_at_token: list[int] = []
 
