@@ -131,12 +131,18 @@ def test_hundreds_of_loops_leave_nothing_behind(site, locks, run):
     def resources():
         return descriptors(), threading.active_count(), len(os.listdir(f"/proc/{site.cluster['a'].pid}/fd"))
 
+    def connection_threads_have_ended():  # a tunnel ends shortly after its loop, and refers to its session
+        return not any(each.name in ("vsync-tunnel", "vsync-dial") for each in set(threading.enumerate()) - older)
+
+    older = set(threading.enumerate())
     run(request)
+    until(connection_threads_have_ended)
     before = resources()
     gc.disable()
     try:
         with ThreadPoolExecutor(4) as pool:
             list(pool.map(run, [request] * (effort(50, 200) if locks.connection.url else 200)))
+        until(connection_threads_have_ended)
         until(lambda: all(now <= then for now, then in zip(resources(), before, strict=True)))
     finally:
         gc.enable()
