@@ -74,6 +74,7 @@ def test_the_own_address_comes_late_and_an_added_link_carries_the_ring(kind):
     if why := missing():
         pytest.skip(f"network namespaces: {why}")
     with NetnsCluster(nodes=2, links=2, prefix="vslate", net="10.89", transport=kind) as cluster:
+        links_are(cluster, "a", "up", "up")
         nodes(cluster, "a", "remove-link")
         cluster.leave("b")
         address = f"{cluster.network.address('b')}/24", "dev", "e0"
