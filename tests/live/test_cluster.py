@@ -145,6 +145,10 @@ class Listener:
         with contextlib.suppress(NotConnected):
             self.heard.extend(self.group)
 
+    def members(self) -> int:
+        """How many members the latest view has."""
+        return [len(event.members) for event in list(self.heard) if isinstance(event, View)][-1]
+
     def leavers(self) -> list[tuple[str, str]]:
         """Who has left the group, and why, in order."""
         views = [event for event in list(self.heard) if isinstance(event, View)]
@@ -167,6 +171,8 @@ def test_a_group_sees_each_end_once_and_everything_in_one_order(cluster: LocalCl
     assert one.leavers() == two.leavers() == [("member", "procdown")]
 
     with member(cluster, "c") as process:
+        # A join is confirmed by its own node. If that node dies immediately, the others may never receive it.
+        until(lambda: one.members() == two.members() == 3, "the join at the other nodes")
         cluster.kill("c")
         until(lambda: len(one.leavers()) > 1 and len(two.leavers()) > 1, "the end of a node")
     assert one.leavers() == two.leavers() == [("member", "procdown"), ("member", "nodedown")]
