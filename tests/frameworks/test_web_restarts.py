@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.dlm.session.restarts.site import KEEP_MS, Site
 from tests.effort import effort
 from tests.frameworks.apps.pauses import is_paused, request_pause, resume
 from tests.frameworks.pages import ROOT, lines, needs
 from tests.frameworks.web_requests import post
-from tests.restarts.site import KEEP_MS, Site
 from tests.waiting import until
 from vsync.settings import INIT_SETTINGS
 from vsync.testing.local_cluster import LocalCluster, free_ports

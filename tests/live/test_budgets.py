@@ -21,7 +21,7 @@ import pytest
 
 import dlm
 from dlm.node.service import DlmService
-from tests.dlm_client.fakes import CachingChannel
+from tests.dlm.client.fakes import CachingChannel
 from tests.live.cores import Cores
 from tests.live.work import HOMES, Caller, Work
 from tests.vsync.ring.harness import Talk

@@ -22,7 +22,7 @@ SHORT = {
     "members": "tests/dlm/scenarios/test_members.py",
     "relatives": "tests/dlm/scenarios/test_plocks_and_lck.py",
     "guarantees": "tests/dlm/scenarios/test_guarantees.py",
-    "clients": "tests/dlm_client/scenarios/test_guaranteed_locks.py",
+    "clients": "tests/dlm/client/scenarios/test_guaranteed_locks.py",
     "majority": "tests/dlm/scenarios/test_lost_majority.py",
     **{word: f"tests/dlm/scenarios/test_pitfalls_{word}.py" for word in ("chain", "time", "names", "join")},
 }

@@ -6,21 +6,21 @@ import re
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-MIRRORS = {"dlm": "dlm", "dlm_client": "dlm", "vsync": "vsync"}  #: folders of tests, and their packages
-BY_EVENT = {"scenarios", "sessions"}  #: their files are named after what happens
+MIRRORS = ("dlm", "vsync")  #: these directories of tests have the layout of their packages
+BY_EVENT = ("/scenarios", "/dlm/session/restarts", "/dlm/session/remote")  #: files are named after what happens
 
 
 def names_its_module(path: Path) -> bool:
     """``tests/dlm/table/test_snapshot.py`` does, and so would ``test_snapshot_damage.py`` beside it."""
-    mirror, *folders = path.parent.relative_to(ROOT / "tests").parts
-    modules = [each.stem for each in ROOT.joinpath(MIRRORS[mirror], *folders).glob("[a-z]*")]
+    package = ROOT / path.parent.relative_to(ROOT / "tests")
+    modules = [each.stem for each in package.glob("[a-z]*")]
     return any(f"{path.stem}_".startswith(f"test_{module}_") for module in modules)
 
 
 def test_a_file_is_named_after_its_module():
     files = [path for mirror in MIRRORS for path in (ROOT / "tests" / mirror).rglob("test_*.py")]
     assert len(files) > 150
-    assert not [path for path in files if path.parent.name not in BY_EVENT and not names_its_module(path)]
+    assert not [path for path in files if not str(path.parent).endswith(BY_EVENT) and not names_its_module(path)]
     assert not names_its_module(ROOT / "tests/dlm/table/test_folded.py")
 
 

@@ -12,7 +12,7 @@ import msgpack
 import pytest
 
 import vsync
-from tests.dlm_client.sessions.steps import Stepper, Strike
+from tests.dlm.session.scenarios.steps import Stepper, Strike
 from tests.waiting import until
 from vsync.client.send_buffer import SendBuffer
 from vsync.testing.local_cluster import LocalCluster

@@ -1,0 +1,223 @@
+"""``dlm run`` with real daemons: long waits, restarts, odd bytes, runs inside runs, ``--no-fork``."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import subprocess
+import sys
+
+import pytest
+
+import dlm
+from tests.dlm.cli.run.guards import alive
+from tests.waiting import until
+from vsync.testing.local_cluster import LocalCluster
+
+pytestmark = [pytest.mark.live, pytest.mark.long]
+
+LONG_S = 90
+RUN = [sys.executable, "-m", "dlm", "run"]
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with LocalCluster(2) as made:
+        yield made
+
+
+@pytest.fixture
+def locks(cluster):
+    with dlm.connect(cluster["b"].url, name="backup") as client:
+        client.acquire("ready", timeout=LONG_S).release()
+        yield client
+
+
+@pytest.fixture
+def unstarted():
+    made = []
+
+    def make(nodes):
+        made.append(LocalCluster(nodes))
+        return made[-1]
+
+    yield make
+    for each in made:
+        each.close()
+
+
+@pytest.fixture
+def start():
+    """Starts ``dlm run`` at a node. Its scripts have ``$RUN`` for another one."""
+    started = []
+
+    def start(node, *words):
+        environment = {**os.environ, "VSYNC_URL": node.url, "RUN": " ".join(RUN), "SHELL": "/bin/sh"}
+        pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        started.append(subprocess.Popen([*RUN, *words], env=environment, errors="surrogateescape", **pipes))
+        return started[-1]
+
+    yield start
+    for process in started:
+        with process:
+            process.kill()
+
+
+def end(process):
+    out, err = process.communicate(timeout=LONG_S)
+    return process.returncode, out, err
+
+
+def go(process):
+    process.stdin.write("go\n")
+    process.stdin.flush()
+
+
+def waiters(locks, name):
+    info = locks.show(name)
+    return len(info.waiters or ()) if info else 0
+
+
+# -- long waits
+
+
+def test_a_long_wait_names_the_holder_once(cluster, locks, start):
+    with locks.lock("held"):
+        run = start(cluster["a"], "held", "true")
+        line = run.stderr.readline()
+    assert f"waiting for 'held': process {os.getpid()} (backup) of node b holds EX" in line
+    assert end(run) == (0, "", "")
+
+
+def test_a_wait_without_a_majority_gives_the_advice_of_the_daemon(unstarted, start):
+    lonely = unstarted(3)
+    lonely.restart("a")
+    lonely.wait(lambda: lonely.status("a"), "no daemon")
+    advice = r"no quorum .*start the missing nodes"
+    for run in [start(lonely["a"], "--space", space, "job", "true") for space in ("default", "new")]:
+        assert re.search(f"waiting for 'job': {advice}", run.stderr.readline())
+    code, _, err = end(start(lonely["a"], "--wait", "0.5", "job", "true"))
+    assert code == 75
+    assert re.search(f"not granted within 0.5 s: {advice}", err)
+
+
+def test_the_wait_covers_a_daemon_that_comes_late_or_restarts(unstarted, start):
+    one = unstarted(1)
+    early = start(one["a"], "--wait", "200", "job", "-c", "echo held; read line")
+    assert "is not running; start vsyncd" in early.stderr.readline()
+    one.start()
+    assert early.stdout.readline() == "held\n"
+    patient, other = start(one["a"], "--wait", "200", "job", "echo", "ran"), start(one["a"], "job", "true")
+    with dlm.connect(one["a"].url) as locks:
+        until(lambda: waiters(locks, "job") == 2, "both requests", LONG_S)
+    one.leave("a")
+    code, _, err = end(other)
+    assert code == 4
+    assert "lost" not in err
+    one.restart("a")
+    code, out, err = end(patient)
+    assert (code, out) == (0, "ran\n")
+    assert "lost" not in err
+
+
+def test_a_daemon_that_never_comes_is_no_conflict(unstarted, start):
+    code, _, err = end(start(unstarted(1)["a"], "--wait", "0.2", "-E", "0", "job", "true"))
+    assert code == 4
+    assert "start vsyncd" in err
+
+
+# -- any bytes
+
+
+@pytest.mark.parametrize("how", ["-o", "-F"])
+def test_names_programs_and_arguments_are_any_bytes(cluster, locks, start, tmp_path, how):
+    program = tmp_path / "a-shell-with-a-byte-\udcfd"
+    program.symlink_to("/bin/sh")
+    script = 'echo "$DLM_LOCK $0"; read line; exit 7'
+    run = start(cluster["a"], how, "-v", b"job\xff", "--", program, "-c", script, b"\xfe")
+    assert run.stdout.readline() == "job\udcff \udcfe\n"
+    assert locks.try_lock(b"job\xff") is None
+    assert end(run)[0] == 7
+
+
+# -- runs inside runs
+
+
+@pytest.mark.parametrize("other", "ab", ids=["one host", "two hosts"])
+def test_a_deadlock_of_scripts_is_found(cluster, locks, start, other):
+    script = "echo held; read line; $RUN {} true"
+    first = start(cluster["a"], "left", "-c", script.format("between -- $RUN right"))
+    second = start(cluster[other], "right", "-c", script.format("left"))
+    assert first.stdout.readline() == second.stdout.readline() == "held\n"
+    go(first)
+    until(lambda: waiters(locks, "right") == 3, "the request, and those of the two runs around it", LONG_S)
+    (won, _, _), (refused, _, err) = sorted([end(second), end(first)])
+    assert (won, refused) == (0, 75)
+    assert re.search("deadlock: .* of node [abc] waits for .* in EX behind .* waits for", err)
+    assert all(words in err for words in ("'left'", "'right'", "in the same order"))
+
+
+def test_the_same_name_inside_itself_is_refused(cluster, start):
+    code, _, err = end(start(cluster["a"], "own", "-c", "$RUN own true"))
+    assert code == 75
+    assert "an enclosing dlm run already holds it" in err
+
+
+def test_a_shared_name_can_be_shared_inside_itself(cluster, start):
+    assert end(start(cluster["a"], "-s", "read", "-c", "$RUN -s read true"))[0] == 0
+
+
+def test_inner_runs_side_by_side_take_turns(cluster, locks, start):
+    with locks.lock("turns"):
+        run = start(cluster["a"], "outer", "-c", "$RUN turns echo ran & $RUN turns echo ran; wait")
+        until(lambda: waiters(locks, "turns") == 4, "two requests, and those of the outer run", LONG_S)
+    assert end(run)[:2] == (0, "ran\nran\n")
+
+
+# -- who keeps the lock
+
+
+@pytest.mark.parametrize("how", ["--close", "--no-fork"])
+def test_a_closed_output_stays_closed_and_is_not_the_connection(cluster, locks, how):
+    script = "test -e /proc/$$/fd/0 || test -e /proc/$$/fd/1 || exit 3"
+    command = ["/bin/sh", "-c", 'exec "$@" <&- >&-', "sh", *RUN, how, "-u", cluster["a"].url, "quiet", "-c", script]
+    assert subprocess.run(command, timeout=LONG_S, check=False).returncode == 3
+
+
+def test_with_close_what_is_left_behind_does_not_keep_the_lock(cluster, locks, start):
+    run = start(cluster["a"], "-o", "closed", "-c", "exec 3<&0; cat <&3 & echo $!")
+    left = int(run.stdout.readline())
+    with locks.lock("closed", timeout=LONG_S):
+        assert alive(left)
+
+
+def test_with_no_fork_the_command_and_its_children_keep_the_lock(cluster, locks, start):
+    run = start(cluster["a"], "-F", "kept", "-c", "exec 3<&0; cat <&3 & echo $$; wait")
+    assert int(run.stdout.readline()) == run.pid
+    run.kill()
+    run.wait()
+    with pytest.raises(dlm.LockTimeout):
+        locks.acquire("kept", timeout=0.3)
+    end(run)
+    locks.acquire("kept", timeout=LONG_S).release()
+
+
+def test_with_no_fork_a_signal_withdraws_the_request(cluster, locks, start):
+    with locks.lock("wanted"):
+        run = start(cluster["a"], "-F", "wanted", "true")
+        until(lambda: waiters(locks, "wanted"), "the request", LONG_S)
+        run.terminate()
+        assert end(run)[0] == -signal.SIGTERM
+        until(lambda: not waiters(locks, "wanted"), "its end", LONG_S)
+
+
+def test_the_command_of_a_stopped_run_ends_with_the_lease(cluster, locks, start):
+    process = start(cluster["a"], "stopped", "-c", "echo $$; exec sleep 1000")
+    command = int(process.stdout.readline())
+    process.send_signal(signal.SIGSTOP)
+    locks.break_lock("stopped")
+    with locks.acquire("stopped", timeout=LONG_S):
+        until(lambda: not alive(command))
+    process.send_signal(signal.SIGCONT)
+    assert end(process)[0] == 76
