@@ -7,9 +7,11 @@ import pytest
 
 import dlm
 from dlm.session.conversion import Conversion
-from dlm.session.keeping.keeper import STOPPING
+from dlm.session.keeping.keeper import STOPPING, Keeper
 from dlm.session.keeping.keeps import oldest
-from tests.dlm.keeping import KeepStage
+from tests.dlm.keeping import FOREVER, KeepStage
+from tests.mutation import fails_with, reverted
+from vsync.testing.violation import Violation
 
 
 def test_the_program_may_take_a_lock_between_any_two_steps_of_a_look():
@@ -49,3 +51,16 @@ def test_a_conversion_from_nl_that_meets_a_stop_has_its_lock_kept(keep):
         assert (stage.result(call), held.mode, held.valid) == (None, dlm.Mode.EX, True)
     else:
         assert isinstance(stage.result(call), dlm.NotConnected | dlm.LockLost)
+
+
+@fails_with(reverted(Keeper.at_exit, "self.forget(kept)", "pass"), raises=Violation)
+def test_an_exiting_program_gives_up_the_keep_time_before_the_table_does():
+    """M11. The keeper cannot do it later, because a slow exit handler may hold the GIL."""
+    stage = KeepStage()
+    holder, held = stage.holder(keep=None)
+    stage.until(lambda: held.kept)
+    holder.client.connection.keeper.at_exit()
+    holder.stop(FOREVER)
+    stage.until(lambda: not stage.kept())
+    holder.cut_off()
+    stage.takes_over(stage.waiter(), held)

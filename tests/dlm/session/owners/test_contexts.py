@@ -9,6 +9,8 @@ from contextvars import Context, copy_context
 import pytest
 
 import dlm
+from dlm.session.owners.contexts import _ContextOwner
+from tests.mutation import fails_with, reverted
 from tests.waiting import until
 
 LONG_S = 20
@@ -128,6 +130,24 @@ def test_siblings_exclude_each_other_while_their_parent_holds_a_lock(client, nam
             with pytest.raises(dlm.LockTimeout):
                 worker.job(use, client.lock(name, timeout=BRIEF_S, reentrant=True), context=parent)
         two.job(list, first)
+
+
+@fails_with(
+    reverted(_ContextOwner.track, "self.period = _Period()", "self.period = self.period or _Period()"),
+    raises=pytest.fail.Exception,
+)
+def test_a_context_copied_during_one_hold_does_not_reenter_a_later_hold(client, name, one):
+    lock = client.lock(name, timeout=0, reentrant=True)
+
+    def lock_twice():
+        with lock:
+            copied = copy_context()
+        return copied, lock.acquire()
+
+    copied, held = one.job(lock_twice)
+    with pytest.raises(dlm.LockTimeout):
+        one.job(use, lock, context=copied)
+    assert held.valid
 
 
 def test_an_owner_lasts_until_another_thread_has_sent_its_release(client, name, one):

@@ -1,0 +1,27 @@
+"""What a node tells its clients about kept locks, and when."""
+
+from dlm.node.locks.replies import Replies
+from tests.dlm.keeping import LEASE_S, KeepStage
+from tests.mutation import fails_with, reverted
+from vsync.testing.violation import Violation
+
+PUSHES_EARLY = reverted(
+    Replies._keep_done,
+    'result["h"] = handle.h',
+    'return self._host.push(handle.session, "dlm", "kept", {**result, "h": handle.h})',
+)
+
+
+@fails_with(PUSHES_EARLY, raises=Violation)
+def test_a_stalled_holder_gains_the_keep_time_only_when_all_members_have_the_keep():
+    """M1 and M12. The node sends KEEP after 3/8 of a lease, and crashes before another member has received it."""
+    stage = KeepStage()
+    holder, held = stage.holder(keep=None)
+    holder.stop(int(0.6 * LEASE_S * 1e6))
+    waiter = stage.waiter()
+    stage.mute(1)
+    stage.cluster.advance(0.45 * LEASE_S)
+    assert (len(stage.kept(1)), stage.kept(3)) == (1, [])
+    holder.goes_to = None
+    stage.crash(1)
+    stage.takes_over(waiter, held)
