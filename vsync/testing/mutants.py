@@ -12,10 +12,13 @@ from __future__ import annotations
 import argparse
 import sys
 import time
+import tomllib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from functools import cache
 from inspect import getsource
+from pathlib import Path
 from textwrap import dedent
 from types import CodeType
 from typing import Any
@@ -35,10 +38,11 @@ from vsync.testing.tools.seeds import Plugins
 from vsync.testing.violation import Violation
 from vsync.types import QuorumConfig
 
-__all__ = ["FIRST", "MUTANTS", "Caught", "Change", "Mutant", "hunt", "main", "options"]
+__all__ = ["FIRST", "KNOWN_SEEDS", "MUTANTS", "Caught", "Change", "Mutant", "hunt", "main", "options"]
 
 LIMIT = 400  #: seeds that a mutant may survive
 NODES = (5, 3, 5, 4, 5, 2, 5, 7)  #: by seed
+KNOWN_SEEDS = Path(__file__).with_name("known_seeds.toml")  #: for the mutants of all simulators
 
 Change = tuple[Any, str, str]  #: a function, a piece of its text, and what stands there instead
 FIRST = ""  #: in place of the piece: a statement before all others
@@ -47,16 +51,24 @@ FIRST = ""  #: in place of the piece: a statement before all others
 class Mutant:
     """One bug. ``origin``: the commit of corosync that repaired it there, or the rule that it breaks.
 
-    ``seed`` catches it and is tried first. ``stress``: its runs, if it takes a rare combination of faults;
-    ``plugins``: who else takes part in them.
+    ``stress``: its runs, if it takes a rare combination of faults; ``plugins``: who else takes part in them.
     """
 
     def __init__(
-        self, name: str, origin: str, *changes: Change, seed: int = 1, stress: Options | None = None,
-        plugins: Plugins = no_plugins,
-    ) -> None:  # fmt: skip
+        self, name: str, origin: str, *changes: Change, stress: Options | None = None, plugins: Plugins = no_plugins
+    ) -> None:
         self.name, self.origin, self.changes = name, origin, changes
-        self.seed, self.stress, self.plugins = seed, stress, plugins
+        self.stress, self.plugins = stress, plugins
+
+    @property
+    def seed(self) -> int:
+        """The seed that is known to catch this mutant, or 1 if none is."""
+        return _known_seeds().get(self.name, 1)
+
+    def run(self, seed: int) -> Violation | None:
+        """Run a seed with the faults that this mutant needs. The code has the bug only inside ``alive``."""
+        chosen = replace(self.stress, seed=seed) if self.stress is not None else options(seed)
+        return run(chosen, self.plugins(seed), 1).violation
 
     @contextmanager
     def alive(self) -> Iterator[None]:
@@ -70,6 +82,11 @@ class Mutant:
         finally:
             for function, code in before:
                 function.__code__ = code
+
+
+@cache
+def _known_seeds() -> dict[str, int]:
+    return tomllib.loads(KNOWN_SEEDS.read_text(encoding="utf-8"))
 
 
 def _changed(function: Any, old: str, new: str) -> CodeType:
@@ -105,11 +122,10 @@ def hunt(mutant: Mutant, seeds: Sequence[int]) -> Caught | None:
     Raises ``Violation`` if the rule is broken without the mutant, too: then the product has a bug.
     """
     for count, seed in enumerate(seeds, 1):
-        chosen = replace(mutant.stress, seed=seed) if mutant.stress is not None else options(seed)
         with mutant.alive():
-            found = run(chosen, mutant.plugins(seed), 1).violation
+            found = mutant.run(seed)
         if found is not None:
-            unbroken = run(chosen, mutant.plugins(seed), 1).violation
+            unbroken = mutant.run(seed)
             if unbroken is not None:
                 raise Violation(unbroken.rule, f"seed {seed}, without a mutant: {unbroken}")
             return Caught(seed, count, found)
@@ -202,50 +218,48 @@ MUTANTS = (
         (token_visit.on_token, 'e.counters["rx_token_dropped"] += 1', """
         if ring is not None and token.ring == ring.id and token.token_seq == ring.token_seq:
             ring.stable = max(ring.stable, min(token.aru, ring.last_aru, ring.aru))
-            ring.release(ring.stable)"""), seed=8, stress=CRASHES),
+            ring.release(ring.stable)"""), stress=CRASHES),
     Mutant("a packet behind a SAFE one is confirmed too early", "",
         (RingWindow.confirmable, "not self.alone", "False")),
     Mutant("a duplicate token is accepted", "",
         (token_visit.on_token, "token.token_seq <= ring.token_seq", "token.token_seq < ring.token_seq"),
         stress=DUPLICATES),
     Mutant("the ring's sequence is restored when recovery fails", "corosync 6aa47fde",
-        (gather.enter, FIRST, "if e.state is State.RECOVERY: e.ring_seq = e.highest_ring_seq = e.ring.id.seq"),
-        seed=3),
+        (gather.enter, FIRST, "if e.state is State.RECOVERY: e.ring_seq = e.highest_ring_seq = e.ring.id.seq")),
     Mutant("a restarted node loads the id of a ring it was in", "corosync 3675dace",
-        (commit._accept, "ring_seq=e.ring_seq", "ring_seq=e.ring.id.seq"), seed=3),
+        (commit._accept, "ring_seq=e.ring_seq", "ring_seq=e.ring.id.seq")),
     Mutant("the old ring is saved at every attempt", "corosync ef05817c",
         (gather.enter, FIRST, "if e.state is State.RECOVERY and e.forming: e.ring.id = e.forming.ring.id")),
     Mutant("a duplicate commit token starts the first token again", "corosync 4ee84c51",
-        (commit.on_commit, "token.hop <= forming.hop", "token.hop < forming.hop"), seed=4),
+        (commit.on_commit, "token.hop <= forming.hop", "token.hop < forming.hop")),
     Mutant("recovery ends before everybody is known to have all", "corosync be835fb3",
-        (recovery.step, "complete_visits == 2", "complete_visits == 1"), seed=2),
+        (recovery.step, "complete_visits == 2", "complete_visits == 1")),
     Mutant("recovery ends while others still have packets to send", "corosync b4367e60",
-        (recovery.step, "forming.ring.visits < 2 or token.backlog or forming.queue", "False"), stress=LARGE,
-        seed=2),
+        (recovery.step, "forming.ring.visits < 2 or token.backlog or forming.queue", "False"), stress=LARGE),
     Mutant("pieces are forgotten before the rest is delivered", "corosync e7a82370",
         (recovery.begin, FIRST, "e.ring.assembling.clear()"), stress=LARGE),
     Mutant("who is called failed counts itself as failed", "corosync d4db2ea5",
-        (gather._learn, "g.failed.discard(e.me)", "g.failed |= join.failed & {e.me}"), seed=4),
+        (gather._learn, "g.failed.discard(e.me)", "g.failed |= join.failed & {e.me}")),
     Mutant("packets are released one visit early", "",
-        (token_visit.visit, "token.aru < ring.last_aru", "True"), seed=4),
+        (token_visit.visit, "token.aru < ring.last_aru", "True")),
     Mutant("anybody may raise the token's aru", "",
-        (token_visit._update_token, "token.aru_node in (0, e.me.node)", "True"), seed=9, stress=LOSSES),
+        (token_visit._update_token, "token.aru_node in (0, e.me.node)", "True"), stress=LOSSES),
     Mutant("missing packets are not requested", "",
-        (token_visit._request_missing, FIRST, "return"), seed=7),
+        (token_visit._request_missing, FIRST, "return")),
     Mutant("a safe message is delivered at once", "",
-        (delivery.deliver, "packet.flags & SAFE", "False"), seed=7),
+        (delivery.deliver, "packet.flags & SAFE", "False")),
     Mutant("the old ring's window stays open while committed", "",
         (token_visit.on_data, "e.state in _OLD_RING_OPEN", "e.ring.id == ring_id"),
-        seed=57, stress=LATE),
+        stress=LATE),
     Mutant("the record is written after the token has left", "",
         (Engine.take_outputs, "return out", "return sorted(out, key=lambda x: type(x).__name__ == 'Persist')"),
-        seed=38, stress=LONERS),
+        stress=LONERS),
     Mutant("recovered packets are not put into the old window", "",
-        (recovery.absorb, FIRST, "return"), seed=4),
+        (recovery.absorb, FIRST, "return")),
     Mutant("the transitional view is made of names only", "",
         (recovery.begin, " and entries[m.node].old_ring == old.id", "")),
     Mutant("behind a hole everybody's messages are delivered", "",
-        (recovery._leave_for, "if old.by_node[packet.origin] in senders", "if True"), seed=7),
+        (recovery._leave_for, "if old.by_node[packet.origin] in senders", "if True")),
     Mutant("a large message that was half sent is dropped", "",
         (recovery.start_ring, "e.queue.appendleft(e.whole)", "pass"), stress=LARGE),
     Mutant("what waits for the token is lost at a view change", "",
@@ -260,38 +274,37 @@ MUTANTS = (
     entries = {node: replace(entry, **mark) for node, entry in c.entries.items()}
     view = replace(as_view(c), quorum=as_view(replace(c, entries=entries)).quorum)""")),
     Mutant("an attempt is not stored", "CHAIN-K7",
-        (interrupted._newest, FIRST, "return views"), seed=11, stress=ATTEMPTS),
+        (interrupted._newest, FIRST, "return views"), stress=ATTEMPTS),
     Mutant("what was reached is not claimed", "CHAIN-K7",
-        (interrupted.recovered_views, FIRST, "return ()"), seed=8, stress=ATTEMPTS),
+        (interrupted.recovered_views, FIRST, "return ()"), stress=ATTEMPTS),
     Mutant("who missed an attempt does not make it void", "CHAIN-K7",
-        (interrupted.resolve, "for ring in entry.not_recovered", "for ring in ()"), stress=ATTEMPTS, seed=10),
+        (interrupted.resolve, "for ring in entry.not_recovered", "for ring in ()"), stress=ATTEMPTS),
     Mutant("the members of a view in doubt are the only electorate", "CHAIN-K7",
         (policy._required_majorities, "for base in voter_sets", "for base in voter_sets[:1]"),
-        seed=8, stress=LAST_MAN),
+        stress=LAST_MAN),
     Mutant("a node without a mark votes", "CHAIN-K8",
-        (policy.eligible, "[entry for entry in every if entry.cluster_id in chains]", "every and list(entries)"),
-        seed=1),
+        (policy.eligible, "[entry for entry in every if entry.cluster_id in chains]", "every and list(entries)")),
     Mutant("a node of another lineage is taken in", "CHAIN-C7",
         (admission.acceptable, "if info.cluster_id and", "if False and"),
         (policy._certain_cluster_id, FIRST, "return 0"),
         (policy.eligible, " if entry.cluster_id in chains", ""), stress=FOREIGN),
     Mutant("majorities before and after a change need not meet", "CHAIN-C8",
-        (node_changes.overlap, FIRST, "return True"), seed=5, stress=NODES_CHANGE),
+        (node_changes.overlap, FIRST, "return True"), stress=NODES_CHANGE),
     Mutant("the highest version of the nodes counts, not the newest", "CHAIN-C8",
         (counted_node_list._choose, FIRST, """
     best = max((each for names in named.values() for each in names), key=lambda n: (n.node_list.version, n[0]))
     if best.node_list.version:
-        return best.node_list, (), "" """), seed=13, stress=NODES_HURRY),
+        return best.node_list, (), "" """), stress=NODES_HURRY),
     Mutant("what a ring that never came to be would count by counts", "CHAIN-C8",
         (counted_node_list._choose, FIRST, "named = {node: names[:1] for node, names in named.items()}"),
-        seed=19, stress=NODES_HURRY),
+        stress=NODES_HURRY),
     Mutant("the nodes change while a view is installed", "CHAIN-C8",
         (NodesService.deliver, "installing or view is None or not self.host.in_view()", "view is None"),
-        seed=38, stress=NODES_HURRY),
+        stress=NODES_HURRY),
     Mutant("who missed a change of the quorum counts by the former one", "QUO-Q1",
         (counted_node_list.assign_votes, "if node_list.settings else", "if False else"), stress=CONFIGURED),
     Mutant("who missed a change of the timers keeps the former ones", "SETTINGS",
-        (Engine.primary_installed, "self.update_settings()", "pass"), seed=5, stress=CONFIGURED),
+        (Engine.primary_installed, "self.update_settings()", "pass"), stress=CONFIGURED),
     Mutant("a key store counts although a member has not stored it", "CHAIN-C8",
         (node_changes.changed, "change.key_store and not", "False and not"), stress=MANAGED),
     Mutant("a key store that was made from a former one counts", "CHAIN-C8",

@@ -1,9 +1,9 @@
-"""How many seeds of the swarm find a fault when its mend is taken out?
+"""How many seeds of the swarm find a fault when its fix is reverted?
 
     python -m dlm.testing.swarm.mutants --seeds 1..300 --jobs 2     all of them; 1 if one is not found
     python -m dlm.testing.swarm.mutants deferred                    those whose name contains a word
 
-A seed counts only if it breaks no rule without the mutant. The tests try the ``seed`` of a mutant first; this
+A seed counts only if it breaks no rule without the mutant. The tests try a mutant's known seed first; this
 command ignores it, so that its rates are unbiased.
 """
 
@@ -32,57 +32,61 @@ from vsync.ring.ordering.window import RingWindow
 from vsync.testing.mutants import FIRST, Mutant
 from vsync.testing.tools.mutant_rates import print_rates
 
-__all__ = ["MUTANTS", "broken_rule", "main"]
+__all__ = ["MUTANTS", "broken_rule", "main", "run_for"]
 
 #: Their seeds run as with ``--kept``.
 _OF_KEPT_LOCKS = (
     Mutant("kept: an operation behind a SAFE packet is confirmed too early", "CONFIRMED",
-        (RingWindow.confirmable, "not self.alone", "False"), seed=1),
+        (RingWindow.confirmable, "not self.alone", "False")),
     Mutant("kept: a break trusts the keep time that a node has guessed", "GRANT-Q2",
-        (TakenLocks._seal, "self._keep_time_in_table(handle)", "0"), seed=63),
+        (TakenLocks._seal, "self._keep_time_in_table(handle)", "0")),
     Mutant("kept: nodes with empty disks wait for no keep time", "GRANT-Q2",
-        (new_cluster.keep_at_start, "max(stored_keep, config.timing.keep)", "stored_keep"), seed=42),
+        (new_cluster.keep_at_start, "max(stored_keep, config.timing.keep)", "stored_keep")),
     Mutant("kept: a drain promises a raised keep time that the locks do not have", "HELD",
         (Keeps.queue_if_longer, FIRST, "return"),
-        (Drain._shortest_keep_time, "min(shortest, 1000 * lock.kept.keep_ms)", "shortest"), seed=19),
+        (Drain._shortest_keep_time, "min(shortest, 1000 * lock.kept.keep_ms)", "shortest")),
     Mutant("kept: a release waits until the quorum returns", "RETURN",
-        (Keeper._advance_release, "has_expired and now >= place.session.lease()[1]", "False"), seed=49),
+        (Keeper._advance_release, "has_expired and now >= place.session.lease()[1]", "False")),
     Mutant("kept: a node does not help a stalled remote program", "HELD",
-        (StalledHolders.granted, FIRST, "return"), seed=10),
+        (StalledHolders.granted, FIRST, "return")),
 )  # fmt: skip
 MUTANTS = (
     Mutant("a private name is used without its deferred changes", "GRANT-Q2",
-        (TableState.own, "entry if entry.change_number == self.change_number else self.find(key)", "entry"),
-        seed=23),
+        (TableState.own, "entry if entry.change_number == self.change_number else self.find(key)", "entry")),
     Mutant("stricter options shorten a grace period", "GRANT-Q2",
-        (deferred_replies.known_here, " and table.spaces.changed_at(key) <= lease.agreed_position", ""), seed=106),
+        (deferred_replies.known_here, " and table.spaces.changed_at(key) <= lease.agreed_position", "")),
     Mutant("a forced release waits for no holder", "GRANT-Q2",
-        (FormerHolders.released, FIRST, "return"), seed=23),
+        (FormerHolders.released, FIRST, "return")),
     Mutant("a holder that has not confirmed a forced release keeps its lease", "GRANT-Q2",
-        (TakenLocks.give_notice, "self._hold_lease(session)", "pass"), seed=29),
+        (TakenLocks.give_notice, "self._hold_lease(session)", "pass")),
     Mutant("a node that has missed a forced release waits for no holder", "GRANT-Q2",
-        (FormerHolders.installed, "if witnesses:", "if False:"), seed=82),
+        (FormerHolders.installed, "if witnesses:", "if False:")),
     Mutant("a refused multi-lock reviews a name that has gone", "EVS-E28",
-        (Table.after_operation, "self.names.get(key)", "self.names[key]"), seed=6),
+        (Table.after_operation, "self.names.get(key)", "self.names[key]")),
     Mutant("a grant goes by options that only its node has", "GRANT-Q2",
         (deferred_replies.stable_after, "table.spaces.changed_at(handle.key)", "0"),
-        (Replies._nothing_waits, "table.spaces.last_change > replica.replay_log.stable", "False"), seed=121),
-    Mutant("a converting handle forgets that it may get another mode", "GRANT-Q2",
-        (conversion.certain_mode, FIRST, "flags &= ~(Flag.ALTPR | Flag.ALTCW)"), seed=43),
+        (Replies._nothing_waits, "table.spaces.last_change > replica.replay_log.stable", "False")),
+    Mutant("a converting handle forgets its alternative mode", "GRANT-Q2",
+        (conversion.certain_mode, FIRST, "flags &= ~(Flag.ALTPR | Flag.ALTCW)")),
     Mutant("a command that turns fencing on leaves absent nodes alone", "FAILURE",
-        (LockspaceAccess.set_options, "self._view if PLAIN.changed(changes).fencing else None", "None"), seed=21),
+        (LockspaceAccess.set_options, "self._view if PLAIN.changed(changes).fencing else None", "None")),
     Mutant("a failure without names clears an earlier one", "FAILURE",
-        (FailureRecovery._needed_before, FIRST, "return 0"), seed=24),
+        (FailureRecovery._needed_before, FIRST, "return 0")),
     *_OF_KEPT_LOCKS,
 )  # fmt: skip
 
 
+def run_for(mutant: Mutant, seed: int) -> str:
+    """Run a seed of the kind that this mutant needs, on the code as it is. Return the broken rule, if any."""
+    return run_seed(seed, kept=mutant in _OF_KEPT_LOCKS).rule
+
+
 def broken_rule(index: int, seed: int) -> str:
     """Return the rule that this seed breaks because of ``MUTANTS[index]``; else empty."""
-    kept = MUTANTS[index] in _OF_KEPT_LOCKS
-    with MUTANTS[index].alive():
-        rule = run_seed(seed, kept).rule
-    return rule if rule and not run_seed(seed, kept).rule else ""
+    mutant = MUTANTS[index]
+    with mutant.alive():
+        rule = run_for(mutant, seed)
+    return rule if rule and not run_for(mutant, seed) else ""
 
 
 def main(argv: Sequence[str] | None = None) -> int:

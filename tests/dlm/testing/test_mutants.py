@@ -19,7 +19,7 @@ def test_caught(mutant: Mutant) -> None:
     A seed that fails without the mutant, too, is a bug, and ``hunt`` says so.
     """
     seeds = [mutant.seed, *range(1, LIMIT + 1)]
-    assert hunt(mutant, seeds) is not None, f"survives: {mutant.name}; see python -m dlm.testing.mutants"
+    assert hunt(mutant, seeds) is not None, f"survives: {mutant.name}; see python -m tests.known_seeds"
 
 
 def test_there_are_enough() -> None:

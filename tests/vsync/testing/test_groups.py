@@ -169,7 +169,7 @@ def test_a_mutant_is_found(index):
     mutant = MUTANTS[index]
     others = [seed for seed in range(1, 401) if kind_of(seed) == kind_of(mutant.seed)][:100]
     assert any(broken_rule(index, seed) == mutant.origin for seed in (mutant.seed, *others)), (
-        "find a seed: python -m vsync.testing.groups.mutants -h"
+        "find a seed: python -m tests.known_seeds"
     )
 
 

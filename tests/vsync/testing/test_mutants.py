@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.known_seeds import RARE
 from tests.mutation import case_id
 from vsync.ring.ordering import token_visit
 from vsync.testing.mutants import LIMIT, MUTANTS, Mutant, hunt, main
@@ -13,19 +14,12 @@ pytestmark = pytest.mark.long
 NEVER_MIND = Mutant("nothing is broken", "")
 
 
-#: Take more seeds than there is time for. Scenarios catch them.
-RARE = {
-    "the old ring's window stays open while committed",  # tests/vsync/ring/membership/test_commit.py
-    "the nodes change while a view is installed",  # tests/vsync/scenarios/test_node_list.py
-}
-
-
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("mutant", [m for m in MUTANTS if m.name not in RARE], ids=case_id)
 def test_caught(mutant: Mutant) -> None:
     """At the seed that has caught it before; else, as options are drawn anew now and then, at one of many."""
     seeds = [mutant.seed, *range(1, LIMIT + 1)]
-    assert hunt(mutant, seeds) is not None, f"survives: {mutant.name}; see python -m vsync.testing.mutants"
+    assert hunt(mutant, seeds) is not None, f"survives: {mutant.name}; see python -m tests.known_seeds"
 
 
 def test_there_are_enough() -> None:

@@ -23,7 +23,7 @@ def print_rates(
     """Run the command. Return 0 if all mutants were found.
 
     ``broken_rule(index, seed)`` is empty if that seed does not find ``mutants[index]``. The first ``count`` seeds
-    are the default; with 0 it is the seed that each mutant names.
+    are the default; with 0 it is each mutant's known seed.
     """
     parser.add_argument("words", nargs="*", metavar="WORD", help="only mutants with such a name")
     add_seed_options(parser, count)
