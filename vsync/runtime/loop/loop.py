@@ -16,7 +16,6 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
-import select
 import threading
 import weakref
 from collections import deque
@@ -25,9 +24,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import zmq
-
-from vsync.core.core import Core, CoreOutput, Push, Reply, StoreIncarnation, WriteRecording
+from vsync.core.core import Core
+from vsync.core.outputs import CoreOutput, Push, Reply
 from vsync.errors import NotConnected, VsyncError
 from vsync.helpers.clock import boot_us
 from vsync.helpers.logs import get_logger
@@ -35,15 +33,14 @@ from vsync.ipc import restart_note
 from vsync.ipc.remote.stored_lists import StoredLists
 from vsync.ipc.server import Server
 from vsync.ipc.sessions import Encoded, Session
-from vsync.ring.outputs import LogEvent, Persist, Send, SendOnce, Stopped, StoreKeep, StoreLease, UpdatePeers
-from vsync.runtime.event_levels import EventLevels
+from vsync.ring.outputs import LogEvent, Persist, Send, SendOnce, Stopped, UpdatePeers
 from vsync.runtime.leases import Leases
+from vsync.runtime.loop.effects import Effects
+from vsync.runtime.loop.poller import Poller
 from vsync.runtime.recordings import Recordings
 from vsync.runtime.state_directory import Storage
-from vsync.runtime.subprocesses import Subprocesses
 from vsync.runtime.vitals import Vitals
-from vsync.service import Credentials, Kill, Spawn
-from vsync.services.groups.stored import StoreReplicas
+from vsync.service import Credentials
 from vsync.transport import Hosted, Transport
 from vsync.transport.facts import LEFT
 from vsync.transport.link_monitor import NEVER
@@ -54,7 +51,6 @@ from vsync.types import ClusterConfig
 __all__ = ["Loop", "welcome_of"]
 
 CALLS_PER_TURN = 256
-_EVENTS = 16  # descriptors looked at in one turn
 
 _log = get_logger("vsync.node")
 
@@ -77,10 +73,10 @@ class Loop:
 
     # Python is slower to access the attributes of an object that has more than 30, unless they are slots.
     __slots__ = (
-        "__dict__", "__weakref__", "_adopted", "_alarms", "_calls", "_core", "_core_due", "_doors", "_ended",
-        "_held", "_hosted", "_leases", "_levels", "_links", "_lock", "_lossy_host", "_numbers", "_plain", "_poller",
-        "_prepared_by", "_publish_all", "_recordings", "_ring", "_server", "_server_door", "_sessions", "_storage",
-        "_subprocesses", "_transport", "_unsent", "_vitals", "_wake", "counters", "failure", "releasing", "stopped",
+        "__dict__", "__weakref__", "_adopted", "_calls", "_core", "_core_due", "_doors", "_effects", "_ended",
+        "_held", "_hosted", "_leases", "_links", "_lock", "_lossy_host", "_numbers", "_poller",
+        "_prepared_by", "_publish_all", "_recordings", "_ring", "_server", "_server_door", "_sessions",
+        "_transport", "_unsent", "_vitals", "_wake", "counters", "failure", "releasing", "stopped",
     )  # fmt: skip
 
     def __init__(
@@ -101,12 +97,11 @@ class Loop:
             self._hosted.timing, core.vetoed = lambda: core.config.timing, self._hosted.vetoed
             core.hosted = True
         self._lossy_host = NOBODY  # as the core knows it
-        self._storage = storage
         self._recordings = recordings
         self._vitals = vitals
         self._server: Server | None = None
         self._server_door = -1
-        self._subprocesses = Subprocesses(self._program_ended)
+        self._effects = Effects(core, storage, recordings, vitals, self.post, self.session_reply)
         self._sessions: dict[int, Session] = {}
         self._numbers = itertools.count(1)
         self._calls: deque[Callable[[], None]] = deque()
@@ -125,18 +120,13 @@ class Loop:
         self._held = core.under_way.held
         self._prepared_by = 0  # while the node waits for its clients before it leaves: until when
         self.releasing = frozenset((service.name, verb) for service in services for verb in service.releasing)
-        self._levels = EventLevels(services)
-        self._alarms = frozenset[str]().union(*(service.alarms for service in services))
         self._unsent: dict[int, Session] = {}  # sessions with something to send
         self._publish_all = True
         self._core_due: int | None = None  # ``None``: an input has come since the core was asked
         self.counters = dict.fromkeys(("turns", "persists", "requests", "sessions_opened"), 0)
         core.io_status = self._io_status
-        self._plain = all(isinstance(door, int) for door in transport.pollables)  # a program may bring its own
         self._doors: frozenset[Any] = frozenset(transport.pollables)
-        self._poller: select.epoll | zmq.Poller = select.epoll() if self._plain else zmq.Poller()
-        for door in (self._wake, *transport.pollables):
-            self._poller.register(door, select.EPOLLIN if self._plain else zmq.POLLIN)
+        self._poller = Poller((self._wake, *transport.pollables))
 
     def listen(self, path: Path, runtime_dir: Path, key_lists: StoredLists | None = None) -> None:
         """Serve clients at ``path``; before ``run``. Raises ``TransportError``."""
@@ -149,13 +139,12 @@ class Loop:
         else:
             self._server = Server(path, runtime_dir, self)
         self._server_door = self._server.fileno()
-        self._poller.register(self._server_door, select.EPOLLIN if self._plain else zmq.POLLIN)
+        self._poller.register(self._server_door)
 
     def discard(self) -> None:
         """Instead of ``run``: close what this object itself opened."""
         self._ring = lambda: None
-        if isinstance(self._poller, select.epoll):
-            self._poller.close()
+        self._poller.close()
 
     # ------------------------------------------------------------ called by any thread
 
@@ -244,7 +233,7 @@ class Loop:
         self.counters["turns"] += 1
         server, transport_due = self._server, self._transport.next_deadline()
         backlog = server is not None and server.backlog
-        ready = self._wait(0 if backlog or self._calls else self._patience(transport_due))
+        ready = self._poller.wait(0 if backlog or self._calls else self._patience(transport_due))
         if not self._doors.isdisjoint(ready):
             self._receive(ready)
         if self._wake in ready:
@@ -264,12 +253,6 @@ class Loop:
             self._release_sessions()
         if self._prepared_by:
             self._leave_if_prepared(now)
-
-    def _wait(self, patience: int) -> dict[Any, int]:
-        """Return what is ready within this many milliseconds; -1: wait without a limit."""
-        if isinstance(self._poller, select.epoll):
-            return dict(self._poller.poll(patience / 1000 if patience > 0 else patience, _EVENTS))
-        return dict(self._poller.poll(patience))
 
     def _patience(self, transport_due: int | None) -> int:
         """Return how many milliseconds to wait, rounded up so that the deadline has passed then; -1: no limit."""
@@ -354,52 +337,16 @@ class Loop:
                 self._transport.send(to, frame)
 
     def _carry_out_rare(self, output: CoreOutput) -> None:
-        if isinstance(output, Persist | StoreLease | StoreKeep | StoreIncarnation | StoreReplicas):
-            with self._vitals.disk.writing() if self._vitals else contextlib.nullcontext():
-                self._store(output)
-        elif isinstance(output, LogEvent):
-            self._publish_all = True
-            log = getattr(_log, self._levels.of(output))
-            log(output.name, **{f"{k}_" if k == "event" else k: v for k, v in output.fields.items()})
-            if output.name in self._alarms and self._recordings is not None:
-                self._recordings.start(output.name)
-            if self._vitals is not None:
-                self._vitals.logged(output)
-        elif isinstance(output, UpdatePeers):
+        if isinstance(output, UpdatePeers):
             self._transport.update_peers(output.peers)
         elif isinstance(output, SendOnce):
             self._transport.send_once(output.node, output.address, output.frame)
-        elif isinstance(output, WriteRecording):
-            self._record(output.session, output.rid)
-        elif isinstance(output, Spawn):
-            self._subprocesses.start(output)
-        elif isinstance(output, Kill):
-            self._subprocesses.kill(output.service, output.ticket)
-        else:
-            assert isinstance(output, Stopped), output
+        elif isinstance(output, Stopped):
             self.stopped = output.reason
-
-    def _store(self, output: Persist | StoreLease | StoreKeep | StoreIncarnation | StoreReplicas) -> None:
-        if isinstance(output, Persist):
-            self.counters["persists"] += 1
-            self._storage.write(output.record)
-        elif isinstance(output, StoreLease):
-            self._storage.former_lease(output.lease)
-        elif isinstance(output, StoreKeep):
-            self._storage.store_keep(output.keep)
-        elif isinstance(output, StoreReplicas):
-            self._storage.store_replicas(output.content)
         else:
-            self._storage.store_incarnation(output.incarnation)
-
-    def _program_ended(self, wanted: Spawn, code: int | None, output: bytes) -> None:
-        """Called by the thread that has waited for the program."""
-
-        def report() -> None:
-            self._core.spawned(wanted.service, wanted.ticket, code, output, boot_us())
-
-        with contextlib.suppress(NotConnected):
-            self.post(report)
+            self.counters["persists"] += isinstance(output, Persist)
+            self._publish_all |= isinstance(output, LogEvent)
+            self._effects.carry_out(output)
 
     def _release_sessions(self) -> None:
         for number in self._core.release_sessions():
@@ -420,7 +367,7 @@ class Loop:
         for session in adopted:
             session.end(code, self.stopped)
         with contextlib.ExitStack() as closing:  # the last one first, and each even if another one raises
-            for close in (self.discard, self._storage.close, self._subprocesses.close, self._transport.close):
+            for close in (self.discard, self._effects.close, self._transport.close):
                 closing.callback(close)
             if self._server is not None:
                 closing.callback(self._server.close, code, self.stopped)
@@ -491,19 +438,6 @@ class Loop:
         if rid and (target := self._sessions.get(session)) is not None:
             target.reply(rid, ok, data)
             self._unsent[session] = target
-
-    def _record(self, session: int, rid: int) -> None:
-        """Write a recording, on a thread of its own, and then reply to the request for it."""
-
-        def done(ok: bool, data: dict[str, Any]) -> None:
-            with contextlib.suppress(NotConnected):
-                self.post(partial(self.session_reply, session, rid, ok, data))
-
-        if self._recordings is None:
-            off = "the flight recorder is off: set [daemon] recorder_mb, or give the node a state directory"
-            self.session_reply(session, rid, False, {"code": "off", "message": off})
-        else:
-            self._recordings.start("asked", done)
 
     def _io_status(self) -> dict[str, Any]:
         """What only this loop knows of the node's status."""

@@ -1,0 +1,120 @@
+"""Carries out the infrequent outputs of the core: disk writes, log events, subprocesses and flight recordings.
+
+A disk write blocks the node's thread, because the outputs that follow it must not leave the node before the data is
+stored. Subprocesses and recordings finish on other threads, which hand their results back through ``post``.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from vsync.core.core import Core
+from vsync.core.outputs import CoreOutput, StoreIncarnation, WriteRecording
+from vsync.errors import NotConnected
+from vsync.helpers.clock import boot_us
+from vsync.helpers.logs import get_logger
+from vsync.ring.outputs import LogEvent, Persist, StoreKeep, StoreLease
+from vsync.runtime.event_levels import EventLevels
+from vsync.runtime.recordings import Recordings
+from vsync.runtime.state_directory import Storage
+from vsync.runtime.subprocesses import Subprocesses
+from vsync.runtime.vitals import Vitals
+from vsync.service import Kill, Spawn
+from vsync.services.groups.stored import StoreReplicas
+
+__all__ = ["Effects"]
+
+_Write = Persist | StoreLease | StoreKeep | StoreIncarnation | StoreReplicas
+
+_log = get_logger("vsync.node")
+
+
+class Effects:
+    """``post`` and ``reply`` are ``Loop.post`` and ``Loop.session_reply``."""
+
+    def __init__(
+        self,
+        core: Core,
+        storage: Storage,
+        recordings: Recordings | None,
+        vitals: Vitals | None,
+        post: Callable[[Callable[[], None]], None],
+        reply: Callable[[int, int, bool, Any], None],
+    ) -> None:
+        self._core = core
+        self._storage = storage
+        self._recordings = recordings
+        self._vitals = vitals
+        self._post = post
+        self._reply = reply
+        self._subprocesses = Subprocesses(self._program_exited)
+        services = core.by_name.values()
+        self._levels = EventLevels(services)
+        self._alarms = frozenset[str]().union(*(service.alarms for service in services))
+
+    def carry_out(self, output: CoreOutput) -> None:
+        """Carry out one output. Raises if the storage cannot be written."""
+        if isinstance(output, _Write):
+            with self._vitals.disk.writing() if self._vitals else contextlib.nullcontext():
+                self._store(output)
+        elif isinstance(output, LogEvent):
+            self._log(output)
+        elif isinstance(output, WriteRecording):
+            self._record(output.session, output.rid)
+        elif isinstance(output, Spawn):
+            self._subprocesses.start(output)
+        else:
+            assert isinstance(output, Kill), output
+            self._subprocesses.kill(output.service, output.ticket)
+
+    def close(self) -> None:
+        """Close the subprocesses, and then the storage even if that fails."""
+        try:
+            self._subprocesses.close()
+        finally:
+            self._storage.close()
+
+    def _store(self, output: _Write) -> None:
+        if isinstance(output, Persist):
+            self._storage.write(output.record)
+        elif isinstance(output, StoreLease):
+            self._storage.former_lease(output.lease)
+        elif isinstance(output, StoreKeep):
+            self._storage.store_keep(output.keep)
+        elif isinstance(output, StoreReplicas):
+            self._storage.store_replicas(output.content)
+        else:
+            self._storage.store_incarnation(output.incarnation)
+
+    def _log(self, event: LogEvent) -> None:
+        log = getattr(_log, self._levels.of(event))
+        log(event.name, **{f"{k}_" if k == "event" else k: v for k, v in event.fields.items()})
+        if event.name in self._alarms and self._recordings is not None:
+            self._recordings.start(event.name)
+        if self._vitals is not None:
+            self._vitals.logged(event)
+
+    def _record(self, session: int, rid: int) -> None:
+        """Write a recording on another thread, and then reply to the request for it."""
+
+        def done(ok: bool, data: dict[str, Any]) -> None:
+            with contextlib.suppress(NotConnected):
+                self._post(partial(self._reply, session, rid, ok, data))
+
+        if self._recordings is None:
+            off = "the flight recorder is off: set [daemon] recorder_mb, or give the node a state directory"
+            self._reply(session, rid, False, {"code": "off", "message": off})
+        else:
+            self._recordings.start("asked", done)
+
+    def _program_exited(self, wanted: Spawn, code: int | None, output: bytes) -> None:
+        """Called by the thread that has waited for the program."""
+
+        def report() -> None:
+            self._core.spawned(wanted.service, wanted.ticket, code, output, boot_us())
+
+        with contextlib.suppress(NotConnected):
+            self._post(report)
