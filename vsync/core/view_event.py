@@ -1,22 +1,24 @@
-"""The one line that the log has for a view change."""
+"""The log events of a view change."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-from vsync.types import View
+from vsync.quorum.policy import MemberFlags
+from vsync.types import ClusterConfig, View
 
-__all__ = ["view_fields"]
+__all__ = ["decision_events", "view_fields", "why_alone"]
 
 #: By whether the former view and the new one are primary.
 _QUORUM = {(True, True): "kept", (True, False): "lost", (False, True): "gained", (False, False): "missing"}
+_DECISIONS = {MemberFlags.BOOTSTRAP: "bootstrapped", MemberFlags.OVERRIDE: "quorum_overridden"}
 
 
 def view_fields(
     view: View, before: View | None, change: Mapping[str, Any], name: Callable[[int], str]
 ) -> dict[str, Any]:
-    """Return the fields of the event. ``change`` is the ring's report of the view change."""
+    """Return the fields of the view's own event. ``change`` is the ring's report of the view change."""
     joined, left = [m.node for m in view.joined], [m.node for m in view.left]
     fields = {
         "ring": str(view.id),
@@ -36,3 +38,18 @@ def view_fields(
     unchanged = "same members" if before else "started"
     what = f"{'; '.join(news) or unchanged}; quorum {quorum}"
     return {"what": what, **fields, "lost": lost, "quorum": quorum, "took_ms": change["total_us"] // 1000}
+
+
+def decision_events(view: View) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield the name and fields of an event for each decision that an operator has made for this view."""
+    for flag, name in _DECISIONS.items():
+        nodes = [node for node, entry in sorted(view.entries.items()) if entry.flags & flag]
+        if nodes:
+            yield name, {"ring": str(view.id), "said_at": nodes, "members": [*view.nodes], "primary": view.primary}
+
+
+def why_alone(config: ClusterConfig, is_hosted: bool) -> str:
+    """Explain why this node may be alone. If the other nodes refuse it, only their logs say so."""
+    peers = (p for p in config.peers if p.node != config.node)
+    others = ", ".join(p.name if is_hosted else f"{p.name} ({p.addresses[0]})" for p in peers)
+    return f"no ring with {others}: they are not running or not reachable, or refuse this node (see their logs)"

@@ -7,11 +7,11 @@ from typing import Any, Protocol
 
 from vsync.errors import RequestFailed
 from vsync.node_list import NodeList
+from vsync.quorum.own_flags import OwnFlags
 from vsync.ring import Engine
 from vsync.service import Credentials, Host, Service
 from vsync.services.groups import GroupService
 from vsync.settings import Settings
-from vsync.types import Member
 
 __all__ = ["NodeHost", "check_administrator"]
 
@@ -25,9 +25,8 @@ class NodeHost(Host, Protocol):
     sessions: dict[int, Credentials]
     file_settings: Settings  #: what this node's configuration file says
     now: int  #: of the input that is being handled
-    bootstrap: frozenset[Member]  #: an operator: these may vote, although they have not been in a primary view
+    own_flags: OwnFlags  #: where an operator's bootstrap or override is noted
     bad_messages: int  #: ordered ones that a service could not read
-    override: bool  #: an operator: the next view is primary, whatever the votes
     io_status: Callable[[], dict[str, Any]]  #: what the event loop adds to the status: its transport and counters
     reload_keys: Callable[[bool], None]  #: read the cluster keys again, by force or not; raises ``RequestFailed``
 

@@ -113,10 +113,10 @@ class StatusService(Service):
         if not override and (why := self._why_not(view)):
             raise RequestFailed("invalid", why)
         if override:
-            host.override = True
+            host.own_flags.override = True
             host.skip_ring_numbers()
         if view is not None and not override:
-            host.bootstrap = frozenset(view.members)
+            host.own_flags.bootstrap = frozenset(view.members)
         who, word = host.sessions[session], "override" if override else "bootstrap"
         host.event("quorum_override" if override else word, uid=who.uid, pid=who.pid, program=who.name)
         host.reply(session, rid, {"needed": True})

@@ -6,7 +6,7 @@ from dlm.node.service import DlmService
 from dlm.table.failures import Failures
 from dlm.testing.workload import LockOptions, LockPlugin
 from tests.mutation import fails_with, reverted
-from vsync.core.core import Core
+from vsync.core.departure import Departure
 from vsync.service import Credentials
 from vsync.testing import SimCluster
 from vsync.testing.simulator.options import LinkOptions, Options
@@ -24,7 +24,7 @@ def started(nodes, **options):
     return cluster, locks.lockers
 
 
-@fails_with(reverted(Core._may_leave, "not is_in_flight", "True"))
+@fails_with(reverted(Departure.is_ready, "not is_in_flight", "True"))
 def test_a_lost_goodbye_is_sent_again():
     cluster, lockers = started(3)
     member_at = {node: locker.table.members[3] for node, locker in lockers.items()}
@@ -53,7 +53,7 @@ def test_the_wait_for_the_other_members_is_short(nodes, leaving):
     cluster.run_until(lambda: not any(cluster[node].up for node in leaving), 0.1)
 
 
-@fails_with(reverted(Core._may_leave, "self._awaited_seq is None", "True"))
+@fails_with(reverted(Departure.is_ready, "self._awaited_seq is None", "True"))
 def test_a_program_that_keeps_sending_does_not_delay_the_stop():
     cluster, _ = started(5, links=LinkOptions(5000, 5000))
     for step in range(70):
