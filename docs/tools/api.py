@@ -34,6 +34,17 @@ INTERNAL = {
     "vsync.ClusterConfig.settings", "vsync.ClusterConfig.with_settings", "vsync.TransportConfig.keys", "confirms",
     "dlm.Held.fences", "dlm.Held.generation", "dlm.Held.observed", "dlm.Held.tells", "dlm.Held.user",
 }  # fmt: skip
+#: Classes that a program instantiates, as it does their asyncio counterparts. Other constructors are internal.
+CONSTRUCTED = {
+    "dlm.Client", "dlm.FencedResource", "dlm.Lockspace", "dlm.testing.clusters.DaemonCluster",
+    "dlm.testing.clusters.MemoryCluster", "vsync.AsyncClient", "vsync.ClusterConfig", "vsync.Node", "vsync.Peer",
+    "vsync.Replica", "vsync.ReplicatedDict", "vsync.Timing", "vsync.TransportConfig",
+}  # fmt: skip
+
+
+def is_constructed(name: str) -> bool:
+    """Return whether the constructor of a public class is public, too."""
+    return bool({name, name.replace("Async", "")} & CONSTRUCTED)
 
 
 def own_bases(kind: type) -> list[type]:

@@ -17,15 +17,9 @@ from sphinx.ext.napoleon.docstring import GoogleDocstring
 from sphinx.pycode import ModuleAnalyzer
 from sphinx.util.docutils import SphinxDirective
 
-from docs.tools.api import PUBLIC, constructor_source, members, own_bases
+from docs.tools.api import PUBLIC, constructor_source, is_constructed, members, own_bases
 from docs.tools.signatures import signature, type_text
 
-#: Classes that a program instantiates, as it does their asyncio counterparts. Other constructors are internal.
-CONSTRUCTED = {
-    "dlm.Client", "dlm.FencedResource", "dlm.Lockspace", "dlm.testing.clusters.DaemonCluster",
-    "dlm.testing.clusters.MemoryCluster", "vsync.AsyncClient", "vsync.ClusterConfig", "vsync.Node", "vsync.Peer",
-    "vsync.Replica", "vsync.ReplicatedDict", "vsync.Timing", "vsync.TransportConfig",
-}  # fmt: skip
 #: Types and type variables that appear in signatures but are not exported, and so have no entry to link to.
 UNLINKED = {"ClientOptions", "LockOptions", "P", "QuorumConfig", "R", "Service", "Transport", "_T"}
 
@@ -60,7 +54,7 @@ class Api(SphinxDirective):
         elif not isinstance(thing, type):
             yield self._value("data", name, "", inspect.getdoc(type(thing)))
         else:
-            if _is_constructed(full):
+            if is_constructed(full):
                 constructor = inspect.getattr_static(thing, "__init__")
                 source = "both" if constructor.__doc__ else "class"
                 yield f".. autoclass:: {name}{signature(constructor, thing)}\n   :class-doc-from: {source}"
@@ -85,10 +79,6 @@ class Api(SphinxDirective):
         option = f":type: {annotation}\n" if annotation else ""
         body = GoogleDocstring(text or "", self.config, what="method")
         return f".. py:{directive}:: {name}\n" + textwrap.indent(f"{option}\n{body}", "   ")
-
-
-def _is_constructed(name: str) -> bool:
-    return bool({name, name.replace("Async", "")} & CONSTRUCTED)
 
 
 def _attribute_text(kind: type, key: str) -> str:
@@ -121,7 +111,7 @@ def _attribute_type(kind: type, key: str) -> str:
 
 def _hide_constructor(app: Sphinx, what: str, name: str, *rest: Any) -> tuple[str, str] | None:
     parameters = rest[-2]
-    return ("", "") if what in ("class", "exception") and parameters and not _is_constructed(name) else None
+    return ("", "") if what in ("class", "exception") and parameters and not is_constructed(name) else None
 
 
 def _drop_attributes(app: Sphinx, what: str, name: str, thing: object, options: object, lines: list[str]) -> None:
