@@ -83,7 +83,7 @@ class Fleet:
     def wait_until_current(self):
         until(lambda: all(program.ask("current") for program in self.programs), "current copies")
 
-    def verify(self, may_change_generation=()):
+    def verify(self):
         """Every copy has exactly the confirmed writes, in its first generation."""
         for program in self.programs:
             self._pause(program)
@@ -91,7 +91,7 @@ class Fleet:
             for name, (counts, generation) in program.ask("read").items():
                 assert counts, name
                 assert counts == self._confirmed[name], f"{name} at {program.key}"
-                assert generation == self._generations[name] or name in may_change_generation, name
+                assert generation == self._generations[name], name
         print(sum(sum(counts.values()) for counts in self._confirmed.values()), "confirmed writes")
 
     def _pause(self, program):

@@ -28,8 +28,8 @@ LIMIT_S = 40.0
 CONFIGS = ("cluster.toml", "remote.toml")
 PORT = re.compile(r'(?<=:)\d+(?=")')
 #: Oldest first. The second and the third both call themselves 0.2.0.
-RELEASES = [Path(__file__).with_name(commit) for commit in ("78ab309", "4fc77d6", "68a3f4d")]
-FIRST, SECOND, LAST = RELEASES[0], RELEASES[1], RELEASES[-1]
+RELEASES = [Path(__file__).with_name(commit) for commit in ("78ab309", "4fc77d6", "68a3f4d", "e4889033")]
+FIRST, SECOND, THIRD, LAST = *RELEASES[:3], RELEASES[-1]
 SLOT, SECTOR = 64 * 1024, 512  #: of the file ``record``
 SLOT_HEAD = struct.Struct(">8sQII")  #: magic, number, length of the body, its CRC-32; then the CRC-32 of this
 
@@ -42,6 +42,7 @@ def for_releases(*releases: Path) -> pytest.MarkDecorator:
 first_release = for_releases(FIRST)  #: for tests of what only its directory has
 later_releases = for_releases(*RELEASES[1:])  #: for tests of features that the first release lacks
 managed_releases = for_releases(*RELEASES[2:])  #: those with ``vsync init`` and kept locks
+recent_releases = for_releases(*RELEASES[3:])  #: those with an API reference, backups and replica records
 last_release = for_releases(LAST)  #: for tests of mixed rings: no other release forms one with the current code
 
 

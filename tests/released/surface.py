@@ -1,7 +1,8 @@
 """What programs, scripts and people can name of a release: Python names, commands, flags, fields of ``--json``.
 
 ``python -m tests.released.surface FOLDER > surface.json`` writes it down; ``FOLDER`` has the cluster that answers.
-Public are the names in ``__all__`` of ``MODULES``, with all their members that do not begin with ``_``.
+Public are the names that the API reference lists. Releases before 0.3.0 had no such reference, so they promised the
+names in ``__all__`` of ``MODULES``, with all their members that do not begin with ``_``.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from unittest import mock
 
 import dlm
 import vsync
+from docs.tools import api
 from tests.released.cluster import NAMES, Cluster, Package
 from tests.waiting import until
 
@@ -42,7 +44,7 @@ MODULES = (
 RUNNABLE = (
     "vsync.testing", "vsync.testing.mutants", "vsync.bench.accelerated", "vsync.bench.costs",
     "dlm.testing", "dlm.testing.mutants", "dlm.testing.soak", "dlm.testing.storm",
-    "dlm.bench.failover", "dlm.bench.scale",
+    "dlm.bench.checkouts", "dlm.bench.failover", "dlm.bench.scale", "dlm.bench.simulated.sickness_matrix",
     "vsync", "dlm", "vsync.daemon",
 )  # fmt: skip
 #: Classes of which programs make objects; those of all others come from the package.
@@ -54,8 +56,22 @@ CONSTRUCTED = {
 OURS = ("vsync", "dlm")
 
 
-def names() -> dict[str, str]:
-    """Every public name: parameters of what can be called, values of enumerations, else its kind."""
+def documented_names() -> dict[str, str]:
+    """Return every name of the API reference: parameters of callables, values of enumerations, else its kind."""
+    found: dict[str, str] = {}
+    for path, thing in api.PUBLIC.items():
+        if not inspect.isclass(thing):
+            found[path] = parameters(thing) if callable(thing) else type(thing).__name__
+            continue
+        found[path] = parameters(thing) if api.is_constructed(path) else "class"
+        package, _, name = path.rpartition(".")
+        for member in sorted(api.members(sys.modules[package], name)):
+            found[f"{path}.{member}"] = describe_member(thing, member)
+    return found
+
+
+def exported_names() -> dict[str, str]:
+    """Return the same for the names that releases before 0.3.0 promised, which include internal ones."""
     found: dict[str, str] = {}
     for module in map(importlib.import_module, MODULES):
         for name in module.__all__:
@@ -75,13 +91,16 @@ def members(thing: type) -> Iterator[tuple[str, str]]:
     homes = [home for home in thing.__mro__ if home.__module__.partition(".")[0] in OURS]
     listed = {name for home in homes for name in (*vars(home), *getattr(home, "__annotations__", ()))}
     for name in sorted(name for name in listed if not name.startswith("_")):
-        value = inspect.getattr_static(thing, name, None)
-        if issubclass(thing, Enum) and isinstance(value, thing):
-            yield name, repr(value.value)
-        elif inspect.isroutine(value) or isinstance(value, (classmethod, staticmethod)):
-            yield name, parameters(getattr(thing, name))
-        else:
-            yield name, "attribute"
+        yield name, describe_member(thing, name)
+
+
+def describe_member(thing: type, name: str) -> str:
+    value = inspect.getattr_static(thing, name, None)
+    if issubclass(thing, Enum) and isinstance(value, thing):
+        return repr(value.value)
+    if inspect.isroutine(value) or isinstance(value, (classmethod, staticmethod)):
+        return parameters(getattr(thing, name))
+    return "attribute"
 
 
 def parameters(thing: Any) -> str:
@@ -219,7 +238,12 @@ def main(folder: Path) -> None:
         for name in NAMES:
             cluster.start(name, package)
         cluster.together()
-        found = {"names": names(), "commands": commands(), "loggers": loggers(), "answers": answers(cluster)}
+        found = {
+            "names": documented_names(),
+            "commands": commands(),
+            "loggers": loggers(),
+            "answers": answers(cluster),
+        }
     parts = (f'"{part}": {{\n{_lines(entries)}\n}}' for part, entries in found.items())
     print("{" + ",\n".join(parts) + "}")
 

@@ -30,7 +30,7 @@ def test_check_across_releases(fresh: Cluster, old: Package, today: Package, dae
         fresh.start(node, daemons)
     fresh.together()
     refusal = today.run("vsync", "nodes", "end-probation", "c", "--url", fresh.url("a"))
-    assert ("too old" if daemons_are_old else "not on probation") in refusal.stderr
+    assert "not on probation" in refusal.stderr
     assert command.run("vsync", "nodes", "remove", "c", "--yes", "--url", fresh.url("a")).returncode == 0
     finds("c", "critical", "was removed", "vsync nodes add")
     fresh.leave("b")

@@ -31,9 +31,18 @@ class Known(NamedTuple):
     key: str  #: the fingerprint of the rotated cluster key
     fence: int  #: the last fencing token
     expiry: datetime  #: the day on which the invitations expire
+    clients: list[tuple[str, int, bool]]  #: name, user, and whether the key has operator rights
 
 
-KNOWN = {"68a3f4d": Known("7243dd12", 405058790887522305, datetime(2027, 1, 26, tzinfo=UTC))}
+KNOWN = {
+    "68a3f4d": Known("7243dd12", 405058790887522305, datetime(2027, 1, 26, tzinfo=UTC), [("live", 4244, False)]),
+    "e4889033": Known(
+        "572bb1f0",
+        406060596304281599,
+        datetime(2027, 1, 29, tzinfo=UTC),
+        [("live", 4244, False), ("operator", 4247, True)],
+    ),
+}
 NODES = "pqr"
 STORED_HOST = "127.0.0.1"
 CHECKSUM_BYTES = 16  #: at the end of a key store's file
@@ -94,11 +103,12 @@ def stored(release: Path) -> Iterator[StoredHosts]:
 
 
 def test_stored_settings_and_keys_stay_in_force(release: Path, stored: StoredHosts) -> None:
-    """Node r missed the revocation, so it must first fetch the newer key store."""
+    """In the cluster of 68a3f4d, node r missed the revocation, so it must first fetch the newer key store."""
     known = KNOWN[release.name]
     assert stored.votes("p") == dict.fromkeys(NODES, 1)
     assert ask(stored, "p", "config", "show")["settings"]["timing.keep_ms"] == 9000
-    assert [(row["name"], row["uid"]) for row in ask(stored, "r", "clients", "ls")["clients"]] == [("live", 4244)]
+    clients = ask(stored, "r", "clients", "ls")["clients"]
+    assert [(row["name"], row["uid"], row["operator"]) for row in clients] == known.clients
     for node in NODES:
         with dlm.connect(stored.remote_url(node, "live.key")) as locks, locks.lock("x", timeout=LIMIT_S) as held:
             assert held.fence > known.fence

@@ -1,30 +1,28 @@
 """``vsync move`` while a managed cluster of the last release is upgraded."""
 
+import json
+
 import pytest
 
 from tests.managed.hosts import Hosts
-from tests.released.cluster import managed_releases
+from tests.released.cluster import last_release
 
-pytestmark = [pytest.mark.live, pytest.mark.long, managed_releases]
+pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
 
 
-def test_a_move_is_refused_while_an_old_node_runs_and_an_absent_one_learns_of_it(old):
+def test_nodes_of_both_releases_move_and_learn_of_each_others_moves(old, today):
     with Hosts() as hosts:
-        new_modules = hosts.env.get("PYTHONPATH", "")
-        hosts.env["PYTHONPATH"] = str(old.modules)
+        hosts.env = old.env
         hosts.three()
-        hosts.env["PYTHONPATH"] = new_modules
-        for name in "ab":
-            hosts.stop(name)
-            hosts.start(name)
-            hosts.together("abc")
-        move = "move", f"a={hosts.address('a')}:7500"
-        assert "upgrade all nodes first" in hosts.refusal("a", *move)
-        hosts.stop("c")
-        hosts.stop("a")  # a running member refuses a move that ends the quorum
-        for name in "ab":
-            hosts(name, *move)
-        hosts.together("ab")
-        hosts.env["PYTHONPATH"] = str(old.modules)
-        hosts.start("c")
+        hosts.stop("a")
+        hosts.env = today.env
+        hosts.start("a")
         hosts.together("abc")
+        moved = {name: f"{hosts.address(name)}:7500" for name in "ab"}
+        for name, package in (("a", today), ("b", old)):
+            hosts.env = package.env
+            hosts(name, "move", "--address", moved[name])
+            hosts.together("abc")
+        for name in "abc":
+            rows = json.loads(hosts(name, "nodes", "--json"))["nodes"]
+            assert {row["name"]: row["addresses"][0] for row in rows}.items() >= moved.items()

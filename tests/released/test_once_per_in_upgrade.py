@@ -1,29 +1,38 @@
-"""Periodic jobs with real nodes of the last release, which do not know the message PIN."""
+"""Periodic jobs while a cluster of the last release is upgraded."""
 
 import pytest
 
 import dlm
-from tests.released.cluster import LAST, LIMIT_S, for_releases
+from tests.live.programs import python
+from tests.released.cluster import LIMIT_S, NAMES, last_release
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
+
+OFFER = """
+import dlm, sys
+with dlm.connect(sys.argv[1]) as locks:
+    print(locks.once_per("job", 60, id, timeout=40, clock=lambda: int(sys.argv[2])))
+"""
 
 
-@for_releases(LAST)
-def test_a_new_job_needs_upgraded_members_and_an_old_member_preserves_its_record(release, fresh, old, today):
-    def runs(node, name, now):
+def test_a_job_runs_once_per_period_throughout_an_upgrade(fresh, old, today):
+    def runs_with_old_library(node, now):
+        with python("-c", OFFER, fresh.url(node), str(now), env=old.env, cwd=fresh.folder) as process:
+            return {"True\n": True, "False\n": False}[process.stdout.read()]
+
+    def runs(node, now):
         with dlm.connect(fresh.url(node)) as locks:
-            return locks.once_per(name, 60, id, timeout=LIMIT_S, clock=lambda: now)
+            return locks.once_per("job", 60, id, timeout=LIMIT_S, clock=lambda: now)
 
-    for node in "abc":
-        fresh.start(node, today)
+    for node in NAMES:
+        fresh.start(node, old)
     fresh.together()
-    assert runs("a", "first", 0)
-    fresh.leave("c")
-    fresh.start("c", old)
-    fresh.together()
-    for node in "ac":
-        with pytest.raises(dlm.NotSupported, match="upgrade all nodes first"):
-            runs(node, "second", 0)
-    assert [runs("c", "first", 0), runs("b", "first", 60), runs("c", "first", 60)] == [False, True, False]
-    for node in "ac":
-        assert "ran 1970-01-01T00:01" in old.run("dlm", "show", "first", "--url", fresh.url(node)).stdout
+    now = 0
+    assert runs_with_old_library("a", now)
+    for upgraded in NAMES:
+        fresh.leave(upgraded)
+        fresh.start(upgraded, today)
+        fresh.together()
+        assert [runs(node, now) for node in NAMES] == [False] * 3
+        now += 60
+        assert [runs(upgraded, now), runs_with_old_library("c", now)] == [True, False]

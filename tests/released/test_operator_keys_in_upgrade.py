@@ -6,9 +6,9 @@ import os
 import pytest
 
 from tests.managed.hosts import Hosts
-from tests.released.cluster import managed_releases
+from tests.released.cluster import last_release
 
-pytestmark = [pytest.mark.live, pytest.mark.long, managed_releases]
+pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
 
 DAEMON_UID = os.getuid() or 998
 
@@ -43,7 +43,8 @@ def test_operators_keys_pass_through_old_and_absent_nodes(old, tmp_path):
         use(old.modules)
         hosts.three()
         add("a", "old-root", 0, "--operator")
-        add("a", "cannot-tell", DAEMON_UID, "--operator")
+        add("a", "old-daemon-user", DAEMON_UID, "--operator")
+        add("a", "old-ordinary", 4242)
         upgrade("a")
         hosts.together("abc")
         hosts.stop("c")
@@ -58,4 +59,4 @@ def test_operators_keys_pass_through_old_and_absent_nodes(old, tmp_path):
         hosts("c", "keys", "rotate")  # an old node writes the key store again
         upgrade("c")
         hosts.together("abc")
-        assert operators("c") == {"old-root", "new", "at-old-daemon", "by-old-command"}
+        assert operators("c") == {"old-root", "old-daemon-user", "new", "at-old-daemon", "by-old-command"}

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import dlm
-from tests.released.cluster import FIRST, LAST, LIMIT_S, NAMES, SECOND, Cluster, Package, for_releases
+from tests.released.cluster import FIRST, LIMIT_S, NAMES, SECOND, THIRD, Cluster, Package, for_releases
 from tests.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -89,8 +89,8 @@ def test_a_node_of_the_last_release_does_not_bring_an_older_one_into_the_ring(
 ) -> None:
     """Node b accepts both of the others. It may form a ring with either, and must still grant locks."""
     fresh.start("a", installed(release))
-    fresh.start("b", installed(LAST))
-    fresh.start("c", installed(LAST))
+    fresh.start("b", installed(THIRD))
+    fresh.start("c", installed(THIRD))
     fresh.together()
     fresh.leave("c")
     fresh.start("c", today)

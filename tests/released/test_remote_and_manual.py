@@ -15,8 +15,8 @@ from tests.waiting import until
 pytestmark = [pytest.mark.live, pytest.mark.long, later_releases]
 
 #: The last fencing token that each stored cluster issued, and its keep time.
-STORED_FENCE = {"4fc77d6": 404448381545492486, "68a3f4d": 405058524599549953}
-STORED_KEEP_MS = {"4fc77d6": 0, "68a3f4d": 12000}
+STORED_FENCE = {"4fc77d6": 404448381545492486, "68a3f4d": 405058524599549953, "e4889033": 406060407325720575}
+STORED_KEEP_MS = {"4fc77d6": 0, "68a3f4d": 12000, "e4889033": 12000}
 
 
 @pytest.mark.parametrize("daemons", ["old", "today"])

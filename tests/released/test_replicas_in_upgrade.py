@@ -54,9 +54,9 @@ def test_new_libraries_keep_their_states_through_a_rolling_upgrade_of_the_daemon
             fresh.together()
         fleet.wait_for_progress()
         fleet.wait_until_current()
-        # An old daemon that stops makes the nodes forget a state that has no member elsewhere.
-        fleet.verify(may_change_generation=sole.values())
         fresh.leave("a")
-        assert (fresh.folder / "a.state" / "replicas").is_file()
-        fresh.start("a", old)  # a rollback: the release does not know that file
+        fresh.start("a", old)  # a rollback
         fresh.together()
+        fleet.wait_for_progress()
+        fleet.wait_until_current()
+        fleet.verify()

@@ -11,7 +11,10 @@ from typing import Any
 import pytest
 
 import dlm
+from docs.tools import api
 from tests.released import surface
+from tests.released.cluster import FIRST, SECOND, THIRD, recent_releases
+from tests.repo.pages import MANUAL
 
 
 @pytest.fixture(scope="module")
@@ -20,8 +23,9 @@ def before(release: Path) -> dict[str, Any]:
     return json.loads((release / "surface.json").read_text())
 
 
-def test_every_name_can_be_used_as_before(before: dict[str, Any]) -> None:
-    now, wrong = surface.names(), {}
+def test_every_name_can_be_used_as_before(release: Path, before: dict[str, Any]) -> None:
+    now = surface.exported_names() if release in (FIRST, SECOND, THIRD) else surface.documented_names()
+    wrong = {}
     for name, known in before["names"].items():
         if name not in now:
             wrong[name] = "is missing"
@@ -30,6 +34,22 @@ def test_every_name_can_be_used_as_before(before: dict[str, Any]) -> None:
         elif known != now[name]:
             wrong[name] = f"was {known}, is {now[name]}"
     assert not {name: what for name, what in wrong.items() if what}
+
+
+@recent_releases
+def test_no_internal_name_is_frozen(release: Path, before: dict[str, Any]) -> None:
+    """The reference leaves out special methods such as ``__enter__``, but programs rely on them."""
+    frozen = {*before["names"], *json.loads((release / "api.json").read_text())["names"]}
+    without_special_methods = {re.sub(r"\.__\w+__$", "", name) for name in frozen}
+    assert not without_special_methods - surface.documented_names().keys()
+    assert not {part for name in frozen for part in (name, name.rpartition(".")[2])} & api.INTERNAL
+
+
+def test_the_next_freeze_covers_every_module_that_the_manual_runs() -> None:
+    text = "".join(page.read_text() for page in MANUAL)
+    modules = set(re.findall(r"python3? -m ((?:vsync|dlm)[\w.]*)", text))
+    assert modules
+    assert modules <= set(surface.RUNNABLE)
 
 
 def test_every_command_and_flag_is_there(before: dict[str, Any]) -> None:

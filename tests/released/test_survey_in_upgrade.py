@@ -1,4 +1,4 @@
-"""``vsync groups`` beside daemons that cannot ask their replicas."""
+"""``vsync groups`` in a ring with a daemon of the last release."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from vsync.replication.driver.report import survey
 pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
 
 
-def test_a_replica_at_an_old_daemon_is_unknown_and_undisturbed(fresh, old, today):
+def test_daemons_of_both_releases_report_all_replicas(fresh, old, today):
     for name in NAMES:
         fresh.start(name, old if name == "a" else today)
     fresh.together()
@@ -23,7 +23,7 @@ def test_a_replica_at_an_old_daemon_is_unknown_and_undisturbed(fresh, old, today
         vsync.ReplicatedDict(b, "d") as ours,
     ):
         ours.set("key", 1, timeout=LIMIT_S)
-        until(lambda: [row["state"] for row in survey(b.channel, LIMIT_S)] == ["unknown", "current"])
-        assert survey(a.channel, LIMIT_S) is None
+        for client in (a, b):
+            until(lambda at=client.channel: [row["state"] for row in survey(at, LIMIT_S)] == ["current"] * 2)
         assert theirs.get("key", timeout=LIMIT_S) == 1
         assert not a.status()["bad_messages"]

@@ -18,16 +18,16 @@ import dlm
 import vsync
 from dlm import Flag, Mode
 from tests.live.programs import python
+from tests.live.replica_fleet import SHARED, Fleet
 from tests.managed.hosts import Hosts
 from tests.released.cluster import LAST, NAMES, Cluster, Package, last_release, version_of
-from tests.repo.pages import ROOT
 from tests.waiting import until
 from vsync.testing.local_cluster import die_with_parent
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
 TURNS = 6  #: that every worker makes in each mixture of releases
-MAX_KEPT = 1000  #: locks that the last release keeps for one session
+MANY = 1000  #: locks in one session
 
 LOGGED_LOSS = re.compile(r"(lock '.*\) was|\d+ locks were) lost: ")  #: the library writes these to standard error
 
@@ -167,11 +167,11 @@ def test_without_a_keep_time_an_upgrade_costs_only_the_clients_of_the_node_that_
 
 
 @pytest.fixture
-def managed(old: Package, today: Package) -> Iterator[Hosts]:
+def managed(old: Package, today: Package, transport: str) -> Iterator[Hosts]:
     """Three nodes made by the release's ``vsync init`` and ``join``. A node that is restarted is upgraded."""
     with Hosts() as hosts:
         hosts.env = old.env
-        hosts.three()
+        hosts.three("--transport", transport)
         hosts.together(NAMES)
         until(lambda: hosts.votes("a") == dict.fromkeys(NAMES, 1), "a vote for each node")
         hosts.env = today.env
@@ -243,20 +243,29 @@ def check_pending_upgrade(hosts: Hosts, at: str, pending: str) -> None:
 @last_release
 @pytest.mark.alone  # each restart must fit into the keep time of ``vsync init``
 @pytest.mark.timeout(400)
-def test_a_rolling_upgrade_of_a_managed_cluster_loses_no_lock(managed: Hosts, old: Package, today: Package) -> None:
-    """The settings are those of ``vsync init``.
-
-    The full sessions use ``keep=True``. Other locks become kept during the stop, and how many of those the old
-    daemon handles within one lease depends on the machine's load. The next test has thousands of them.
-    """
-    sessions = [(node, *locks) for node in NAMES for locks in ((MAX_KEPT, "kept"), (20, "default"))]
-    with holding(managed, old, sessions) as check_locks, at_work(managed, {"old": old, "new": today}) as workers:
+@pytest.mark.parametrize("transport", ["zmq", "udp"])
+def test_a_rolling_upgrade_of_a_managed_cluster_loses_no_lock_and_no_replicated_state(
+    managed: Hosts, old: Package, today: Package
+) -> None:
+    """The settings are those of ``vsync init``. Each node also has the only copy of one replicated state."""
+    sessions = [(node, *locks) for node in NAMES for locks in ((MANY, "kept"), (20, "default"))]
+    with (
+        holding(managed, old, sessions) as check_locks,
+        at_work(managed, {"old": old, "new": today}) as workers,
+        Fleet() as fleet,
+    ):
+        for node, kind, library in (("a", "threads", old), ("b", "asyncio", old), ("c", "threads", today)):
+            fleet.start(kind, managed.url(node), (*SHARED, f"idle-{node}"), library.env)
+        fleet.fill()
         all_take_turns(workers)
         for done, node in enumerate(NAMES, 1):
             upgrade(managed, node)
             check_locks()
             all_take_turns(workers)
+            fleet.wait_for_progress()
+            fleet.wait_until_current()
             check_pending_upgrade(managed, node, NAMES[done:])
+        fleet.verify()
         for worker in workers:
             assert (worker.said("loses"), len(worker.said("begins"))) == ([], 1), worker.name
         check_turns([turn for worker in workers for turn in worker.said("turn")])
@@ -265,21 +274,10 @@ def test_a_rolling_upgrade_of_a_managed_cluster_loses_no_lock(managed: Hosts, ol
 @last_release
 @pytest.mark.alone
 @pytest.mark.timeout(400)
-def test_a_busy_node_loses_no_lock_if_the_lease_is_raised_first(managed: Hosts, old: Package) -> None:
-    """The two commands come from the manual."""
-    page = (ROOT / "docs/operating.md").read_text()
-    section = page.partition("\n## Rolling upgrade\n")[2].partition("\n## ")[0]
-    raising, lowering = (line.split() for line in re.findall(r"^ +vsync (config set .*)", section, re.MULTILINE))
-    before = json.loads(managed("a", "config", "show", "--json"))["settings"]
-    with holding(managed, old, [("b", MAX_KEPT, "default")] * 10) as check_locks:
-        done = old.run("vsync", *raising, "--url", managed.url("a"))
-        assert done.returncode == 0, done.stderr
+@pytest.mark.parametrize("transport", ["zmq"])
+def test_a_busy_node_loses_no_lock_in_a_rolling_upgrade(managed: Hosts, old: Package) -> None:
+    """The old daemon must make them all kept locks while it stops, with the timers of ``vsync init``."""
+    with holding(managed, old, [("b", MANY, "default")] * 10) as check_locks:
         for node in NAMES:
             upgrade(managed, node)
             check_locks()
-        managed("a", *lowering)
-        managed.together(NAMES)
-        assert json.loads(managed("a", "config", "show", "--json"))["settings"] == before | {
-            "locks.answer": "delivery"
-        }
-        check_locks()
