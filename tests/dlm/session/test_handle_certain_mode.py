@@ -48,7 +48,7 @@ def test_a_status_block_has_the_mode_that_all_results_allow(channel, locks, old,
         assert lksb.mode is old
 
 
-@fails_with(named(MUTANTS, "a converting handle forgets that it may get another mode"))
+@fails_with(named(MUTANTS, "a converting handle forgets its alternative mode"))
 def test_a_forgotten_alternative_mode_is_noticed(channel, locks):
     test_a_status_block_has_the_mode_that_all_results_allow(channel, locks, Mode.PW, Flag.ALTPR, Mode.PR)
 
