@@ -1,6 +1,7 @@
 """mypy and pyright reject wrong calls of the public interface, and accept correct programs (extra ``lint``)."""
 
 import inspect
+import itertools
 import json
 import os
 import subprocess
@@ -12,7 +13,7 @@ import pytest
 import dlm
 import dlm.aio
 import vsync
-from tests.released.cluster import LAST
+from tests.released.cluster import RELEASES
 from tests.repo.pages import blocks
 
 pytestmark = pytest.mark.long
@@ -33,7 +34,11 @@ RELEASED_PAGES = (
     "tutorial",
 )
 #: These lines of the released examples use a value that may be ``None``, so they never passed.
-NEVER_PASSED = {("released_libdlm_0.py", 6), ("released_recipes_2.py", 7)}
+NEVER_PASSED = {
+    ("released_68a3f4d_libdlm_0.py", 6),
+    ("released_68a3f4d_recipes_2.py", 7),
+    ("released_e4889033_recipes_3.py", 7),
+}
 
 
 def output_of(directory, *words):
@@ -92,9 +97,9 @@ def misspelt_calls():
 @pytest.mark.parametrize("checker", [mypy, pyright])
 def test_exactly_the_wrong_lines_are_rejected(checker, tmp_path):
     programs = {"program.py": PROGRAM, "misspelt.py": "\n".join(misspelt_calls())}
-    for page in RELEASED_PAGES:
-        for number, (text, _) in enumerate(blocks(LAST / "examples" / f"{page}.md", "python")):
-            programs[f"released_{page.replace('-', '_')}_{number}.py"] = text
+    for release, page in itertools.product(RELEASES[2:], RELEASED_PAGES):  # earlier examples are fragments
+        for number, (text, _) in enumerate(blocks(release / "examples" / f"{page}.md", "python")):
+            programs[f"released_{release.name}_{page.replace('-', '_')}_{number}.py"] = text
     lines = {}
     for name, text in programs.items():
         (tmp_path / name).write_text(text)
