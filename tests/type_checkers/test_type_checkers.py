@@ -37,6 +37,7 @@ RELEASED_PAGES = (
 NEVER_PASSED = {
     ("released_68a3f4d_libdlm_0.py", 6),
     ("released_68a3f4d_recipes_2.py", 7),
+    ("released_e4889033_libdlm_0.py", 6),
     ("released_e4889033_recipes_3.py", 7),
 }
 
