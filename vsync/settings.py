@@ -29,7 +29,7 @@ __all__ = [
 
 POLICIES = ("majority", "last_man_standing", "two_node", "none", "manual")
 FILE_SETTINGS = 0x103  #: the key of a member's report among its announcements; tags of services are below 0x100
-FILE_KEEP = 0x303  #: the key of the keep time in its file. Every member with wire version 4 reports it
+FILE_KEEP = 0x303  #: the key of the keep time in its file
 FILE_ANSWER = 0x603  #: the key of ``locks.answer`` in its file. Every member with wire version 5 reports it
 ANSWER = "locks.answer"
 ANSWERS = ("delivery", "stable")
@@ -77,7 +77,7 @@ class Settings:
 
     @property
     def is_stable(self) -> bool:
-        """True if the answer is ``stable``. Nodes before wire version 5 cannot read such settings."""
+        """True if the answer is ``stable``."""
         return self.answer == "stable"
 
     def by_key(self) -> dict[str, Any]:

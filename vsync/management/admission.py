@@ -92,7 +92,7 @@ def check_quorum_lasts(standing: Standing, replaces: int) -> None:
 
 
 def _dated(row: Invited, node_list: NodeList) -> Invited:
-    """The last release made invitations without the version of the node list."""
+    """Release 0.2.0 made invitations without the version of the node list."""
     return row._replace(added=node_list.version) if row.replaces and not row.added else row
 
 
@@ -114,7 +114,7 @@ def _check_past(host: Mapping[str, Any], row: Invited, node_list: NodeList, stor
     if host["cluster"] not in (b"", store.cluster, cluster):
         raise RequestFailed("other_cluster", refusal(Command.JOIN, HostState.FOREIGN, Names()))
     added = node_list.added_in(host["was"])
-    is_replaced = host.get("added", added) != added  # a host of the last release does not say
+    is_replaced = host.get("added", added) != added  # a host of release 0.2.0 does not say
     was = None if is_replaced else node_list.peer(host["was"])
     if was is not None and row.replaces != was.node:
         _refuse(

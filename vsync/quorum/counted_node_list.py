@@ -30,7 +30,7 @@ from vsync.quorum.policy import PolicyFlags, eligible, policy_flags, possible_vo
 from vsync.settings import FILE_ANSWER, FILE_KEEP, FILE_SETTINGS, Settings
 from vsync.types import NO_RING, Entry, RingId, View
 
-__all__ = ["FILE_SETTINGS", "all_know_answer", "assign_votes", "file_settings", "node_list_of", "policy_is_due"]
+__all__ = ["FILE_SETTINGS", "assign_votes", "file_settings", "node_list_of", "policy_is_due"]
 
 SHOWN = 4  #: differences that are named
 
@@ -86,18 +86,12 @@ def node_list_of(entries: Mapping[int, Entry]) -> NodeList | None:
     return next((entry.node_list for entry in entries.values()), None)
 
 
-def all_know_answer(entries: Mapping[int, Entry]) -> bool:
-    """True if no member runs a release without the setting ``locks.answer``."""
-    return all(FILE_ANSWER in entry.announcements for entry in entries.values())
-
-
 def file_settings(entries: Mapping[int, Entry]) -> dict[int, Settings | None]:
     """Return by node what its configuration file says; ``None`` if its report cannot be read."""
     files = {node: Settings.decode(entry.announcements.get(FILE_SETTINGS, b"")) for node, entry in entries.items()}
-    if all_know_answer(entries):  # otherwise an older member would compute another node list from the files
-        for node, file in files.items():
-            if file and any(entries[node].announcements[FILE_ANSWER]):
-                files[node] = replace(file, answer="stable")
+    for node, file in files.items():
+        if file and any(entries[node].announcements.get(FILE_ANSWER, b"")):
+            files[node] = replace(file, answer="stable")
     keeps = {node: int.from_bytes(entry.announcements.get(FILE_KEEP, b"")[:4]) for node, entry in entries.items()}
     return {node: file.with_keep(keeps[node]) if file and keeps[node] else file for node, file in files.items()}
 

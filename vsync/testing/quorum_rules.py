@@ -24,7 +24,6 @@ from vsync.ring.state_record import StateRecord
 from vsync.testing.trace import Started, Viewed
 from vsync.testing.violation import Violation
 from vsync.types import Entry, Peer, QuorumConfig, RingId, View
-from vsync.wire.versions import ROLL_CALL_ASIDE
 
 __all__ = ["QuorumRules"]
 
@@ -255,8 +254,6 @@ def _check_word(view: View, node_list: NodeList, counted: bool) -> None:
 def _lacks_keys(peer: Peer, node_list: NodeList, view: View) -> bool:
     """True if all members can tell that the change that adds this node has not been in force."""
     entries = view.entries.values()
-    if any(ROLL_CALL_ASIDE not in entry.announcements for entry in entries):
-        return False
     are_pending = {bool(e.pending) for e in entries if e.names and e.names[-1][1] == node_list.digest}
     return node_list.added_in(peer.node) == node_list.version and are_pending == {True}
 

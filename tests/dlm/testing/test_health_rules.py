@@ -75,7 +75,6 @@ def test_a_node_is_healthy_again_two_token_timeouts_after_its_fault():
 @pytest.mark.parametrize(
     "options",
     [
-        {"former": [3]},
         {"quorum": QuorumConfig(policy="last_man_standing")},
         {"timing": Timing(lease=1_900_000)},
         {"links": LinkOptions(delay_high=9_000)},
@@ -84,6 +83,10 @@ def test_a_node_is_healthy_again_two_token_timeouts_after_its_fault():
 )
 def test_no_node_is_covered_outside_the_limits(options):
     assert not Watched(nodes=3, **options).covered()
+
+
+def test_nodes_are_covered_during_a_rolling_upgrade():
+    assert Watched(nodes=3, former=[3]).covered() == {1, 2, 3}
 
 
 def test_a_third_sick_node_is_outside_the_limits_until_one_has_been_down_for_a_while():

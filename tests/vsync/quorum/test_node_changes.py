@@ -99,7 +99,6 @@ REFUSED = [
     (AGREED, configure("timing.lease_ms", 2000), Situation(), "the settings already have these values"),
     (AGREED, configure("timing.lease_ms", 20), Situation(), "lease"),
     (AGREED, configure("locks.answer", "stable"), Situation(present=(1,)), "all nodes are members"),
-    (AGREED, configure("locks.answer", "stable"), Situation((1, 2), all_know_answer=False), "upgrade all nodes"),
     (AGREED, configure("locks.answer", "soon"), Situation((1, 2)), "must be delivery or stable"),
     (AGREED, configure("timing.keep_ms", 10000), Situation(present=(1,)), "all nodes are members"),
     (AGREED, change("key_store", 0, key_store=ADOPTING, stored_at=(1,)), Situation((1,)), "be adopted only while"),
@@ -119,7 +118,6 @@ REFUSED = [
     (AGREED, change("move", 0, addresses=("a:1", "a:1")), Situation(), "would be used twice"),
     (AGREED, change("move", 0, addresses=AGREED.addresses), Situation(), "already have these addresses"),
     (AGREED, change("move", 0, addresses=("a:1", "b:1")), Situation((1,)), "run vsync move on its host"),
-    (AGREED, change("move", 0, addresses=("a:1", "b:1")), Situation(all_apply_moves=False), "upgrade all nodes"),
     (LARGE, add(999, name="x" * 63, addresses=("y" * 6000 + ":1",)), Situation(), "would be too large"),
 ]
 

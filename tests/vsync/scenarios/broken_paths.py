@@ -2,18 +2,26 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from random import Random
 
-from vsync.core.core import Core
 from vsync.ring import State
+from vsync.settings import QuorumConfig
 from vsync.testing.frame_faults import TYPE_AT
 from vsync.testing.simulator.cluster import SimCluster
+from vsync.testing.simulator.options import quiet
 from vsync.wire.frames import FrameType
 
+WITHOUT_ROLL_CALL = "none"  #: a quorum policy under which only the rules of Gather fail members
 
-def broken(nodes, *paths, seed=1, core=Core):
+
+def cluster_under(policy, nodes, seed, timing=None):
+    return SimCluster(options=replace(quiet(seed, nodes, timing), quorum=QuorumConfig(policy=policy)))
+
+
+def broken(nodes, *paths, seed=1, policy="majority"):
     """A cluster that has had its first pause."""
-    cluster = SimCluster(nodes, seed, core_factory=core)
+    cluster = cluster_under(policy, nodes, seed)
     for node in cluster:
         node.start()
     cluster.settle()

@@ -3,26 +3,24 @@
 import pytest
 
 from tests.mutation import fails_with, reverted
-from vsync.core.core import Core
+from tests.vsync.scenarios.broken_paths import WITHOUT_ROLL_CALL, cluster_under
 from vsync.ring.membership import gather
-from vsync.testing import SimCluster
-from vsync.testing.simulator.former_release import FormerCore
 from vsync.timing import Timing
 
 #: Seconds after the view change has begun: around the first JOINs, and around their repetition.
 MOMENTS = [*(step * 0.0001 for step in range(15)), *(0.05 + step * 0.0007 for step in range(15))]
 CASES = [
-    pytest.param(size, starter, victim, core, marks=[pytest.mark.long] * (size > 3))
+    pytest.param(size, starter, victim, policy, marks=[pytest.mark.long] * (size > 3))
     for size in (3, 5)
     for starter in range(1, size + 1)
     for victim in range(1, size + 1)
-    for core in (FormerCore, Core)
-    if core is FormerCore or starter == 1  # only the rules without a roll call go by the order of the JOINs
+    for policy in (WITHOUT_ROLL_CALL, "majority")
+    if policy == WITHOUT_ROLL_CALL or starter == 1  # only the rules of Gather go by the order of the JOINs
 ]
 
 
-def others_stay_together(size, starter, victim, moment, seed, core, timing=None):
-    with SimCluster(size, seed, timing=timing, core_factory=core) as cluster:
+def others_stay_together(size, starter, victim, moment, seed, policy, timing=None):
+    with cluster_under(policy, size, seed, timing) as cluster:
         cluster.settle()
         cluster.advance(0.3)
         others = {node.id for node in cluster} - {victim}
@@ -37,11 +35,11 @@ def others_stay_together(size, starter, victim, moment, seed, core, timing=None)
         return all(others <= set(view.nodes) for node in others for view in cluster[node].recorder.views)
 
 
-@pytest.mark.parametrize(("size", "starter", "victim", "core"), CASES)
-def test_a_node_that_is_cut_off_during_a_view_change_does_not_split_the_others(size, starter, victim, core):
+@pytest.mark.parametrize(("size", "starter", "victim", "policy"), CASES)
+def test_a_node_that_is_cut_off_during_a_view_change_does_not_split_the_others(size, starter, victim, policy):
     moments = enumerate(MOMENTS, 1)
     assert [
-        moment for seed, moment in moments if not others_stay_together(size, starter, victim, moment, seed, core)
+        moment for seed, moment in moments if not others_stay_together(size, starter, victim, moment, seed, policy)
     ] == []
 
 
@@ -49,20 +47,20 @@ def test_a_node_that_is_cut_off_during_a_view_change_does_not_split_the_others(s
 def test_the_same_with_a_longer_join_interval():
     timing = Timing(join=100_000)
     for seed, moment in enumerate(MOMENTS, 1):
-        assert others_stay_together(3, 2, 2, moment, seed, FormerCore, timing)
+        assert others_stay_together(3, 2, 2, moment, seed, WITHOUT_ROLL_CALL, timing)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(("size", "timing"), [(5, Timing(join=300_000, consensus=600_000)), (16, Timing())])
 def test_with_roll_calls_the_same_holds_for_rare_joins_and_many_nodes(size, timing):
     for seed, moment in list(enumerate(MOMENTS, 1))[::6]:
-        assert others_stay_together(size, 1, 1 + seed % size, moment, seed, Core, timing)
+        assert others_stay_together(size, 1, 1 + seed % size, moment, seed, "majority", timing)
 
 
 @fails_with(reverted(gather.on_consensus_timeout, "not g.failed or", "True or"))
 def test_a_representative_that_fails_as_the_second_node_costs_only_one_consensus_timeout():
     """Any further wait would let the leases of the healthy nodes expire."""
-    with SimCluster(5, 1, core_factory=FormerCore) as cluster:
+    with cluster_under(WITHOUT_ROLL_CALL, 5, 1) as cluster:
         cluster.settle()
         cluster[5].pause()
         cluster.run_until(lambda: cluster[1].state == "gather", 3)

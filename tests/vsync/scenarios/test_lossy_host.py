@@ -5,7 +5,6 @@ from itertools import permutations
 import pytest
 
 from tests.vsync.scenarios.broken_paths import both, broken, pauses, primary
-from vsync.testing.simulator.former_release import FormerCore
 
 pytestmark = pytest.mark.sampled(3)
 
@@ -17,7 +16,7 @@ def report(cluster, host, heavily):
 
 def misses(lossy, healthy, reported, heavily=False):
     """The path between the two stands still, and the token is lost."""
-    cluster = broken(4, core=FormerCore)
+    cluster = broken(4, policy="last_man_standing")
     report(cluster, reported, heavily)
     for path in both(lossy, healthy):
         cluster.network.cut(*path)
@@ -47,7 +46,7 @@ def test_heavy_loss_keeps_it_out_until_it_has_ended():
 
 
 def test_it_stays_if_the_quorum_needs_it():
-    cluster = broken(3, core=FormerCore)
+    cluster = broken(3, policy="last_man_standing")
     report(cluster, 2, True)
     cluster[3].crash()
     cluster.advance(1.7)
@@ -55,7 +54,7 @@ def test_it_stays_if_the_quorum_needs_it():
 
 
 def test_a_newcomer_without_a_vote_does_not_take_its_place():
-    cluster = broken(3, core=FormerCore)
+    cluster = broken(3, policy="last_man_standing")
     report(cluster, 3, True)
     cluster[2].crash()
     cluster[2].lose_disk()
@@ -68,6 +67,6 @@ def test_a_newcomer_without_a_vote_does_not_take_its_place():
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_an_idle_ring_outlasts_a_fifth_of_lost_datagrams(seed):
-    cluster = broken(4, seed=seed, core=FormerCore)
+    cluster = broken(4, seed=seed, policy="last_man_standing")
     cluster.network.lose(3, 0.2)
     assert pauses(cluster, 60) == 0

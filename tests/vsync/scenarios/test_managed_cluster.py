@@ -83,11 +83,10 @@ def replace_third_node(cluster: Cluster) -> None:
     cluster.stores.join(cluster.sim[1], replaces=3)
 
 
-def restart_first_two(sim, old_nodes=()) -> None:
+def restart_first_two(sim) -> None:
     for node in 1, 2:
         sim.crash(node)
     for node in 1, 2:
-        sim[node].former = node in old_nodes
         sim.restart(node)
 
 
@@ -102,28 +101,22 @@ def assert_first_two_wait(sim) -> None:
     assert sim[1].view.quorum.problem.code == "waits_for_all"
 
 
-def restart_during_replacement(old_nodes=()) -> Cluster:
+def restart_during_replacement() -> Cluster:
     """Node 3 is replaced with its vote. The others restart when they have accepted that, before it is in force."""
     cluster = Cluster(3, first=3, wait_for_all=True, auto_tie_breaker=True)
     sim = cluster.sim
     replace_third_node(cluster)
     sim.run_until(lambda: any(sim[node].core.engine.record.pending_views for node in (1, 2)), 10)
-    restart_first_two(sim, old_nodes)
+    restart_first_two(sim)
     return cluster
 
 
-@fails_with(reverted(_awaits_primary_view, "return all_know_rule and", "return False and"))
+@fails_with(reverted(_awaits_primary_view, "return bool(storing) and", "return False and"))
 def test_wait_for_all_does_not_wait_for_a_successor_that_cannot_get_its_keys() -> None:
     cluster = restart_during_replacement()
     cluster.rest()
     assert cluster.acts((1, 2, 3))
     assert cluster.sim[3].core.node_list.added_in(3) == cluster.sim[3].core.node_list.version
-
-
-@fails_with(reverted(_awaits_primary_view, "return all_know_rule and", "return"))
-def test_wait_for_all_waits_for_any_successor_while_a_member_runs_the_last_release() -> None:
-    """That member waits, and all members must compute the same result."""
-    assert_first_two_wait(restart_during_replacement(old_nodes={2}).sim)
 
 
 @fails_with(reverted(_awaits_primary_view, " and all(entry.pending for entry in storing)", ""))
@@ -138,7 +131,7 @@ def test_wait_for_all_waits_for_a_successor_that_has_been_a_member() -> None:
     assert_first_two_wait(sim)
 
 
-@fails_with(reverted(_awaits_primary_view, " and bool(storing)", ""))
+@fails_with(reverted(_awaits_primary_view, "bool(storing) and ", ""))
 def test_wait_for_all_waits_for_a_successor_after_an_interrupted_change_of_settings() -> None:
     """Settings from the files give the node list a new digest, but no new version."""
     cluster = Cluster(3, first=3, wait_for_all=True, auto_tie_breaker=True)

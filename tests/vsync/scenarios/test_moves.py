@@ -5,9 +5,7 @@ from dataclasses import replace
 import pytest
 
 from tests.effort import effort, source_seed
-from tests.mutation import fails_with, reverted
 from vsync.ring.state_record import PendingView, StateRecord
-from vsync.services.nodes import NodesService
 from vsync.testing.faults.moves import RID, AddressChanges
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SESSION
@@ -17,12 +15,10 @@ from vsync.testing.simulator.run import run
 NEW = ("127.0.0.1:9003",)
 
 
-def move_third_node(is_running=False, former=()):
+def move_third_node(is_running=False):
     """Return the reply to the command, and the record of the second node."""
     operator = AddressChanges(1, 10**12)
     sim = SimCluster(options=quiet(1, 3, scaled(0.1)), plugins=(operator,))
-    for node in former:
-        sim[node].former = True
     with sim:
         sim.settle()
         if not is_running:
@@ -38,11 +34,6 @@ def move_third_node(is_running=False, former=()):
 def test_the_members_move_an_absent_node_and_it_stays_the_same_machine():
     reply, record = move_third_node()
     assert (reply, record.node_list.peer(3).addresses, record.node_list.added_in(3)) == ("ordered", NEW, 0)
-
-
-@fails_with(reverted(NodesService._situation, "all_apply_moves=all(", "all_apply_moves=any("))
-def test_no_move_is_ordered_while_a_member_runs_the_last_release():
-    assert move_third_node(former=[2])[0] == "invalid"
 
 
 def test_a_member_is_not_moved():

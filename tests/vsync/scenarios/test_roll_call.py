@@ -46,13 +46,6 @@ def test_the_calls_end_when_the_failed_node_stays_away():
     assert total(cluster, "roll_calls_tx") == before > 0
 
 
-def test_a_ring_with_a_member_of_the_last_release_sends_no_calls():
-    cluster = running(3, former={2})
-    isolate(cluster, 3)
-    until_primary(cluster, [1, 2], 1.4)
-    assert total(cluster, "roll_calls_tx") == 0
-
-
 @pytest.mark.parametrize("seed", range(1, 6))
 def test_one_pause_of_800_ms_changes_no_view(seed):
     cluster = running(3, seed)

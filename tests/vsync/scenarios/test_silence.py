@@ -6,10 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from tests.vsync.scenarios.broken_paths import both, broken, named, pauses, primary
-from vsync.core.core import Core
+from tests.vsync.scenarios.broken_paths import WITHOUT_ROLL_CALL, both, broken, named, pauses, primary
 from vsync.testing import Options, draw, run
-from vsync.testing.simulator.former_release import FormerCore
 from vsync.testing.simulator.network import Network
 from vsync.testing.simulator.options import SECOND, LinkOptions
 from vsync.testing.simulator.plugin import no_plugins
@@ -101,9 +99,8 @@ def test_the_ring_forms_after_the_burst_and_no_path_is_blamed(nodes, silent):
 @pytest.mark.parametrize(("nodes", "silent"), [(3, ()), (3, (2,)), (3, (3,)), (5, (2,))], ids=str)
 def test_a_silence_during_a_survey_blames_no_working_path(nodes, silent):
     """A row from the silence lacked a node. It came in the burst, before the former row was old."""
-    cluster = broken(
-        nodes, *both(1, nodes), core=FormerCore if nodes > 3 else Core
-    )  # a roll call would fail node 2
+    policy = WITHOUT_ROLL_CALL if nodes > 3 else "majority"  # a roll call would fail node 2
+    cluster = broken(nodes, *both(1, nodes), policy=policy)
     pairs = blamed(cluster)
     for step in range(30):
         cluster.advance(1.53)

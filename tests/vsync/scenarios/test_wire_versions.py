@@ -15,14 +15,14 @@ from vsync.ring import engine_state
 from vsync.testing import SimCluster, quiet
 from vsync.testing.simulator.former_release import FormerCore
 from vsync.timing import Timing
-from vsync.wire.versions import PATH_SURVEY, SPOKEN_VERSION
+from vsync.wire.versions import SPOKEN_VERSION
 
 
 class TooOld(FormerCore):
-    """The first build of release 0.2.0."""
+    """Release 0.2.0."""
 
-    wire_max = PATH_SURVEY
-    commit_keys = frozenset({0x101, 0x301, 0x103, 0x203})
+    wire_min, wire_max = 3, 4
+    commit_keys = frozenset({0x101, 0x301, 0x801, 0x901, 0x102, 0x103, 0x203, 0x303})
 
 
 def cluster_of(cores, keep=0):
@@ -32,7 +32,7 @@ def cluster_of(cores, keep=0):
 
 
 def refusals(node):
-    return " ".join(row["why"] for row in node.core.engine.status()["refused"])
+    return {row["node"]: row["problem"] for row in node.core.engine.status()["refused"]}
 
 
 @pytest.mark.parametrize("keep", [0, 10_000_000])
@@ -50,7 +50,7 @@ def test_a_rolling_upgrade_works_after_the_spoken_version_has_risen(keep, monkey
             assert cluster[node].core.engine.info.wire_max == SPOKEN_VERSION + 1
 
 
-def test_a_node_that_is_too_old_is_refused_with_advice_even_without_a_keep_time():
+def test_a_node_that_is_too_old_is_refused_with_advice():
     cores = dict.fromkeys((1, 2, 3), Core)
     with cluster_of(cores) as cluster:
         cluster.settle()
@@ -59,7 +59,9 @@ def test_a_node_that_is_too_old_is_refused_with_advice_even_without_a_keep_time(
         cluster.restart(3)
         cluster.advance(5)
         assert primary(cluster) == [1, 2]
-        assert "runs the first build of 0.2.0" in refusals(cluster[1])
+        problem = refusals(cluster[1])[3]
+        assert problem["code"] == "release_too_old"
+        assert problem["hint"].startswith("upgrade all nodes to 0.3.0 first")
         assert pauses(cluster, 5) == 0
 
 
@@ -81,7 +83,7 @@ def test_nodes_of_the_last_release_do_not_bring_a_refused_node_into_the_ring(siz
         assert len(primary(cluster)) == size - 1
         assert simultaneously or old in primary(cluster)
         assert pauses(cluster, 5) == 0
-        assert "runs the first build of 0.2.0" in refusals(cluster[new])
+        assert refusals(cluster[new])[old]["code"] == "release_too_old"
 
 
 def test_the_design_page_lists_the_keys_of_the_commit_token():
@@ -90,4 +92,11 @@ def test_the_design_page_lists_the_keys_of_the_commit_token():
     assert [pkgutil.resolve_name(name) for name in listed.values()] == list(listed)
     assert FormerCore.commit_keys <= listed.keys()
     sent = {key for key in KeepStage().cluster[1].view.entries[1].announcements if key > 0xFF}
-    assert {0x801, 0x102, 0x303} <= sent <= listed.keys()
+    assert sent <= listed.keys()
+
+
+def test_every_key_of_the_last_release_is_still_sent():
+    """A member of that release switches a feature off, or refuses this node, if its key is missing."""
+    sent = KeepStage().cluster[1].view.entries[1].announcements.keys()
+    only_when_needed = {0x301, 0x901, 0x203}
+    assert FormerCore.commit_keys - only_when_needed - sent == set()

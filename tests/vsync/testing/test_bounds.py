@@ -14,11 +14,11 @@ from vsync.ring.membership import gather, recovery, survey
 from vsync.ring.membership import merge_detect as merging
 from vsync.ring.ordering import lost_token
 from vsync.ring.ordering import token_visit as operational
+from vsync.ring.roll_call import roster
 from vsync.ring.states import Reason, Timer
 from vsync.testing import Options, SimCluster, Violation, run
 from vsync.testing.bounds import convergence, delivery
 from vsync.testing.liveness_rules import LivenessRules
-from vsync.testing.simulator.former_release import FormerCore
 from vsync.testing.simulator.options import scaled
 from vsync.testing.simulator.plugin import no_plugins
 from vsync.testing.tools.seeds import bounds, hunt
@@ -99,7 +99,8 @@ def apart_for(tokens: int) -> float:
     with (
         mock.patch.object(survey, "keeps_out", return_value=False),
         mock.patch.object(survey, "on_merge_interval"),
-        SimCluster(options=options, core_factory=FormerCore) as cluster,
+        mock.patch.object(roster, "primary_installed"),
+        SimCluster(options=options) as cluster,
     ):
         cluster.settle()
         cluster.network.cut(1, 3)

@@ -1,4 +1,4 @@
-"""Packets and the token travel in one datagram, but only to nodes that have said that they know bundles."""
+"""Packets and the token travel in one datagram."""
 
 from __future__ import annotations
 
@@ -29,28 +29,21 @@ def pair(request):
         yield a, b
 
 
-def bundled(a, b):
-    """Whether a visit leaves as a bundle. The same frames arrive either way."""
-    before = a.counters["bundles_sent"]
-    a.send_together(VISIT)
-    assert sorted(receive(b, 3)) == sorted(frame for _, frame in VISIT)
-    b.send((1,), JOIN)  # behind the answer, if there is one
-    assert receive(a, 1) == [JOIN]
-    return a.counters["bundles_sent"] > before
-
-
-def test_bundles_begin_with_the_answer(pair):
-    assert [bundled(*pair) for _ in range(3)] == [False, True, True]
-
-
-def test_a_peer_that_comes_back_with_an_older_release_gets_none(pair):
+def test_a_visit_leaves_as_one_bundle(pair):
     a, b = pair
-    assert [bundled(a, b), bundled(a, b)] == [False, True]
-    b._put_link_frame(1, 0, redundant._KNOWS_BUNDLES, a._question)  # a late answer of the former process
-    b._link_frame = lambda frame: None
-    a.send((2,), COMMIT)
-    assert receive(b, 1) == [COMMIT]
-    assert not any(bundled(a, b) for _ in range(3))
+    a.send_together(VISIT)
+    assert receive(b, 3) == [DATA + b"1", DATA + b"2", TOKEN]
+    assert a.counters["bundles_sent"] == 1
+
+
+def test_the_question_of_the_last_release_about_bundles_is_answered(pair):
+    """Such a node sends every frame by itself until it has the answer with the number of its question."""
+    a, b = pair
+    received = []
+    a._link_frame = received.append
+    a._put_link_frame(2, 0, 5, 1234)
+    answer = redundant._FRAME.pack(b"VL", 1, 6, cluster_tag("test"), 2, 0, 1234)
+    until(lambda: answer in received, a, b)
 
 
 def test_a_bad_bundle_is_counted_and_dropped(pair):

@@ -77,15 +77,10 @@ class SettingChanges(Plugin):
             values["quorum.policy"] = rng.choice(["majority", "last_man_standing"])
             values["quorum.auto_tie_breaker"] = rng.random() < 0.5
             values["quorum.wait_for_all"] = rng.random() < 0.15
-        if self._changes_answer() and self._answers.random() < 0.6:
+        is_every_other_run = self.cluster.options.seed % 2 == 1
+        if is_every_other_run and self._answers.random() < 0.6:
             values[ANSWER] = self._answers.choice(ANSWERS)
         return values
-
-    def _changes_answer(self) -> bool:
-        """True in every other seed, unless a node of the last release may be removed and then be refused."""
-        options = self.cluster.options
-        old_node_may_return = options.upgrade and (options.nodes_interval or options.key_store_interval)
-        return options.seed % 2 == 1 and not old_node_may_return
 
     def _edit(self, nodes: list[SimNode], settings: Settings) -> None:
         """Write the settings into the files of these nodes, and restart one after another.

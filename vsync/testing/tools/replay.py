@@ -53,9 +53,6 @@ class Rerun:
     delivered: int = 0  #: packets of that ring that the first checkpoint had delivered
     inputs: int = 0
     checkpoints: int = 0
-    reworded: int = (
-        0  #: steps with a refusal or a removal, which the release that wrote the file reported otherwise
-    )
     failure: str = ""  #: the exception that the engine raised, if it did, at the end as it did live
     events: list[Event] = field(default_factory=list)
 
@@ -86,8 +83,6 @@ class _Runner:
             self.engine = snapshot.restore(state, recording.config, self._payload, decode_payload)
         except (ValueError, TypeError, KeyError) as e:
             raise RecordingError(f"{where}: this release cannot replay it, {recording.writer} can: {e}") from e
-        self.is_of_other_release = vsync.__version__ not in recording.writer.split()
-        self.refusals = self._refusals()
         ring = self.engine.ring
         self.result.members, self.result.ring, self.result.delivered = ring.members, ring.id, ring.delivered
 
@@ -135,16 +130,8 @@ class _Runner:
         raw: bytes = self.records[self.announced][1]
         return raw
 
-    def _refusals(self) -> int:
-        return self.engine.counters.get("rx_bad_frames", 0)
-
     def _compare(self, made: Sequence[Any], record: tuple[Any, ...]) -> None:
-        before, self.refusals = self.refusals, self._refusals()
-        tells_removal = any(isinstance(output, LogEvent) and output.name == "removed" for output in made)
-        differs = (len(made), recorder.digest(made)) != (record[1], record[2])
-        if differs and self.is_of_other_release and (self.refusals > before or tells_removal):
-            self.result.reworded += 1  # the digest covers the texts, so only later steps can be compared
-        elif differs:
+        if (len(made), recorder.digest(made)) != (record[1], record[2]):
             shown = "; ".join(str(output)[:120] for output in made) or "nothing"
             self._diverge(f"{record[1]} outputs with digest {record[2]:08x} live, now {len(made)}: {shown}")
         for output in made:
@@ -157,9 +144,6 @@ class _Runner:
 
     def _check_state(self, record: tuple[Any, ...]) -> None:
         self.result.checkpoints += 1
-        if self.result.reworded:  # these only limit how often a refusal is logged and answered
-            live = snapshot.decode_state(record[1])
-            self.engine._complained, self.engine.peers.sent_at = live["_complained"], live["peers"].sent_at
         state = snapshot.encode(snapshot.capture(self.engine))
         if state != record[1] and state != (recorded := snapshot.encode(snapshot.decode_state(record[1]))):
             differing = [str(a[0]) for a, b in zip(state[1], recorded[1], strict=False) if a != b]
@@ -177,9 +161,9 @@ class _Runner:
             self.result.events.append(event)
 
     def _diverge(self, text: str) -> NoReturn:
-        raise Divergence(
-            f"{self.where}: input {self.result.inputs} at {self.now} µs: {text} (it was written by {self.writer})"
-        )
+        is_own = vsync.__version__ in self.writer.split()
+        advice = "" if is_own else f"; replay it with {self.writer}"
+        raise Divergence(f"{self.where}: input {self.result.inputs} at {self.now} µs: {text}{advice}")
 
 
 # ---------------------------------------------------------------- judging
@@ -292,9 +276,7 @@ def main(files: Sequence[str], lines: int = 60) -> int:
     for violation in broken:
         print(f"BROKEN {violation}")
     if not broken:
-        reworded = sum(run.reworded for run in runs)
-        exception = f", except {reworded} with refusals that this release words differently" if reworded else ""
-        print(f"every output as it was live{exception}; no rule is broken")
+        print("every output as it was live; no rule is broken")
     return 1 if broken else 0
 
 

@@ -89,18 +89,3 @@ def test_an_answer_in_the_table_of_a_lockspace_takes_precedence():
     assert stage.answers() == {"delivery"}
     stage.reboot(1, 2, 3)
     assert (stage.answers(), stage.answers("owned")) == ({"delivery"}, {"stable"})
-
-
-def test_neither_the_command_nor_the_files_count_before_the_last_node_is_upgraded():
-    stage = Stage()
-    stage.cluster[3].former = True
-    stage.edit_files(answer="stable")
-    stage.choose("stable")
-    assert stage.answers() == {"delivery"}
-    stage.crash(3)
-    stage.cluster.advance(2 * LEASE_S)
-    stage.choose("stable")
-    assert stage.answers() == {"delivery"}
-    stage.cluster[3].former = False
-    stage.start(3)
-    assert stage.answers() == {"stable"}

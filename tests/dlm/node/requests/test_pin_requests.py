@@ -90,16 +90,14 @@ def test_a_user_has_a_quota_and_a_reset_frees_it(monkeypatch):
     assert runs(stage, 2, name="s", uid=1000) is True
 
 
-def test_a_pin_from_an_earlier_view_is_void(monkeypatch):
-    """A member that would ignore it may have joined since."""
+def test_a_pin_from_an_earlier_view_is_void():
+    """Members of the last release apply this rule too, so all tables stay equal."""
     stage = KeepStage()
     stage.holder(remote=False, mode="NL", keep=False, node=2)
     send, late = (replica := stage.locks.lockers[1].replica).send, []
     replica.send = lambda kind, *rest: late.append((kind, *rest)) if kind.name == "PIN" else send(kind, *rest)
-    call = begin(stage, stage.program(1))
+    begin(stage, stage.program(1))
     stage.until(lambda: late)
-    monkeypatch.setattr(pin_requests, "all_know_pins", lambda view: False)
-    assert isinstance(stage.result(call), dlm.NotSupported)
     stage.stop(3)
     stage.start(3)
     send(*late[0])

@@ -116,13 +116,3 @@ def test_a_token_that_is_lost_after_the_hold_is_found_soon():
     story.time_until(lambda: story.ring.held is None)
     visits = story.ring.visits
     assert story.time_until(lambda: story.ring.visits > visits) < 4 * LINGER_US
-
-
-def test_members_of_the_previous_release_soon_stop_searching():
-    story = Locking()
-    story.engines[1].renews_hold = story.engines[3].renews_hold = False
-    story.lock(100)
-    searches = story.counter(1, "token_late") + story.counter(3, "token_late")
-    story.lock(100)
-    assert story.counter(1, "token_late") + story.counter(3, "token_late") == searches
-    assert story.orders[1] == story.orders[3] == [b"lock"] * 200

@@ -1,4 +1,4 @@
-"""Large frames travel in pieces that fit the path, but only to processes that can reassemble them."""
+"""Large frames travel in pieces that fit the path."""
 
 from contextlib import ExitStack, closing
 from random import Random
@@ -14,7 +14,7 @@ from vsync.transport import udp
 from vsync.transport.address import is_lost
 from vsync.transport.config import TransportConfig
 from vsync.transport.datagrams.pieces import MAX_BYTES, MAX_INCOMPLETE, Reassembler, split
-from vsync.transport.udp_encryption import Encryptor
+from vsync.transport.udp_encryption import CHANNEL_AT
 from vsync.types import Member
 from vsync.wire.frames import FrameType, cluster_tag, encode_header
 
@@ -82,24 +82,17 @@ def test_pieces_follow_a_path_whose_mtu_shrinks(start, monkeypatch):
     assert max(sizes) == 600
 
 
-def test_a_peer_that_returns_with_an_older_release_gets_whole_frames(start):
-    a, b = start(1), start(2)
-    introduce(a, b)
-    b.close()
-    b, older = start(2, incarnation=2), Encryptor(KEY, 2, 2, 7, 1)
-    b._seal = lambda node, frame, content: older.seal(content, b"\0")
-    introduce(a, b)
-    a.send((2,), LARGE)
-    assert receive(b, 1) == [LARGE]
-    assert not a.counters["frames_split"]
+@pytest.mark.parametrize("kind", [FrameType.DATA, FrameType.TOKEN])
+def test_every_datagram_asks_the_last_release_for_pieces(start, kind):
+    assert start(1)._wrap(2, frame_of(kind, 30))[CHANNEL_AT] & 0x80
 
 
 def test_before_the_challenge_only_the_pieces_of_a_node_list_pass(start):
     a, b, node_list = start(1), start(2), frame_of(FrameType.NODE_LIST, 5000)
     for frame in (LARGE, node_list):
         a.send_once(2, b.me.addresses[0], frame)
-    assert receive(b, 2) == [node_list] * 2  # in pieces, and whole
-    assert b.counters["frames_unproven"] == 2
+    assert receive(b, 1) == [node_list]
+    assert b.counters["frames_unproven"] == 1
 
 
 def test_pieces_may_be_reordered_and_repeated_and_those_of_two_processes_do_not_mix():
