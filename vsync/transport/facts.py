@@ -1,9 +1,7 @@
 """The facts that nodes tell each other for ``vsync status``, and who hears whom. Pure: time is an argument, in µs.
 
 Notices travel beside the ring, so nodes outside it take part. A node passes on what it knows of those that the
-receiver does not hear. The status depends on notices, and which node counts as lossy (``quality``); no safety
-does. A release that does not know it drops it for its
-size, and this one passes over keys that it does not know.
+receiver does not hear. Only the status depends on notices. A node ignores keys that it does not know.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.mutation import fails_with, reverted
-from tests.vsync.scenarios.broken_paths import WITHOUT_ROLL_CALL, cluster_under
+from tests.vsync.scenarios.broken_paths import WITHOUT_ROLL_CALL, both, broken, cluster_under
 from vsync.ring.membership import gather
 from vsync.timing import Timing
 
@@ -70,3 +70,11 @@ def test_a_representative_that_fails_as_the_second_node_costs_only_one_consensus
         timing = cluster[2].config.timing
         cluster.advance((timing.consensus + timing.join) / 1e6)
         assert cluster[2].view.nodes == (2, 3, 4)
+
+
+def test_of_the_two_ends_of_a_broken_path_gather_fails_the_higher_id():
+    cluster = broken(4, policy=WITHOUT_ROLL_CALL)
+    for path in both(2, 3):
+        cluster.network.cut(*path)
+    cluster.advance(1.7)
+    assert {cluster[node].view.nodes for node in (1, 2, 4)} == {(1, 2, 4)}

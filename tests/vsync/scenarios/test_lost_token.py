@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.vsync.scenarios.broken_paths import broken, pauses
+from tests.vsync.scenarios.broken_paths import WITHOUT_ROLL_CALL, broken, pauses
 from vsync.timing import Timing
 
 SOON_S = Timing().token_retransmit / 4e6
@@ -58,3 +58,10 @@ def test_a_slow_ring_learns_its_pace():
     cluster.advance(3)
     assert late(cluster) == before
     assert len(cluster[1].delivered) > delivered + 100
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_an_idle_ring_outlasts_a_fifth_of_lost_datagrams(seed):
+    cluster = broken(4, seed=seed, policy=WITHOUT_ROLL_CALL)
+    cluster.network.lose(3, 0.2)
+    assert pauses(cluster, 60) == 0

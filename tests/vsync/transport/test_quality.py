@@ -1,4 +1,4 @@
-"""Loss is told from an outage, its host from its neighbours, and a narrow link from a lossy one."""
+"""Loss is told from an outage, and a narrow link from a lossy one."""
 
 import socket
 
@@ -6,7 +6,7 @@ import pytest
 
 from vsync.transport.address import is_lost
 from vsync.transport.link_monitor import PeerLinks
-from vsync.transport.quality.loss import NOBODY, SAMPLES, LossMeter, lossy_host
+from vsync.transport.quality.loss import SAMPLES, LossMeter
 from vsync.transport.quality.size_probe import PROOF, REPAIRED, URGENT_US, SizeProbe
 from vsync.transport.quality.tcp import TcpConnection
 from vsync.transport.udp_encryption import WINDOW, ReplayWindow
@@ -26,17 +26,6 @@ def test_loss_counts_if_it_goes_on():
     assert measured((10, 9), (10, 0), (10, 9)) == 0
     assert measured(*[(1000, 1)] * SAMPLES) == 0
     assert measured(*[(10, 2)] * SAMPLES, *[(0, 0)] * (SAMPLES - 2)) == 0
-
-
-@pytest.mark.parametrize(("paths", "found"), [
-    ([], NOBODY),
-    ([(1, 3, 200), (3, 1, 200)], NOBODY),
-    ([(1, 3, 200), (3, 2, 150)], (3, True)),
-    ([(1, 3, 50), (2, 3, 50), (1, 2, 10)], (3, False)),
-    ([(1, 3, 200), (2, 3, 200), (1, 2, 150)], NOBODY),
-])  # fmt: skip
-def test_the_lossy_host_is_the_common_end(paths, found):
-    assert lossy_host(paths) == found
 
 
 def test_an_outage_is_one_gap_and_a_late_datagram_is_none():

@@ -44,7 +44,6 @@ from vsync.service import Credentials
 from vsync.transport import Hosted, Transport
 from vsync.transport.facts import LEFT
 from vsync.transport.link_monitor import NEVER
-from vsync.transport.quality.loss import NOBODY
 from vsync.transport.redundant import RedundantLinks
 from vsync.types import ClusterConfig
 
@@ -74,7 +73,7 @@ class Loop:
     # Python is slower to access the attributes of an object that has more than 30, unless they are slots.
     __slots__ = (
         "__dict__", "__weakref__", "_adopted", "_calls", "_core", "_core_due", "_doors", "_effects", "_ended",
-        "_held", "_hosted", "_leases", "_links", "_lock", "_lossy_host", "_numbers", "_poller",
+        "_held", "_hosted", "_leases", "_links", "_lock", "_numbers", "_poller",
         "_prepared_by", "_publish_all", "_recordings", "_ring", "_server", "_server_door", "_sessions",
         "_transport", "_unsent", "_vitals", "_wake", "counters", "failure", "releasing", "stopped",
     )  # fmt: skip
@@ -96,7 +95,6 @@ class Loop:
         if self._hosted is not None:
             self._hosted.timing, core.vetoed = lambda: core.config.timing, self._hosted.vetoed
             core.hosted = True
-        self._lossy_host = NOBODY  # as the core knows it
         self._recordings = recordings
         self._vitals = vitals
         self._server: Server | None = None
@@ -284,9 +282,6 @@ class Loop:
     def _fire(self, transport_due: int | None, now: int) -> None:
         if transport_due is not None and transport_due <= now:
             self._transport.fire(now)
-            if self._links is not None and self._links.quality.lossy_host != self._lossy_host:
-                self._lossy_host = self._links.quality.lossy_host
-                self._core.host_loses_packets(*self._lossy_host, now)
         if self._hosted is not None and self._hosted.vetoed != self._core.vetoed:
             self._core.veto(self._hosted.vetoed, now)
             self._carry_out()
