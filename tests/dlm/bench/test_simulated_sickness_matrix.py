@@ -1,11 +1,15 @@
 """A sample of the sickness matrix."""
 
+from functools import partial
+
 import pytest
 
+from dlm.bench.simulated import lab
 from dlm.bench.simulated.lab import MS
 from dlm.bench.simulated.sickness_matrix import TIMERS, main, measure
 from dlm.bench.simulated.sicknesses import ONE_PAUSE, SICKNESSES
 from dlm.testing.mutants import NO_ROLL_CALL
+from vsync.types import ClusterConfig, QuorumConfig
 
 
 @pytest.mark.sampled(8)
@@ -14,6 +18,18 @@ def test_no_healthy_holder_lapses(seed, name):
     outcome = measure(name, SICKNESSES[name].least_nodes, seed, seconds=5)
     assert not outcome.healthy_lapsed
     assert outcome.longest_wait < TIMERS["default"].lease
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.parametrize("name", [name for name, sickness in SICKNESSES.items() if sickness.hosts == 1])
+def test_one_sick_host_costs_no_longer_wait_under_last_man_standing_than_under_majority(name, nodes, monkeypatch):
+    nodes = max(nodes, SICKNESSES[name].least_nodes)
+    majority = measure(name, nodes, nodes // 2, seconds=6)
+    monkeypatch.setattr(lab, "ClusterConfig", partial(ClusterConfig, quorum=QuorumConfig("last_man_standing")))
+    last_man_standing = measure(name, nodes, nodes // 2, seconds=6)
+    assert not last_man_standing.healthy_lapsed
+    assert last_man_standing.longest_wait <= majority.longest_wait
 
 
 def test_a_silent_host_loses_its_lock_and_costs_the_others_a_token_timeout():

@@ -46,6 +46,13 @@ def test_the_calls_end_when_the_failed_node_stays_away():
     assert total(cluster, "roll_calls_tx") == before > 0
 
 
+def test_a_ring_with_a_member_of_the_last_release_has_the_roll_call():
+    cluster = running(3, former={2})
+    isolate(cluster, 3)
+    until_primary(cluster, [1, 2], 1.1)
+    assert total(cluster, "roll_calls_tx") > 0
+
+
 @pytest.mark.parametrize("seed", range(1, 6))
 def test_one_pause_of_800_ms_changes_no_view(seed):
     cluster = running(3, seed)
@@ -125,7 +132,7 @@ def test_a_minority_installs_its_view_soon_after_its_lease():
     assert [node.view.nodes for node in cluster] == [(1, 2)] * 2 + [(3, 4, 5)] * 3
 
 
-@fails_with(reverted(roster.primary_installed, "if quorum.auto_tie_breaker:", "if False:"))
+@fails_with(reverted(roster.primary_installed, "if e.config.quorum.auto_tie_breaker:", "if False:"))
 def test_the_half_with_the_tie_breaker_does_not_wait_for_a_majority():
     cluster = running(4, quorum=QuorumConfig(auto_tie_breaker=True))
     cluster.partition({1, 3}, {2, 4})

@@ -1,0 +1,105 @@
+"""Under ``last_man_standing`` the roll call counts the votes of the installed ring, as the quorum does."""
+
+import pytest
+
+from tests.mutation import fails_with, reverted
+from tests.vsync.scenarios.broken_paths import primary
+from tests.vsync.scenarios.sick_nodes import flap, isolate, kill, running, sick, total, until_primary
+from vsync.ring.roll_call import roster
+from vsync.settings import QuorumConfig
+from vsync.testing.simulator.host import SESSION
+
+POLICY = QuorumConfig(policy="last_man_standing")
+COUNTS_ALL_NODES = reverted(roster._electorate, "return e.ring.by_node", "return e.node_list.nodes")
+
+
+def shrunk(size, *gone, quorum=POLICY, **options):
+    cluster = running(size, quorum=quorum, **options)
+    for node in gone:
+        kill(cluster, node)
+        cluster.advance(1)
+    return cluster
+
+
+@fails_with(COUNTS_ALL_NODES)
+def test_two_of_the_last_three_members_exclude_the_third_within_a_token_timeout():
+    cluster = shrunk(5, 4, 5)
+    isolate(cluster, 3)
+    until_primary(cluster, [1, 2], 1.1)
+
+
+@fails_with(reverted(roster.primary_installed, "min(voters)", "e.node_list.first_voter"))
+def test_the_tie_breaker_is_the_lowest_voter_of_the_ring():
+    cluster = shrunk(3, 1, quorum=QuorumConfig(policy="last_man_standing", auto_tie_breaker=True))
+    isolate(cluster, 3)
+    until_primary(cluster, [2], 1.1)
+
+
+def test_a_ring_whose_members_have_no_vote_survives_an_override():
+    cluster = shrunk(3, 1, quorum=QuorumConfig(policy="last_man_standing", auto_tie_breaker=True), votes=(1, 0, 0))
+    cluster.advance(3)
+    assert primary(cluster) == []
+    cluster[2].request(SESSION, 7, "node", "bootstrap", {"override": True})
+    until_primary(cluster, [2, 3], 1)
+
+
+@fails_with(reverted(roster.primary_installed, "dict.fromkeys(votes, 0) | ", ""))
+def test_a_node_that_keeps_breaking_the_ring_is_put_on_probation_although_it_has_no_vote():
+    cluster = shrunk(3)
+    flap(cluster, 3, times=2)
+    assert primary(cluster) == [1, 2]
+    assert sick(cluster[1])[3]["probation_us"] > 0
+    until_primary(cluster, [1, 2, 3], 9)
+
+
+def test_a_node_on_probation_does_not_replace_a_member():
+    """It was not in the last primary view. The cluster continues when the member returns."""
+    cluster = shrunk(3)
+    flap(cluster, 3, times=2)
+    kill(cluster, 2)
+    cluster.advance(3)
+    assert (primary(cluster), cluster[1].view.nodes) == ([], (1, 3))
+    cluster[2].start()
+    until_primary(cluster, [1, 2, 3], 2)
+
+
+SICKNESSES = {
+    "silent": lambda cluster, node: cluster[node].pause(),
+    "lossy": lambda cluster, node: cluster.network.lose(node, 0.9),
+    "cut off": isolate,
+    "deaf": lambda cluster, node: [cluster.network.cut(other.id, node) for other in cluster],
+}
+
+
+@pytest.mark.parametrize("sickness", SICKNESSES)
+@pytest.mark.parametrize("former", [{1}, {2}, {1, 3}], ids=str)
+def test_a_ring_with_a_member_of_the_last_release_excludes_a_sick_host(former, sickness):
+    cluster = shrunk(3, former=former)
+    SICKNESSES[sickness](cluster, 2)
+    until_primary(cluster, [1, 3], 5)
+
+
+@fails_with(reverted(roster._electorate, " and not e.roll.has_older_member", ""))
+def test_the_roll_call_begins_when_the_last_member_is_upgraded():
+    cluster = shrunk(3, former={2})
+    isolate(cluster, 3)
+    until_primary(cluster, [1, 2], 1.4)
+    assert total(cluster, "roll_calls_tx") == 0
+    cluster.heal()
+    until_primary(cluster, [1, 2, 3], 5)
+    kill(cluster, 2)
+    cluster[2].former = False
+    cluster[2].start()
+    cluster.settle()
+    isolate(cluster, 3)
+    until_primary(cluster, [1, 2], 1.1)
+    assert total(cluster, "roll_calls_tx") > 0
+
+
+def test_a_node_of_the_last_release_returns_to_a_ring_that_has_a_roll_call():
+    cluster = shrunk(3, former={3})
+    isolate(cluster, 3)
+    until_primary(cluster, [1, 2], 1.4)
+    assert cluster[1].core.engine.roll.weights
+    cluster.heal()
+    until_primary(cluster, [1, 2, 3], 5)
