@@ -103,6 +103,12 @@ class Cluster:
             record = shutil.copytree(state, self.folder / state.name) / "record"
             record.write_bytes(with_addresses(record.read_bytes(), moves))
 
+    def configure(self, old: str, new: str) -> None:
+        """Replace a piece of ``cluster.toml``."""
+        file = self.folder / "cluster.toml"
+        assert old in file.read_text()
+        file.write_text(file.read_text().replace(old, new))
+
     def remote_url(self, key: str = "live.key") -> str:
         """What a remote client connects to, at the node that was started with ``remote.toml``."""
         address = tomllib.loads((self.folder / "remote.toml").read_text())["remote"]["listen"]

@@ -9,36 +9,37 @@ from pathlib import Path
 import pytest
 
 import dlm
-from tests.released.cluster import FIRST, LIMIT_S, NAMES, SECOND, THIRD, Cluster, Package, for_releases
+from tests.released.cluster import LAST, LIMIT_S, NAMES, RELEASES, THIRD, Cluster, Package, for_releases
 from tests.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
-CALLED = {FIRST: "release 0.1.0", SECOND: "the first build of 0.2.0 (without vsync init)"}
-REMEDY = "install this release on that node"
+REMEDY = "upgrade all nodes to 0.3.0 first"
 
 
-def check_advice(cluster: Cluster, node: str, release: Path, today: Package) -> None:
-    """The log, the status and ``vsync check`` of an upgraded node say why it refuses a node of ``release``."""
-    advice = f"runs {CALLED[release]}, which forms no ring with this release: {REMEDY}"
-    until(lambda: advice in (cluster.folder / f"{node}.log").read_text(), "the advice in the log")
-    until(lambda: advice in str(cluster.status(node)), "the advice in the status")
+def check_advice(cluster: Cluster, node: str, today: Package) -> None:
+    """The log, ``vsync status`` and ``vsync check`` of an upgraded node say what to do about an older node."""
+    until(lambda: REMEDY in (cluster.folder / f"{node}.log").read_text(), "the advice in the log")
+    until(lambda: REMEDY in str(cluster.status(node)), "the advice in the status")
+    assert REMEDY in " ".join(today.run("vsync", "status", "--url", cluster.url(node)).stdout.split())
     found = json.loads(today.run("vsync", "check", "--json", "--url", cluster.url(node)).stdout)["findings"]
-    assert any(row["remedy"].startswith(REMEDY) for row in found), found
+    assert any(row["code"] == "release_too_old" and row["remedy"].startswith(REMEDY) for row in found), found
 
 
-@for_releases(*CALLED)
+@for_releases(*RELEASES[:-1])
+@pytest.mark.parametrize("transport", ["zmq", "udp"])
 def test_an_upgrade_that_skips_a_release_is_refused(
-    release: Path, fresh: Cluster, old: Package, today: Package
+    fresh: Cluster, old: Package, today: Package, transport: str
 ) -> None:
     """The old nodes continue undisturbed, and all form one ring once they have been stopped and upgraded."""
+    fresh.configure("[cluster]\n", f'[cluster]\ntransport = "{transport}"\n')
     for node in NAMES:
         fresh.start(node, old)
     fresh.together()
     with dlm.connect(fresh.url("a")) as locks, locks.lock("plan", timeout=20) as held:
         fresh.leave("c")
         fresh.start("c", today)
-        check_advice(fresh, "c", release, today)
+        check_advice(fresh, "c", today)
         assert not until(lambda: fresh.status("c")["view"], "a view")["primary"]
         assert held.wait_valid(20)
     for node in "ab":
@@ -50,11 +51,11 @@ def test_an_upgrade_that_skips_a_release_is_refused(
         assert after.fence > held.fence
 
 
-@for_releases(SECOND)
+@for_releases(THIRD)
 def test_an_old_node_is_still_refused_after_the_keep_time_went_back_to_zero(
-    release: Path, fresh: Cluster, old: Package, today: Package
+    fresh: Cluster, old: Package, today: Package
 ) -> None:
-    """The table still has a kept lock, which that node could not read: it would vote, but grant nothing."""
+    """The refusal does not depend on the settings, and does not disturb the holder of a kept lock."""
 
     def set_keep_time(value: str) -> None:
         done = today.run("vsync", "config", "set", f"timing.keep_ms={value}", "--url", fresh.url("a"))
@@ -77,24 +78,24 @@ def test_an_old_node_is_still_refused_after_the_keep_time_went_back_to_zero(
             until(lambda node=node: fences(fresh, node) == [held.fence], f"the resumed lock at {node}")
         fresh.leave("c")
         fresh.start("c", old)
-        check_advice(fresh, "a", release, today)
+        check_advice(fresh, "a", today)
         fresh.together("ab")
         assert not until(lambda: fresh.status("c").get("view"), "a view")["primary"]
         assert held.wait_valid(LIMIT_S)
 
 
-@for_releases(SECOND)
+@for_releases(THIRD)
 def test_a_node_of_the_last_release_does_not_bring_an_older_one_into_the_ring(
     release: Path, fresh: Cluster, installed: Callable[[Path], Package], today: Package
 ) -> None:
     """Node b accepts both of the others. It may form a ring with either, and must still grant locks."""
     fresh.start("a", installed(release))
-    fresh.start("b", installed(THIRD))
-    fresh.start("c", installed(THIRD))
+    fresh.start("b", installed(LAST))
+    fresh.start("c", installed(LAST))
     fresh.together()
     fresh.leave("c")
     fresh.start("c", today)
-    check_advice(fresh, "c", release, today)
+    check_advice(fresh, "c", today)
     with dlm.connect(fresh.url("b")) as locks, locks.lock("plan", timeout=LIMIT_S):
         view = until(lambda: fresh.status("c")["view"], "a view")
         assert "a" not in [member["name"] for member in view["members"]]

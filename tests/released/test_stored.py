@@ -20,6 +20,7 @@ from vsync.testing.tools import replay
 
 #: The position that ``locks.table`` shows, if the table is empty at the end. Two kept locks are parked there.
 TABLE_AT = {"68a3f4d": "29"}
+RECORDINGS = Path(__file__).with_name("recordings")
 
 
 def test_every_field_of_the_state_record_is_read(release: Path) -> None:
@@ -88,13 +89,13 @@ def test_a_flight_recording_is_replayed_or_its_release_is_named(release: Path) -
     (file,) = (release / "a.state/flight").glob("*.rec")
     command = [sys.executable, "-m", "vsync.testing", "--replay", file]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    if done.returncode == 0 or release == LAST:
+    if release == LAST:
         assert "node a (1) of released" in done.stdout
         assert "VIEW" in done.stdout
         assert "every output as it was live; no rule is broken" in done.stdout
     else:
-        assert "Traceback" not in done.stderr
-        assert version_of(release) in done.stdout + done.stderr
+        assert (done.returncode, done.stderr) == (1, "")
+        assert f"vsync {version_of(release)}" in done.stdout
 
 
 def cells(table: str) -> list[dict[str, str]]:
@@ -107,13 +108,18 @@ def cells(table: str) -> list[dict[str, str]]:
     ]
 
 
-@pytest.mark.parametrize("name", ["refusing-member", "removed-node"])
-def test_a_flight_recording_with_the_former_texts_of_refusals_is_replayed(name: str, capsys) -> None:
-    """Release 68a3f4d wrote both while a removed node tried to return."""
-    assert replay.main([str(Path(__file__).with_name("recordings") / f"{name}.rec")]) == 0
-    assert "words differently; no rule is broken" in capsys.readouterr().out
+@pytest.mark.parametrize("name", ["roll-call", "last-man-standing"])
+def test_a_flight_recording_of_a_broken_path_in_the_last_release_is_replayed(name: str) -> None:
+    """The simulator of release e4889033 wrote these, under the policies ``majority`` and ``last_man_standing``."""
+    assert replay.main([str(RECORDINGS / f"{name}.rec")]) == 0
 
 
-def test_a_flight_recording_with_more_messages_in_one_visit_than_today_is_replayed() -> None:
-    """Release 68a3f4d wrote it while 700 sessions sent messages simultaneously."""
-    assert replay.main([str(Path(__file__).with_name("recordings") / "burst.rec")]) == 0
+@pytest.mark.long
+def test_a_replay_that_differs_names_the_release_that_replays_the_file(installed, capsys) -> None:
+    """In this one, a loss report has chosen the end of the broken path that is failed."""
+    file = str(RECORDINGS / "loss-report.rec")
+    assert replay.main([file]) == 1
+    assert re.fullmatch(r"DIVERGED .*; replay it with vsync 0\.3\.0\n", capsys.readouterr().out)
+    command = [sys.executable, "-P", "-m", "vsync.testing", "--replay", file]
+    env = installed(RECORDINGS.with_name("e4889033")).env
+    assert subprocess.run(command, env=env, capture_output=True, timeout=60, check=False).returncode == 0
