@@ -54,7 +54,7 @@ class Membership(Inbox):
     def reconnects(self, reconnects: bool) -> None:
         self._reconnects = reconnects
         if reconnects:
-            with contextlib.suppress(NotConnected):  # the refusal of an older daemon is ignored, too
+            with contextlib.suppress(NotConnected):
                 self._channel.request("group", "reconnects", {"group": self.name}, lambda result, error: None)
 
     def on_push(self, kind: str, data: Mapping[str, Any]) -> None:
@@ -93,7 +93,7 @@ class Membership(Inbox):
         self._channel.post("group", "claim", args)
 
     def report(self) -> None:
-        """For replicas: tell the node what ``reporter`` returns. An older daemon ignores it."""
+        """For replicas: tell the node what ``reporter`` returns."""
         if self.reporter is not None:
             with contextlib.suppress(NotConnected):
                 self._channel.post("group", "report", {"group": self.name, "data": self.reporter()})

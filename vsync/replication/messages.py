@@ -2,8 +2,6 @@
 
 A *round* is the time from a view or an accepted claim to the next of either. Messages about a transfer that has not
 begun name their round, and count only in it.
-
-Legacy libraries know the kinds up to RESUME, and skip the others.
 """
 
 from __future__ import annotations

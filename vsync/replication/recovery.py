@@ -157,7 +157,7 @@ class Recovery:
             self._send(self._copy.epoch, False, self._copy.claim_data(), now)
 
     def _has_heard_the_others(self, now: float) -> bool:
-        """A joiner learns only from their statuses that one has a copy. Legacy members send none."""
+        """A joiner learns only from their statuses that one has a copy. A stalled member sends none."""
         peers = self._link.peers
         one_is_current = any(peer.status.seen is None for peer in peers.others() if peer.status)
         return one_is_current or peers.all_identified() or self._link.reached(self._listen_until, now)
@@ -229,7 +229,7 @@ class Recovery:
         return not self.awaited_nodes() and all(epoch == NO_EPOCH for epoch, _ in self.needs.copy().values())
 
     def may_still_be_found(self) -> bool:
-        """True if waiting can help. Older daemons do not say that a member of theirs is reconnecting."""
+        """True if waiting can help. A missing member may still reconnect, even if no node holds its place."""
         others_may_reconnect = self._copy.interrupted and self._link.peers.missing
         return bool(self.awaited_nodes() or others_may_reconnect)
 

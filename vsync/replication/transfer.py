@@ -89,7 +89,7 @@ class Sender:
 
     def on_fetch(self, receiver: Peer, name: str) -> None:
         """Begin a transfer at this place in the order."""
-        save = self._copy.prepare_save(name, receiver.status.fingerprint if receiver.status else None)
+        save = self._copy.prepare_save(name, receiver.status.fingerprint if receiver.status else b"")
         self._copy.applier.add(partial(self._start, receiver, name, save))
 
     def _start(self, receiver: Peer, name: str, save: Callable[[], Saved]) -> None:

@@ -27,7 +27,7 @@ class Verdicts:
         self, decided: int = 0, known_after: int = 0, digest: bytes = b"", raised: Iterable[tuple[int, Raised]] = ()
     ) -> None:
         self.decided = decided  #: the outcome of every batch up to this one is final
-        self.known_after = known_after  #: earlier outcomes were forgotten, or came in the state of a legacy member
+        self.known_after = known_after  #: the outcomes up to this batch are no longer known
         self.digest = digest  #: of all verdicts that a write has raised; empty if there is none
         self.raised = dict(raised)
 

@@ -103,12 +103,10 @@ def lost_result() -> Failed:
 
 
 def _read(rows: Iterable[Any], length: int) -> dict[bytes, _Writer]:
-    """A legacy member has a row for each session of a writer."""
-    writers: dict[bytes, _Writer] = {}
-    for key, name, _, results in rows:
-        writer = writers.setdefault(name, _Writer(key, length))
-        writer.results |= {number: list(map(_unpacked, row)) for number, row in results}
-    return writers
+    return {
+        name: _Writer(key, length, {number: list(map(_unpacked, row)) for number, row in results})
+        for key, name, _, results in rows
+    }
 
 
 def _packed(result: Any) -> bytes:

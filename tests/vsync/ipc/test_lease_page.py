@@ -36,7 +36,7 @@ def test_a_writer_stopped_in_the_middle_means_nothing_is_valid(tmp_path: Path) -
     page = LeasePage(tmp_path / "p")
     page.write(3, 99)
     reader = LeasePageReader(tmp_path / "p")
-    put(page, lease_page._VERSION, 5)  # in release 0.1.0 it is odd while a write goes on
+    put(page, lease_page._VERSION, 5)  # the check word still belongs to the previous write
     assert reader.read() == (0, 0)
     page.close()
     reader.close()

@@ -4,7 +4,6 @@ import itertools
 import logging
 from collections import deque
 
-import msgpack
 import pytest
 
 from vsync import Diverged, NotConnected, OutdatedMember, ResultLost, StateLost, TransferFailed
@@ -230,7 +229,7 @@ def test_a_member_that_dropped_its_backlog_gets_the_state_and_its_answers(group)
     assert (write.result, read.settled, a.state, b.state) == (b"x", True, b"xy", b"xy")
 
 
-def test_calls_wait_for_a_member_whose_older_daemon_did_not_hold_its_place(group):
+def test_calls_wait_for_a_member_whose_place_no_node_holds(group):
     a, b = group.join("a"), group.join("b")
     group.disconnect(a)
     group.run()
@@ -283,7 +282,7 @@ def test_resume_waits_for_a_member_whose_daemon_restarts(group):
 
 
 def test_results_from_an_earlier_session_do_not_prove_that_a_write_was_not_applied(group):
-    """A legacy sender keeps results by session, and may have forgotten only those of the last one."""
+    """The sender has results of an earlier session, but has forgotten those of the last one."""
     a, b = group.join("a"), group.join("b")
     a.call(b"x")
     group.run()
@@ -522,22 +521,6 @@ def test_a_close_is_confirmed_by_a_member_that_dropped_its_backlog_while_it_was_
     b.member.skip()
     group.run()
     assert a.member.handed_over is True
-
-
-def test_a_legacy_member_can_read_the_claim_of_a_member_that_has_reconnected(group):
-    a = group.join("a")
-    a.call(b"x")
-    old = group.join("old", run=False)
-    old.stopped = True
-    group.run()
-    group.unordered.append((old.session.me, messages.encode(messages.NEED, a.member._link.round, (0, 0, 0), 0)))
-    group.run()
-    group.disconnect(a)
-    group.reconnect(a)
-    assert len(msgpack.unpackb(a.member.copy.claim_data())) == 2
-    group.disconnect(old)
-    group.run()
-    assert len(msgpack.unpackb(a.member.copy.claim_data())) == 4
 
 
 def test_a_read_needs_no_verdict_if_all_writes_have_one(group):

@@ -145,8 +145,7 @@ def test_a_blocked_member_keeps_a_bounded_backlog_and_names_the_cause(nodes, nam
     assert "too slowly" in caplog.text
 
 
-@pytest.mark.parametrize("legacy", [False, True], ids=["close waits", "a legacy writer does not wait"])
-def test_the_state_survives_a_writer_that_closes_beside_a_blocked_member(nodes, name, legacy, monkeypatch):
+def test_the_state_survives_a_writer_that_closes_beside_a_blocked_member(nodes, name, monkeypatch):
     monkeypatch.setattr(backlog, "backlog_limit", lambda members: 10_000)
     go_on = threading.Event()
     with (
@@ -155,17 +154,14 @@ def test_the_state_survives_a_writer_that_closes_beside_a_blocked_member(nodes, 
     ):
         writer = ReplicatedDict(nodes[1], name)
         assert writer.copy() == slow.copy()
-        for peer in slow._replica._calls.member._link.peers.others():
-            if legacy:
-                peer.legacy, peer.status = True, None
         for key in range(10):
             writer[key] = bytes(5000)
-        assert slow.current is legacy
-        closed = pool.submit(writer.close, timeout=0 if legacy else None)
-        until(closed.done if legacy else lambda: writer._replica._calls.member.closing)
+        assert slow.current is False
+        closed = pool.submit(writer.close, timeout=None)
+        until(lambda: writer._replica._calls.member.closing)
         go_on.set()
         closed.result(WAIT)
-        assert (len(slow), writer.handed_over) == (10, not legacy)
+        assert (len(slow), writer.handed_over) == (10, True)
 
 
 def test_a_save_that_returns_the_live_bytearray_gives_the_joiner_each_write_once(nodes, name):

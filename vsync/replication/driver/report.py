@@ -48,7 +48,7 @@ def answer_surveys(group: Membership, member: Member) -> None:
 
 
 def survey(channel: Channel, timeout: float) -> list[ReplicaRow] | None:
-    """Return all replicas that this user may see, or ``None`` if the daemon is too old or too busy to ask them."""
+    """Return all replicas that this user may see, or ``None`` if the daemon refuses to ask them."""
     listed: list[Mapping[str, Any]] = []
     while True:
         try:

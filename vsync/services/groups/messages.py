@@ -1,7 +1,8 @@
 """The ordered messages of process groups: the tag, then msgpack of (kind, group, session, more).
 
 The data and the permissions of members travel in DATA and ACCESS messages just before the JOIN or LIST that they
-belong to. RECORDS, CLAIM, GOODBYE and DIRECT are sent only if a group replicates a state (``epochs``).
+belong to. RECORDS, DETAILS, CLAIM, FAREWELL and DIRECT are sent only if a group replicates a state (``epochs``).
+GOODBYE is only received: release 0.3.0 sends it instead of FAREWELL if it stops before its first view.
 A DOWN may list the groups to which the replicas of its session will return.
 
 A SEND without a group is for no process: its node wants to know when it is delivered.
@@ -18,10 +19,10 @@ import msgpack
 from vsync.helpers.shapes import COUNT, fits
 
 TAG = 2
-ASIDE = 0x100 | TAG  #: in the commit token, for members of release 0.2.0: this one sends a LIST at every merge
-JOIN, LEAVE, SEND, DOWN, LIST, BATCH, DATA, ACCESS, RECORDS, CLAIM, GOODBYE, DIRECT = range(12)
-RESTARTS_ASIDE = 0x200 | TAG  #: it knows the rules for restarts. The value is not empty if it has restored records
-DETAILS, FAREWELL = 12, 13  #: sent only if all members have that key
+JOIN, LEAVE, SEND, DOWN, LIST, BATCH, DATA, ACCESS, RECORDS, CLAIM, GOODBYE, DIRECT, DETAILS, FAREWELL = range(14)
+# Keys in the commit token. Release 0.3.0 takes a node that omits them for an older one.
+ASIDE = 0x100 | TAG  #: always empty
+RESTARTS_ASIDE = 0x200 | TAG  #: not empty if the node has restored records
 HEAD = 16  #: the most bytes of a message besides its rows
 
 _TAG = bytes((TAG,))

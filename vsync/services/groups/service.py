@@ -303,8 +303,7 @@ class GroupService(Service):
         ring, epoch, data = args.get("ring"), args.get("epoch"), args.get("data")
         if not fits((ring, epoch, data), (str, EPOCH, bytes)) or len(args["ring"]) + len(args["data"]) > DATA_LIMIT:
             raise RequestFailed("invalid", f"a claim has a ring, an epoch of three numbers and {DATA_LIMIT} bytes")
-        is_empty = not any(args["epoch"]) and not args.get("force")
-        if self.restarts.takes_claim(client.session, group, is_empty):  # otherwise the member repeats it
+        if self.restarts.takes_claim(client.session, group):  # otherwise the member repeats it
             self.host.submit(
                 encode(CLAIM, group, client.session, (ring, epoch, bool(args.get("force")), data)), safe=True
             )

@@ -3,7 +3,7 @@
 The asking node sends a question. Each node asks its own replicas, and answers with their reports. For a replica
 that stays silent it sends the last report. Nodes do not look into reports.
 
-Questions and answers are the data of a SEND without a group, which older nodes deliver to no process.
+Questions and answers are the data of a SEND without a group.
 """
 
 from __future__ import annotations
@@ -123,7 +123,7 @@ class Surveys:
             self._reports.get(session, {}).pop(group, None)
 
     def deliver(self, origin: Member, data: bytes, now: int) -> None:
-        """Take a question or an answer. Anything else is skipped, as older nodes do."""
+        """Take a question or an answer. Anything else is ignored."""
         try:
             message = unpacked(data, either(_QUESTION, _ANSWER))
         except (ValueError, TypeError):

@@ -7,7 +7,7 @@ from vsync.types import REPLICA_DATA
 
 
 def test_verdicts_do_not_grow_a_full_backlog():
-    backlog, sender, epoch = Backlog(lambda: 2, lambda: True), Process(1, 1, "a", 1, data=REPLICA_DATA), (4, 1, 1)
+    backlog, sender, epoch = Backlog(lambda: 2), Process(1, 1, "a", 1, data=REPLICA_DATA), (4, 1, 1)
     write = messages.encode(messages.WRITES, epoch, b"a", 1, 0, [bytes(1_000_000)])
     verdict = messages.encode(messages.OUTCOME, epoch, 1, (), True, "", 0)
     queued = [backlog.admit(Message("log", sender, "1.4:2", data)) for data in [write, verdict] * 100]

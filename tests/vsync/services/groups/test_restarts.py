@@ -291,16 +291,17 @@ def test_a_stopped_node_is_not_awaited_for_a_replica_that_has_moved(others):
     assert Member(world, 3).claim()["accepted"] == (not others)
 
 
-def test_an_older_library_gets_no_answer_while_only_a_place_is_held():
+@pytest.mark.parametrize("reconnects", [True, False])
+def test_an_empty_claim_is_refused_only_while_a_place_is_held(reconnects):
     world = World(1)
     killed = Member(world, 1, remote=True)
     killed.claim()
     killed.end("disconnected")
-    older = Member(world, 1, reconnects=False)
-    older.post("claim", ring=str(older.node.view.id), epoch=EMPTY, data=b"")
+    joiner = Member(world, 1, pid=8, reconnects=reconnects)
+    answer = joiner.claim()
+    assert (answer["accepted"], answer["returning"]) == (False, [world.name(1)])
     world.cluster.advance(HOLD_S + 1)
-    assert "claim" not in dict(older.pushes)
-    assert older.claim()["accepted"]
+    assert joiner.claim()["accepted"]
 
 
 def test_a_remote_replica_sees_its_last_write_before_a_stop_ends_its_session():
