@@ -6,7 +6,7 @@ from collections import deque
 
 import pytest
 
-from vsync import Diverged, NotConnected, OutdatedMember, ResultLost, StateLost, TransferFailed
+from vsync import Diverged, NotConnected, OutdatedMember, ResultLost, StateLost, TransferFailed, VsyncError
 from vsync.client.events import Claim, Message, Process, View
 from vsync.ipc.reply import Reply
 from vsync.replication import applier, messages, recovery, transfer, verdicts, writers
@@ -521,6 +521,34 @@ def test_a_close_is_confirmed_by_a_member_that_dropped_its_backlog_while_it_was_
     b.member.skip()
     group.run()
     assert a.member.handed_over is True
+
+
+def send_without_status(group, program, kind, *fields):
+    """Send a message as a library before 0.3.0 does."""
+    round_name = group.programs[-1].member._link.round
+    group.unordered.append((program.session.me, messages.encode(kind, round_name, *fields)))
+    group.run()
+
+
+def test_a_member_with_the_state_reports_a_joiner_with_an_old_library_and_continues(group):
+    a, old = group.join("a"), group.join("old", run=False)
+    old.stopped = True
+    group.programs.reverse()
+    group.run()
+    send_without_status(group, old, messages.NEED, messages.NO_EPOCH, 0)
+    ((level, text),) = a.member.notices
+    assert (level, "old (pid" in text, "older than 0.3.0" in text) == (logging.ERROR, True, True)
+    reply = a.call(b"x")
+    group.run()
+    assert reply.result == b"x"
+
+
+def test_a_joiner_stops_if_a_member_with_an_old_library_has_the_state(group):
+    old = group.join("old")
+    old.stopped = True
+    joiner = group.join("joiner")
+    with pytest.raises(VsyncError, match=r"old \(pid"):
+        send_without_status(group, old, messages.OFFER, joiner.member._link.peers.me)
 
 
 def test_a_read_needs_no_verdict_if_all_writes_have_one(group):

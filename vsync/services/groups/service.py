@@ -45,6 +45,11 @@ BEHIND = 64  #: jobs that wait for one group, from which on batches of local mem
 BATCH_HEAD = 6  #: bytes that packing adds to a message alone in its batch
 MAX_LISTINGS = 256  #: that wait, of one user
 
+_OLD_LIBRARY = (
+    "this program uses a vsync library older than 0.3.0, whose replicas this vsyncd does not support: "
+    "upgrade vsync in the program's Python environment, and restart the program"
+)
+
 Args = Mapping[str, Any]
 
 
@@ -237,7 +242,9 @@ class GroupService(Service):
         self._surveys.forget(client.session, group)
 
     def _request_report(self, client: Client, rid: int, group: str, args: Args) -> None:
-        if _admitted(client, group).leave is None:
+        membership = _admitted(client, group)
+        membership.has_reported = True
+        if membership.leave is None:
             self._surveys.report(client.session, group, args.get("data"), self._now)
         self.host.reply(client.session, rid, {})
 
@@ -299,11 +306,15 @@ class GroupService(Service):
 
     def _request_claim(self, client: Client, rid: int, group: str, args: Args) -> None:
         """For a member that replicates a state. The result comes as a push, in the stream of the group."""
-        _admitted(client, group)
+        membership = _admitted(client, group)
         ring, epoch, data = args.get("ring"), args.get("epoch"), args.get("data")
         if not fits((ring, epoch, data), (str, EPOCH, bytes)) or len(args["ring"]) + len(args["data"]) > DATA_LIMIT:
             raise RequestFailed("invalid", f"a claim has a ring, an epoch of three numbers and {DATA_LIMIT} bytes")
-        if self.restarts.takes_claim(client.session, group):  # otherwise the member repeats it
+        if membership.is_replica and not membership.has_reported:
+            # Since 0.3.0 a replica reports before its first claim. The joins of all releases look the same, and
+            # an older replica sends nothing before that claim, so it is expelled before it can affect the state.
+            self.backlog.add(group, partial(self.table.deny, self.stream.ring, membership, _OLD_LIBRARY), self._now)
+        elif self.restarts.takes_claim(client.session, group):  # otherwise the member repeats it
             self.host.submit(
                 encode(CLAIM, group, client.session, (ring, epoch, bool(args.get("force")), data)), safe=True
             )

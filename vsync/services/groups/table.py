@@ -163,16 +163,24 @@ class Table:
                 self._clients.unwatch(watch.session, name, watch.number)
                 push(watch.session, "group", "denied", {"group": name, "watch": watch.number, "message": why})
             yield 1
-        for session, local in list(group.local.items()):
+        for local in list(group.local.values()):
             if why := self._rules.refusal(local.who, USE, name, group.carried):
-                del group.local[session]
-                local.admitted = False
-                self._clients.expel(name, local)
-                own = {**ring, "place": f"{ring['place']}:denied", "parts": []}
-                last = _change(own, name, (), _rows([group.members[self._host.me.node, session]], "leave"))
-                push(session, "group", "view", {**last, "members": []})
-                push(session, "group", "denied", {"group": name, "message": why})
-            yield 1
+                yield from self.deny(ring, local, why, name)
+            else:
+                yield 1
+
+    def deny(self, ring: Ring, local: Membership, why: str, name: str) -> Iterator[int]:
+        """Expel a local member, unless it has already left. It gets a last view, and then the reason."""
+        group, session = self.get(name), local.session
+        if group.local.get(session) is local:
+            del group.local[session]
+            local.admitted = False
+            self._clients.expel(name, local)
+            own = {**ring, "place": f"{ring['place']}:denied", "parts": []}
+            last = _change(own, name, (), _rows([group.members[self._host.me.node, session]], "leave"))
+            self._host.push(session, "group", "view", {**last, "members": []})
+            self._host.push(session, "group", "denied", {"group": name, "message": why})
+        yield 1
 
     def _push_view(
         self, ring: Ring, group: Group, reason: str, joined: Sequence[Process], left: Sequence[Process],

@@ -20,6 +20,7 @@ from vsync.client.membership import Membership
 from vsync.errors import NotConnected, ResultLost, StateLost
 from vsync.replication import outbox, recovery, transfer
 from vsync.replication.copy import Machine
+from vsync.replication.driver.report import answer_surveys
 from vsync.replication.entries import MISSING, Entries, change, change_if
 from vsync.replication.member import Member
 from vsync.replication.outbox import Call
@@ -158,6 +159,7 @@ class ReplicaPlugin(SessionsPlugin):
         if error is None:
             machine = Machine(program.entries.apply, program.entries.save, partial(self._load, program))
             program.member = Member(program.group, machine, b"%d" % program.session.number)
+            answer_surveys(program.group, program.member)
             program.group.arrived.listeners.add(partial(self._wake, program, 0))
             self._wake(program, 0)
         elif not isinstance(error, NotConnected):

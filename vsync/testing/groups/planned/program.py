@@ -16,6 +16,7 @@ from vsync.client.session_groups import FINISH_S
 from vsync.errors import Diverged, NotConnected, StateLost
 from vsync.replication import messages
 from vsync.replication.copy import Machine
+from vsync.replication.driver.report import answer_surveys
 from vsync.replication.member import Member
 from vsync.replication.outbox import Call
 from vsync.testing.groups.planned.state import Log, Write
@@ -106,6 +107,7 @@ class Program:
         else:
             machine = Machine(self._apply, self._save, self._load)
             self.member, self.has_joined = Member(group, machine, b"%d" % self.number, self.log.version), True
+        answer_surveys(group, self.member)
         group.arrived.listeners.add(self._receive)
         self._receive()
 
