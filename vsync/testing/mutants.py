@@ -239,7 +239,7 @@ MUTANTS = (
     Mutant("pieces are forgotten before the rest is delivered", "corosync e7a82370",
         (recovery.begin, FIRST, "e.ring.assembling.clear()"), stress=LARGE),
     Mutant("who is called failed counts itself as failed", "corosync d4db2ea5",
-        (gather._learn, "g.failed.discard(e.me)", "g.failed |= join.failed & {e.me}")),
+        (gather._learn, "_close(e)", "g.failed |= join.failed & {e.me}; _close(e)")),
     Mutant("packets are released one visit early", "",
         (token_visit.visit, "token.aru < ring.last_aru", "True")),
     Mutant("anybody may raise the token's aru", "",

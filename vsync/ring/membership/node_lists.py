@@ -18,6 +18,7 @@ from vsync.errors import FrameError
 from vsync.node_list import NodeList
 from vsync.quorum.policy import known_cluster_id, newest_primary, removal
 from vsync.ring.engine_state import EngineState
+from vsync.ring.membership.failure import Ground, fail
 from vsync.ring.outputs import Send, SendOnce
 from vsync.ring.state_record import StateRecord
 from vsync.status.problem import Problem
@@ -52,7 +53,7 @@ def exclude_removed(e: EngineState, node_list: NodeList) -> bool:
     if e.me in parted:
         parted = set(e.ring.member_set - {e.me})
     e.departed |= parted
-    e.gathering.failed |= parted
+    fail(e, parted, Ground.INELIGIBLE)
     return bool(parted)
 
 
