@@ -16,10 +16,7 @@ REMEMBERED = 8  #: a delay is forgotten after this many times its length
 def backing_off(e: EngineState, member: Member) -> bool:
     """True if it is too early to form a ring with this member again."""
     until, _ = e.backoff.get(member, (0, 0))
-    if e.now < until and member not in e.ring.member_set and not probation.decides(e, member.node):
-        e.counters["merge_backoff"] += 1
-        return True
-    return False
+    return e.now < until and member not in e.ring.member_set and not probation.decides(e, member.node)
 
 
 def back_off(e: EngineState, now: int) -> None:
