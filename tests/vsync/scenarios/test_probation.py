@@ -108,7 +108,7 @@ def test_a_rebuilt_host_does_not_inherit_the_probation():
     until_primary(cluster, ALL, 1)
 
 
-@fails_with(reverted(probation._note_failure, "usual = 2 *", "usual = 0 *"))
+@fails_with(reverted(probation._note_failure, "usual = OUTLIER *", "usual = 0 *"))
 def test_hosts_that_all_fail_in_turn_get_no_probation():
     cluster = running(3)
     for turn in range(12):

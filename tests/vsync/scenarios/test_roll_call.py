@@ -8,7 +8,8 @@ from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.broken_paths import both, primary
 from tests.vsync.scenarios.sick_nodes import isolate, kill, running, stayed_together, total, until_primary
 from vsync.ring.roll_call import budget, roster
-from vsync.ring.roll_call.state import RollCall, pace_of
+from vsync.ring.roll_call.pace import pace_of
+from vsync.ring.roll_call.state import RollCall
 from vsync.ring.roll_call.verdict import Evidence
 from vsync.settings import QuorumConfig
 from vsync.testing.frame_faults import TYPE_AT
@@ -70,7 +71,7 @@ def test_short_pauses_add_up():
     assert (2, 3) in [view.nodes for view in cluster[2].recorder.views]
 
 
-@fails_with(reverted(budget.overdue, "usual_debt = 2 *", "usual_debt = 0 *"))
+@fails_with(reverted(budget.overdue, "usual_debt = OUTLIER *", "usual_debt = 0 *"))
 def test_hosts_that_all_pause_in_turn_stay_together():
     cluster = running(3)
     for turn in range(30):
@@ -99,7 +100,7 @@ def test_three_hosts_that_fall_silent_one_after_another_fit_into_a_lease():
     assert cluster[7].clock() - lease_began < watcher.timing.lease
 
 
-@fails_with(reverted(budget.note_failures, "left // 2", "0"))
+@fails_with(reverted(budget.note_failures, "left // LEASE_PARTS", "0"))
 def test_a_short_pause_during_the_exclusion_of_another_host_is_waited_for():
     cluster = running(5)
     isolate(cluster, 5)
@@ -110,7 +111,7 @@ def test_a_short_pause_during_the_exclusion_of_another_host_is_waited_for():
 
 @fails_with(
     reverted(budget.protected, "waited < patience or paths_are_resuming", "False"),
-    reverted(budget.charge, "3 * pace.allowed", "1"),
+    reverted(budget.charge, "pace.max_excused", "1"),
 )
 def test_an_outage_of_the_network_fails_nobody_although_one_node_resumes_later():
     for seed in range(1, 6):

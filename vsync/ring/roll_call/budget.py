@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Set
 
 from vsync.ring.engine_state import EngineState
-from vsync.ring.roll_call.state import HISTORY, pace_of
+from vsync.ring.roll_call.pace import LEASE_PARTS, MANY_MISSED, OUTLIER, pace_of
 from vsync.ring.roll_call.verdict import Evidence, Verdict
 from vsync.ring.states import OPERATIONAL
 from vsync.types import Member
@@ -23,14 +23,11 @@ __all__ = [
 ]  # fmt: skip
 
 FORGIVENESS = 20  #: a debt shrinks by this part of the time that passes
-MAX_DEBT = 2  #: token timeouts
-STUCK_JOINS = 3  #: join intervals without a step, after which repeating the commit token has not helped
 
 
 def fresh_since(e: EngineState) -> int:
     """Return the time before which reports are out of date."""
-    pace = pace_of(e.timing)
-    return e.now - pace.window - pace.interval
+    return e.now - pace_of(e.timing).fresh
 
 
 def is_stalled(e: EngineState) -> bool:
@@ -93,7 +90,7 @@ def awaits_stragglers(e: EngineState) -> bool:
     """True while a merge after a long outage waits for more paths to resume. A majority would evict the rest."""
     g = e.gathering
     is_incomplete_merge = e.roll.cut_off_from - g.proc and g.candidates() - e.ring.member_set
-    if not is_incomplete_merge or g.intervals >= e.timing.consensus * 2 // 3 // e.timing.join:
+    if not is_incomplete_merge or g.intervals >= pace_of(e.timing).straggler_joins:
         return False
     reports = e.roll.reports(e.now - e.timing.token - e.timing.consensus).values()
     primary_ring_exists = any(report.is_primary and e.me.node not in report.members for report in reports)
@@ -121,7 +118,7 @@ def note_failures(e: EngineState) -> None:
     if roll.weights and len(e.gathering.failed) > roll.failed:
         roll.failed = len(e.gathering.failed)
         left = roll.renewed_at + timing.lease - e.now
-        roll.extended_to = e.now + (min(left // 2, timing.token) if left > 0 else timing.token)
+        roll.extended_to = e.now + (min(left // LEASE_PARTS, timing.token) if left > 0 else timing.token)
 
 
 def charge(e: EngineState, own_pause: int) -> None:
@@ -139,7 +136,7 @@ def charge(e: EngineState, own_pause: int) -> None:
     is_futile = is_isolated and (not is_stalled(e) or _exchanges_joins_with_majority(e))
     roll.futile_calls = roll.futile_calls + 1 if is_futile else 0
     if is_isolated:
-        roll.excused = min(roll.excused + 1, 3 * pace.allowed)
+        roll.excused = min(roll.excused + 1, pace.max_excused)
     elif roll.excused:
         roll.excused -= 1
     elif members := majority(e):
@@ -155,18 +152,19 @@ def overdue(e: EngineState) -> set[Member]:
     members = _nodes(majority(e)) if e.roll.attendances and not e.roll.excused else set()
     if not members:
         return set()
-    roll, timing, evidence = e.roll, e.timing, _evidence(e, members)
-    is_urgent = 0 < roll.renewed_at + timing.lease - e.now < timing.lease // 5
+    roll, pace, evidence = e.roll, pace_of(e.timing), _evidence(e, members)
+    lease_left = roll.renewed_at + e.timing.lease - e.now
+    is_urgent = 0 < lease_left < pace.urgent  # once the lease has expired, haste saves no lock
     verdict = evidence.verdict(is_urgent)
     _note_suspects(e, verdict)
-    grades_may_be_stale = _moved_within(e, pace_of(timing).interval) and not is_urgent
+    grades_may_be_stale = _moved_within(e, pace.interval) and not is_urgent
     if e.me.node in verdict.suspects or grades_may_be_stale:
         return set()
     # If all hosts are equally slow, failing one of them does not help.
-    usual_debt = 2 * roll.typical({node: _debt(e, node) for node in members})
+    usual_debt = OUTLIER * roll.typical({node: _debt(e, node) for node in members})
     nodes = {node for node in verdict.suspects if _keeps_stalling(e, node, usual_debt)}
     # A view change that is still moving would only have to start again.
-    is_moving = _moved_within(e, 2 * pace_of(timing).window)
+    is_moving = _moved_within(e, pace.step)
     is_spent = e.now >= _deadline(e) and is_stalled(e)
     if is_spent and not verdict.suspects:
         verdict = _last_resort(e, members)
@@ -192,9 +190,8 @@ def _last_resort(e: EngineState, members: Set[int]) -> Verdict:
     replaceable = {node for node in silent & members if _is_long(e, e.roll.grades.get(node, Grade()).silence)}
     if replaceable and e.me.node not in silent:
         return Verdict(frozenset(replaceable))
-    longest_step = max(2 * pace_of(e.timing).window, STUCK_JOINS * e.timing.join)
     has_consensus = e.agreement.members == e.gathering.candidates()
-    is_stuck = has_consensus and e.roll.called_at - e.roll.moved_at >= longest_step
+    is_stuck = has_consensus and e.roll.called_at - e.roll.moved_at >= pace_of(e.timing).stuck
     newcomers = _nodes(e.gathering.candidates() - e.ring.member_set)
     if is_stuck and all(node not in e.roll.grades or node in _answering(e) for node in members):
         # No call shows every fault, but the ring has worked without the newcomers.
@@ -210,7 +207,8 @@ def _moved_within(e: EngineState, span: int) -> bool:
 
 def _is_long(e: EngineState, silence: int) -> bool:
     """True if a slow disk or a busy host does not explain a silence of this many intervals."""
-    return silence * pace_of(e.timing).interval >= e.timing.token // 2
+    pace = pace_of(e.timing)
+    return silence * pace.interval >= pace.long_silence
 
 
 def _keeps_stalling(e: EngineState, suspect: int, usual_debt: int) -> bool:
@@ -219,9 +217,9 @@ def _keeps_stalling(e: EngineState, suspect: int, usual_debt: int) -> bool:
     excess = _debt(e, suspect) - usual_debt
     if standing is None or excess <= 0 or not grade.silence or not _waits_for(e, suspect):
         return False
-    # It takes the first part of the budget to find a suspect.
-    is_suspect_for_budget = e.now - standing.suspected_since >= e.timing.token * 7 // 10
-    misses_most_calls = 2 * grade.missed >= HISTORY and grade.silence > 1
+    is_suspect_for_budget = e.now - standing.suspected_since >= pace_of(e.timing).suspicion
+    is_silent_now = grade.silence > 1  # the answer to the last call may still be in flight
+    misses_most_calls = grade.missed >= MANY_MISSED and is_silent_now
     return excess >= e.timing.token or (is_suspect_for_budget and misses_most_calls)
 
 
@@ -269,7 +267,7 @@ def _hears_majority(e: EngineState) -> bool:
 
 
 def _exchanges_joins_with_majority(e: EngineState) -> bool:
-    since, standings = e.now - 2 * e.timing.join, e.roll.standings
+    since, standings = e.now - pace_of(e.timing).join_gap, e.roll.standings
     hearing = {member.node for member, (_, heard) in e.gathering.rows.items() if e.me in heard}
     heard = {node for node in hearing & standings.keys() if standings[node].heard_at > since}
     return e.roll.is_majority(heard | {e.me.node})
@@ -291,7 +289,7 @@ def _debt(e: EngineState, node: int) -> int:
 
 def _add_debt(e: EngineState, node: int, span: int) -> None:
     if standing := e.roll.standings.get(node):
-        standing.debt_ends = e.now + FORGIVENESS * min(_debt(e, node) + span, MAX_DEBT * e.timing.token)
+        standing.debt_ends = e.now + FORGIVENESS * min(_debt(e, node) + span, pace_of(e.timing).max_debt)
 
 
 def _nodes(members: Set[Member]) -> set[int]:

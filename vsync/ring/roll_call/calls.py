@@ -10,7 +10,8 @@ from __future__ import annotations
 from vsync.ring.engine_state import EngineState
 from vsync.ring.outputs import Send
 from vsync.ring.roll_call import budget, probation
-from vsync.ring.roll_call.state import Attendance, pace_of
+from vsync.ring.roll_call.pace import pace_of
+from vsync.ring.roll_call.state import Attendance
 from vsync.ring.states import CALL_TIMER, OPERATIONAL
 from vsync.types import Member
 from vsync.wire.call_frame import Call, Symptom, encode_call
@@ -20,6 +21,7 @@ __all__ = ["on_call", "on_timer", "pardon", "start", "watch"]
 
 ETHERNET, JUMBO = 1500, 9000  #: bytes of a packet on the network
 ENCAPSULATION = 128  #: the most that the ring adds to the payload of a packet
+RECOVERY_VISITS = 5  #: of the token count as steps; a token that only circles after that is no progress
 PARDONED = "an operator has ended it"
 
 
@@ -120,7 +122,7 @@ def _note_stall(e: EngineState, members: frozenset[int]) -> None:
 
 
 def _stall_continues(e: EngineState) -> bool:
-    return bool(e.roll.stalled_at) and e.now - e.roll.stalled_at < 2 * pace_of(e.timing).interval
+    return bool(e.roll.stalled_at) and e.now - e.roll.stalled_at < pace_of(e.timing).stall_gap
 
 
 def _to_call(e: EngineState) -> set[int]:
@@ -129,7 +131,7 @@ def _to_call(e: EngineState) -> set[int]:
     if _stall_continues(e):
         return waiting | candidates | (set() if roll.weights else roll.asked_for)
     # A lossy or starved host stalls the ring again soon, so the evidence against it is kept up to date.
-    may_stall_again = e.now - roll.stalled_at < 2 * e.timing.token and candidates & roll.grades.keys()
+    may_stall_again = e.now - roll.stalled_at < pace_of(e.timing).aftermath and candidates & roll.grades.keys()
     if may_stall_again or _pardons(e):
         return waiting | candidates
     reports = roll.reports(budget.fresh_since(e))
@@ -147,7 +149,7 @@ def _pardons(e: EngineState) -> frozenset[int]:
 def _steps(e: EngineState) -> int:
     """Return a number that grows with each hop of a commit token, and with each packet of Recovery."""
     steps = e.counters.get("memb_commit_token_tx", 0)
-    return steps + e.forming.ring.aru + min(e.forming.ring.visits, 5) if e.forming else steps
+    return steps + e.forming.ring.aru + min(e.forming.ring.visits, RECOVERY_VISITS) if e.forming else steps
 
 
 def _frame(e: EngineState, number: int, is_answer: bool) -> bytes:

@@ -8,28 +8,22 @@ from __future__ import annotations
 
 from vsync.ring.engine_state import EngineState
 from vsync.ring.roll_call import budget
-from vsync.ring.roll_call.state import Standing, pace_of
+from vsync.ring.roll_call.pace import OUTLIER, pace_of
+from vsync.ring.roll_call.state import Standing
 from vsync.status.node import SickNode
-from vsync.timing import Timing
 from vsync.types import Member
 from vsync.wire.call_frame import Objection, Symptom
 from vsync.wire.membership_frames import Join
 
 __all__ = [
-    "brought_along", "count_failures", "decides", "end", "forgive", "has_to_wait", "keeps_out", "lengths", "needed",
+    "brought_along", "count_failures", "decides", "end", "forgive", "has_to_wait", "keeps_out", "needed",
     "objections", "on_interval", "sick_nodes", "waiting",
 ]  # fmt: skip
 
-STALL_POINTS = 2  #: for a failure that has stalled the ring; one that only cost a view change counts 1
+STALL_POINTS = 2  #: for a failure that has stalled the ring
+VIEW_CHANGE_POINTS = 1  #: for one that has only cost a view change
 POINTS = (4, 6)  #: for the short and the long probation
 ENTRY_CALLS, ENTRY_ANSWERS = 8, 6  #: a node must answer so many of so many calls in time
-FORGOTTEN = 2  #: long probations without a failure, after which earlier ones no longer count
-
-
-def lengths(timing: Timing) -> tuple[int, int]:
-    """Return the short and the long probation in µs: 8 s and 32 s with the default timers."""
-    unit = min(timing.lease, pace_of(timing).patience)
-    return 4 * unit, 16 * unit
 
 
 def count_failures(e: EngineState, old_members: frozenset[Member]) -> None:
@@ -38,9 +32,9 @@ def count_failures(e: EngineState, old_members: frozenset[Member]) -> None:
     stayed = {member.node for member in old_members & e.ring.member_set}
     if not roll.is_majority(stayed):
         return
-    short, long = lengths(e.timing)
+    pace = pace_of(e.timing)
     for each in roll.standings.values():
-        if e.now - max(each.failed_at, each.probation_ends) > FORGOTTEN * long:
+        if e.now - max(each.failed_at, each.probation_ends) > pace.forgotten:
             each.points = each.failures = 0
     failed = g.failed - e.departed - e.peers.removed(g.failed)
     for member in sorted(failed):
@@ -49,12 +43,12 @@ def count_failures(e: EngineState, old_members: frozenset[Member]) -> None:
             continue
         if e.now < standing.probation_ends:  # it was refused, and has not failed again
             continue
-        if standing.suspected_at > roll.progress_at - pace_of(e.timing).window:
+        if standing.suspected_at > roll.progress_at - pace.window:
             _note_failure(e, member.node, STALL_POINTS, standing.symptom)
         elif member in g.heard or member in g.rows:
-            _note_failure(e, member.node, 1, Symptom.PATH)
-        elif member in old_members and e.now - standing.joined_at < short:
-            _note_failure(e, member.node, 1, Symptom.CRASHES)
+            _note_failure(e, member.node, VIEW_CHANGE_POINTS, Symptom.PATH)
+        elif member in old_members and e.now - standing.joined_at < pace.short_probation:
+            _note_failure(e, member.node, VIEW_CHANGE_POINTS, Symptom.CRASHES)
         else:
             _note_failure(e, member.node, 0, Symptom.SILENT)
 
@@ -63,15 +57,15 @@ def _note_failure(e: EngineState, node: int, points: int, symptom: Symptom) -> N
     standings = e.roll.standings
     standing = standings[node]
     if standing.is_kept_out:  # its attempt to return has failed
-        points, symptom = max(points, 1), symptom if points else standing.symptom
+        points, symptom = max(points, VIEW_CHANGE_POINTS), symptom if points else standing.symptom
     standing.is_kept_out, standing.symptom, standing.failed_at = True, symptom, e.now
     standing.failures += 1
     standing.points += points
     # If most hosts fail about as often, they are all overloaded, and none of them is to blame.
-    usual = 2 * e.roll.typical({other: each.points for other, each in standings.items()})
-    earned = [
-        span for least, span in zip(POINTS, lengths(e.timing), strict=True) if standing.points - usual >= least
-    ]
+    usual = OUTLIER * e.roll.typical({other: each.points for other, each in standings.items()})
+    pace = pace_of(e.timing)
+    lengths = pace.short_probation, pace.long_probation
+    earned = [span for least, span in zip(POINTS, lengths, strict=True) if standing.points - usual >= least]
     if earned and points:
         standing.probation, standing.probation_ends = earned[-1], e.now + earned[-1]
         e.counters["probations"] += 1
@@ -96,24 +90,24 @@ def forgive(e: EngineState, node: int, why: str) -> None:
 
 def waiting(e: EngineState) -> set[int]:
     """Return the nodes that are kept out and were heard recently."""
-    since = e.now - max(2 * e.timing.token, 4 * e.timing.merge)
+    since = e.now - pace_of(e.timing).absence
     return {node for node, standing in _kept_out(e).items() if standing.heard_at > since}
 
 
 def on_interval(e: EngineState) -> None:
     """End probations that are over, and start those of silent nodes again."""
-    interval = pace_of(e.timing).interval
+    pace = pace_of(e.timing)
     # If the ring works although its members do not answer in time either, the calls prove nothing.
-    all_are_slow = e.roll.futile_calls >= pace_of(e.timing).allowed
+    all_are_slow = e.roll.futile_calls >= pace.allowed
     for node, standing in _kept_out(e).items():
         grade = e.roll.grades.get(node)
-        silent_for = grade.silence * interval if grade else 0
+        silent_for = grade.silence * pace.interval if grade else 0
         if e.now >= standing.probation_ends:
             end(e, node, "it is over")
             standing.is_kept_out = not all_are_slow
-        elif silent_for >= e.timing.token // 2 and not e.roll.excused:
+        elif silent_for >= pace.long_silence and not e.roll.excused:
             standing.probation_ends = e.now + standing.probation
-        is_heard_without_answers = standing.reported_at + e.timing.token < standing.heard_at < e.now - interval
+        is_heard_without_answers = standing.reported_at + e.timing.token < standing.heard_at < e.now - pace.interval
         if standing.symptom is Symptom.SILENT and silent_for >= e.timing.token and is_heard_without_answers:
             standing.symptom = Symptom.DEAF
 

@@ -12,7 +12,8 @@ from functools import cached_property
 from typing import NamedTuple
 
 from vsync.ring.membership import connectivity
-from vsync.ring.roll_call.state import HISTORY, Pace, RollCall
+from vsync.ring.roll_call.pace import CLEARLY_SLOWER, MANY_MISSED, OUTLIER_LAG, Pace
+from vsync.ring.roll_call.state import RollCall
 from vsync.types import Member
 from vsync.wire.call_frame import Grade, Symptom
 
@@ -72,7 +73,7 @@ class Evidence:
 
     @cached_property
     def _unusual_lag(self) -> int:
-        return 3 * self._roll.typical({voter: self._lag(voter) for voter in self._voters})
+        return OUTLIER_LAG * self._roll.typical({voter: self._lag(voter) for voter in self._voters})
 
     def _lag(self, node: int) -> int:
         return self._roll.typical({voter: self._path(node, voter).lag for voter in self._voters})
@@ -84,7 +85,7 @@ class Evidence:
         if not bad:
             return frozenset()
         (better_lag, _), (worse_lag, worse) = sorted((self._lag(node), node) for node in max(bad)[2])
-        is_clear = worse_lag >= 2 * better_lag + NOISE and self.stands_out(worse)
+        is_clear = worse_lag >= CLEARLY_SLOWER * better_lag + NOISE and self.stands_out(worse)
         return self._if_dispensable({worse} if is_clear else set())
 
     def _ends_of_broken_paths(self) -> frozenset[int]:
@@ -99,7 +100,7 @@ class Evidence:
         return self._if_dispensable({member.node for member in members - staying})
 
     def _is_broken(self, path: Grade) -> bool:
-        is_unusually_lossy = 2 * path.missed >= HISTORY and path.lag >= self._unusual_lag
+        is_unusually_lossy = path.missed >= MANY_MISSED and path.lag >= self._unusual_lag
         return path.silence >= self._pace.lasting or is_unusually_lossy
 
     def _if_dispensable(self, suspects: Set[int]) -> frozenset[int]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from vsync.ring.roll_call.probation import lengths
+from vsync.ring.roll_call.pace import pace_of
 
 if TYPE_CHECKING:
     from vsync.testing.simulator.cluster import SimCluster
@@ -22,7 +22,7 @@ class Deadline:
     def __init__(self, cluster: SimCluster, span: int) -> None:
         self._cluster, self._span = cluster, span
         self._began = self._next_sample = cluster.scheduler.now
-        self._longest = max(lengths(replace(cluster.options.timing, lease=cluster.options.longest_lease)))
+        self._longest = pace_of(replace(cluster.options.timing, lease=cluster.options.longest_lease)).long_probation
         self._probation = 0
 
     @property
