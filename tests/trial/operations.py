@@ -7,7 +7,6 @@ import time
 import vsync
 from tests.machines.incidents import wait_for_members
 from tests.machines.rig import COMMAND_S, eventually
-from tests.trial.records import UPGRADED
 from tests.trial.verdict import RESTART
 
 SICK_S = (8, 25)  #: shorter and longer than the keep time
@@ -19,8 +18,6 @@ def upgrade(site, chance):
         site.install_current_code(host)
         _restart(site, host)
         assert vsync.__version__ in _started_versions(host), f"{host} does not run the current code"
-    (site.directory / UPGRADED).touch()
-    site.record("", "upgraded")
 
 
 def _started_versions(host):

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import dlm
 import vsync
-from tests.trial.records import MIXED_DICTIONARY, NEW_DICTIONARY, PERIOD_S, UPGRADED, Recorder
+from tests.trial.records import DICTIONARY, PERIOD_S, Recorder
 
 SAMPLE_S = 0.1
 RETRY_S = 0.5
@@ -21,8 +21,8 @@ CALL_S = 30
 
 
 class Application:
-    def __init__(self, directory, name, is_old):
-        self.directory, self.name, self.is_old = directory, name, is_old
+    def __init__(self, directory, name):
+        self.name = name
         self.record = Recorder(directory, name)
         self.locks = dlm.Client(name=name)
 
@@ -70,8 +70,6 @@ class Application:
 
     def offer_job(self):
         time.sleep(JOB_S)
-        if not (self.directory / UPGRADED).exists():
-            return
         now = time.monotonic()
         period = int(now // PERIOD_S)
 
@@ -82,12 +80,11 @@ class Application:
         has_run = self.locks.once_per("job", PERIOD_S, job, clock=lambda: now)
         self.record("job", "offered", period=period, has_run=has_run)
 
-    def replicate(self, name):
-        """The old library does not reconnect, so its programs open a new dictionary after an error."""
-        with vsync.connect() as client, vsync.ReplicatedDict(client, name) as counters:
+    def replicate(self):
+        with vsync.connect() as client, vsync.ReplicatedDict(client, DICTIONARY) as counters:
             while True:
-                with contextlib.nullcontext() if self.is_old else self._recording_errors(name):
-                    self._increment(name, counters)
+                with self._recording_errors(DICTIONARY):
+                    self._increment(DICTIONARY, counters)
                 time.sleep(WRITE_PAUSE_S)
 
     def _increment(self, name, counters):
@@ -107,11 +104,9 @@ def _node_of(held):
 def main(directory, name, is_old, holds):
     """``holds`` has for each lock the time for which the program keeps a grant."""
     assert Path(dlm.__file__).is_relative_to(directory) == is_old, f"the wrong library: {dlm.__file__}"
-    application = Application(Path(directory), name, is_old)
+    application = Application(Path(directory), name)
     steps = {lock: functools.partial(application.hold, lock, seconds) for lock, seconds in holds.items()}
-    steps |= {"leader": application.lead, MIXED_DICTIONARY: lambda: application.replicate(MIXED_DICTIONARY)}
-    if not is_old:
-        steps |= {"job": application.offer_job, NEW_DICTIONARY: lambda: application.replicate(NEW_DICTIONARY)}
+    steps |= {"leader": application.lead, "job": application.offer_job, DICTIONARY: application.replicate}
     for task, step in steps.items():
         threading.Thread(target=application.repeat, args=(task, step)).start()
     threading.Event().wait()

@@ -7,11 +7,9 @@ from typing import NamedTuple
 
 PERIOD_S = 20  #: of the periodic job; longer than a failed holder can block its lock
 REMOTE = "remote"  #: the host of the remote programs
-#: The manual requires the new library in all members before a restart. The mixed dictionary ignores that advice.
-NEW_DICTIONARY, MIXED_DICTIONARY = "dictionary", "mixed-dictionary"
+DICTIONARY = "dictionary"
 OPERATOR = "operator"
 RECORDS = "records.jsonl"
-UPGRADED = "upgraded"  #: a file that tells the programs that all nodes support periodic jobs
 
 
 class Record(NamedTuple):

@@ -13,7 +13,7 @@ import time
 from tests.machines.rig import ROOT, eventually
 from tests.released.cluster import LAST, Package
 from tests.trial.monitor import say
-from tests.trial.records import MIXED_DICTIONARY, NEW_DICTIONARY, OPERATOR, REMOTE, Recorder
+from tests.trial.records import DICTIONARY, OPERATOR, REMOTE, Recorder
 from tests.trial.storm import Storm
 
 NAMES = "abcde"
@@ -66,6 +66,7 @@ class Site:
         wanted = {f"own-{place}-{library}": RIVAL_S for place in (*NAMES, *REMOTE_PLACES) for library in LIBRARIES}
         self._start_program(remote, "rival", "new", wanted)
         self.wait_for_programs()
+        self.record("", "created")
 
     def install_current_code(self, host):
         for package in ("vsync", "dlm"):
@@ -85,10 +86,8 @@ class Site:
             self._start_program(machine, name, library, {f"own-{place}-{library}": math.inf})
 
     def _start_program(self, machine, name, library, holds):
-        tasks = ["turns", MIXED_DICTIONARY, *(lock for lock, seconds in holds.items() if seconds == math.inf)]
+        tasks = ["turns", "job", DICTIONARY, *(lock for lock, seconds in holds.items() if seconds == math.inf)]
         is_old = library == "old"
-        if not is_old:
-            tasks.append(NEW_DICTIONARY)
         self.record("", "started", name=name, host=machine.name, is_old=is_old, tasks=tasks)
         arguments = json.dumps([str(self.directory), name, is_old, holds | {"turns": TURN_S}])
         command = shlex.join([sys.executable, "-m", "tests.trial.program", arguments])

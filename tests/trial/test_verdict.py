@@ -4,7 +4,7 @@ import io
 
 import pytest
 
-from tests.trial.records import MIXED_DICTIONARY, NEW_DICTIONARY, OPERATOR, PERIOD_S, REMOTE, Record, new_records
+from tests.trial.records import DICTIONARY, OPERATOR, PERIOD_S, REMOTE, Record, new_records
 from tests.trial.verdict import HANG_S, RESTART, Verdict
 
 HOSTS = {"a": "a", "old": "a", "b": "b", "far": REMOTE}  #: by program
@@ -41,7 +41,7 @@ def run(program, period):
 
 
 def read(values, before, generation="first"):
-    return Record(9, "b", NEW_DICTIONARY, "read", {"values": values, "before": before, "generation": generation})
+    return Record(9, "b", DICTIONARY, "read", {"values": values, "before": before, "generation": generation})
 
 
 @pytest.mark.parametrize(("task", "kind"), [("turns", "two holders"), ("leader", "two leaders")])
@@ -74,7 +74,7 @@ def test_only_a_failure_of_its_own_node_excuses_a_loss(program, node, kept, caus
 @pytest.mark.parametrize(
     ("program", "kind", "cause", "is_excused"),
     [
-        ("old", "NotConnected", RESTART, True),
+        ("old", "NotConnected", RESTART, False),
         ("a", "NotConnected", RESTART, False),
         ("a", "NotConnected", "killed", True),
         ("b", "NotConnected", "killed", False),
@@ -82,14 +82,13 @@ def test_only_a_failure_of_its_own_node_excuses_a_loss(program, node, kept, caus
     ],
 )
 def test_an_exception_needs_an_excuse(program, kind, cause, is_excused):
-    verdict = judged(operator("disturbed", host="a", cause=cause), error(program, MIXED_DICTIONARY, kind))
+    verdict = judged(operator("disturbed", host="a", cause=cause), error(program, DICTIONARY, kind))
     assert verdict.violations == ({} if is_excused else {"unexpected error": 1})
 
 
-def test_only_old_members_excuse_a_write_with_an_unknown_outcome():
+def test_a_restart_does_not_excuse_a_write_with_an_unknown_outcome():
     restart, unknown = operator("disturbed", host="a", cause=RESTART), ("NotConnected", "whether it was applied")
-    assert judged(restart, error("a", MIXED_DICTIONARY, *unknown)).violations == {}
-    assert judged(restart, error("a", NEW_DICTIONARY, *unknown)).violations == {"unexpected error": 1}
+    assert judged(restart, error("a", DICTIONARY, *unknown)).violations == {"unexpected error": 1}
 
 
 def test_each_program_and_some_leader_must_make_progress():
@@ -110,13 +109,13 @@ def test_a_job_may_run_again_only_after_an_interruption():
 
 
 def test_a_period_without_a_run_is_a_violation():
-    records, now = [operator("upgraded"), *run("a", 1), *run("a", 3)], 5 * PERIOD_S
+    records, now = [operator("created"), *run("a", 1), *run("a", 3)], 5 * PERIOD_S
     assert judged(*records, now=now).violations["skipped period"] == 1
     assert judged(*records, *run("b", 2), now=now).violations["skipped period"] == 0
 
 
 def test_a_read_must_see_the_writes_that_were_confirmed_before_it_began():
-    write = Record(5, "a", NEW_DICTIONARY, "written", {"value": 7})
+    write = Record(5, "a", DICTIONARY, "written", {"value": 7})
     assert judged(write, read({"a": 6}, 4), read({"a": 7}, 6)).violations == {}
     assert judged(write, read({"a": 6}, 6)).violations == {"lost write": 1}
     assert judged(write, read({}, 6)).violations == {"lost write": 1}

@@ -6,7 +6,7 @@ from collections import Counter, defaultdict
 from typing import NamedTuple
 
 from tests.machines.programs import Span, spans_by_name, two_holders
-from tests.trial.records import MIXED_DICTIONARY, PERIOD_S, REMOTE
+from tests.trial.records import PERIOD_S, REMOTE
 
 HANG_S = 45  #: several times the lease plus the keep time, for which a failed holder blocks a lock
 RESTART = "restart"  #: the only disturbance that is not a failure
@@ -69,15 +69,13 @@ class Verdict:
         self._programs[name] = Program(host, is_old)
         self._progress |= {(name, task): record.time for task in tasks}
         self._progress.setdefault((ANYONE, "leader"), record.time)
-        self._expect_jobs(record.time)
 
     def _on_killed(self, record, name):
         self._progress = {key: last for key, last in self._progress.items() if key[0] != name}
         self._interrupt_run(name)
 
-    def _on_upgraded(self, record):
+    def _on_created(self, record):
         self._first_period = int(record.time // PERIOD_S) + 1
-        self._expect_jobs(record.time)
 
     def _on_disturbed(self, record, host, cause):
         self._disturbed, self._cause = host, cause
@@ -136,26 +134,15 @@ class Verdict:
     def _on_error(self, record, kind, text):
         program = self._programs[record.program]
         may_use_node = self._disturbed is not None and program.host in (self._disturbed, REMOTE)
-        is_mixed_disconnect = may_use_node and (record.task, kind) == (MIXED_DICTIONARY, "NotConnected")
         if may_use_node and self._failed_host and kind in FAILURE_ERRORS:
             side = "remote" if program.host == REMOTE else "local"
             self.excused[f"{kind} in a {side} program while a node is {self._cause}"] += 1
-        elif is_mixed_disconnect and program.is_old:
-            self.excused["NotConnected in a restart, because old dictionaries do not reconnect"] += 1
-        elif is_mixed_disconnect and "whether it was applied" in text:
-            self.excused["unknown outcome of a write in a restart, because the dictionary has old members"] += 1
         else:
             self.violation("unexpected error", f"{_where(record)}: {kind}: {text}")
         if record.task == "job":
             self._interrupt_run(record.program)
 
     # The periodic job
-
-    def _expect_jobs(self, now):
-        if self._first_period is not None:
-            for name, _ in list(self._progress):
-                if name != ANYONE and not self._programs[name].is_old:
-                    self._progress.setdefault((name, "job"), now)
 
     def _on_run(self, record, period):
         if period in self._finished_periods:
