@@ -71,6 +71,11 @@ class Package(NamedTuple):
         subprocess.run([*pip, "--no-deps", "--target", directory, wheel], check=True, timeout=100)
         return cls(directory / "bin", directory)
 
+    @classmethod
+    def from_environment(cls) -> Package:
+        """Return the release whose programs are in ``PATH`` and whose modules are in ``PYTHONPATH``."""
+        return cls(Path(shutil.which("vsyncd") or "").parent, Path(os.environ["PYTHONPATH"]))
+
     def run(self, program: str, *words: str | Path) -> subprocess.CompletedProcess[str]:
         """Run ``vsync``, ``dlm`` or ``vsyncd`` to its end."""
         command = [self.programs / program, *words]
@@ -178,6 +183,18 @@ class Cluster:
             process.kill()
             process.wait()
         shutil.rmtree(self.folder)
+
+
+def has_operator_rights(url: str) -> bool:
+    """Return whether the client key in ``url`` may administer its node."""
+    with vsync.connect(url) as client:
+        try:
+            client.record()
+        except vsync.RequestFailed as error:
+            if error.code != "denied":
+                raise
+            return False
+    return True
 
 
 def with_addresses(record: bytes, moves: Mapping[str, str]) -> bytes:

@@ -31,8 +31,22 @@ Since 68a3f4d they also have::
     managed/*.key               client keys; r was down when ``revoked.key`` was revoked, so its key store is older
     managed/*.invitation        an open invitation and a revoked one
 
+Since e4889033 no key store is older than the others, and they also have::
+
+    managed/r                   moved to another port; it had the only copy of ``sample/dict``, and stopped first
+    managed/gone                a removed node that has learned of its removal
+    managed/cluster.backup      by ``vsync backup``
+    operator.key                a client key with operator rights; ``managed/`` has one, too
+    contents.json               what the release reads in its binary files, by ``tests/released/contents.py``
+    changes.json                more fields of ``--json``, by ``tests/released/changes.py``
+    examples/docstrings.md      the examples of the API reference
+
+Their ``locks.record`` has pins. Their ``examples/`` omit the pages for developers, and their ``surface.json`` and
+``api.json`` have only the names of the API reference, so that no further internal name is frozen.
+
 To add a release, make such a folder with that release's own programs, and append it to ``RELEASES`` in
-``cluster.py``. Existing files never change, because users have the same data on their disks.
+``cluster.py``. Run the scripts with ``python -P -m``, with the release's package in ``PYTHONPATH`` and its programs
+in ``PATH``. Existing files never change, because users have the same data on their disks.
 """
 
 from __future__ import annotations

@@ -9,8 +9,6 @@ from __future__ import annotations
 import contextlib
 import itertools
 import lzma
-import os
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -58,7 +56,7 @@ def create_spaces(locks: dlm.Client, prefix: str) -> None:
 
 
 def main(release: Path) -> None:
-    package = Package(Path(shutil.which("vsyncd") or "").parent, Path(os.environ["PYTHONPATH"]))
+    package = Package.from_environment()
     with Cluster(release, states=False) as cluster:
         for name in NAMES:
             cluster.start(name, package, "remote.toml" if name == "a" else "cluster.toml")

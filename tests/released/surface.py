@@ -17,7 +17,6 @@ import os
 import pkgutil
 import re
 import runpy
-import shutil
 import subprocess
 import sys
 import threading
@@ -230,10 +229,7 @@ def fields(value: Any, path: str = "") -> set[str]:
 
 
 def main(folder: Path) -> None:
-    program = shutil.which("vsyncd")
-    assert program is not None
-    modules = os.environ.get("PYTHONPATH")
-    package = Package(Path(program).parent, Path(modules) if modules else None)
+    package = Package.from_environment()
     with Cluster(folder, states=False) as cluster:
         for name in NAMES:
             cluster.start(name, package)
@@ -244,11 +240,12 @@ def main(folder: Path) -> None:
             "loggers": loggers(),
             "answers": answers(cluster),
         }
-    parts = (f'"{part}": {{\n{_lines(entries)}\n}}' for part, entries in found.items())
+    parts = (f'"{part}": {{\n{json_lines(entries)}\n}}' for part, entries in found.items())
     print("{" + ",\n".join(parts) + "}")
 
 
-def _lines(entries: Mapping[str, Any]) -> str:
+def json_lines(entries: Mapping[str, Any]) -> str:
+    """Return the members of a JSON object, one per line."""
     return ",\n".join(f"{json.dumps(name)}: {json.dumps(value)}" for name, value in entries.items())
 
 

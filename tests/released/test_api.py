@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import json
 import pkgutil
+import re
 import tomllib
 from importlib import metadata
 from pathlib import Path
@@ -13,9 +14,7 @@ from typing import Any
 import pytest
 
 from tests.monitoring.stage import becomes, exporter, get
-from tests.released.cluster import Cluster, later_releases
-
-pytestmark = later_releases
+from tests.released.cluster import RELEASES, Cluster, last_release, later_releases
 
 
 @pytest.fixture(scope="module")
@@ -23,6 +22,7 @@ def api(release: Path) -> dict[str, Any]:
     return json.loads((release / "api.json").read_text())
 
 
+@later_releases
 def test_errors_keep_their_bases_and_tuples_their_fields(api: dict[str, Any]) -> None:
     for name, known in api["names"].items():
         if known["kind"] == "class":
@@ -32,11 +32,13 @@ def test_errors_keep_their_bases_and_tuples_their_fields(api: dict[str, Any]) ->
                 assert list(thing._fields) == known["tuple"], name
 
 
+@later_releases
 def test_every_entry_point_is_there(api: dict[str, Any]) -> None:
     now = {f"{point.group}:{point.name}" for point in metadata.distribution("vsync").entry_points}
     assert set(api["entry_points"]["vsync"]) <= now
 
 
+@later_releases
 def test_the_configuration_with_every_key_lacks_none(release: Path, api: dict[str, Any]) -> None:
     """``test_surface.py`` gives that file to a daemon, also with ``previous_key`` in place of ``next_key``."""
     config = tomllib.loads((release / "every-key.toml").read_text())
@@ -52,17 +54,25 @@ def test_the_configuration_with_every_key_lacks_none(release: Path, api: dict[st
         assert set(keys) <= set().union(*tables[name]), name
 
 
+@last_release
 @pytest.mark.live
 @pytest.mark.long
-def test_every_metric_is_there(api: dict[str, Any], mixed: Cluster) -> None:
-    def missing(text: str) -> list[str]:
-        return [name for name in api["metrics"] if f"# TYPE {name} " not in text]
+def test_every_metric_of_every_release_has_its_type_and_labels(mixed: Cluster) -> None:
+    listed = [json.loads((each / "api.json").read_text())["metrics"] for each in RELEASES[1:]]
+    promised = {(name, part) for metrics in listed for name, parts in metrics.items() for part in parts}
+
+    def missing(text: str) -> list[tuple[str, str]]:
+        found = {(name, f"type={kind}") for name, kind in re.findall(r"^# TYPE (\S+) (\S+)", text, re.MULTILINE)}
+        for name, labels in re.findall(r"^(\w+)\{(.*)\} ", text, re.MULTILINE):
+            found |= {(name, label) for label in re.findall(r'(\w+)="', labels)}
+        return sorted(promised - found)
 
     with exporter(mixed.url("b")) as port:
         becomes(lambda: get(port, "/readyz"), (200, "ok\n"))
         becomes(lambda: missing(get(port, "/metrics")[1]), [])  # a link has no round trip before its first ping
 
 
+@later_releases
 def test_every_function_is_there_and_is_awaited_as_before(api: dict[str, Any]) -> None:
     """This includes special methods, and classes such as ``Service`` that are outside the main modules."""
     for name, known in api["names"].items():

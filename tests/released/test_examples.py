@@ -36,17 +36,10 @@ from tests.repo.pages import blocks
 from vsync.testing.local_cluster import free_ports
 
 ALL_PAGES = [
-    page for release in RELEASES for page in sorted(release.glob("examples/*.md")) if page.stem != "pytest"
+    page for release in RELEASES for page in sorted(release.glob("examples/**/*.md")) if page.stem != "pytest"
 ]
 #: Pages whose examples build on each other. Since the third release, only the pages for developers do that.
 PAGES = [page for page in ALL_PAGES if page.parents[1] in (FIRST, SECOND) or page.stem in ("services", "testing")]
-#: On the other pages each example is a whole program, and some have their output below them.
-WHOLE = {
-    f"{page.parts[-3]}-{page.stem}-{number}": (program, output)
-    for page in ALL_PAGES
-    for number, (program, output) in enumerate(blocks(page, "python"), 1)
-    if page not in PAGES and not program.startswith("#!")
-}
 #: A node alone, which need not wait long for locks of a former life.
 CONFIG = """
 [cluster]
@@ -67,6 +60,24 @@ lease_ms = 800
 ASKING = r"^[$#] ((?:vsync|dlm) .*)"
 #: Commands that do without a daemon: they would be run, not only read.
 ALONE = ("vsync bench", "vsync demo", "vsync keygen", "dlm bench", "dlm replay", "dlm record")
+
+
+def whole_programs() -> dict[str, tuple[str, str | None]]:
+    """Return each example of the other pages with its output, if that is shown.
+
+    A program that several releases share, apart from its comments, appears once.
+    """
+    distinct = {}
+    for page in ALL_PAGES:
+        release = page.relative_to(LAST.parent).parts[0]
+        for number, (program, output) in enumerate(blocks(page, "python"), 1):
+            if page not in PAGES and not program.startswith("#!"):
+                name = f"{release}-{page.stem}-{number}"
+                distinct.setdefault((ast.dump(ast.parse(program)), output), (name, (program, output)))
+    return dict(distinct.values())
+
+
+WHOLE = whole_programs()
 
 
 def programs(page: Path) -> list[str]:

@@ -5,19 +5,22 @@ Their handlers are called directly. ``tests/frameworks/`` has the tests with rea
 
 from __future__ import annotations
 
+import ast
+import itertools
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 import dlm
 from tests.frameworks.pages import needs
 from tests.live.programs import python
-from tests.released.cluster import LIMIT_S, Package, later_releases
+from tests.released.cluster import LIMIT_S, RELEASES, Package, later_releases
 from tests.repo.pages import blocks
 from vsync.testing.local_cluster import LocalCluster
 
-pytestmark = [pytest.mark.live, pytest.mark.long, later_releases]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 IMPORT_FEED = "import_feed('news', 0); print(open('news.log').read().split())"
 REQUEST = """
@@ -26,10 +29,32 @@ async def request():
         print(await new_invoice())
 asyncio.run(request())
 """
+DJANGO_SETUP = """
+import django.conf
+django.conf.settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "bank"}})
+django.setup()
+"""
+DEPOSITS = """
+import asyncio
+with connection.schema_editor() as editor:
+    editor.create_model(Account)
+    editor.execute("CREATE TABLE fences (lock text PRIMARY KEY, fence bigint)")
+Account.objects.create(id=1, balance=0)
+deposit(None, 1)
+print(asyncio.run(async_deposit(None, 1)).content.decode())
+connection.cursor().execute("UPDATE fences SET fence = fence * 2")
+try:
+    deposit(None, 1)
+except dlm.StaleFence as error:
+    print(TryLater(id).process_exception(None, error).status_code)
+"""
+#: The code that must run before a program.
+PREAMBLES = {"django": DJANGO_SETUP}
 #: The page, the index of the block, the packages that it needs, the code that calls it, and the output.
 PROGRAMS = {
     "celery": ("frameworks/celery", 0, ["celery", "redis"], IMPORT_FEED, ["begin", "end"]),
     "rq": ("frameworks/celery", 1, [], IMPORT_FEED, ["begin", "end"]),
+    "django": ("frameworks/django", 1, ["django"], DEPOSITS, '{"balance": 2}\n503'),
     "fastapi": ("frameworks/fastapi", 0, ["fastapi"], REQUEST, {"number": 1}),
     "flask": (
         "frameworks/gunicorn",
@@ -51,17 +76,29 @@ def env(today: Package) -> Iterator[dict[str, str]]:
         yield today.env | {"VSYNC_URL": cluster["a"].url}
 
 
-@pytest.mark.parametrize("name", PROGRAMS)
-def test_a_program_does_its_work(release: Path, name: str, env: dict[str, str], tmp_path: Path) -> None:
-    page, index, packages, call, output = PROGRAMS[name]
+def distinct_programs() -> list[Any]:
+    """Return the name and text of each program. One that several releases share appears once."""
+    distinct = {}
+    for release, (name, (page, index, *_)) in itertools.product(RELEASES[1:], PROGRAMS.items()):
+        if (path := release / f"examples/{page}.md").exists():
+            program, _ = blocks(path, "python")[index]
+            distinct.setdefault(
+                ast.dump(ast.parse(program)), pytest.param(name, program, id=f"{release.name}-{name}")
+            )
+    return list(distinct.values())
+
+
+@pytest.mark.parametrize(("name", "program"), distinct_programs())
+def test_a_program_does_its_work(name: str, program: str, env: dict[str, str], tmp_path: Path) -> None:
+    *_, packages, call, output = PROGRAMS[name]
     needs(*packages)
-    program, _ = blocks(release / f"examples/{page}.md", "python")[index]
-    (tmp_path / "example.py").write_text(program + call)
+    (tmp_path / "example.py").write_text(PREAMBLES.get(name, "") + program + call)
     with python("example.py", "fork", env=env, cwd=tmp_path) as process:  # only multiprocessing reads the argument
         assert process.communicate(timeout=90)[0] == f"{output}\n"
     assert process.returncode == 0
 
 
+@later_releases
 def test_the_program_for_containers_becomes_active_and_stops(release: Path, env: dict[str, str]) -> None:
     ((program, _),) = blocks(release / "examples/frameworks/containers.md", "python")
     with python("-c", program, env=env) as process:

@@ -1,11 +1,13 @@
-"""The managed cluster that a release has stored: key stores, settings, client keys and invitations."""
+"""The managed cluster that a release has stored: key stores, settings, keys, invitations and its backup."""
 
 from __future__ import annotations
 
+import base64
 import hashlib
 import json
 import os
 import random
+import re
 import shutil
 from collections.abc import Iterator
 from dataclasses import replace
@@ -16,13 +18,14 @@ from typing import Any, NamedTuple
 import pytest
 
 import dlm
+import vsync
 from tests.managed.hosts import Hosts
-from tests.released.cluster import LIMIT_S, managed_releases, with_addresses
-from tests.released.surface import fields
+from tests.released.cluster import LIMIT_S, has_operator_rights, managed_releases, recent_releases, with_addresses
+from tests.waiting import until
 from vsync.keystore.folder import Folder
 from vsync.keystore.invitation import Invitation
 
-pytestmark = [pytest.mark.live, pytest.mark.long, managed_releases]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 
 class Known(NamedTuple):
@@ -31,21 +34,26 @@ class Known(NamedTuple):
     key: str  #: the fingerprint of the rotated cluster key
     fence: int  #: the last fencing token
     expiry: datetime  #: the day on which the invitations expire
+    answer: str  #: the setting ``locks.answer``
     clients: list[tuple[str, int, bool]]  #: name, user, and whether the key has operator rights
 
 
 KNOWN = {
-    "68a3f4d": Known("7243dd12", 405058790887522305, datetime(2027, 1, 26, tzinfo=UTC), [("live", 4244, False)]),
+    "68a3f4d": Known(
+        "7243dd12", 405058790887522305, datetime(2027, 1, 26, tzinfo=UTC), "delivery", [("live", 4244, False)]
+    ),
     "e4889033": Known(
         "572bb1f0",
         406060596304281599,
         datetime(2027, 1, 29, tzinfo=UTC),
+        "stable",
         [("live", 4244, False), ("operator", 4247, True)],
     ),
 }
 NODES = "pqr"
 STORED_HOST = "127.0.0.1"
-CHECKSUM_BYTES = 16  #: at the end of a key store's file
+MOVED_TO, RESTORED_AT = 27586, 27594  #: ports: that of r since its move, and an unused one
+CHECKSUM_BYTES = 16  #: at the end of a key store and of a backup
 #: A ``sitecustomize.py`` whose own modification time is the date, so that no test depends on the real one.
 CALENDAR = "import os, time\ntime.time = lambda: os.stat(__file__).st_mtime\n"
 
@@ -59,7 +67,7 @@ class StoredHosts(Hosts):
         shutil.copytree(release / "managed", self.folder, dirs_exist_ok=True)
         for path in (self.folder, *self.folder.rglob("*")):
             path.chmod(0o700 if path.is_dir() else 0o600)  # git does not store these permissions
-        for node in NODES:
+        for node in self.names:
             self._relocate(self.folder / node)
         (self.folder / "sitecustomize.py").write_text(CALENDAR)
         self.env["PYTHONPATH"] = str(self.folder)
@@ -68,8 +76,11 @@ class StoredHosts(Hosts):
         config, record, store = node / "vsyncd.toml", node / "state/record", node / "state/key_store/present"
         config.write_text(config.read_text().replace('"./', f'"{node}/'))
         record.write_bytes(with_addresses(record.read_bytes(), {STORED_HOST: self.host}))
-        body = store.read_bytes()[:-CHECKSUM_BYTES].replace(STORED_HOST.encode(), self.host.encode())
-        store.write_bytes(body + hashlib.sha256(body).digest()[:CHECKSUM_BYTES])
+        store.write_bytes(self._relocated(store.read_bytes()))
+
+    def _relocated(self, data: bytes) -> bytes:
+        body = data[:-CHECKSUM_BYTES].replace(STORED_HOST.encode(), self.host.encode())
+        return body + hashlib.sha256(body).digest()[:CHECKSUM_BYTES]
 
     def set_date(self, date: datetime) -> None:
         os.utime(self.folder / "sitecustomize.py", (date.timestamp(),) * 2)
@@ -79,6 +90,13 @@ class StoredHosts(Hosts):
         stored = Invitation.parse((self.folder / f"{name}.invitation").read_text())
         addresses = tuple(address.replace(STORED_HOST, self.host) for address in stored.addresses)
         return replace(stored, addresses=addresses).text()
+
+    def backup(self) -> str:
+        """Give the stored backup the addresses of this copy, because a restore probes them. Return its path."""
+        path = self.folder / "cluster.backup"
+        head, letters, tail = re.split(r"(?<=-----\n)([^-]+)", path.read_text())
+        path.write_text(head + base64.encodebytes(self._relocated(base64.b64decode(letters))).decode() + tail)
+        return str(path)
 
     def remote_url(self, node: str, key: str) -> str:
         port = int(Folder(self.folder / node / "state").read().own.addresses[0].partition(":")[2])
@@ -102,21 +120,30 @@ def stored(release: Path) -> Iterator[StoredHosts]:
             assert not any(word in log.read_text() for word in ("Traceback", "state_repaired")), hosts.logs()
 
 
+def check_settings_and_client_keys(hosts: StoredHosts, nodes: str, known: Known) -> None:
+    for node in nodes:
+        settings = ask(hosts, node, "config", "show")["settings"]
+        assert (settings["timing.keep_ms"], settings["locks.answer"]) == (9000, known.answer)
+        clients = ask(hosts, node, "clients", "ls")["clients"]
+        assert [(row["name"], row["uid"], row["operator"]) for row in clients] == known.clients
+        with dlm.connect(hosts.remote_url(node, "live.key")) as locks, locks.lock("x", timeout=LIMIT_S) as held:
+            assert held.fence > known.fence
+        with pytest.raises(dlm.DLMError, match=r"revoked(?!\.key)"):
+            dlm.connect(hosts.remote_url(node, "revoked.key"))
+        for name, _, is_operator in known.clients:
+            assert has_operator_rights(hosts.remote_url(node, f"{name}.key")) == is_operator
+
+
+@managed_releases
 def test_stored_settings_and_keys_stay_in_force(release: Path, stored: StoredHosts) -> None:
     """In the cluster of 68a3f4d, node r missed the revocation, so it must first fetch the newer key store."""
     known = KNOWN[release.name]
     assert stored.votes("p") == dict.fromkeys(NODES, 1)
-    assert ask(stored, "p", "config", "show")["settings"]["timing.keep_ms"] == 9000
-    clients = ask(stored, "r", "clients", "ls")["clients"]
-    assert [(row["name"], row["uid"], row["operator"]) for row in clients] == known.clients
-    for node in NODES:
-        with dlm.connect(stored.remote_url(node, "live.key")) as locks, locks.lock("x", timeout=LIMIT_S) as held:
-            assert held.fence > known.fence
-        with pytest.raises(dlm.DLMError, match=r"revoked(?!\.key)"):
-            dlm.connect(stored.remote_url(node, "revoked.key"))
+    check_settings_and_client_keys(stored, NODES, known)
     assert [row["key"] for row in ask(stored, "p", "keys", "show")["nodes"]] == [known.key] * 3
 
 
+@managed_releases
 def test_a_stored_invitation_admits_a_host_unless_revoked_or_expired(release: Path, stored: StoredHosts) -> None:
     expiry = KNOWN[release.name].expiry
     assert "has been revoked" in stored.refusal("s", "join", stored.invitation("revoked"))
@@ -127,13 +154,45 @@ def test_a_stored_invitation_admits_a_host_unless_revoked_or_expired(release: Pa
     stored.together(NODES + "s")
 
 
-def test_scripts_find_every_json_field_of_the_commands_for_managed_clusters(release: Path) -> None:
-    with Hosts() as hosts:
-        now = {"init": ask(hosts, "a", "init")}
-        now["join"] = ask(hosts, "b", "join", now["init"]["invitations"][0]["text"])
-        hosts("a", "clients", "add", "web", "--user", "4242")
-        for command in ("invite", "invite --list", "clients ls", "adopt", "status", "keys rotate"):
-            now[command] = ask(hosts, "a", *command.split())
-    before = json.loads((release / "api.json").read_text())["json"]
-    for command, answer in now.items():
-        assert set(before[f"vsync {command} (managed)"]) <= fields(answer), command
+@recent_releases
+def test_the_stored_replica_records_await_the_moved_node_that_had_the_only_copy(release: Path) -> None:
+    with StoredHosts(release) as hosts:
+        for node in "pq":
+            hosts.start(node)
+        hosts.together("pq")
+        with vsync.connect(hosts.url("p")) as client:
+            with vsync.ReplicatedDict(client, "sample/new") as new:  # without the records, this would wait too
+                new.set("key", 1, timeout=LIMIT_S)
+            with vsync.ReplicatedDict(client, "sample/dict") as awaited:
+                assert until(lambda: awaited_nodes(hosts), "an awaited node") == ["r"]
+                assert not awaited.current
+        hosts.start("r")
+        hosts.together(NODES)
+        addresses = {row["name"]: row["addresses"] for row in ask(hosts, "q", "nodes")["nodes"]}
+        assert list(addresses) == list(NODES)
+        assert addresses["r"] == [f"{hosts.host}:{MOVED_TO}"]
+
+
+def awaited_nodes(hosts: Hosts) -> list[str]:
+    return [node for row in ask(hosts, "p", "groups")["replicas"] for node in row["awaited"]]
+
+
+@recent_releases
+def test_a_removed_node_remembers_its_removal(release: Path) -> None:
+    """It runs alone, so only its own disk can tell it."""
+    with StoredHosts(release) as hosts:
+        hosts.start("gone")
+
+        def codes() -> set[str]:
+            return {row["code"] for row in json.loads(hosts.attempt("gone", "check", "--json").stdout)["findings"]}
+
+        until(lambda: "removed" in codes(), "the finding")
+        assert not hosts.status("gone")["view"]["primary"]
+        assert "state_repaired" not in (hosts.folder / "gone/vsyncd.log").read_text()
+
+
+@recent_releases
+def test_the_stored_backup_restores_settings_and_client_keys(release: Path) -> None:
+    with StoredHosts(release) as hosts:
+        hosts("t", "restore", hosts.backup(), "--yes", "--address", f"{hosts.host}:{RESTORED_AT}")
+        check_settings_and_client_keys(hosts, "t", KNOWN[release.name])

@@ -9,7 +9,7 @@ import pytest
 
 import dlm
 import vsync
-from tests.released.cluster import LIMIT_S, Cluster, Package, later_releases
+from tests.released.cluster import LIMIT_S, Cluster, Package, has_operator_rights, later_releases
 from tests.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.long, later_releases]
@@ -41,6 +41,9 @@ def test_stored_keys_serve_clients_of_both_releases(
         assert fences == sorted(set(fences))
         with pytest.raises(dlm.DLMError, match="revoked"):
             dlm.connect(cluster.remote_url("revoked.key"))
+        assert not has_operator_rights(cluster.remote_url())
+        if (release / "operator.key").exists():
+            assert has_operator_rights(cluster.remote_url("operator.key"))
         assert "state_repaired" not in cluster.logs()
 
 

@@ -13,7 +13,8 @@ import pytest
 
 import dlm
 import vsync
-from tests.released.cluster import LAST, LIMIT_S, NAMES, Cluster, Package, version_of
+from tests.released.cluster import LAST, LIMIT_S, NAMES, Cluster, Package, recent_releases, version_of
+from tests.released.contents import contents, differences
 from tests.released.facts import facts
 from tests.released.surface import answers
 from vsync.testing.tools import replay
@@ -27,6 +28,19 @@ def test_every_field_of_the_state_record_is_read(release: Path) -> None:
     """Fields may be added, none may be lost."""
     stored, read = json.loads((release / "facts.json").read_text()), facts(release)
     assert {node: {name: fields[name] for name in stored[node]} for node, fields in read.items()} == stored
+
+
+@recent_releases
+def test_everything_in_the_binary_files_is_read(release: Path) -> None:
+    """State records, key stores, replica records, the backup, and the records of periodic jobs."""
+    assert list(differences(json.loads((release / "contents.json").read_text()), contents(release))) == []
+
+
+def test_only_new_fields_are_no_difference() -> None:
+    stored = {"a": [{"b": 1}], "c": 2}
+    assert list(differences(stored, {"a": [{"b": 1, "new": 0}], "c": 2})) == []
+    assert list(differences(stored, {"a": [{"b": 3}]})) == [".a[0].b", ".c"]
+    assert list(differences(stored, {"a": [], "c": 2})) == [".a"]
 
 
 @pytest.fixture(scope="module")

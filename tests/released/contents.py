@@ -1,0 +1,105 @@
+"""What this release reads in the binary files of a release: ``python -m tests.released.contents DIRECTORY``.
+
+It covers every state directory, with its key store and replica records, the backup, and the recorded value blocks.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import shutil
+import sys
+import tempfile
+import tomllib
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+from dlm.replication.recording import Replay, read
+from tests.released.surface import json_lines
+from vsync import ClusterKey
+from vsync.keystore.backup import read_backup
+from vsync.keystore.folder import Folder
+from vsync.ring.state_record import StateRecord
+from vsync.runtime.state_directory import StateDirectory
+
+
+def contents(release: Path) -> dict[str, Any]:
+    """Return the decoded contents by path, as plain JSON values."""
+    found: dict[str, Any] = {}
+    for state, cluster, node in _state_directories(release):
+        found[str(state.relative_to(release))] = _read_state_directory(state, cluster, node)
+    found["managed/cluster.backup"] = read_backup(str(release / "managed/cluster.backup"))
+    found["locks.record"] = _final_value_blocks(release / "locks.record")
+    return _plain(found)
+
+
+def _state_directories(release: Path) -> Iterator[tuple[Path, str, int]]:
+    """Yield each with the cluster name and the node id of its owner."""
+    for directory in (release, release / "manual"):
+        config = tomllib.loads((directory / "cluster.toml").read_text())
+        for node in config["nodes"]:
+            yield directory / f"{node['name']}.state", config["cluster"]["name"], node["id"]
+    for state in sorted(release.glob("managed/*/state")):
+        stored = Folder(state).read()
+        yield state, stored.cluster, stored.node
+
+
+def _read_state_directory(state: Path, cluster: str, node: int) -> dict[str, Any]:
+    with tempfile.TemporaryDirectory() as temporary:
+        # Opening a directory writes to it.
+        directory = StateDirectory(shutil.copytree(state, Path(temporary) / "state"), cluster, node)
+        try:
+            with mock.patch("os.getpgid"):  # or the result would depend on which pids exist on this machine
+                replicas = directory.former_replicas()
+            return {
+                "record": StateRecord.decode(directory.record),
+                "keep": directory.former_keep(),
+                "replicas": replicas,
+                "key_store": Folder(state).read(),
+            }
+        finally:
+            directory.close()
+
+
+def _final_value_blocks(recording: Path) -> dict[str, bytes]:
+    """The value block of a pinned name is the record of a periodic job's last run."""
+    rows, _ = read(recording.read_bytes(), recording.name)
+    replay = Replay(rows, recording.name)
+    replay.run()
+    resources = {key: entry.resource for key, entry in replay.table.names.items()}
+    return {key.decode(): resource.value for key, resource in resources.items() if resource is not None}
+
+
+def _plain(value: Any) -> Any:
+    if isinstance(value, ClusterKey):
+        return value.fingerprint
+    if isinstance(value, bytes):
+        return value.hex()
+    if dataclasses.is_dataclass(value):
+        return {field.name: _plain(getattr(value, field.name)) for field in dataclasses.fields(value)}
+    if hasattr(value, "_asdict"):
+        return _plain(value._asdict())
+    if isinstance(value, dict):
+        return {key: _plain(each) for key, each in value.items()}
+    if isinstance(value, set | frozenset):
+        return _plain(sorted(value))
+    if isinstance(value, list | tuple):
+        return [_plain(each) for each in value]
+    return value
+
+
+def differences(stored: Any, now: Any, path: str = "") -> Iterator[str]:
+    """Yield the path of each stored value that is now missing or different. New fields are allowed."""
+    if isinstance(stored, dict) and isinstance(now, dict):
+        for key, value in stored.items():
+            yield from differences(value, now[key], f"{path}.{key}") if key in now else [f"{path}.{key}"]
+    elif isinstance(stored, list) and isinstance(now, list) and len(stored) == len(now):
+        for index, pair in enumerate(zip(stored, now, strict=True)):
+            yield from differences(*pair, f"{path}[{index}]")
+    elif stored != now:
+        yield path
+
+
+if __name__ == "__main__":
+    print("{\n" + json_lines(contents(Path(sys.argv[1]))) + "\n}")
