@@ -34,6 +34,7 @@ Each part imports only those above it:
 ``restarts/``       the wait of a graceful stop, and the locks of stalled remote programs
 ``notices``         what an operator should correct
 ``node``            owns all these parts, and gives them the effects of the table
+``transitions``     takes the table into the next view: continuing, catching up, joining or freezing
 ``ordered_inputs``  views and messages that wait while the table is busy
 ``requests/``       a function for each verb
 ``service``         what the ring calls

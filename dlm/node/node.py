@@ -1,13 +1,14 @@
-"""The parts of one node's lock service, and what an event of the lock table or of the membership means for them.
+"""The parts of one node's lock service, and what an event of the lock table means for them.
 
 ``DlmService`` hands in what comes from the ring and from clients. ``replica`` applies it and returns what the table
-has decided; ``outcomes`` gives each decision to the part that it concerns.
+has decided; ``outcomes`` gives each decision to the part that it concerns. ``transitions`` handles views.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from functools import partial
+from typing import Protocol
 
 from dlm.modes import NL
 from dlm.node.failures.fence_agent_config import agents_of
@@ -35,21 +36,10 @@ from dlm.node.operators.breaks import Breaks
 from dlm.node.operators.drain import Drain
 from dlm.node.restarts.graceful_stop import GracefulStop
 from dlm.node.restarts.stalled_holders import StalledHolders
-from dlm.replication.backlog import Delivered, Installed
-from dlm.replication.catch_up import MissedMessages
 from dlm.replication.forecast import Forecast
 from dlm.replication.former_holders import cause_of
 from dlm.replication.lease import Lease
-from dlm.replication.replica import Replica, State
-from dlm.replication.state_transfer import Donor
-from dlm.replication.surviving_state import (
-    HeldMessage,
-    Recovered,
-    ViewDecision,
-    decide_view,
-    empty_view,
-    summaries_of,
-)
+from dlm.replication.replica import Replica
 from dlm.table import bodies, budget
 from dlm.table.effects import (
     Effects,
@@ -68,11 +58,10 @@ from dlm.table.messages import Kind, Message, is_forced_release, keys_of, prefix
 from dlm.table.snapshot import Damage
 from dlm.table.table import Table
 from vsync.service import Host
-from vsync.types import NO_RING, ClusterConfig, Member, View
+from vsync.types import ClusterConfig, Member, View
 
 __all__ = ["LockNode"]
 
-TRANSFERS = 3  #: that may come damaged in a row; then the next view must bring a better one
 _REQUESTS = frozenset({Kind.LOCK, Kind.LOCK_ALL})
 #: These concern any number of names.
 _LONG = frozenset({Kind.GOODBYE, Kind.SPACE_RELEASE, Kind.SPACE_RELEASE_IN_VIEW, Kind.SPACE_ANSWER})
@@ -83,17 +72,31 @@ _BESIDE_TABLE = _BREAKS | {
 }  # fmt: skip
 
 
+class _Transitions(Protocol):
+    """The events within a view that change the state of the replica. ``dlm.node.transitions`` handles them."""
+
+    def on_missed(self, message: Message) -> None: ...
+
+    def transfer_completed(self) -> None: ...
+
+    def transfer_failed(self, damage: str) -> None: ...
+
+    def drop_copy(self, reason: str) -> None: ...
+
+
 class LockNode:
     """One node's lock service, without its way to the ring and to clients."""
 
     # Python is slower to access the attributes of an object that has more than 30, unless they are slots.
     __slots__ = (
-        "_damaged", "_had_lease", "_left", "_noticed", "_retried", "after_view", "agents", "ahead", "breaks",
+        "_had_lease", "_left", "_noticed", "_retried", "after_view", "agents", "ahead", "breaks",
         "cached", "config", "configured", "default_answer", "drain", "fencing", "graceful_stop", "host", "jobs",
         "kept", "last_view", "lease_ends", "leaving_now", "lock_shares", "lockspaces", "losses", "operations",
         "overtaken", "parked", "private", "purges", "questions", "recorders", "recovery", "replica", "replies",
-        "sessions", "stalled", "taken", "waiters",
+        "sessions", "stalled", "taken", "transitions", "waiters",
     )  # fmt: skip
+
+    transitions: _Transitions  #: set by the service
 
     def __init__(self, config: ClusterConfig) -> None:
         self.config = config
@@ -108,7 +111,6 @@ class LockNode:
         #: ``replica.installing`` is true, so that no client hears of a grant that they will take away.
         self.overtaken = 0
         self.after_view: Forecast | None = None  #: while the table is in the middle of a view
-        self._damaged = 0  #: transfers in a row
         self._left = budget.TURN_BUDGET  #: of what may be done in this turn
         self._retried = 0  #: when deferred replies were last looked at ..
         self._had_lease = False  #: .. and whether there was a lease then
@@ -175,10 +177,10 @@ class LockNode:
         if message.kind == Kind.CHUNK:
             replica.on_chunk(message)
         elif message.kind == Kind.CATCH_UP:
-            self._on_missed(message)
+            self.transitions.on_missed(message)
         elif message.kind in (Kind.CHECK, Kind.VOTE):
             if replica.diverges(origin, message):
-                self._drop_copy("diverged")
+                self.transitions.drop_copy("diverged")
                 self.host.reform("this node's lock table has diverged from the others'")
         elif message.kind in _BREAKS:
             self.breaks.deliver(origin, message)
@@ -223,12 +225,12 @@ class LockNode:
             return
         if goodbye:
             self.losses.said_goodbye(origin.node, message.body)
-            jobs.append(self._many_outcomes(effects))
+            jobs.append(self.paced_outcomes(effects))
         elif not forced:
             backlog.then(partial(self.outcomes, effects))
         else:
             self.outcomes(effects)  # first, so that holders hear of their loss in this turn
-            confirmed = partial(self._no_holders, cause_of(origin, message))
+            confirmed = partial(self.report_no_holders, cause_of(origin, message))
             self.taken.after_confirmations(prefix_of(released_space(message)), confirmed)
         backlog.then(self.tidy)
         if self.recorders.open:
@@ -236,7 +238,7 @@ class LockNode:
         for job in jobs:
             backlog.start(job)
 
-    def _no_holders(self, cause: bodies.Cause) -> None:
+    def report_no_holders(self, cause: bodies.Cause) -> None:
         """Tell all members that they need not wait for leases (``dlm.replication.former_holders``).
 
         A node that leaves has ended its handles, so it does not know in which lockspaces its holders had locks.
@@ -244,8 +246,8 @@ class LockNode:
         if self.last_view is not None and not self.leaving_now:
             self.questions.send(Kind.NO_HOLDERS, cause)
 
-    def _many_outcomes(self, effects: Effects) -> Iterator[int]:
-        """A job: ``outcomes``. It empties the list, as even to free that takes long."""
+    def paced_outcomes(self, effects: Effects) -> Iterator[int]:
+        """A job: ``outcomes``. It empties the list gradually, because even freeing it takes a long time."""
         effects.reverse()
         while effects:
             some = [effects.pop()]
@@ -290,176 +292,15 @@ class LockNode:
         if self.table.pending_up_to and self._left > 0:
             self._left = self.table.apply_some(self._left)
 
-    # -- a primary view --------------------------------------------------------------------------------------
-
-    def enter_primary(self, installed: Installed) -> None:
-        """The state of some members goes on: this node's, or one that it has to catch up with, or get."""
-        replica, me, view = self.replica, self.replica.me, installed.view
-        decision = decide_view(view)
-        if me in decision.full:
-            self._carry(view, decision, *installed.recovered(replica.table.ring))
-        elif me in decision.lagging:
-            self._freeze(State.CATCHING_UP)
-            replica.fall_behind(view)
-        else:
-            self._begin_anew(view, decision.full)
-        self.resume_lease()
-        replica.backlog.then(partial(self._entered, view, decision))
-
-    def _entered(self, view: View, decision: ViewDecision) -> None:
-        """All that the primary view does to the table and the handles is done."""
-        replica, me, said = self.replica, self.replica.me, summaries_of(view)
-        replica.entered(view, decision, said)
-        leads = me == min(decision.full or said)
-        self.lockspaces.entered(view)
-        self.default_answer.entered(view)
-        self.recovery.entered(leads)
-        self.fencing.entered(decision, {node: summary.agents for node, (_, summary) in said.items()})
-        if leads and decision.full and said.keys() - decision.full and not replica.former_holders.waits:
-            self._no_holders(bodies.Cause(0, *view.id, 0))
-        if said.keys() - decision.continuing and leads and decision.full:
-            replica.donor = Donor(view.id, replica.table, replica.now)
-        if replica.complete and replica.state is State.JOINING:
-            self._run()
-        self.replies_are_due()
-        replica.feed()
-        going_on, behind = sorted(decision.continuing), sorted(decision.lagging)
-        self.host.event("dlm.view", ring=str(view.id), going_on=going_on, behind=behind, state=replica.state.value)
-
-    def _carry(
-        self, view: View, decision: ViewDecision, prefix: Sequence[HeldMessage], rest: Sequence[HeldMessage]
-    ) -> None:
-        """Take the table into the view, and do what it has decided there."""
-        replica = self.replica
-        self.recorders.view(view, decision.continuing, prefix, rest)
-        done = replica.continue_in(view, decision, prefix, rest)
-        replica.backlog.start(self._resume(done))
-
-    def _resume(self, done: Recovered) -> Iterator[int]:
-        self.tidy()
-        self.replica.resume()
-        yield from self._many_outcomes(done.effects)
-        for origin, message in done.applied:
-            for key in keys_of(message) if origin == self.host.me else ():
-                self.private.note_use(key)
-
-    def _begin_anew(self, view: View, full: frozenset[int]) -> None:
-        """The state of others goes on, or none: a new membership, with their table or an empty one."""
-        self.recorders.over("the node has begun a new life")
-        table = Table(self.replica.me) if full else empty_view(self.replica.me, view)
-        table.now = self.replica.now
-        self._end_membership("evicted", view, table)
-        self.replica.state = State.JOINING
-        self.replica.join(view, full=not full)
-
-    def _end_membership(self, reason: str, view: View | None, table: Table) -> None:
-        """What was held is lost, what waits will be asked for again."""
-        self.replica.begin_anew(view.id if view is not None else NO_RING, table)
-        self.replies.drop_all()
-        self.cached.gone()
-        self.recovery.begin_anew()
-        self.fencing.begin_anew()
-        self.private.clear()
-        self.lockspaces.begin_anew()
-        self.operations.begin_anew(reason)
-
-    def _run(self) -> None:
-        """This node is a member, and its table is complete: send the requests that wait."""
-        self.replica.state = State.RUNNING
-        self.lockspaces.ask_again()
-        self.replica.backlog.start(self.operations.ask_again())
-        self.log_notices()
-
-    # -- catching up, and getting the table ------------------------------------------------------------------
-
-    def _on_missed(self, message: Message) -> None:
-        """A piece of what members that are behind have missed."""
-        try:
-            missed = self.replica.on_missed(message)
-        except ValueError as damage:
-            self._again(str(damage))
-            return
-        if missed is not None:
-            self._catch_up(missed)
-
-    def _catch_up(self, missed: MissedMessages) -> None:
-        """Apply all that was missed, then the view, then what was ordered since."""
-        replica, catcher, view = self.replica, self.replica.catch_up_receiver, self.last_view
-        assert catcher is not None
-        assert view is not None
-        replica.catch_up_receiver, replica.primary = None, view
-        replica.set_installing(True)
-        since = [Delivered(origin, message, position) for position, origin, message in catcher.log]
-        forecast = Forecast.of(replica)
-        forecast.carry(view, missed[0] + missed[1])
-        self.after_view = forecast.after(since)
-        self._carry(view, decide_view(view), *missed)
-        replica.backlog.start(self._apply_all(since))
-        replica.backlog.then(self._caught_up)
-
-    def _apply_all(self, messages: Sequence[Delivered]) -> Iterator[int]:
-        for each in messages:
-            self.ordered(*each)
-            yield budget.ITEM_COST
-
-    def _caught_up(self) -> None:
-        self.after_view = None
-        self.resume_lease()
-        self.replies_are_due()
-        self.replica.feed()
-        self.host.event("dlm.caught_up", applied=self.table.applied, names=len(self.table.names))
-
     def replay(self) -> None:
-        """Read some of the table that has come; with all of it this node is running."""
+        """Load a portion of the table that is being transferred."""
         try:
             self._left, done = self.replica.replay(self._left)
         except Damage as damage:
-            self._again(str(damage))
+            self.transitions.transfer_failed(str(damage))
             return
         if done:
-            self._damaged = 0
-            self._run()
-            self.host.event("dlm.caught_up", applied=self.table.applied, names=len(self.table.names))
-
-    def _again(self, damage: str) -> None:
-        """The table has come damaged: another view brings another transfer."""
-        self._damaged += 1
-        self._drop_copy("evicted")
-        self.host.event("dlm.transfer_damaged", damage=damage, times=self._damaged)
-        if self._damaged <= TRANSFERS:
-            self.host.reform("the lock table has come damaged")
-
-    def _drop_copy(self, reason: str) -> None:
-        """This node's table is worth nothing: it has no state and no membership until a view brings both."""
-        self.replica.lease.running = False
-        self.recorders.over(reason)
-        self.replica.end_transfers()
-        self.replica.checker.left()
-        self._end_membership(reason, None, Table(self.replica.me))
-        self.replica.state = State.JOINING
-
-    # -- no primary view -------------------------------------------------------------------------------------
-
-    def enter_frozen(self, installed: Installed) -> None:
-        """Not primary: what was recovered of the old ring's messages counts, nothing else; no client gets a
-        reply."""
-        replica = self.replica
-        self._freeze(State.NO_QUORUM)
-        self.jobs.start(self.cached.of_lockspace(mode=NL))  # a request must hear of it
-        replica.left()
-        self.recovery.left()
-        prefix, _ = installed.recovered(replica.table.ring)
-        replica.backlog.start(self._apply_all([Delivered(origin, message, 0) for origin, message in prefix]))
-        replica.backlog.then(self._frozen)
-
-    def _frozen(self) -> None:
-        self.replica.set_installing(bool(self.overtaken))
-
-    def _freeze(self, state: State) -> None:
-        frozen, self.replica.state = self.replica.frozen, state
-        if not frozen:
-            self.fencing.frozen()
-            self.replica.backlog.start(self.operations.freeze())
+            self.transitions.transfer_completed()
 
     # -- deferred replies ------------------------------------------------------------------------------------
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 from functools import partial
 
 from dlm.node.node import LockNode
+from dlm.node.transitions import Transitions
 from dlm.replication.backlog import Delivered, HeldBack, Installed
 from dlm.replication.forecast import Forecast
 from dlm.replication.remote_holders import wait_for_remote
@@ -23,8 +24,9 @@ __all__ = ["OrderedInputs"]
 class OrderedInputs:
     """The ordered sequence of one node."""
 
-    def __init__(self, node: LockNode) -> None:
+    def __init__(self, node: LockNode, transitions: Transitions) -> None:
         self._node = node
+        self._transitions = transitions
         self._held: HeldBack = []  #: came while a view was being installed
         self._transitional = False
 
@@ -111,7 +113,7 @@ class OrderedInputs:
         node.overtaken -= 1
         node.after_view = Forecast.of(node.replica).after([installed])
         node.replica.end_transfers()
-        (node.enter_primary if installed.view.primary else node.enter_frozen)(installed)
+        (self._transitions.enter_primary if installed.view.primary else self._transitions.enter_frozen)(installed)
         node.replica.backlog.then(partial(self._entered, installed.view))
 
     def _entered(self, view: View) -> None:

@@ -30,6 +30,7 @@ from dlm.node.ordered_inputs import OrderedInputs
 from dlm.node.requests import verbs
 from dlm.node.requests.inspection_requests import status
 from dlm.node.requests.known_arguments import DLM
+from dlm.node.transitions import Transitions
 from dlm.replication.backlog import Delivered
 from dlm.replication.lease import ASIDE
 from dlm.replication.present_rules import RULES_ASIDE, TOKENS_ASIDE
@@ -74,7 +75,8 @@ class DlmService(LockNode, Service):
     def __init__(self, config: ClusterConfig) -> None:
         super().__init__(config)
         self.own_leases = self.ahead
-        self.inputs = OrderedInputs(self)
+        self.transitions = transitions = Transitions(self)
+        self.inputs = OrderedInputs(self, transitions)
         self._end_codes: dict[int, str] = {}  #: by session, between ``interrupted`` and its end
         self._goodbye_due = False  #: the handles have ended, the goodbye is still to be sent
         self._holders_until = 0  #: while leaving: the leases of this node's clients would have run until then

@@ -31,6 +31,7 @@ from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.node import LockNode
 from dlm.node.service import DlmService
+from dlm.node.transitions import Transitions
 from dlm.replication import lease, surviving_state
 from dlm.replication.catch_up import ReplayLog
 from dlm.replication.keep_time import KeepTime
@@ -185,14 +186,14 @@ NO_ROLL_CALL = Mutant("no ring has a roll call", "HEALTHY", (roster.primary_inst
     stress=SICK, plugins=_watched)  # fmt: skip
 MUTANTS = (
     _mutant("a node that comes from a primary view goes on with its own state", "K1",
-        (LockNode.enter_primary, "if me in decision.full:", """old = installed.old
+        (Transitions.enter_primary, "if me in decision.full:", """old = installed.old
     if old and old.primary and replica.complete:
         decision = ViewDecision(decision.full | {me}, decision.lagging - {me}, decision.source)
     if me in decision.full:"""), stress=AWAY),
     _mutant("a state is named by its view alone", "K2, C1",
         (StateSummary.encode, "self.applied", "1"), stress=PARTS),
     _mutant("what follows a hole counts in a minority, too", "K3, C2",
-        (LockNode.enter_frozen, "in prefix", "in prefix + _"), stress=CALM_5, plugins=unheard),
+        (Transitions.enter_frozen, "in prefix", "in prefix + _"), stress=CALM_5, plugins=unheard),
     _mutant("what was held back counts in the epoch of the old view", "K3, B3",
         (surviving_state.primary_view, FIRST, "prefix, rest = [*prefix, *rest], []"),
         stress=CALM, plugins=unheard_at_rest),
@@ -221,7 +222,7 @@ MUTANTS = (
         (surviving_state.decide_view, "best_ring < newest_primary(view.entries.values())", "False"),
         stress=RESTARTS, plugins=holding),
     _mutant("answers are given before the verdict", "K9",
-        (LockNode._carry, "replica.backlog.start(self._resume(done))", """lease = replica.lease
+        (Transitions._carry, "replica.backlog.start(self._resume(done))", """lease = replica.lease
     grace, lease.grace_until = lease.grace_until, 0
     replica.backlog.start(self._resume(done))
     lease.grace_until = grace"""),
@@ -317,7 +318,7 @@ MUTANTS = (
     _mutant("a broken lock has no mark in the idle page", "K11",
         (idle_page.mark_broken, FIRST, "return"), stress=LONG_CALM, plugins=breaking),
     _mutant("a joiner works with a table that is not whole", "K15",
-        (LockNode._begin_anew, FIRST, "full = frozenset()"), stress=DEATHS),
+        (Transitions._begin_anew, FIRST, "full = frozenset()"), stress=DEATHS),
     _mutant("an agent whose result is unknown has fenced the node", "FENCED",
         (Fencing.spawned, "code == 0", "not code"), stress=AWAY, plugins=fencing),  # no agent hangs in it
     _mutant("losses are not told", "reported losses",

@@ -190,7 +190,7 @@ def test_a_recorder_that_stops_as_the_life_ends_gets_the_end_of_its_own_table(he
     bus.run()
     recorder = Recorder(bus, 3)
     position, digest = bus[3].table.applied, bus[3].table.digest()
-    bus[3].service._drop_copy("diverged")
+    bus[3].service.transitions.drop_copy("diverged")
     if heard:
         bus.work()
     assert recorder.answer("record_end") == {"position": position, "digest": digest}

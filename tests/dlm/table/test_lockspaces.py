@@ -86,7 +86,7 @@ class TestWhereTheyComeFrom:
         bus.boot(3)
         bus.marks.clear()
         bus.view([1], primary=False)
-        bus[1].service._drop_copy("for the test")
+        bus[1].service.transitions.drop_copy("for the test")
         bus.view([1, 2, 3])
         bus.run()
         assert options(bus, "web") == Options(recovery=True)

@@ -1,0 +1,221 @@
+"""Takes the lock table of this node into the next view.
+
+In a primary view, the table of some members survives (``dlm.replication.surviving_state``). This node continues
+with its own table, catches up with the messages that it has missed, or starts a new membership and receives the
+table. In any other view it freezes, so that no client gets a reply.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+
+from dlm.modes import NL
+from dlm.node.node import LockNode
+from dlm.replication.backlog import Delivered, Installed
+from dlm.replication.catch_up import MissedMessages
+from dlm.replication.forecast import Forecast
+from dlm.replication.replica import State
+from dlm.replication.state_transfer import Donor
+from dlm.replication.surviving_state import (
+    HeldMessage,
+    Recovered,
+    ViewDecision,
+    decide_view,
+    empty_view,
+    summaries_of,
+)
+from dlm.table import bodies, budget
+from dlm.table.messages import Message, keys_of
+from dlm.table.table import Table
+from vsync.types import NO_RING, View
+
+__all__ = ["Transitions"]
+
+TRANSFERS = 3  #: corrupt transfers in a row after which this node stops asking for another view
+
+
+class Transitions:
+    """Changes the state of the replica, and tells the parts of ``node`` what each change means for them."""
+
+    def __init__(self, node: LockNode) -> None:
+        self._node = node
+        self._corrupt_transfers = 0  # in a row
+
+    # -- a primary view --------------------------------------------------------------------------------------
+
+    def enter_primary(self, installed: Installed) -> None:
+        """Continue with this node's table, catch up with the surviving one, or wait for its transfer."""
+        node = self._node
+        replica, me, view = node.replica, node.replica.me, installed.view
+        decision = decide_view(view)
+        if me in decision.full:
+            self._carry(view, decision, *installed.recovered(replica.table.ring))
+        elif me in decision.lagging:
+            self._freeze(State.CATCHING_UP)
+            replica.fall_behind(view)
+        else:
+            self._begin_anew(view, decision.full)
+        node.resume_lease()
+        replica.backlog.then(partial(self._entered, view, decision))
+
+    def _entered(self, view: View, decision: ViewDecision) -> None:
+        """Complete the primary view, now that it has been applied to the table and the handles."""
+        node = self._node
+        replica, me, said = node.replica, node.replica.me, summaries_of(view)
+        replica.entered(view, decision, said)
+        leads = me == min(decision.full or said)
+        node.lockspaces.entered(view)
+        node.default_answer.entered(view)
+        node.recovery.entered(leads)
+        node.fencing.entered(decision, {member: summary.agents for member, (_, summary) in said.items()})
+        if leads and decision.full and said.keys() - decision.full and not replica.former_holders.waits:
+            node.report_no_holders(bodies.Cause(0, *view.id, 0))
+        if said.keys() - decision.continuing and leads and decision.full:
+            replica.donor = Donor(view.id, replica.table, replica.now)
+        if replica.complete and replica.state is State.JOINING:
+            self._run()
+        node.replies_are_due()
+        replica.feed()
+        continuing, behind = sorted(decision.continuing), sorted(decision.lagging)
+        node.host.event(
+            "dlm.view", ring=str(view.id), going_on=continuing, behind=behind, state=replica.state.value
+        )
+
+    def _carry(
+        self, view: View, decision: ViewDecision, prefix: Sequence[HeldMessage], rest: Sequence[HeldMessage]
+    ) -> None:
+        """Take the table into the view, and carry out the effects of that."""
+        replica = self._node.replica
+        self._node.recorders.view(view, decision.continuing, prefix, rest)
+        done = replica.continue_in(view, decision, prefix, rest)
+        replica.backlog.start(self._resume(done))
+
+    def _resume(self, done: Recovered) -> Iterator[int]:
+        node = self._node
+        node.tidy()
+        node.replica.resume()
+        yield from node.paced_outcomes(done.effects)
+        for origin, message in done.applied:
+            for key in keys_of(message) if origin == node.host.me else ():
+                node.private.note_use(key)
+
+    def _begin_anew(self, view: View, full: frozenset[int]) -> None:
+        """Start a new membership, with the table of the nodes in ``full``, or with an empty one."""
+        node = self._node
+        node.recorders.over("the node has begun a new life")
+        table = Table(node.replica.me) if full else empty_view(node.replica.me, view)
+        table.now = node.replica.now
+        self._end_membership("evicted", view, table)
+        node.replica.state = State.JOINING
+        node.replica.join(view, full=not full)
+
+    def _end_membership(self, reason: str, view: View | None, table: Table) -> None:
+        """All held locks are lost. Waiting requests will be sent again."""
+        node = self._node
+        node.replica.begin_anew(view.id if view is not None else NO_RING, table)
+        node.replies.drop_all()
+        node.cached.gone()
+        node.recovery.begin_anew()
+        node.fencing.begin_anew()
+        node.private.clear()
+        node.lockspaces.begin_anew()
+        node.operations.begin_anew(reason)
+
+    def _run(self) -> None:
+        """This node is a member, and its table is complete: send the requests that wait."""
+        node = self._node
+        node.replica.state = State.RUNNING
+        node.lockspaces.ask_again()
+        node.replica.backlog.start(node.operations.ask_again())
+        node.log_notices()
+
+    # -- catching up, and getting the table ------------------------------------------------------------------
+
+    def on_missed(self, message: Message) -> None:
+        """Take a piece of the messages that the lagging members have missed."""
+        try:
+            missed = self._node.replica.on_missed(message)
+        except ValueError as damage:
+            self.transfer_failed(str(damage))
+            return
+        if missed is not None:
+            self._catch_up(missed)
+
+    def _catch_up(self, missed: MissedMessages) -> None:
+        """Apply all that was missed, then the view, then what was ordered since."""
+        node = self._node
+        replica, catcher, view = node.replica, node.replica.catch_up_receiver, node.last_view
+        assert catcher is not None
+        assert view is not None
+        replica.catch_up_receiver, replica.primary = None, view
+        replica.set_installing(True)
+        since = [Delivered(origin, message, position) for position, origin, message in catcher.log]
+        forecast = Forecast.of(replica)
+        forecast.carry(view, missed[0] + missed[1])
+        node.after_view = forecast.after(since)
+        self._carry(view, decide_view(view), *missed)
+        replica.backlog.start(self._apply_all(since))
+        replica.backlog.then(self._caught_up)
+
+    def _apply_all(self, messages: Sequence[Delivered]) -> Iterator[int]:
+        for each in messages:
+            self._node.ordered(*each)
+            yield budget.ITEM_COST
+
+    def _caught_up(self) -> None:
+        node = self._node
+        node.after_view = None
+        node.resume_lease()
+        node.replies_are_due()
+        node.replica.feed()
+        node.host.event("dlm.caught_up", applied=node.table.applied, names=len(node.table.names))
+
+    def transfer_completed(self) -> None:
+        """The whole table has been loaded."""
+        node = self._node
+        self._corrupt_transfers = 0
+        self._run()
+        node.host.event("dlm.caught_up", applied=node.table.applied, names=len(node.table.names))
+
+    def transfer_failed(self, damage: str) -> None:
+        """The received data is corrupt. Start a view change, which brings another transfer."""
+        self._corrupt_transfers += 1
+        self.drop_copy("evicted")
+        self._node.host.event("dlm.transfer_damaged", damage=damage, times=self._corrupt_transfers)
+        if self._corrupt_transfers <= TRANSFERS:
+            self._node.host.reform("the lock table has come damaged")
+
+    def drop_copy(self, reason: str) -> None:
+        """Discard the table. This node has no state and no membership until a view provides both."""
+        node = self._node
+        node.replica.lease.running = False
+        node.recorders.over(reason)
+        node.replica.end_transfers()
+        node.replica.checker.left()
+        self._end_membership(reason, None, Table(node.replica.me))
+        node.replica.state = State.JOINING
+
+    # -- no primary view -------------------------------------------------------------------------------------
+
+    def enter_frozen(self, installed: Installed) -> None:
+        """Apply only the recovered messages of the previous ring, and defer all replies."""
+        node = self._node
+        replica = node.replica
+        self._freeze(State.NO_QUORUM)
+        node.jobs.start(node.cached.of_lockspace(mode=NL))  # a request must hear of it
+        replica.left()
+        node.recovery.left()
+        prefix, _ = installed.recovered(replica.table.ring)
+        replica.backlog.start(self._apply_all([Delivered(origin, message, 0) for origin, message in prefix]))
+        replica.backlog.then(self._frozen)
+
+    def _frozen(self) -> None:
+        self._node.replica.set_installing(bool(self._node.overtaken))
+
+    def _freeze(self, state: State) -> None:
+        node = self._node
+        frozen, node.replica.state = node.replica.frozen, state
+        if not frozen:
+            node.fencing.frozen()
+            node.replica.backlog.start(node.operations.freeze())
