@@ -58,5 +58,5 @@ def test_offsets_and_check_word_are_those_of_the_lease_page(tmp_path):
 def test_every_reason_of_a_loss_is_listed():
     source = "\n".join(path.read_text() for path in (ROOT / "dlm/node").rglob("*.py"))
     pushed = re.findall(r'"lost", \{.*"reason": "(\w+)"', source)
-    passed = re.findall(r'\b(?:lose|lose_packed|_end_membership|_drop_copy)\((?:[^(),]+, )?"(\w+)"', source)
+    passed = re.findall(r'\b(?:lose|lose_packed|_end_membership|drop_copy)\((?:[^(),]+, )?"(\w+)"', source)
     assert {*pushed, *passed} == listed("Reasons of `lost`")
