@@ -6,7 +6,6 @@ import gc
 import os
 import re
 import signal
-import zlib
 from collections import Counter
 from pathlib import Path
 
@@ -15,6 +14,7 @@ from hypothesis import HealthCheck, settings
 
 from tests import forking
 from tests.effort import THOROUGH, source_seed
+from tests.quick.listing import is_listed, listed_files
 from tests.simulated import PATHS, is_simulated, limit_cpu_time
 
 # Every run tries the same examples, so a failure repeats. ``--hypothesis-profile=search`` draws new ones.
@@ -24,6 +24,7 @@ settings.register_profile("repeat", settings.get_profile("search"), derandomize=
 settings.load_profile("repeat")
 
 SEEDS = "seeds"  #: the property of a test's report that says which seeds it ran (``tests/seeds.py``)
+MAIN_JOB = "tests/live/test_main_job.py"  #: the only file whose tests are marked ``quick`` by hand
 LARGE_MATRIX = 10  #: a test function with fewer cases always runs all of them
 ALL_LONG = re.compile(r"^pytestmark = (\[[^]]*)?pytest\.mark\.long\b", re.MULTILINE)
 
@@ -41,6 +42,21 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     if config.option.fork and not THOROUGH:
         forking.install()
+    if config.option.markexpr == "quick" and config.args_source is pytest.Config.ArgsSource.TESTPATHS:
+        config.args = quick_files(config)
+
+
+def quick_files(config: pytest.Config) -> list[str]:
+    """Return the files that have quick tests.
+
+    Each worker of xdist collects all of them, and in a fresh clone compiling them takes a large part of the run.
+    Every second worker therefore begins at the other end, and then finds the second half in Python's cache.
+    """
+    files = [
+        str(config.rootpath / name) for name in (MAIN_JOB, *listed_files()) if (config.rootpath / name).exists()
+    ]
+    is_second = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")) % 2
+    return files[::-1] if is_second else files
 
 
 @pytest.hookimpl(wrapper=True)
@@ -66,22 +82,24 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     """Do not import a file whose marks leave nothing for this selection: every worker of xdist would."""
     if not collection_path.match("test_*.py"):
         return None
-    if config.option.markexpr == "not long":
+    if config.option.markexpr.startswith("not long") and " or " not in config.option.markexpr:
         return bool(ALL_LONG.search(collection_path.read_text())) or None
     if config.option.markexpr == "simulated":
-        is_listed = collection_path.relative_to(config.rootpath).as_posix().startswith(PATHS)
-        return not (is_listed or "mark.simulated" in collection_path.read_text()) or None
+        is_in_paths = collection_path.relative_to(config.rootpath).as_posix().startswith(PATHS)
+        return not (is_in_paths or "mark.simulated" in collection_path.read_text()) or None
     return (config.option.markexpr == "alone" and "mark.alone" not in collection_path.read_text()) or None
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Put most ``sampled`` cases into the second selection. A case's own name decides, so a new one moves none."""
+    """Assign the marks ``quick`` and ``simulated``, and draw the samples of ``--rotate``."""
     for item in items:
-        if (sampled := item.get_closest_marker("sampled")) and zlib.crc32(item.name.encode()) % sampled.args[0]:
-            item.add_marker(pytest.mark.long)
-        if is_simulated(item):
+        if is_listed(item.nodeid) and not item.get_closest_marker("long"):
+            item.add_marker(pytest.mark.quick)
+        elif is_simulated(item):
             item.add_marker(pytest.mark.simulated)
+    if config.option.markexpr == "quick":  # all workers need the same order, and the main job takes longest
+        items.sort(key=lambda item: (not item.nodeid.startswith(MAIN_JOB), item.path))
     if config.option.rotate and not THOROUGH:
         resting = not_drawn(items, source_seed())
         config.hook.pytest_deselected(items=list(resting))
@@ -102,7 +120,7 @@ def not_drawn(items: list[pytest.Item], seed: int) -> set[pytest.Item]:
     cases = Counter(item.nodeid.partition("[")[0] for item in items)
     for item in items:
         function = item.nodeid.partition("[")[0]
-        rotating = item.get_closest_marker("long") and item.get_closest_marker("rotating")
+        rotating = not item.get_closest_marker("quick") and item.get_closest_marker("rotating")
         if bench := item.get_closest_marker("bench"):
             groups.setdefault((str(item.path), bench.args[0]), []).append(item)
         elif rotating and cases[function] >= LARGE_MATRIX:

@@ -1,4 +1,4 @@
-"""The long tests that need only CPU time. CI runs them at the lowest priority, while the other tests wait."""
+"""The tests that need only CPU time. CI runs those that are not quick at the lowest priority, while others wait."""
 
 from __future__ import annotations
 
@@ -9,28 +9,44 @@ import pytest
 __all__ = ["EXCEPTIONS", "PATHS", "is_simulated", "limit_cpu_time"]
 
 PATHS = (
+    "tests/corosync/test_veto.py",
     "tests/dlm/bench/test_simulated_sickness_matrix.py",
+    "tests/dlm/node/",
+    "tests/dlm/replication/",
     "tests/dlm/scenarios/",
     "tests/dlm/table/",
     "tests/dlm/testing/",
+    "tests/manual/test_hard_moments.py",
     "tests/manual/test_word_model.py",
+    "tests/manual/test_words.py",
+    "tests/released/test_limits.py",
+    "tests/repo/test_known_seeds.py",
+    "tests/vsync/core/",
+    "tests/vsync/quorum/",
+    "tests/vsync/ring/",
     "tests/vsync/scenarios/",
+    "tests/vsync/services/",
     "tests/vsync/testing/",
 )
-#: These search for a given real time, so at a low priority they would check less.
+#: These wait for a thread or a process, or search for a given real time and would check less at a low priority.
 EXCEPTIONS = (
+    "tests/dlm/node/failures/test_fence_agent_config.py",
+    "tests/dlm/node/requests/test_known_arguments.py",
     "tests/dlm/scenarios/test_diverged_tables.py",
     "tests/dlm/testing/test_workload.py",
+    "tests/vsync/core/test_flight_recorder.py::test_a_core_that_fails_leaves_a_dump",
+    "tests/vsync/services/groups/test_access.py::test_through_the_client",
+    "tests/vsync/testing/test_ports.py",
     "tests/vsync/testing/test_simulator.py",
     "tests/vsync/testing/test_tools.py",
 )
 
 
 def is_simulated(item: pytest.Item) -> bool:
-    """True if this is a long test whose result does not depend on real time."""
+    """True if the result of this test does not depend on real time."""
     marks = {mark.name for mark in item.iter_markers()}
     is_listed = item.nodeid.startswith(PATHS) and not item.nodeid.startswith(EXCEPTIONS)
-    return is_listed and "long" in marks and not marks & {"live", "alone"}
+    return is_listed and not marks & {"live", "alone", "quick"}
 
 
 def limit_cpu_time(item: pytest.Item, seconds: float) -> None:

@@ -22,7 +22,7 @@ from vsync.client.events import ClusterView, Message, View
 from vsync.errors import NotConnected
 from vsync.testing.local_cluster import LocalCluster, die_with_parent
 
-pytestmark = [pytest.mark.live, pytest.mark.sampled(10)]
+pytestmark = pytest.mark.live
 
 
 class Waiter(threading.Thread):

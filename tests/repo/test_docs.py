@@ -47,7 +47,6 @@ def node(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("page", [page for page in PAGES if snippets(page)], ids=lambda page: page.stem)
-@pytest.mark.sampled(3)
 def test_every_snippet_of_the_page_runs(page, node):
     names = {"node": node}
     for number, snippet in enumerate(snippets(page), 1):

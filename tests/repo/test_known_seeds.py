@@ -8,6 +8,7 @@ import pytest
 from tests import known_seeds
 from tests.effort import ROOT
 from tests.known_seeds import SEEDED, Seeded, as_text, main
+from tests.mutation import case_id
 from vsync.testing import mutants
 from vsync.testing.mutants import KNOWN_SEEDS, Mutant
 
@@ -22,6 +23,12 @@ def test_no_list_pins_a_seed_itself():
     lists = [*ROOT.glob("vsync/**/mutants.py"), *ROOT.glob("dlm/**/mutants.py")]
     assert len(lists) >= 4
     assert not [path for path in lists if re.search(r"\bseed=\d", path.read_text())]
+
+
+@pytest.mark.parametrize("each", SEEDED, ids=lambda each: case_id(each.mutant).replace("mutant:", "seed-of:"))
+def test_a_known_seed_breaks_no_rule(each):
+    """Each case fails if the product has the bug of its mutant. The quick selection takes the cheapest ones."""
+    assert not each.broken_rule(each.mutant.seed)
 
 
 def size():

@@ -5,26 +5,14 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
-from importlib import import_module
 from pathlib import Path
 
 import pytest
 
+from tests.mutant_lists import all_mutants
 from tests.mutation import case_id, fails_with, reverted
-from vsync.testing.mutants import Mutant
 
 ROOT = Path(__file__).parents[2]
-
-
-def all_mutants() -> list[Mutant]:
-    """Search the source, so that a new list needs no registration."""
-    found = []
-    for path in sorted([*ROOT.glob("vsync/**/*mutants*.py"), *ROOT.glob("dlm/**/*mutants*.py")]):
-        for value in vars(import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))).values():
-            values = value if isinstance(value, tuple | list) else [value]
-            found += [each for each in values if isinstance(each, Mutant)]
-    assert len(found) > 130
-    return found
 
 
 @pytest.mark.long

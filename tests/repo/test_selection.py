@@ -84,10 +84,12 @@ def test_an_unexpected_skip_fails_in_ci_only(project, kind):
     assert "unexpected skip: no jq" in strict.stdout
 
 
-def test_no_simulated_test_searches_for_a_real_time():
+def test_no_simulated_test_depends_on_real_time():
     files = {str(path.relative_to(ROOT)): path for path in ROOT.glob("tests/**/test_*.py")}
     listed = {name: path.read_text() for name, path in files.items() if name.startswith(PATHS)}
-    assert {name for name, text in listed.items() if re.search(r"hunt_for|import time\b", text)} == set(EXCEPTIONS)
+    uses_real_time = re.compile(r"hunt_for|import (time|subprocess)\b|tests\.waiting|vsync\.Node\(")
+    excepted = {each.partition("::")[0] for each in EXCEPTIONS}
+    assert {name for name, text in listed.items() if uses_real_time.search(text)} == excepted
 
 
 @pytest.mark.long
@@ -103,7 +105,8 @@ def test_ci_runs_every_test_function_except_benchmarks():
     def functions(*words):
         return {each.partition("[")[0] for each in selected(*words)}
 
-    in_ci = functions("-m", "not long")
+    assert "-m quick" in (ROOT / "README.md").read_text()
+    in_ci = functions("-m", "quick")
     for marks in re.findall(r"-m '([^']+)' --rotate", (ROOT / ".ci/run").read_text()):
         in_ci |= functions("-m", marks, "--rotate")
     left_out = {each.partition("::")[0] for each in functions() - in_ci}

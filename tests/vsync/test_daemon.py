@@ -16,7 +16,6 @@ from tests.vsync.daemons import Daemons, some_daemons, views
 from vsync import daemon
 from vsync.errors import NotConnected
 
-pytestmark = pytest.mark.sampled(3)
 daemons = pytest.fixture(some_daemons)
 
 

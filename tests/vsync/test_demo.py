@@ -22,7 +22,8 @@ pytestmark = [
     pytest.mark.live,
     pytest.mark.skipif(
         not entry_points(group="vsync.demo"), reason="vsync is not installed (pip install -e .): no entry points"
-    ), pytest.mark.sampled(4)]
+    ),
+]
 
 
 def gone(pid: int) -> bool:

@@ -18,7 +18,6 @@ from vsync.testing.local_cluster import LocalCluster
 pytestmark = [
     pytest.mark.live,
     pytest.mark.skipif(not INSTALLED, reason="vsync is not installed (pip install -e .): no entry points"),
-    pytest.mark.sampled(3),
 ]
 
 

@@ -12,7 +12,6 @@ from dlm.testing.mutants import NO_ROLL_CALL
 from vsync.types import ClusterConfig, QuorumConfig
 
 
-@pytest.mark.sampled(8)
 @pytest.mark.parametrize(("seed", "name"), list(enumerate(SICKNESSES)))
 def test_no_healthy_holder_lapses(seed, name):
     outcome = measure(name, SICKNESSES[name].least_nodes, seed, seconds=5)

@@ -24,7 +24,6 @@ from vsync.types import ClusterConfig, Peer
 pytestmark = [
     pytest.mark.live,
     pytest.mark.skipif(not INSTALLED, reason="vsync is not installed (pip install -e .): no entry points"),
-    pytest.mark.sampled(4),
 ]
 
 

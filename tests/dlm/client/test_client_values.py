@@ -58,7 +58,6 @@ def block(client: dlm.Client, name: bytes) -> tuple[bytes, bool]:
         return held.value, held.value_valid
 
 
-@pytest.mark.sampled(4)
 @pytest.mark.parametrize(("old", "new", "direction"), CELLS, ids=lambda x: getattr(x, "name", x))
 @pytest.mark.parametrize("what", ["plain", "value", "invalidate"])
 def test_every_conversion_and_the_value_block(

@@ -24,8 +24,6 @@ from tests.dlm.ordered import Order, apply_all
 from tests.dlm.queued import Queued
 from tests.dlm.turns import turns_of
 
-pytestmark = pytest.mark.sampled(3)
-
 PORTION = 16 * ITEM_COST
 
 

@@ -13,8 +13,6 @@ from dlm.modes import CW, EX, NL, PR
 from dlm.table.messages import key_of
 from tests.dlm.bus import CLIENT, LEASE, MS, Bus
 
-pytestmark = pytest.mark.sampled(24)
-
 R = key_of("default", b"R")
 A, B, C = 2, 1, 3
 
@@ -140,7 +138,7 @@ def judge(bus: Bus, verb: str, rid: int, how: str) -> None:
         assert answer == {} or (how == "has the majority" and answer == "unknown")
 
 
-@pytest.mark.rotating(5)
+@pytest.mark.rotating(4)
 @pytest.mark.parametrize("how", ENDS)
 @pytest.mark.parametrize("step", STEPS)
 @pytest.mark.parametrize("verb", VERBS)

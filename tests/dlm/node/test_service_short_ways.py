@@ -59,7 +59,6 @@ def random_run(seed: int) -> Iterator[object]:
         yield node.answers, node.pushes, node.table.history.shared, node.table.history.own
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(8))
 @pytest.mark.long
 def test_tables_replies_and_history_are_the_same(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:

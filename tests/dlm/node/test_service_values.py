@@ -12,8 +12,6 @@ import pytest
 from dlm.modes import CR, CW, EX, MODES, NAMES, NL, PR, PW, VALNOTVALID
 from tests.dlm.bus import CLIENT, LEASE, Bus
 
-pytestmark = pytest.mark.sampled(12)
-
 KEEPER = 9
 WHERE = {"private": (1, 1), "shared": (1, 2)}  #: nodes of the lock that is tested, and of the others
 

@@ -16,8 +16,6 @@ from dlm.session.deadline import Deadline
 from dlm.session.flows import Claims, run
 from tests.waiting import until
 
-pytestmark = pytest.mark.sampled(3)
-
 InThread = Callable[[Callable[[], Any]], Any]
 Check = Callable[[dlm.Client, str], None]
 LONG_S = 20.0

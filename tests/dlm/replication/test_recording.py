@@ -18,8 +18,6 @@ from tests.dlm.bus import Bus
 from tests.dlm.replaying import replayed
 from vsync.errors import RecordingError
 
-pytestmark = pytest.mark.sampled(4)
-
 
 @pytest.fixture(autouse=True)
 def often(monkeypatch: pytest.MonkeyPatch) -> None:

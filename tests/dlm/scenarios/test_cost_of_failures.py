@@ -9,8 +9,6 @@ from dlm.table.names.directory import Placement
 from dlm.testing.simulated_clients import Operation
 from tests.dlm.stage import Stage
 
-pytestmark = pytest.mark.sampled(3)
-
 KEY = b"\0r"
 
 

@@ -16,8 +16,6 @@ from vsync.testing import SimCluster, draw, run
 from vsync.testing.simulator.options import scaled
 from vsync.testing.trace import Noted
 
-pytestmark = pytest.mark.sampled(3)
-
 BUDGET_S = 5.0  # real time for the seeds
 IDLE = LockOptions(clients=0, names=1, interval=1_000_000, own=0.0, end=0.0, late=1, modes=(EX,))
 

@@ -18,8 +18,6 @@ from vsync.testing import draw, run
 from vsync.testing.simulator.options import Options, scaled
 from vsync.testing.violation import Violation
 
-pytestmark = pytest.mark.sampled(6)
-
 SHORT = scaled(0.2).lease
 LONG = 5 * SHORT
 SHORT_S, LONG_S = SHORT / 1e6, LONG / 1e6

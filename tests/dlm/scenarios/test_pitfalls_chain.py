@@ -13,8 +13,6 @@ from vsync.testing.frame_faults import TYPE_AT
 from vsync.testing.simulator.host import SimNode
 from vsync.wire.frames import FrameType
 
-pytestmark = pytest.mark.sampled(4)
-
 DATA = FrameType.DATA
 
 

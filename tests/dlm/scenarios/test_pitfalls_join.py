@@ -9,8 +9,6 @@ from dlm.replication import state_transfer as transfer
 from dlm.testing.simulated_clients import Client, Operation
 from tests.dlm.stage import Stage
 
-pytestmark = pytest.mark.sampled(3)
-
 NAMES = [b"n%d" % i for i in range(40)]
 
 

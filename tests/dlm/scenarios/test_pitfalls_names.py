@@ -13,8 +13,6 @@ from tests.dlm.stage import IDLE, Stage
 from vsync.testing.frame_faults import TYPE_AT
 from vsync.wire.frames import FrameType
 
-pytestmark = pytest.mark.sampled(3)
-
 KEY = b"\0r"
 SOON = 20_000  #: µs until a name is yielded, or given back
 SWIFT = replace(IDLE, contended=SOON, idle=SOON)

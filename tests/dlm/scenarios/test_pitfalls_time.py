@@ -14,8 +14,6 @@ from vsync.testing.simulator.options import scaled
 from vsync.types import Timing
 from vsync.wire.frames import FrameType
 
-pytestmark = pytest.mark.sampled(3)
-
 L_S = scaled(0.2).lease / 1_000_000  #: of a stage, in seconds
 
 
@@ -218,5 +216,3 @@ def test_d9_an_evicted_holder_stays_evicted() -> None:
     assert held.over, "the client has been told"
     assert operation.handle.valid()
     stage.end()
-
-

@@ -27,8 +27,6 @@ from tests.dlm.bus import LEASE, MS, Bus, Node
 from vsync.errors import Backpressure
 from vsync.types import NO_RING
 
-pytestmark = pytest.mark.sampled(3)
-
 KEY = key_of("default", b"R")
 EVERY = 8
 

@@ -15,10 +15,8 @@ from tests.dlm.bus import LEASE, Bus
 from tests.dlm.ordered import NODES, apply_all
 from tests.dlm.table_pair import A, B, C, Pair, Scene
 
-pytestmark = pytest.mark.sampled(6)
 
-
-@pytest.mark.rotating(3)
+@pytest.mark.rotating(2)
 @pytest.mark.parametrize("seed", range(24))
 def test_it_makes_no_difference_when_it_is_done(seed: int) -> None:
     pair = Pair(seed)

@@ -13,8 +13,6 @@ from dlm.table.table import Table
 from tests.dlm.ordered import NODES, apply_all
 from tests.dlm.table_pair import A, B, C, Pair, Scene
 
-pytestmark = pytest.mark.sampled(8)
-
 
 class Running:
     """A copy on its way, and what is to come of it."""
@@ -47,7 +45,7 @@ class Running:
         table.invariants()
 
 
-@pytest.mark.rotating(3)
+@pytest.mark.rotating(2)
 @pytest.mark.parametrize("seed", range(24))
 def test_it_is_what_there_was(seed: int) -> None:
     """Random histories, with what is due left undone, and up to three copies of different positions at a time."""

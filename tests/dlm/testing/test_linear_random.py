@@ -21,8 +21,6 @@ from dlm.testing.linear import Grant, grants_of, judge, order_problems
 from dlm.types.locks import Mode
 from vsync.testing.wgl import NEVER, Call, linearize
 
-pytestmark = pytest.mark.sampled(10)
-
 Notes = list[Note]
 SEEDS = range(60)
 

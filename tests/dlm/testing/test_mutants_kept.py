@@ -17,8 +17,6 @@ from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 from tests.mutation import case_id
 from vsync.testing.violation import Violation
 
-pytestmark = pytest.mark.sampled(3)
-
 Story = Callable[[KeepStage], None]
 MUTANTS = {mutant.name: mutant for mutant in KEPT}
 CAUGHT: list[tuple[Story, str, str]] = []  #: with the name of a mutant, and the rule that it breaks

@@ -18,9 +18,7 @@ from tests.seeds import LONG_S, hunt_for
 from vsync.testing import draw, run
 from vsync.testing.tools.command import main
 
-pytestmark = pytest.mark.sampled(3)
-
-BUDGET_S = 5.0  # real time in the default selection
+BUDGET_S = 5.0  # real time, outside the long tests
 NODES = (5, 3, 5, 4, 5, 3, 5, 2)  # by seed
 
 

@@ -15,8 +15,6 @@ from tests.waiting import until
 from vsync import MISSING, ReplicatedDict
 from vsync.runtime.node import post_to_ring
 
-pytestmark = pytest.mark.sampled(2)
-
 _names = (f"dictionary {number}" for number in itertools.count())
 
 

@@ -13,7 +13,7 @@ import vsync
 from tests.vsync.transport.ports import free_ports
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.sampled(3)]
+pytestmark = pytest.mark.live
 
 HEAD = """
 import os, signal, sys, threading, warnings, vsync

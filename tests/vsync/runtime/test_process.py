@@ -22,7 +22,7 @@ from vsync.errors import ConfigError, ForkedProcess, NotConnected, StateDirector
 from vsync.transport.memory import MemoryHub
 from vsync.types import ClusterConfig, Peer
 
-pytestmark = [pytest.mark.live, pytest.mark.sampled(4)]
+pytestmark = pytest.mark.live
 
 
 def configs(count: int = 1) -> list[ClusterConfig]:

@@ -10,8 +10,6 @@ from tests.vsync.scenarios.broken_paths import both, broken, named, pauses, prim
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.wire.frames import FrameType
 
-pytestmark = pytest.mark.sampled(3)
-
 
 def one_pause(nodes, paths, seed=1):
     cluster = broken(nodes, *paths, seed=seed)

@@ -12,8 +12,6 @@ from vsync.testing import SimCluster
 from vsync.types import MAX_MESSAGE, Timing
 from vsync.wire.frames import Token, encode_token
 
-pytestmark = pytest.mark.sampled(6)
-
 
 def nodes(cluster: SimCluster, node: int) -> tuple[int, ...]:
     """The members of a node's view."""
@@ -163,6 +161,7 @@ def test_27_a_group_message_of_a_merging_node_waits_for_its_list_of_members() ->
         assert groups(cluster, 1) == [(1, 7)]
         for node in (1, 2):  # keep the services' pushes
             core = cluster[node].core
+
             def push(session: int, service: str, kind: str, data: Any, node: int = node) -> None:
                 if kind == "message":
                     pushed[node].append(data["data"])

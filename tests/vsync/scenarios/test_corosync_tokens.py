@@ -8,8 +8,6 @@ from tests.vsync.scenarios.world import LOSE, PASS, TWICE, World
 from vsync.ring import State
 from vsync.wire.frames import PacketFlag, Token, decode_token, encode_token
 
-pytestmark = pytest.mark.sampled(6)
-
 
 def lossy_recovery(world: World, times: int) -> None:
     """The first so many recoveries break: their regular tokens are lost."""

@@ -27,8 +27,6 @@ from vsync.testing.trace import Noted
 from vsync.types import Member, Peer, QuorumConfig, View
 from vsync.wire.membership_frames import NodeListFrame
 
-pytestmark = pytest.mark.sampled(3)
-
 
 def peer(node: int, votes: int = 1, port: int = 7000) -> Peer:
     """As ``SimCluster`` makes them."""

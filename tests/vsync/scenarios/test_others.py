@@ -10,8 +10,6 @@ from vsync.types import RingId
 from vsync.wire.frames import Token, encode_token
 from vsync.wire.membership_frames import Commit, encode_commit
 
-pytestmark = pytest.mark.sampled(8)
-
 
 def split(world: World, *sides: tuple[int, ...]) -> None:
     """Cut all links between the sides and wait until each is a ring."""

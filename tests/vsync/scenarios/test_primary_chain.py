@@ -10,8 +10,6 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
-import pytest
-
 from tests.mutation import fails_with, reverted
 from vsync.quorum.policy import MemberFlags, newest_primary
 from vsync.ring.membership import interrupted
@@ -21,8 +19,6 @@ from vsync.testing.simulator.options import LinkOptions, quiet, scaled
 from vsync.testing.trace import Noted, Viewed
 from vsync.types import QuorumConfig, RingId, View
 from vsync.wire.frames import MAX_RING_SEQ
-
-pytestmark = pytest.mark.sampled(4)
 
 
 class Chain:

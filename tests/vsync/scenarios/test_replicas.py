@@ -15,8 +15,6 @@ from vsync.testing import SimCluster, quiet
 from vsync.testing.groups.replicas import ReplicaPlugin
 from vsync.types import QuorumConfig
 
-pytestmark = pytest.mark.sampled(4)
-
 FOR_EVER = 10**12
 
 

@@ -36,7 +36,6 @@ def heal_but(cluster, *paths):
         cluster.network.cut(*path)
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("ways", [slice(2), slice(1), slice(1, 2)], ids=["both", "from", "to"])
 @pytest.mark.parametrize(("returning", "unheard"), list(permutations((1, 2, 3), 2)))
 def test_a_returning_node_pushes_no_member_out(returning, unheard, ways):

@@ -19,10 +19,8 @@ from vsync.testing.simulator.host import SimNode
 from vsync.testing.simulator.plugin import no_plugins
 from vsync.testing.tools.command import main
 
-pytestmark = pytest.mark.sampled(3)
-
 ROOT = Path(__file__).parents[3]
-BUDGET_S = 12.0  # real time in the default selection
+BUDGET_S = 12.0  # real time, outside the long tests
 NODES = (5, 3, 5, 4, 5, 2, 5, 7)  # by seed
 
 

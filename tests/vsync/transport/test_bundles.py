@@ -15,8 +15,6 @@ from vsync.transport.bundles import MAX_BYTES, MAX_FRAMES, by_receiver, encode_b
 from vsync.types import Member
 from vsync.wire.frames import FrameType, cluster_tag, encode_header
 
-pytestmark = pytest.mark.sampled(3)
-
 DATA, TOKEN, JOIN, COMMIT = (encode_header(FrameType(n), cluster_tag("test"), Member(1, 1)) for n in range(1, 5))
 VISIT = [((2,), TOKEN), ((2,), DATA + b"1"), ((2,), DATA + b"2")]
 

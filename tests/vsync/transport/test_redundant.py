@@ -16,9 +16,6 @@ from vsync.transport.memory import MemoryHub
 from vsync.transport.udp import ENCAPSULATION, UdpTransport
 from vsync.types import ClusterConfig, Peer
 
-pytestmark = pytest.mark.sampled(3)
-
-
 NETWORKS = ["zmq", "zmq key", "zmq key links", "udp", "udp key", "udp key links"]
 
 

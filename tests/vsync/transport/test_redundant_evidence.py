@@ -15,8 +15,6 @@ from vsync.transport import Transport
 from vsync.transport.config import TransportConfig, open_transport
 from vsync.transport.zmq_connection import TRIES_US
 
-pytestmark = pytest.mark.sampled(3)
-
 
 def opened(kind: str, node: int, *addresses: tuple[int, ...], listen: tuple[int, ...] = ()) -> Transport:
     own = tuple(f"127.0.0.1:{port}" for port in listen)

@@ -17,8 +17,6 @@ from vsync.transport.config import TransportConfig, open_transport
 from vsync.transport.link_monitor import LinkTiming
 from vsync.types import ClusterConfig, Peer
 
-pytestmark = pytest.mark.sampled(4)
-
 KEY = ClusterKey(bytes(32))
 Relay = TcpRelay | UdpRelay
 

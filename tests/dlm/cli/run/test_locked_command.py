@@ -16,8 +16,6 @@ from dlm.cli.run.command_line import parse
 from tests.dlm.cli.run.guards import alive, guard_of
 from tests.waiting import until
 
-pytestmark = pytest.mark.sampled(8)
-
 PROGRAM = Path(__file__).with_name("fake_run.py")
 ROOT = PROGRAM.parents[2]
 SHELL = "/bin/sh"

@@ -16,8 +16,6 @@ import pytest
 
 from tests.waiting import until
 
-pytestmark = pytest.mark.sampled(3)
-
 PROGRAM = Path(__file__).with_name("fake_run.py")
 ROOT = PROGRAM.parents[2]
 

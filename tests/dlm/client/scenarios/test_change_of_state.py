@@ -18,8 +18,6 @@ from tests.dlm.client.three import Three
 from tests.in_loop import in_loop, soon
 from tests.waiting import until
 
-pytestmark = pytest.mark.sampled(4)
-
 InThread = Callable[[Callable[[], Any]], Any]
 LONG_S = 30.0
 

@@ -13,8 +13,6 @@ from dlm.table.messages import Kind
 from dlm.table.table import Table
 from tests.dlm.bus import LEASE, Bus
 
-pytestmark = pytest.mark.sampled(3)
-
 SOME = 10  #: in a turn
 MANY = 95
 

@@ -12,8 +12,6 @@ from dlm.modes import EX, PR
 from dlm.table.names.directory import Placement
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 
-pytestmark = pytest.mark.sampled(3)
-
 # -- a node fails
 
 

@@ -21,8 +21,6 @@ from tests.dlm.bus import MS, Bus
 from tests.dlm.forms import FORMS, A, B, C, form, own, prepare, share
 from vsync.types import MAX_MESSAGE, RingId
 
-pytestmark = pytest.mark.sampled(4)
-
 # -- what it costs -------------------------------------------------------------------------------------------
 
 

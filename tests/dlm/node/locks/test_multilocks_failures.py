@@ -11,8 +11,6 @@ from dlm.node.locks.private_names import YIELD_AFTER_US
 from tests.dlm.bus import LEASE, MS, Bus
 from tests.dlm.forms import A, B, C, own, share
 
-pytestmark = pytest.mark.sampled(8)
-
 # -- failures ------------------------------------------------------------------------------------------------
 
 

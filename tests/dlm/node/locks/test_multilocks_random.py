@@ -15,8 +15,6 @@ from tests.dlm import random_steps
 from tests.dlm.bus import Bus, Node
 from tests.dlm.random_steps import finish, unanswered
 
-pytestmark = pytest.mark.sampled(16)
-
 NAMES = (*random_steps.NAMES, b"d")
 
 
@@ -49,7 +47,7 @@ def operate(bus: Bus, rng: random.Random, node: Node) -> None:
         )
 
 
-@pytest.mark.rotating(3)
+@pytest.mark.rotating(2)
 @pytest.mark.parametrize("seed", range(24))
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_multi_random(nodes: int, seed: int) -> None:

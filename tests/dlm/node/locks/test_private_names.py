@@ -12,8 +12,6 @@ from dlm.table.names.directory import Placement
 from dlm.table.table import Table
 from tests.dlm.bus import MS, Bus
 
-pytestmark = pytest.mark.sampled(3)
-
 R = key_of("default", b"R")
 
 

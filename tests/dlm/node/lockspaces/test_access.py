@@ -18,8 +18,6 @@ from dlm.table.table import Table
 from tests.dlm.bus import LEASE, MS, Bus
 from tests.dlm.space_requests import as_user, done, refusals
 
-pytestmark = pytest.mark.sampled(4)
-
 SECOND = 1000 * MS
 ANN, BOB = 1001, 1002
 

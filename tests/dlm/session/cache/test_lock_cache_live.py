@@ -34,7 +34,6 @@ input()
 pytestmark = [
     pytest.mark.live,
     pytest.mark.skipif(not INSTALLED, reason="vsync is not installed (pip install -e .): no entry points"),
-    pytest.mark.sampled(3),
 ]
 
 

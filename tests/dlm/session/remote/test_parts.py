@@ -80,7 +80,8 @@ def test_files_of_keys(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("key", "text"), [("", "needs a client key"), ("/no/key", "be read"), (__file__, "is not a")]
+    ("key", "text"),
+    [("", "needs a client key"), ("/no/key", "be read"), pytest.param(__file__, "is not a", id="no key")],
 )
 def test_without_a_key_nothing_connects(monkeypatch, key, text):
     monkeypatch.setenv("VSYNC_CLIENT_KEY", key)

@@ -82,7 +82,6 @@ async def awaited(work):
     await work
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("late", [False, True])
 @pytest.mark.parametrize(
     "work", [block, acquire_and_release, lock_object, reentrant, multi_lock, semaphore, election, counter, barrier]

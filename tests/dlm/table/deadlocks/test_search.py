@@ -31,8 +31,6 @@ from dlm.table.table import Membership, SendContents, Table
 from tests.dlm.graphs import SPECIAL, Names
 from vsync.types import Member, RingId
 
-pytestmark = pytest.mark.sampled(3)
-
 RING = RingId(9, 1)
 
 

@@ -211,7 +211,6 @@ def test_the_checksum_does_not_depend_on_how_a_table_was_got() -> None:
     assert table.digest() == copy.digest()
 
 
-@pytest.mark.sampled(3)
 @pytest.mark.parametrize("seed", range(30))
 def test_held_at_any_position_is_what_was_seen_then(seed: int) -> None:
     """Random operations of three nodes on three names, with deaths and views: every position, at every node."""

@@ -18,8 +18,6 @@ from dlm.table.names import sharded
 from dlm.table.names.sharded import ShardedDict
 from tests.dlm import crowded
 
-pytestmark = pytest.mark.sampled(3)
-
 SHARD = 8
 PLAIN = 24
 LOCKS = 400

@@ -11,8 +11,6 @@ from vsync.services.groups import backlog, listing
 from vsync.services.groups.service import BEHIND
 from vsync.services.groups.table import STEP
 
-pytestmark = pytest.mark.sampled(3)
-
 MANY = 1000
 LAST = f"g{MANY - 1}"
 MOST = backlog.PORTION + 2 * STEP

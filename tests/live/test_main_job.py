@@ -1,0 +1,45 @@
+"""The main job on three real daemons with the settings of ``vsync init``. This is part of the quick selection."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import dlm
+from tests.waiting import until
+from vsync.testing.local_cluster import LocalCluster
+
+pytestmark = [pytest.mark.live, pytest.mark.quick]
+
+PATIENCE_S = 90
+
+
+def test_a_lock_excludes_and_passes_on_when_its_node_crashes():
+    with (
+        LocalCluster(3) as cluster,
+        ThreadPoolExecutor(1) as pool,
+        dlm.connect(cluster["a"].url) as at_a,
+        dlm.connect(cluster["b"].url) as at_b,
+        dlm.connect(cluster["c"].url) as at_c,
+    ):
+        with at_c.lock("report", timeout=PATIENCE_S) as first:
+            assert at_a.try_lock("report") is None
+        second = at_a.acquire("report", timeout=PATIENCE_S)
+        bystander = at_c.acquire("ledger", timeout=PATIENCE_S)
+
+        def take_over():
+            with at_b.lock("report", timeout=PATIENCE_S) as third:
+                return third.fence, third.valid, second.valid
+
+        successor = pool.submit(take_over)
+        until(lambda: at_c.show("report").waiters, "the request of node b")
+        assert second.valid
+        cluster.kill("a")
+
+        fence, is_valid, has_two_holders = successor.result()
+        assert is_valid
+        assert not has_two_holders
+        assert first.fence < second.fence < fence
+        with pytest.raises(dlm.LockLost):
+            second.release()
+        until(lambda: bystander.valid, "the lock on the surviving node")
+        bystander.release(wait=True)
