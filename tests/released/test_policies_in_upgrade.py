@@ -51,7 +51,6 @@ def holders(cluster):
 
 
 def test_last_man_standing_excludes_a_paused_host_at_every_stage_of_the_upgrade(fresh, old, today):
-    """The roll call begins when no member runs the last release."""
     start(fresh, old, "last_man_standing")
     for upgraded, paused in ("ac", "ba", "cb"):
         upgrade(fresh, upgraded, today)
@@ -61,6 +60,5 @@ def test_last_man_standing_excludes_a_paused_host_at_every_stage_of_the_upgrade(
             fresh.together(healthy)
             with dlm.connect(fresh.url(healthy[0])) as locks:
                 locks.acquire(f"without {paused}", timeout=LIMIT_S).release(wait=True)
-            if upgraded == NAMES[-1]:
-                assert roll_calls(fresh, upgraded) > before
+            assert roll_calls(fresh, upgraded) > before
         fresh.together()

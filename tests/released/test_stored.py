@@ -122,15 +122,14 @@ def cells(table: str) -> list[dict[str, str]]:
     ]
 
 
-@pytest.mark.parametrize("name", ["roll-call", "last-man-standing"])
-def test_a_flight_recording_of_a_broken_path_in_the_last_release_is_replayed(name: str) -> None:
-    """The simulator of release e4889033 wrote these, under the policies ``majority`` and ``last_man_standing``."""
-    assert replay.main([str(RECORDINGS / f"{name}.rec")]) == 0
+def test_a_flight_recording_of_a_roll_call_in_the_last_release_is_replayed() -> None:
+    """The simulator of release e4889033 wrote it while a path was broken."""
+    assert replay.main([str(RECORDINGS / "roll-call.rec")]) == 0
 
 
 @pytest.mark.long
 def test_a_replay_that_differs_names_the_release_that_replays_the_file(installed, capsys) -> None:
-    """In this one, a loss report has chosen the end of the broken path that is failed."""
+    """The same under ``last_man_standing``, where a loss report chose the node to fail."""
     file = str(RECORDINGS / "loss-report.rec")
     assert replay.main([file]) == 1
     assert re.fullmatch(r"DIVERGED .*; replay it with vsync 0\.3\.0\n", capsys.readouterr().out)

@@ -4,7 +4,7 @@ import pytest
 
 from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.broken_paths import primary
-from tests.vsync.scenarios.sick_nodes import flap, isolate, kill, running, sick, total, until_primary
+from tests.vsync.scenarios.sick_nodes import flap, isolate, kill, running, sick, until_primary
 from vsync.ring.roll_call import roster
 from vsync.settings import QuorumConfig
 from vsync.testing.simulator.host import SESSION
@@ -79,21 +79,13 @@ def test_a_ring_with_a_member_of_the_last_release_excludes_a_sick_host(former, s
     until_primary(cluster, [1, 3], 5)
 
 
-@fails_with(reverted(roster._electorate, " and not e.roll.has_older_member", ""))
-def test_the_roll_call_begins_when_the_last_member_is_upgraded():
-    cluster = shrunk(3, former={2})
+@pytest.mark.parametrize(("former", "callers"), [({1, 2, 3}, []), ({2, 3}, [1, 2])])
+def test_one_upgraded_member_suffices_for_a_roll_call(former, callers):
+    """A node of the last release does not begin one, but it takes part when it is called."""
+    cluster = shrunk(3, former=former)
     isolate(cluster, 3)
     until_primary(cluster, [1, 2], 1.4)
-    assert total(cluster, "roll_calls_tx") == 0
-    cluster.heal()
-    until_primary(cluster, [1, 2, 3], 5)
-    kill(cluster, 2)
-    cluster[2].former = False
-    cluster[2].start()
-    cluster.settle()
-    isolate(cluster, 3)
-    until_primary(cluster, [1, 2], 1.1)
-    assert total(cluster, "roll_calls_tx") > 0
+    assert [node.id for node in cluster if node.core.engine.counters.get("roll_calls_tx")] == callers
 
 
 def test_a_node_of_the_last_release_returns_to_a_ring_that_has_a_roll_call():

@@ -126,7 +126,7 @@ def install(e: EngineState, now: int) -> None:
     old_members = e.ring.member_set
     for each in interrupted.chain(forming):
         _leave_for(e, each)
-    roster.ring_installed(e, forming, old_members)
+    roster.ring_installed(e, old_members)
     e.forming = None
     start_ring(e, now)
     delivery.deliver(e, e.ring, installing=False)
