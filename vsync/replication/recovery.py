@@ -178,7 +178,7 @@ class Recovery:
     # -- when no member has the state
 
     def _all_in_need(self) -> bool:
-        return len(self.needs) == len(self._link.peers)
+        return 0 < len(self.needs) == len(self._link.peers)  # the last member's own leave empties the view
 
     def act(self, resuming: bool, now: float) -> None:
         """Find out whether the state is lost. If it is and a program wants that, continue from the best copy."""

@@ -6,6 +6,7 @@ from collections import deque
 
 import pytest
 
+from tests.mutation import fails_with, reverted
 from vsync import Diverged, NotConnected, OutdatedMember, ResultLost, StateLost, TransferFailed, VsyncError
 from vsync.client.events import Claim, Message, Process, View
 from vsync.ipc.reply import Reply
@@ -143,6 +144,18 @@ class Group:
 @pytest.fixture
 def group():
     return Group()
+
+
+@fails_with(reverted(recovery.Recovery._all_in_need, "0 < ", ""), raises=ValueError)
+def test_the_only_member_leaves_while_it_waits_for_an_absent_copy(group):
+    group.disconnect(group.join("absent"))
+    group.record = {"returning": ("r",)}
+    waiting = group.join("waiting")
+    read = waiting.call()
+    group.programs.remove(waiting)
+    waiting.member.handle(View("log", (), (), (waiting.session.me,), True, "1.4", "1.4:99"), group.now)
+    waiting.member.act(group.now)
+    assert not read.settled
 
 
 # -- reconnecting
