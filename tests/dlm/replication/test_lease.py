@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from dlm.replication.lease import Lease, stretched
 from dlm.replication.surviving_state import StateSummary
+from tests.dlm.bus import LEASE
 from tests.dlm.lease_hosts import NEW, OLD, A, B, C, host
+from tests.dlm.told import Told
+from tests.mutation import fails_with, reverted
 from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
 
 L = 2_000_000
@@ -129,3 +134,25 @@ def test_a_member_of_that_ring_has_its_own_grace_period() -> None:
     lease = Lease(L)
     lease.entered_primary(OLD, {2: said(OLD, OLD, members=(B, C))}, 1_000)
     assert lease.grace_until == 0
+
+
+class ServesRemoteClients(Told):
+    def config(self, node):
+        config = super().config(node)
+        return replace(config, sections={**config.sections, "remote": {}})
+
+
+@fails_with(reverted(Lease._wait, "self.unknown_holders_until = max(self.unknown_holders_until, until)", "pass"))
+def test_a_grace_period_for_all_names_also_delays_stable_answers():
+    """Node 3 discards its table, so no member knows which names its remote clients still rely on."""
+    bus = ServesRemoteClients({0: {"default": {"answer": "stable"}}})
+    bus.view([1, 2])
+    before, _ = bus.lock(1, b"before")
+    bus.run()
+    assert bus.granted(before)
+    bus.view([1, 2, 3])
+    after, _ = bus.lock(1, b"after")
+    bus.advance(LEASE // 2)
+    assert not bus.granted(after)
+    bus.advance(LEASE)
+    assert bus.granted(after)

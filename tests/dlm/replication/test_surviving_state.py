@@ -5,10 +5,13 @@ from __future__ import annotations
 import pytest
 
 from dlm.modes import EX, NL, PR
+from dlm.replication import surviving_state
 from dlm.replication.lease import stretched
 from dlm.replication.surviving_state import StateSummary, decide_view
+from dlm.table.budget import ITEM_COST
 from dlm.table.messages import Kind, key_of
 from tests.dlm.bus import LEASE, MS, Bus
+from tests.mutation import fails_with, reverted
 from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
 
 R = key_of("default", b"R")
@@ -49,9 +52,7 @@ def said(
 )
 def test_k4_whose_state_goes_on(entries: dict[int, tuple[StateSummary, RingId]], expected: set[int]) -> None:
     members = tuple(Member(node, 1) for node in entries)
-    table = {
-        node: Entry(Member(node, 1), old, 1, {1: word.encode()}) for node, (word, old) in entries.items()
-    }
+    table = {node: Entry(Member(node, 1), old, 1, {1: word.encode()}) for node, (word, old) in entries.items()}
     view = View(RingId(20, 1), members, (), (), QuorumResult(True), False, "", table)
     assert decide_view(view).continuing == expected
 
@@ -450,3 +451,19 @@ def test_a_session_ends_in_each_state(state: str) -> None:
     assert bus.granted(after)
     bus.check_at_rest()
     assert keepers or name is not None
+
+
+@fails_with(reverted(surviving_state._replay, "yield ITEM_COST", "pass"))
+def test_many_held_back_messages_are_applied_over_several_turns():
+    """The token waits during a turn, so one long turn could break the ring that has just formed."""
+    bus = Bus()
+    shared(bus)
+    asked = [bus.lock(1, mode=PR)[0] for _ in range(20)]
+    bus.sequence()
+    bus[2].service.replica.backlog.portion = 4 * ITEM_COST
+    before = bus[2].table.applied
+    bus.view([1, 2, 3], rest={1: len(asked)})
+    assert bus[2].table.applied < before + len(asked)
+    bus.run()
+    assert all(map(bus.granted, asked))
+    bus.check_at_rest()

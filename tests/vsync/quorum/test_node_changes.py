@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.mutation import fails_with, named
+from tests.mutation import fails_with, named, reverted
 from vsync.errors import RequestFailed
 from vsync.node_list import ADOPTING, NodeList, differences, own_addresses
 from vsync.quorum.counted_node_list import assign_votes, node_list_of
@@ -440,3 +440,10 @@ class TestCounting:
         plain = {1: Entry(Member(1, 1), NO_RING, 3, {})}
         assert assign_votes(plain, {}) == plain
         assert node_list_of(plain) is None
+
+
+@fails_with(reverted(Change.text, '" if self.addresses else "remove', '" if not self.addresses else "remove'))
+def test_the_log_tells_an_added_link_from_a_removed_one():
+    added = Change("add_link", 0, addresses=("10.0.1.1:7410", "10.0.1.2:7410"))
+    assert added.text() == "add a link at 10.0.1.1:7410, 10.0.1.2:7410"
+    assert Change("remove_link", 0).text() == "remove the last link"

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from vsync.runtime.leases import Leases
+from tests.mutation import fails_with, reverted
+from vsync.runtime.leases import PASS_US, Leases
 from vsync.timing import Timing
 
 
@@ -44,3 +45,18 @@ def test_a_short_lease_is_published_in_short_steps():
     for now in range(0, 100_000, 1000):
         leases.publish({1: page}, {}, True, now)
         assert now + timing.lease - page.shown[1] < 5_000
+
+
+@fails_with(
+    reverted(
+        Leases.publish, "news or now - self._last_pass >= PASS_US", "not news and now - self._last_pass < PASS_US"
+    )
+)
+@pytest.mark.parametrize(("news", "later"), [(True, 1), (False, PASS_US)])
+def test_the_lease_of_an_idle_session_is_revoked_on_news_or_in_the_next_pass(news, later):
+    page, lease = Page(), (1, 2_000_000)
+    leases = Leases(lambda _: lease, False, Timing)
+    leases.publish({1: page}, {1: page}, True, 0)
+    lease = (2, 0)
+    leases.publish({1: page}, {}, news, later)
+    assert page.shown == (2, 0)

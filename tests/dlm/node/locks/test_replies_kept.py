@@ -3,7 +3,9 @@
 from dlm.node.locks.replies import Replies
 from tests.dlm.keeping import LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
+from vsync.testing.frame_faults import TYPE_AT
 from vsync.testing.violation import Violation
+from vsync.wire.frames import FrameType
 
 PUSHES_EARLY = reverted(
     Replies._keep_done,
@@ -25,3 +27,14 @@ def test_a_stalled_holder_gains_the_keep_time_only_when_all_members_have_the_kee
     holder.goes_to = None
     stage.crash(1)
     stage.takes_over(waiter, held)
+
+
+@fails_with(reverted(Replies.reply_when_stable, "self._host.ask_receipts()", "pass"))
+def test_the_reply_to_a_keep_does_not_wait_for_a_rotation_of_the_token():
+    stage = KeepStage()
+    _, held = stage.holder(keep=None)
+    stage.until(lambda: stage.kept(1))
+    assert not held.kept
+    stage.cluster.network.drop = lambda src, dst, frame: frame[TYPE_AT] == FrameType.TOKEN
+    stage.cluster.advance(LEASE_S / 10)
+    assert held.kept

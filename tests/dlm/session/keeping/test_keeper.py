@@ -64,3 +64,33 @@ def test_an_exiting_program_gives_up_the_keep_time_before_the_table_does():
     stage.until(lambda: not stage.kept())
     holder.cut_off()
     stage.takes_over(stage.waiter(), held)
+
+
+@fails_with(reverted(Keeper.keep_now, "not session.root.keep_us", "False"))
+def test_keep_true_costs_no_request_in_a_cluster_without_a_keep_time(monkeypatch):
+    stage = KeepStage(keep_s=0)
+    service, verbs = stage.locks.lockers[1], []
+    request = service.request
+
+    def record(session, rid, verb, *rest):
+        verbs.append(verb)
+        request(session, rid, verb, *rest)
+
+    monkeypatch.setattr(service, "request", record)
+    stage.holder(keep=True)
+    assert "lock" in verbs
+    assert "keep" not in verbs
+
+
+@fails_with(reverted(Keeper._poll, "self.after_look()", "pass"))
+def test_the_hook_sees_the_end_of_the_keep_time_before_the_table_does():
+    """M11. ``dlm run`` uses the hook to tell its guard process until when the command may run."""
+    stage = KeepStage()
+    holder, held = stage.holder(remote=False, keep=None)
+    stage.stop(1)
+    seen = []
+    holder.client.connection.keeper.after_look = lambda: seen.append((held.kept, len(stage.kept())))
+    stage.start(1)
+    stage.until(lambda: not stage.kept())
+    assert (False, 1) in seen
+    assert held.valid

@@ -155,3 +155,20 @@ def test_the_keeper_does_a_bounded_amount_of_work_for_each_lock(monkeypatch):
 
     assert stage.call(program, take_and_release) is None
     assert count < len(advanced) < 30 * count
+
+
+@fails_with(reverted(Keeps.keep, "new.answered(None)", "pass"))
+def test_an_interrupt_before_the_request_to_keep_wakes_a_second_thread_that_waits_for_it(monkeypatch):
+    stage = KeepStage()
+    holder, held = stage.holder(keep=None)
+    keeps, note = holder.client.connection.keeper.keeps, held._session.registered[held.serial]
+    awaited = []
+
+    def switch_threads_then_interrupt(*_):
+        awaited.append(keeps.keep(note))
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
+        patch.setattr(type(held), "begin_keeping", switch_threads_then_interrupt)
+        keeps.keep(note)
+    assert [reply.done() for reply in awaited] == [True]
