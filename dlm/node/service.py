@@ -118,7 +118,7 @@ class DlmService(LockNode, Service):
         return summary.encode()
 
     def asides(self, attempts: Sequence[View] = ()) -> dict[int, bytes]:
-        """This node's lease, and what it can do, for the same entry. Older releases pass over them."""
+        """Report this node's lease and keep time, and the two feature keys that release 0.3.0 looks for."""
         remote = report(self.replica.lease, self.replica.now) if "remote" in self.config.sections else {}
         lease = self.replica.lease.report(attempts, self.replica.now).encode()
         keep = self.replica.keep.report(attempts, self.replica.now)

@@ -149,8 +149,8 @@ class ReplicatedDict:
             ``True`` if the key had the expected value and was updated, otherwise ``False``.
 
         Raises:
-            OutdatedMember: The two values together exceed 1 MiB, and a member's library is too old to support a
-                comparison of that size.
+            OutdatedMember: The two values together exceed 1 MiB, and another member has not reported its
+                version, for example because its process is stalled.
         """
         if len(write := change_if(key, expected, value)) <= MAX_WRITE:
             return bool(self._replica.write(write, timeout))

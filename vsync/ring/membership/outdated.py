@@ -2,7 +2,7 @@
 
 That happens if the wall clock was ahead at an earlier start, and no state directory has kept the number. The others
 take its frames for those of a dead process. So they tell it by a JOIN that holds the remembered incarnation for
-failed, and it takes a higher one. ``Core`` decides whether it may.
+failed, and it takes a higher one. ``vsync.core.incarnations`` decides whether it may.
 """
 
 from __future__ import annotations
