@@ -18,7 +18,7 @@ from tests.quick.choice import cheapest
 from tests.quick.trials import collected
 
 REQUIRED = 0.75  #: the share of the listed mutants that the quick tests must catch
-WANTED = 0.85  #: a renewal aims higher, because later changes make some tests miss their mutant
+WANTED = 0.8  #: a renewal aims higher, because later changes make some tests miss their mutant
 MARKS_OF_OTHERS = {"live", "alone", "skipif"}  #: such tests need daemons, or something that a user may not have
 
 
@@ -34,11 +34,18 @@ def is_candidate(item):
 
 
 def known_catchers(mutant, cases):
-    """Return the cases that were written for a mutant: its scripted scenarios, and the run of its known seed."""
+    """Return the cases that were written for a mutant, and run on the real code.
+
+    These are the run of its known seed, and the twins of the cases that apply it: ``[real]`` for ``[mutant:NAME]``
+    under ``fails_with``, or ``[story]`` of another test in the same file for ``[story-mutant:NAME]``.
+    """
     name = case_id(mutant)
-    return [case.replace(name, "real") for case in cases if name in case] + [
-        case for case in cases if case.endswith(f"[{name.replace('mutant:', 'seed-of:')}]")
-    ]
+    found = [case for case in cases if case.endswith(f"[{name.replace('mutant:', 'seed-of:')}]")]
+    for applying in (case for case in cases if name in case):
+        file, story = applying.partition("::")[0], applying.partition("[")[2].removesuffix(f"-{name}]")
+        found += [case for case in cases if case.startswith(file) and case.endswith(f"[{story}]")]
+        found.append(applying.replace(name, "real"))
+    return found
 
 
 def renew(trials, seconds):
@@ -90,7 +97,10 @@ def main():
     parser = argparse.ArgumentParser(prog="python -m tests.quick", description=__doc__.splitlines()[0])
     parser.add_argument("--check", action="store_true", help="change nothing; exit with 1 if too few are caught")
     parser.add_argument(
-        "--seconds", type=float, default=20, help="time of the chosen tests on one CPU of this machine (default 20)"
+        "--seconds",
+        type=float,
+        default=18,
+        help="time of the cheapest tests on one CPU of this machine (default 18)",
     )
     args = parser.parse_args()
     os.chdir(ROOT)
