@@ -24,6 +24,8 @@ _log = logging.getLogger("dlm")
 class LoopDriver:
     """A ``Driver`` that suspends the calling task. It belongs to the running event loop."""
 
+    blocks = False
+
     def __init__(self) -> None:
         self.later: Callable[[Any], object] = self._later
         self._loop = asyncio.get_running_loop()

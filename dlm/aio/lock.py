@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable
+from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE
+from types import FrameType
 from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeVar, overload
 
 from dlm.aio.cancel import CancelOnLost, raise_loss
@@ -15,6 +18,7 @@ from dlm.recipes.reentrant import ReentrantBase
 from dlm.session.blocks import Entry, pop_entry
 from dlm.session.deadline import Timeout
 from dlm.session.flows import Claims, async_call
+from dlm.session.owners.callers import Caller
 
 __all__ = ["AsyncBlock", "AsyncLock", "AsyncLockAll", "AsyncReentrantLock"]
 
@@ -51,7 +55,7 @@ class AsyncBlock(ABC, Generic[T]):
             guard = CancelOnLost(value) if self._cancels and isinstance(value, AsyncHandle) else None
             if guard is not None:
                 guard.start()
-            entry.value, entry.who = (value, guard), asyncio.current_task()
+            entry.value, entry.caller, entry.frame = (value, guard), Caller(), _awaiting_frame()
             vars(self).setdefault("_entries", []).append(entry)
             return value
         except BaseException:
@@ -59,8 +63,7 @@ class AsyncBlock(ABC, Generic[T]):
             raise
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        entries = vars(self)["_entries"]
-        entry = pop_entry(entries, _exiting_task(entries))
+        entry = pop_entry(self, _awaiting_frame())
         _, guard = entry.value
         try:
             lost, ours = guard.stop(error) if guard else (None, False)
@@ -71,14 +74,10 @@ class AsyncBlock(ABC, Generic[T]):
         raise_loss(lost, ours, error)
 
 
-def _exiting_task(entries: list[Entry]) -> object:
-    """Return the task whose block ends: the caller if it is in one, else the last to enter in the caller's loop."""
-    loop = asyncio._get_running_loop()
-    caller = loop and asyncio.current_task()
-    tasks = [entry.who for entry in entries[:]]
-    if caller in tasks:
-        return caller
-    return next((task for task in tasks[::-1] if isinstance(task, asyncio.Task) and task.get_loop() is loop), None)
+def _awaiting_frame() -> FrameType | None:
+    """Return the frame that awaits the calling method. For ``async with``, it is the same at both ends."""
+    frame = sys._getframe(2)
+    return frame if frame.f_code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR) else None
 
 
 class AsyncLockObject(LockObject[A], AsyncBlock[A]):
@@ -100,6 +99,7 @@ class AsyncLockObject(LockObject[A], AsyncBlock[A]):
 
         Raises:
             ~dlm.NotHeld: There is no matching call of ``acquire()``.
+            ~dlm.InvalidRequest: This task has not acquired the lock, and several others have.
             ~dlm.LockLost: The lock was lost or suspended.
         """
         if (held := self._due()) is not None:

@@ -8,10 +8,9 @@ import logging
 import sys
 import traceback
 import warnings
-import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from types import EllipsisType, FrameType
+from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, TypeVar, overload
 
 from dlm.errors import LockTimeout, NoQuorum, NotHeld
@@ -24,7 +23,8 @@ from dlm.session.flows import Claims, Flow, Owner, blocking_call, run
 from dlm.session.janitor import Note
 from dlm.session.keeping.kept import Keep, checked_keep
 from dlm.session.lock_client import LockClient
-from dlm.session.owners.generators import running_generator
+from dlm.session.owners.callers import Caller, only_acquisition, own_acquisition
+from dlm.session.owners.surroundings import is_of_dlm, running_task
 from dlm.session.requests import WhenNoQuorum
 from dlm.types.locks import Holder, Mode
 from dlm.types.names import name_bytes, name_text
@@ -79,11 +79,11 @@ class _Acquired(Note):
 
     held: Any = None
     claims: Claims
-    owner: weakref.ref[Owner]
-    generator: FrameType | None  #: the one that has called ``acquire``, if a thread pool may be running it
+    caller: Caller
+    is_handed_over = False  #: its task consists of ``acquire`` alone, so another task awaits the handle
 
     def sweep(self) -> None:
-        if self.held is not None and not self.held.released and not self.held.loss_now():
+        if self.held is not None and not (self.is_handed_over or self.held.released or self.held.loss_now()):
             _log.warning("%r stays held: its thread or task finished without release(); use `with`", self.held)
 
 
@@ -146,10 +146,7 @@ class LockObject(ABC, Generic[T]):
         if held is not None:
             self._unreleased()
             note = _Acquired(owner.thread(), driver.later)
-            note.claims, note.owner = claims, weakref.ref(owner)
-            note.generator = running_generator() if owner.tracks_locks else None
-            if (outer := self._acquired.get(id(held))) is not None:  # a reentrant lock
-                note.generator = outer.generator or note.generator
+            note.claims, note.caller, note.is_handed_over = claims, Caller(owner), _is_whole_task()
             note.held, owner.failed = held, None
             self._acquired[id(held)] = note
         return held
@@ -160,26 +157,34 @@ class LockObject(ABC, Generic[T]):
                 self._acquired.pop(key, None)
         return list(self._acquired.values())
 
-    @staticmethod
-    def _of_this_generator(notes: list[_Acquired]) -> list[_Acquired]:
-        """Return what the calling generator has acquired, in any thread."""
-        return [note for note in notes if note.generator is not None and note.generator is running_generator()]
-
     def _due(self) -> Any:
-        """Return the handle to release: the caller's last one, else that of another, as ``threading.Lock`` does.
-
-        Not so after the caller's own ``acquire`` has failed: its ``finally`` must not free the lock of another.
-        """
+        """Return the handle to release: the caller's own, or else the only one, as ``threading.Lock`` allows."""
         driver = self._client.connection.driver()
         owner, notes = driver.owner(), self._unreleased()
-        own = owner.acts_for()
-        due = self._of_this_generator(notes) or [note for note in notes if note.owner() in own]
-        if not due and owner.failed is not self:
-            of_this_loop = [note for note in notes if note.held._session.driver is driver]
-            due = [note for note in notes if note() is owner.thread()] or of_this_loop or notes
-        if not due:
+        caller = Caller(owner)
+        if (due := own_acquisition(caller, notes)) is None:
+            notes = [note for note in notes if caller.continues(note.caller) or not self._has_failed(owner, note)]
+            notes = [note for note in notes if note.held._session.driver is driver] or notes  # of this event loop
+            # Ending a lost lock harms nobody, and raises ``LockLost``. The valid one then remains for its holder.
+            lost = [note for note in notes if note.held.loss_now() not in (None, "lease")]
+            due = lost[0] if lost else only_acquisition(caller, notes, self)
+        if due is None:
             raise NotHeld(f"{self!r} is not held by this thread or task: release() needs an acquire()")
-        return due[-1].held
+        return due.held
+
+    def _has_failed(self, owner: Owner, other: _Acquired) -> bool:
+        """True if the caller's last ``acquire`` has failed. Its ``finally`` must not free the other's lock.
+
+        ``acquire`` and ``release`` may be two jobs of a pool, so a failure of any job in this thread counts. But
+        not if the other is a job too: this call may be the only ``release`` that it will ever get.
+        """
+        return owner.failed is self or (other.caller.job is None and owner.thread().failed is self)
+
+
+def _is_whole_task() -> bool:
+    """True if this call is all that its task does, as under ``asyncio.wait_for`` in Python 3.11."""
+    task = running_task()
+    return hasattr(task, "get_coro") and is_of_dlm(getattr(task.get_coro(), "cr_frame", None))
 
 
 class NamedLock(LockObject[T]):
@@ -241,8 +246,12 @@ class BlockingLock(LockObject[T], Block[T]):
     def release(self) -> None:
         """Release a lock that was acquired with this object's ``acquire`` method.
 
+        This releases the caller's own lock. A caller that has none releases that of another thread, provided that
+        there is only one. To pass a lock between threads, prefer the handle's :meth:`~dlm.Held.release`.
+
         Raises:
             NotHeld: There is no matching ``acquire``.
+            InvalidRequest: The caller has not acquired the lock, and several others have.
             LockLost: The lock may have been lost before it was released.
         """
         self._due().release()

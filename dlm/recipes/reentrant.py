@@ -1,4 +1,4 @@
-"""Reentrant locks: the owner that holds one can take it again, and releases it with the last exit.
+"""Reentrant locks: the caller that holds one can take it again, and releases it with the last exit.
 
 That counts for all objects of one client. All uses share one grant, and so one fencing token.
 """
@@ -6,6 +6,7 @@ That counts for all objects of one client. All uses share one grant, and so one 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from weakref import ref
 
 from dlm.errors import InvalidRequest, NotHeld
 from dlm.modes import COMPATIBLE
@@ -15,23 +16,32 @@ from dlm.session.deadline import Timeout
 from dlm.session.flows import Claims, Owner, blocking
 from dlm.session.handle import H, LockHandle
 from dlm.session.held import Held
+from dlm.session.owners.callers import Caller, only_acquisition, own_acquisition
 from dlm.types.locks import Mode
 from dlm.types.names import name_text
 
 __all__ = ["ReentrantBase", "ReentrantLock"]
 
 
+_Key = tuple[str, bytes]  #: the lockspace and the name
+
+
 class _Hold:
-    """One grant with its uses, listed in the ``holds`` of its owner. The lock ends with the last use."""
+    """One grant with its uses, listed in the ``holds`` of its owner. The lock ends with the last use.
 
-    def __init__(self, held: LockHandle, holds: dict[tuple[str, bytes], _Hold], key: tuple[str, bytes]) -> None:
+    An owner has several holds of one name if unrelated callers share the owner and their modes are compatible.
+    """
+
+    def __init__(self, held: LockHandle, owner: Owner, key: _Key) -> None:
         self.held = held
+        self.owner = ref(owner)
         self.uses: dict[_Use, None] = {}
-        self._holds, self._key = holds, key
+        self._holds, self._key = owner.holds, key
 
-    def acquired(self) -> list[_Use]:
-        """Return the uses that belong to no ``with`` block."""
-        return [use for use in self.uses.copy() if not use.in_block]
+    def admits(self, caller: Caller) -> bool:
+        """True if the caller continues every use. So two tasks under one holder do not both get in."""
+        verdicts = [caller.continues(use.caller) for use in self.uses.copy()]
+        return bool(verdicts) and all(verdicts)
 
     def undo(self, use: _Use) -> bool:
         """Remove a use, and return ``True`` if none is left. This is one step, because any thread may call it."""
@@ -39,7 +49,12 @@ class _Hold:
             del self.uses[use]
         if self.uses:
             return False
-        if self._key in self._holds and self._holds[self._key] is self:
+        listed = self._holds.get(self._key, ())
+        if (
+            not [hold for hold in listed if hold.uses]
+            and self._key in self._holds
+            and self._holds[self._key] is listed
+        ):
             del self._holds[self._key]
         return True
 
@@ -47,9 +62,10 @@ class _Hold:
 class _Use:
     """One ``acquire`` or ``with``."""
 
-    def __init__(self, hold: _Hold, in_block: bool) -> None:
+    def __init__(self, hold: _Hold, in_block: bool, caller: Caller) -> None:
         self.hold = hold
         self.in_block = in_block
+        self.caller = caller
 
     def end(self) -> LockHandle | None:
         """Undo it. Return the handle if it was the last use."""
@@ -66,37 +82,43 @@ class ReentrantBase(NamedLock[H]):
     @property
     def count(self) -> int:
         """How many times the calling thread or task has acquired the lock without releasing it."""
-        hold = self._hold_of(self._owner().acts_for())
+        owner = self._owner()
+        hold = self._hold_for(owner, Caller(owner))
         return len(hold.uses) if hold else 0
 
     @property
-    def _key(self) -> tuple[str, bytes]:
+    def _key(self) -> _Key:
         return self._client.space_name, self.name
 
     def _owner(self) -> Owner:
         return self._client.connection.driver().owner()
 
-    def _hold_of(self, owners: Iterable[Owner]) -> _Hold | None:
-        for owner in owners:
-            hold: _Hold | None = owner.holds.get(self._key)
-            if hold is not None and hold.uses:
-                return hold
-        return None
+    def _holds_of(self, owners: Iterable[Owner]) -> list[_Hold]:
+        return [hold for owner in owners for hold in owner.holds.get(self._key, ()) if hold.uses]
+
+    def _hold_for(self, owner: Owner, caller: Caller) -> _Hold | None:
+        """Return the hold that the caller may re-enter."""
+        admitting = [hold for hold in self._holds_of(owner.acts_for()) if hold.admits(caller)]
+        return admitting[0] if admitting else None
 
     async def _take(self, claims: Claims, timeout: Timeout) -> H:
-        if hold := self._hold_of(self._owner().acts_for()):
-            use = _Use(hold, claims.in_block)
+        owner = self._owner()
+        caller = Caller(owner)
+        if hold := self._hold_for(owner, caller):
+            caller.owner = hold.owner  # a nested context has no lock of its own, so its owner is soon discarded
+            use = _Use(hold, claims.in_block, caller)
             if hold.uses:  # tested and extended in one step, because another thread may end the last block
                 claims[:], hold.uses[use] = [use], None
                 self._check_reentry(hold.held)
                 return hold.held  # type: ignore[return-value]
         held = await super()._take(claims, timeout)
-        holds = self._owner().holds
-        hold = _Hold(held, holds, self._key)
-        use = _Use(hold, claims.in_block)
+        owner = self._owner()  # a new connection has new owners
+        hold = _Hold(held, owner, self._key)
+        caller.owner = hold.owner
+        use = _Use(hold, claims.in_block, caller)
         claims[:] = [use]
         hold.uses[use] = None
-        holds[self._key] = hold
+        owner.holds[self._key] = (*self._holds_of([owner]), hold)
         return held
 
     def _check_reentry(self, held: LockHandle) -> None:
@@ -106,23 +128,26 @@ class ReentrantBase(NamedLock[H]):
             raise InvalidRequest(f"{text} {self.mode.name}: convert it")
 
     def _use_to_release(self) -> _Use:
-        """Return the use that ``release`` undoes. That is never the block of another owner."""
-        for note in self._of_this_generator(self._unreleased()):
-            if uses := _use_in(note.claims).hold.acquired():
-                return uses[-1]
+        """Return the use that ``release`` undoes. That is never the block of another caller.
+
+        As with ``threading.RLock``, no other thread or task may release it, unless the holder's task has finished.
+        """
         owner = self._owner()
-        if own := self._own_uses():
-            return own[-1]
-        if owner.failed is not self:  # the thread may have acquired it in another context
-            for neighbour in owner.neighbours():
-                if (hold := self._hold_of([neighbour])) and (uses := hold.acquired()):
-                    return uses[-1]
+        caller, nearby = Caller(owner), self._holds_of(owner.neighbours())
+        distant = [_use_in(note.claims).hold for note in self._unreleased() if note.claims]
+        uses = [use for hold in dict.fromkeys(nearby + distant) for use in hold.uses.copy() if not use.in_block]
+        if use := own_acquisition(caller, uses) or self._own_use(owner, caller):
+            return use
+        left = [use for use in uses if use.hold in nearby or use.caller.is_finished_task()]
+        if owner.failed is not self and (use := only_acquisition(caller, left, self, lambda use: use.hold)):
+            return use
         raise self._not_held()
 
-    def _own_uses(self) -> list[_Use]:
-        """Return the caller's uses by ``acquire``, or else its blocks."""
-        hold = self._hold_of(self._owner().acts_for())
-        return (hold.acquired() or list(hold.uses)) if hold else []
+    def _own_use(self, owner: Owner, caller: Caller) -> _Use | None:
+        """Return the caller's last use by ``acquire``, or else its last block."""
+        hold = self._hold_for(owner, caller)
+        uses = list(hold.uses) if hold else []
+        return ([use for use in uses if not use.in_block] or uses)[-1] if uses else None
 
     def _not_held(self) -> NotHeld:
         return NotHeld(f"lock {name_text(self.name)!r} is not held by this thread or task", name=self.name)
@@ -137,9 +162,10 @@ class ReentrantBase(NamedLock[H]):
         if use.hold.held._session.foreign:
             return use.hold.held  # type: ignore[return-value]
         if use not in use.hold.uses:  # the body has called ``release``, and perhaps ``acquire`` after it
-            if not (own := self._own_uses()):
+            owner = self._owner()
+            if (own := self._own_use(owner, Caller(owner))) is None:
                 raise self._not_held()
-            use = entry[0] = own[-1]
+            use = entry[0] = own
         return use.end()  # type: ignore[return-value]
 
 
@@ -147,8 +173,8 @@ class ReentrantLock(ReentrantBase[Held], BlockingLock[Held]):
     """A lock that its owner can acquire repeatedly, returned by :meth:`dlm.Client.lock` with ``reentrant=True``.
 
     Each ``acquire`` must be matched by a :meth:`~dlm.ReentrantLock.release` in the same thread or generator. A
-    ``with`` block may exit in any thread. Two requests that run on the same thread of a pool count as different
-    owners, provided that the pool runs each in its own context.
+    ``with`` block may exit in any thread. Only the holder itself, and code that it calls and waits for, can acquire
+    the lock again. Other tasks, greenlets and jobs of a pool cannot, even if they run in the same thread.
 
     Nested acquisitions all return the same handle. Do not release that handle directly. A nested acquisition raises
     :exc:`~dlm.LockLost` if the lock has been lost, and :exc:`~dlm.InvalidRequest` if the held mode does not include

@@ -14,9 +14,10 @@ from functools import partial
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from dlm.errors import NotHeld
 from dlm.session.flows import Claims, Owner
 from dlm.session.janitor import Note, janitor
-from dlm.session.owners.generators import running_generator
+from dlm.session.owners.callers import Caller, only_acquisition, own_acquisition
 
 __all__ = ["Block", "Entry", "enclosing_owners", "pop_entry", "sweep_blocks"]
 
@@ -24,23 +25,31 @@ T = TypeVar("T")
 
 
 class Entry(Claims):
-    """One pass through a block: its claims, what it has entered, and which thread or task is in it."""
+    """One pass through a block: its claims, and what it has entered."""
 
     in_block = True
     value: Any = None
-    who: object = None
-    generator: FrameType | None = None  #: the one that has called ``__enter__`` without ``with``
+    caller: Caller  #: who has entered; not set by a synchronous ``with``, which knows its entry
+    frame: FrameType | None = None  #: the coroutine that has awaited ``__aenter__``
 
     def __eq__(self, other: object) -> bool:
         return self is other
 
 
-def pop_entry(entries: list[Entry], who: object, generator: FrameType | None = None) -> Entry:
-    """Remove and return the last entry of ``generator``, else of ``who``, else of all: anybody may exit."""
-    of_generator = [entry for entry in entries[:] if entry.generator is generator] if generator else []
-    entry = (of_generator or [entry for entry in entries[:] if entry.who == who] or entries)[-1]
-    entries.remove(entry)
-    return entry
+def pop_entry(block: object, frame: FrameType | None = None) -> Entry:
+    """Remove and return the pass through ``block`` that the caller ends. ``frame`` is that of ``async with``."""
+    entries: list[Entry] = vars(block).get("_entries", [])
+    if frame is not None:
+        for entry in entries[::-1]:
+            if entry.frame is frame:
+                entries.remove(entry)
+                return entry
+    caller, candidates = Caller(), entries[:]
+    found = own_acquisition(caller, candidates)
+    if found is None and (found := only_acquisition(caller, candidates, block)) is None:
+        raise NotHeld(f"{block!r} was not entered, or has been exited already")
+    entries.remove(found)
+    return found
 
 
 class _ExitNote(Note):
@@ -126,7 +135,7 @@ class Block(ABC, Generic[T]):
                 value = entry.value = self._enter(entry)
             else:  # the program, or ``ExitStack``, calls the two methods itself
                 value = entry.value = self._enter(entry)
-                entry.who, entry.generator = threading.get_ident(), running_generator()
+                entry.caller = Caller()
                 vars(self).setdefault("_entries", []).append(entry)
             return value
         except BaseException:
@@ -149,7 +158,7 @@ class Block(ABC, Generic[T]):
             note.open.discard(note)  # the note ends before the sentinel, so the janitor sleeps on
 
     def _exit_by_hand(self, kind: object, error: BaseException | None, trace: object) -> None:
-        entry = pop_entry(vars(self).get("_entries", []), threading.get_ident(), running_generator())
+        entry = pop_entry(self)
         try:
             self._exit_entry(entry, error)
         except BaseException:

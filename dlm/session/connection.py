@@ -9,10 +9,12 @@ A remote client also opens one to leave a node that gives no locks, if that cost
 from __future__ import annotations
 
 import contextlib
+import functools
 import itertools
 import logging
 import os
 import random
+import sys
 import threading
 import weakref
 from collections.abc import Callable
@@ -51,6 +53,14 @@ CROWD = 10  #: callers that pause together; more than that pause longer, in prop
 LASTING = 5  #: attempts that fail for the same cause, before the log names it
 
 _log = logging.getLogger("dlm")
+
+
+@functools.cache
+def _warn_without_gil() -> None:
+    """Warn once. Threads share the state of a session without a mutex, which is safe only with the GIL."""
+    _log.warning(
+        "Python is running without the GIL, so dlm cannot guarantee exclusion between threads; set PYTHON_GIL=1"
+    )
 
 
 class _UsualPatience(int):
@@ -101,6 +111,8 @@ class Connection:
     ) -> None:
         if dropped not in ("keep", "release"):
             raise ConfigError(f"dropped must be 'keep' or 'release', not {dropped!r}")
+        if not getattr(sys, "_is_gil_enabled", lambda: True)():
+            _warn_without_gil()
         self.patience = checked_timeout(patience)
         self.waits_for_restart = patience is USUAL_PATIENCE
         self.reconnect = reconnect

@@ -56,13 +56,13 @@ class Owner:
 
     def __init__(self, number: int) -> None:
         self.number = number
-        self.holds: dict[tuple[str, bytes], Any] = {}  #: its reentrant locks, by lockspace and name
+        self.holds: dict[tuple[str, bytes], Sequence[Any]] = {}  #: its reentrant locks, by lockspace and name
 
     def track(self, claims: Claims, held: Any) -> None:
         """Note that it requests this lock, or enters a block for it."""
 
-    def thread(self) -> object:
-        """Return an object that exists as long as its thread or task."""
+    def thread(self) -> Any:
+        """Return an object that exists as long as its thread or task, and has a ``failed`` for all its owners."""
         return self
 
     def acts_for(self) -> Sequence[Owner]:
@@ -79,6 +79,7 @@ class Driver(Protocol):
 
     #: Calls a function soon, one after the other. For threads it is written in C, so no interrupt strikes in it.
     later: Callable[[Any], object]
+    blocks: bool  #: a flow that waits blocks its thread
 
     async def wait(self, ready: Callable[[], object], timeout: float | None, *signals: Signal) -> bool:
         """Wait until ``ready()``, which is checked after each signal. Return ``False`` after ``timeout`` s."""

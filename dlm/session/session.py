@@ -208,7 +208,7 @@ class Session:
             probe = self.probe()
             if not await self.driver.wait(probe.done, TRY_PATIENCE_S - GRACE_S, probe) and not reply.settled:
                 raise NotConnected(replies.SILENT)
-        return replies.result(reply, name)
+        return replies.result(reply, name, blocks=self.driver.blocks)
 
     async def outcome(self, reply: Reply, name: bytes, deadline: Deadline) -> Any:
         """As ``answer``, for a request whose time-out the node counts. Raises ``LockTimeout`` if it does not."""
@@ -219,7 +219,7 @@ class Session:
                 raise replies.no_daemon(name, deadline.timeout, replies.SILENT)
             if not await wait(reply.done, TRY_PATIENCE_S - 2 * GRACE_S if trying else 0, reply):
                 raise replies.explained(replies.too_late(name, deadline.timeout), probe)
-        return replies.result(reply, name, deadline.timeout)
+        return replies.result(reply, name, deadline.timeout, self.driver.blocks)
 
     def probe(self) -> Reply:
         """Ask why the node defers replies. A daemon that runs answers that at once."""

@@ -13,6 +13,7 @@ from dlm.session.blocks import sweep_blocks
 from dlm.session.flows import CANCEL_SCOPE, Flow, Owner, run
 from dlm.session.janitor import janitor
 from dlm.session.owners.contexts import ThreadOwners
+from dlm.session.owners.surroundings import spawned_greenlet
 from vsync.ipc.reply import Signal, ring, wait_until
 
 __all__ = ["ThreadDriver"]
@@ -21,12 +22,15 @@ __all__ = ["ThreadDriver"]
 class ThreadDriver:
     """A ``Driver`` that blocks the calling thread."""
 
+    blocks = True
+
     def __init__(self) -> None:
         janitor.start()
         self.later = janitor.later
         self._pid = os.getpid()
         self._numbers = itertools.count(1)
         self._thread = threading.local()
+        self._patched: threading.local | None = None
 
     async def wait(self, ready: Callable[[], object], timeout: float | None, *signals: Signal) -> bool:
         if (scope := CANCEL_SCOPE.get()) is not None:
@@ -34,11 +38,20 @@ class ThreadDriver:
         return wait_until(ready, timeout, *signals)
 
     def owner(self) -> Owner:
-        known: Owner | ThreadOwners | None = getattr(self._thread, "owners", None)
+        local = self._thread if threading.local is type(self._thread) else self._local_after_patch()
+        known: Owner | ThreadOwners | None = getattr(local, "owners", None)
         if known is None:
             is_main = threading.get_ident() == threading.main_thread().ident  # it belongs to no pool
-            known = self._thread.owners = Owner(next(self._numbers)) if is_main else ThreadOwners(self._numbers)
+            known = local.owners = Owner(next(self._numbers)) if is_main else ThreadOwners(self._numbers)
         return known if type(known) is Owner else known.current()  # type: ignore[union-attr]
+
+    def _local_after_patch(self) -> threading.local:
+        """gevent or eventlet has patched ``threading`` since the client connected, so greenlets are threads now."""
+        if spawned_greenlet() is None:
+            return self._thread  # it may have locks from before the patch
+        if self._patched is None:
+            self._patched = threading.local()
+        return self._patched
 
     def usable(self) -> bool:
         if os.getpid() != self._pid:  # after ``os.fork`` the client has a new driver

@@ -11,6 +11,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
 from dlm.errors import InvalidRequest
+from dlm.session.owners.surroundings import running_loop
 
 if TYPE_CHECKING:
     from typing import Self
@@ -26,7 +27,7 @@ _inside: ContextVar[tuple[Transaction, ...]] = ContextVar("dlm-transactions", de
 def current_xid(connection: object) -> int:
     """Return the innermost transaction that this thread or task is in with that connection; 0 if there is none."""
     for transaction in _inside.get()[::-1]:
-        if transaction._connection is connection and not transaction._ended_elsewhere:
+        if transaction._connection is connection and transaction._applies():
             return transaction.xid
     return 0
 
@@ -37,7 +38,7 @@ def in_transaction() -> bool:
 
 
 def _open_transactions() -> list[Transaction]:
-    return [transaction for transaction in _inside.get() if not transaction._ended_elsewhere]
+    return [transaction for transaction in _inside.get() if transaction._applies()]
 
 
 def checked_xid(xid: int) -> int:
@@ -54,7 +55,8 @@ class Transaction:
     belong to the transaction ID ``xid``. Other threads and processes, on any node, can join with
     ``client.transaction(xid)``. If transactions are nested, the innermost applies.
 
-    Leaving the block does not release any locks. Entering the same object twice raises ``RuntimeError``.
+    Tasks that are started in the block stay in the transaction until they finish. For other threads, it ends with
+    the block. Leaving the block does not release any locks. Entering the same object twice raises ``RuntimeError``.
     """
 
     def __init__(self, connection: object, xid: int | None = None) -> None:
@@ -64,7 +66,8 @@ class Transaction:
         if not self.xid:
             raise InvalidRequest("a transaction needs an id other than 0")
         self._entered = False
-        self._ended_elsewhere = False  #: its block has ended, but the context in which it began still lists it
+        self._has_ended = False
+        self._loop: object = None  #: after the end, the event loop whose tasks stay in the transaction
 
     def __enter__(self) -> Self:
         if self._entered:
@@ -75,9 +78,17 @@ class Transaction:
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         inside = _inside.get()
-        self._ended_elsewhere = self not in inside
+        # If the block began in another context, that still lists the transaction, and must not stay in it.
+        self._loop, self._has_ended = running_loop() if self in inside else None, True
         # Generators may end their blocks in another order: remove this one, wherever it is.
         _inside.set(tuple(transaction for transaction in inside if transaction is not self))
+
+    def _applies(self) -> bool:
+        """True if a caller whose context lists this transaction is in it.
+
+        A pool thread can inherit the context of the block that has started it, and later runs unrelated jobs.
+        """
+        return not self._has_ended or (self._loop is not None and self._loop is running_loop())
 
     def __repr__(self) -> str:
         return f"<dlm.Transaction {self.xid:#x}>"

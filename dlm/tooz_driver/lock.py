@@ -14,7 +14,7 @@ from dlm.errors import LockLost, NotConnected
 from dlm.session.connection import RETRY_S
 from dlm.session.deadline import Deadline
 from dlm.session.held import Held
-from dlm.session.owners.generators import running_generator
+from dlm.session.owners.surroundings import running_generator
 from dlm.tooz_driver.backend import Backend, log, translated
 from dlm.tooz_driver.hub import Hub, at_hub, caller
 from dlm.tooz_driver.layout import lock_name

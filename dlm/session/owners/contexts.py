@@ -1,7 +1,8 @@
 """The owners in a thread that may belong to a pool: one for each ``contextvars`` context that runs there.
 
 An owner is *busy* while it has a lock or a request. The caller *acts for* its own owner and for the busy owners
-that it continues. It may re-enter their locks, and deadlock detection knows it by their number.
+that cannot run until it returns. Deadlock detection knows it by their number. Re-entering their locks also needs
+the rule in ``callers.py``.
 ``docs/design/clients.md`` gives the reasons.
 
 Only the thread itself uses these objects, so they need no mutex. A context refers to them weakly, because it may
@@ -17,7 +18,15 @@ from weakref import ref
 
 from dlm.session.blocks import enclosing_owners
 from dlm.session.flows import Claims, Owner
-from dlm.session.owners.callers import in_event_loop, in_plain_pool, is_initial_context
+from dlm.session.owners.surroundings import (
+    context_of,
+    entered_contexts,
+    in_event_loop,
+    in_plain_pool,
+    is_initial_context,
+    is_of_asgiref,
+    running_job,
+)
 
 if TYPE_CHECKING:
     from dlm.session.handle import LockHandle
@@ -49,7 +58,8 @@ class _ContextOwner(Owner):
         self.in_event_loop = False
         self._thread = ref(thread)
         self._token = _probe.set(None)
-        self.is_initial = is_initial_context(self._token)
+        self.context = context_of(self._token)
+        self.is_initial = is_initial_context(self.context)
         self._locks: list[tuple[ref[LockHandle], Mapping[int, Registration], int]] = []
         self._compact_at = 16
 
@@ -93,16 +103,16 @@ class _ContextOwner(Owner):
         in_pool = self.thread().in_plain_pool
         if not owners or (self.is_initial and not in_pool):
             return list(owners)
-        inherited, enclosing = _periods.get(), enclosing_owners()
-        called_by_initial = not in_pool or in_event_loop()
-        return [
-            owner
-            for owner in owners
-            if owner.in_event_loop
-            or ref(owner.period) in inherited
-            or owner in enclosing
-            or (owner.is_initial and called_by_initial)
-        ]
+        waiting = set(map(id, entered_contexts(self.context)))  # contexts with equal variables compare equal
+        inherited, enclosing, by_asgiref = _periods.get(), enclosing_owners(), is_of_asgiref(running_job())
+
+        def is_continued(owner: _ContextOwner) -> bool:
+            has_its_copy = ref(owner.period) in inherited
+            if owner.is_initial:  # all jobs of the thread are called from this context, so that shows nothing
+                return not in_pool or in_event_loop() or has_its_copy
+            return id(owner.context) in waiting or (has_its_copy and by_asgiref)
+
+        return [owner for owner in owners if owner.in_event_loop or owner in enclosing or is_continued(owner)]
 
     def neighbours(self) -> Sequence[_ContextOwner]:
         return self.thread().owners
@@ -115,6 +125,7 @@ class _ContextOwner(Owner):
     def failed(self, lock: object) -> None:
         others = [(thread, failed) for thread, failed in _failures.get() if thread() and thread != self._thread]
         _failures.set(others if lock is None else [*others, (self._thread, lock)])
+        self.thread().failed = lock
 
 
 class ThreadOwners:
@@ -122,6 +133,7 @@ class ThreadOwners:
 
     def __init__(self, numbers: Iterator[int]) -> None:
         self._numbers = numbers
+        self.failed: object = None  #: ``Owner.failed`` of the latest caller that has called ``acquire``
         self.in_plain_pool = in_plain_pool()  #: then even the initial context may run an unrelated job
         self.owners = [_ContextOwner(next(numbers), self)]  #: the latest caller, then those that may be busy
 

@@ -53,6 +53,8 @@ def _suspend() -> Generator[None, None, None]:
 class Process:
     """The tasks of one program. ``ran`` is called whenever some of them have run."""
 
+    blocks = False
+
     def __init__(self, scheduler: Scheduler, rng: Random, ran: Callable[[], None]) -> None:
         self.scheduler = scheduler
         self.alive = True

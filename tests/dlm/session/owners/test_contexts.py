@@ -1,72 +1,17 @@
 """Who owns a lock in thread pools, copied contexts, generators and event loops."""
 
 import asyncio
-import contextlib
 import threading
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextvars import Context, copy_context
 
 import pytest
 
 import dlm
 from dlm.session.owners.contexts import _ContextOwner
+from tests.dlm.session.owners.ways import BRIEF_S, LONG_S, by_acquire, by_exit_stack, by_with, use
 from tests.mutation import fails_with, reverted
 from tests.waiting import until
-
-LONG_S = 20
-BRIEF_S = 0.05
-
-
-class Worker(ThreadPoolExecutor):
-    """One thread of a pool."""
-
-    def plain(self, function, *args):
-        return self.submit(function, *args).result(2 * LONG_S)
-
-    def job(self, function, *args, context=None):
-        """Call a function in a copy of a context, as anyio and ``asyncio.to_thread`` do."""
-        return self.plain((copy_context() if context is None else context.copy()).run, function, *args)
-
-
-@pytest.fixture
-def one():
-    with Worker(1) as worker:
-        yield worker
-
-
-@pytest.fixture
-def two():
-    with Worker(1) as worker:
-        yield worker
-
-
-@pytest.fixture
-def client(three):
-    return three.client("a")
-
-
-def by_with(lock):
-    with lock as held:
-        yield held
-
-
-def by_exit_stack(lock):
-    with contextlib.ExitStack() as stack:
-        yield stack.enter_context(lock)
-
-
-def by_acquire(lock):
-    held = lock.acquire()
-    try:
-        yield held
-    finally:
-        lock.release()
-
-
-def use(lock):
-    with lock as held:
-        return held
-
 
 every_style = pytest.mark.parametrize("style", [by_with, by_exit_stack, by_acquire])
 both_kinds = pytest.mark.parametrize("reentrant", [False, True])
@@ -137,17 +82,24 @@ def test_siblings_exclude_each_other_while_their_parent_holds_a_lock(client, nam
     raises=pytest.fail.Exception,
 )
 def test_a_context_copied_during_one_hold_does_not_reenter_a_later_hold(client, name, one):
+    sync = pytest.importorskip("asgiref.sync")  # only its calls can continue an earlier job
     lock = client.lock(name, timeout=0, reentrant=True)
+
+    def call(function, *args):
+        return sync.sync_to_async(function, thread_sensitive=False, executor=one)(*args)
 
     def lock_twice():
         with lock:
             copied = copy_context()
         return copied, lock.acquire()
 
-    copied, held = one.job(lock_twice)
-    with pytest.raises(dlm.LockTimeout):
-        one.job(use, lock, context=copied)
-    assert held.valid
+    async def main():
+        copied, held = await call(lock_twice)
+        with pytest.raises(dlm.LockTimeout):
+            await asyncio.create_task(call(use, lock), context=copied)
+        held.release()
+
+    asyncio.run(main())
 
 
 def test_an_owner_lasts_until_another_thread_has_sent_its_release(client, name, one):

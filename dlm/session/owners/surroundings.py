@@ -1,0 +1,132 @@
+"""Where the calling code runs: in which greenlet, task, job of a thread pool, generator and context.
+
+Modules such as ``asyncio`` and ``greenlet`` are only looked up: a program that has not imported them cannot be
+running under them, and importing them is slow.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+import threading
+from contextvars import Context, Token
+from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
+from types import FrameType
+from typing import Any
+
+__all__ = [
+    "context_of", "entered_contexts", "in_event_loop", "in_plain_pool", "is_initial_context", "is_of_asgiref",
+    "is_of_dlm", "running_generator", "running_job", "running_loop", "running_task", "spawned_greenlet",
+]  # fmt: skip
+
+#: The modules of pools that run a job in the thread's initial context, unless the job brings its own.
+_PLAIN_POOLS = frozenset({"concurrent.futures.thread", "multiprocessing.pool", "twisted.python.threadpool"})
+_POOLS = _PLAIN_POOLS | {"anyio._backends._asyncio"}
+_WRAPPERS = 12  #: so many frames may lie between a generator and its call; the whole stack would take too long
+
+
+def spawned_greenlet() -> object | None:
+    """Return the running greenlet, or ``None`` if that is the one with which the thread began."""
+    getcurrent = getattr(sys.modules.get("greenlet"), "getcurrent", None)
+    greenlet = getcurrent() if getcurrent else None
+    return greenlet if greenlet is not None and greenlet.parent is not None else None
+
+
+def running_loop() -> Any:
+    """Return the asyncio event loop that is running in this thread, or ``None``."""
+    find = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)
+    return find() if find else None
+
+
+def in_event_loop() -> bool:
+    """True if an asyncio event loop is running in this thread."""
+    return running_loop() is not None
+
+
+def running_task() -> Any:
+    """Return the running asyncio task. In a callback return the event loop, and outside a loop ``None``."""
+    loop = running_loop()
+    return None if loop is None else sys.modules["asyncio"].current_task(loop) or loop
+
+
+def running_job(pools: frozenset[str] = _POOLS) -> FrameType | None:
+    """Return the frame of the function that a thread pool has called, if any. This searches the whole stack."""
+    job, frame = None, sys._getframe()
+    while (outer := frame.f_back) is not None:
+        if _module_of(outer) in pools and _module_of(frame) not in pools:
+            job = frame
+        frame = outer
+    return job
+
+
+def in_plain_pool() -> bool:
+    """True if the thread belongs to one of ``_PLAIN_POOLS``."""
+    return running_job(_PLAIN_POOLS) is not None
+
+
+def is_of_asgiref(job: FrameType | None) -> bool:
+    """True if ``sync_to_async`` runs this job. It copies the job's context variables back to the awaiting task."""
+    return job is not None and _module_of(job) == "asgiref.sync"
+
+
+def is_of_dlm(frame: FrameType | None) -> bool:
+    """True if the frame runs code of this library."""
+    return frame is not None and _module_of(frame).startswith("dlm.")
+
+
+def running_generator() -> FrameType | None:
+    """Return the frame of the nearest generator among the callers, synchronous or asynchronous.
+
+    Each step of a generator may have another thread, task and context; only its frame stays the same. The search
+    stops at the first frame of a task, because a generator below it runs the event loop for all tasks.
+    """
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None and is_of_dlm(frame) and not frame.f_code.co_flags & CO_GENERATOR:
+        frame = frame.f_back
+    in_task = False
+    for _ in range(_WRAPPERS):
+        if frame is None:
+            break
+        flags = frame.f_code.co_flags
+        if flags & CO_ASYNC_GENERATOR or (flags & CO_GENERATOR and not in_task):
+            return frame
+        if in_task and not flags & (CO_COROUTINE | CO_GENERATOR):
+            break
+        in_task, frame = in_task or bool(flags & CO_COROUTINE), frame.f_back
+    return None
+
+
+def _module_of(frame: FrameType) -> str:
+    return frame.f_globals.get("__name__") or ""
+
+
+# Python has no function that returns the current context, or the contexts from which it was entered. But a token
+# refers to its context, and an entered context to the previous one. If an interpreter hides these references, the
+# functions below find nothing, which makes callers wait for each other.
+
+
+def context_of(token: Token[None]) -> Context | None:
+    """Return the context in which ``token`` was created."""
+    return _referenced_context(token)
+
+
+def entered_contexts(current: Context | None) -> list[Context]:
+    """Return the caller's context, and all whose code waits for it in a call of ``Context.run``."""
+    chain = []
+    while current is not None:
+        chain.append(current)
+        current = _referenced_context(current)
+    return chain
+
+
+def is_initial_context(current: Context | None) -> bool:
+    """True if the caller, whose context is given, is outside any ``Context.run`` of the program."""
+    try:
+        return current is not None and current.run(bool, True)
+    except RuntimeError:  # it has been entered; since Python 3.14, Thread enters the initial one itself
+        return current is getattr(threading.current_thread(), "_context", None)
+
+
+def _referenced_context(referrer: object) -> Context | None:
+    found = [each for each in gc.get_referents(referrer) if isinstance(each, Context)]
+    return found[0] if found else None
