@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, Self
 
 from vsync.client.aio import AsyncClient, AsyncGroup, Embedded, until
+from vsync.client.attributes import assignable_property
 from vsync.client.session_groups import FINISH_S
 from vsync.errors import Diverged, NotMember, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
@@ -103,17 +104,17 @@ class AsyncReplica:
         """The identifier of the state's generation. See :attr:`vsync.Replica.generation`."""
         return self._running[0].member.copy.generation if self._running else ""
 
-    @property
+    @assignable_property
     def handed_over(self) -> bool | None:
         """Whether closing left the state with another member. See :attr:`vsync.Replica.handed_over`."""
         return self._calls.handed_over if self._running else None
 
-    @property
+    @assignable_property
     def current(self) -> bool:
         """Whether this copy is following the writes. See :attr:`vsync.Replica.current`."""
         return self._running is not None and self._calls.current
 
-    @property
+    @assignable_property
     def common_version(self) -> int:
         """The lowest ``version`` among the connected members, or 0 before the replica is opened."""
         return self._calls.member.common_version if self._running else 0

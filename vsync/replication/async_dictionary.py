@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, ItemsView, KeysView, ValuesView
 from typing import Any, NoReturn, Self
 
 from vsync.client.aio import AsyncClient, Embedded
+from vsync.client.attributes import assignable_property
 from vsync.client.session_groups import FINISH_S
 from vsync.helpers.timeouts import countdown
 from vsync.replication.aio import AsyncReplica
@@ -63,12 +64,12 @@ class AsyncReplicatedDict:
         """The identifier of the state's generation. See :attr:`vsync.Replica.generation`."""
         return self._replica.generation
 
-    @property
+    @assignable_property
     def handed_over(self) -> bool | None:
         """Whether closing left the state with another member. See :attr:`vsync.Replica.handed_over`."""
         return self._replica.handed_over
 
-    @property
+    @assignable_property
     def current(self) -> bool:
         """Whether this copy is following the writes. See :attr:`vsync.Replica.current`."""
         return self._replica.current

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from typing import Any, Protocol, Self
 
+from vsync.client.attributes import assignable_property
 from vsync.client.group import Group
 from vsync.client.session_groups import FINISH_S
 from vsync.errors import Diverged, VsyncError
@@ -102,7 +103,7 @@ class Replica:
         """
         return self._calls.member.copy.generation
 
-    @property
+    @assignable_property
     def handed_over(self) -> bool | None:
         """Whether closing the replica left the state with another member, or ``None`` before it is closed.
 
@@ -111,7 +112,7 @@ class Replica:
         """
         return self._calls.handed_over
 
-    @property
+    @assignable_property
     def current(self) -> bool:
         """Whether this copy has the state and is following the writes, as far as the replica knows.
 
@@ -119,7 +120,7 @@ class Replica:
         """
         return self._calls.current
 
-    @property
+    @assignable_property
     def common_version(self) -> int:
         """The lowest ``version`` among the members that are currently connected."""
         return self._calls.member.common_version

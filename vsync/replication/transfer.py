@@ -12,6 +12,7 @@ from functools import partial
 from io import BytesIO
 from itertools import chain
 
+from vsync.helpers.text import one_line
 from vsync.replication.copy import Copy, Event, Saved
 from vsync.replication.link import Link
 from vsync.replication.messages import ACK, FAILED, FETCH, NEED, NO_EPOCH, PIECE, Key, encode
@@ -125,7 +126,7 @@ class Sender:
             peer.transfer_failed = True
         reason = f"{type(error).__name__}: {error}"[:500].encode(errors="replace").decode()
         text = f"the state of {self._link.group.name!r} cannot be sent to another member: save raised {reason}"
-        self._link.notices.append((logging.ERROR, text))
+        self._link.notices.append((logging.ERROR, one_line(text)))
         self._link.send(FAILED, name, reason)
 
 
@@ -191,7 +192,9 @@ class Receiver:
             return
         self.receiving, self._sent_fetch, self._retry_at = None, False, now + RETRY_S
         if reason:
-            self._failures[key_of(sender.process)] = f"at {describe([sender.process])}, save raised {reason}"
+            self._failures[key_of(sender.process)] = (
+                f"at {describe([sender.process])}, save raised {one_line(reason)}"
+            )
         else:
             self.begin_round()
 

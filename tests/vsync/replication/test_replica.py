@@ -255,3 +255,21 @@ def test_an_async_dictionary_takes_a_node_and_has_the_equivalent_calls(nodes, na
         assert shared._replica._calls.group.has_lost_session()
 
     asyncio.run(main())
+
+
+def test_the_name_of_a_program_cannot_forge_lines_in_a_divergence(nodes, name, caplog):
+    def fail(_):
+        raise type("Odd\nError", (Exception,), {})
+
+    with (
+        vsync.Client(nodes[1].channel("forger\n\x1b[2J")) as forger,
+        stateless(forger, name) as first,
+    ):
+        first.sync(WAIT)
+        with stateless(nodes[2], name, apply=fail) as second:
+            second.sync(WAIT)
+            first.write(b"x", WAIT)
+            with pytest.raises(vsync.Diverged) as caught:
+                second.sync(WAIT)
+    assert r"forger\n\x1b[2J" in str(caught.value)
+    assert all(text.isprintable() for text in [str(caught.value), *caplog.messages])
