@@ -14,6 +14,7 @@ from dlm.session.flows import Flow
 from dlm.session.handle import LockHandle
 from dlm.session.handle_group import LockHandles
 from dlm.types.locks import Mode
+from vsync.client.attributes import ForTasks
 
 __all__ = ["AsyncHandle", "AsyncHeld", "AsyncHeldAll", "AsyncLoss", "OnBlocking", "OnLost"]
 
@@ -36,7 +37,7 @@ class AsyncLoss(LossBase):
         return self.reason
 
 
-class AsyncHandle(AnyHandle):
+class AsyncHandle(AnyHandle, ForTasks):
     """What a task holds. Any task of the event loop can use it. The end of ``async with`` releases it."""
 
     @property
@@ -75,7 +76,10 @@ class AsyncHandle(AnyHandle):
         """
         self._session.check_process()
         self._session.driver.usable()
-        return self._released_by(*self._release(wait, invalidate))
+        lost, unlocks = self._release(wait, invalidate)
+        if self._session.channel.remote:
+            self._push_release_out()
+        return self._released_by(lost, unlocks)
 
     async def __aenter__(self) -> Self:
         self._begin_block()

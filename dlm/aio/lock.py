@@ -19,6 +19,7 @@ from dlm.session.blocks import Entry, pop_entry
 from dlm.session.deadline import Timeout
 from dlm.session.flows import Claims, async_call
 from dlm.session.owners.callers import Caller
+from vsync.client.attributes import ForTasks
 
 __all__ = ["AsyncBlock", "AsyncLock", "AsyncLockAll", "AsyncReentrantLock"]
 
@@ -26,7 +27,7 @@ T = TypeVar("T")
 A = TypeVar("A", bound=AsyncHandle)
 
 
-class AsyncBlock(ABC, Generic[T]):
+class AsyncBlock(ForTasks, ABC, Generic[T]):
     """A context manager for tasks. It needs no keeper, as a cancellation arrives only where a task waits."""
 
     _cancels = False
@@ -105,7 +106,10 @@ class AsyncLockObject(LockObject[A], AsyncBlock[A]):
         if (held := self._due()) is not None:
             held._session.check_process()
             held._session.driver.usable()
-            if (lost := held._release(False, False)[0]) is not None:
+            lost, _ = held._release(False, False)
+            if held._session.channel.remote:
+                held._push_release_out()
+            if lost is not None:
                 raise lost
         done = asyncio.get_running_loop().create_future()
         done.set_result(None)

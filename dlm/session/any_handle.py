@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from dlm.errors import LockLost, NotConnected
 from dlm.session.deadline import Timeout
@@ -43,6 +43,13 @@ class AnyHandle(ABC):
     @abstractmethod
     def abandon(self) -> None:
         """Release it or withdraw its request, without an exception. Doing it twice is not an error."""
+
+    def __getstate__(self) -> NoReturn:
+        """A copy would not learn of the release, and would stay valid while another client holds the lock."""
+        raise TypeError(
+            f"cannot copy or pickle {self!r}, because only this object knows whether the lock is still held: "
+            "pass its fencing token, or acquire the lock in the other process"
+        )
 
     @property
     def released(self) -> bool:
@@ -135,6 +142,11 @@ class AnyHandle(ABC):
             return ()
         writes = [row for row in args.get("locks", (args,)) if "valblk" in row or "ivvalblk" in row]
         return [(self._session.request(verb, args), bool(writes))]
+
+    def _push_release_out(self) -> None:
+        """A remote client sends in a thread of its own, which ``os._exit`` or ``os.execv`` would not wait for."""
+        for channel in {part._session.channel for part in self._parts}:  # kept locks move one by one
+            channel.push_out()
 
     async def _released_by(
         self, lost: LockLost | None, unlocks: Sequence[Unlock], timeout: float | None = None

@@ -49,8 +49,8 @@ class BlockingHandle(AnyHandle, Block[Any]):
         waiting for the lock.
 
         Args:
-            wait: Whether to wait until the lock is free. By default, the call returns as soon as the request is
-                sent.
+            wait: Whether to wait until the lock is free. By default, the call returns as soon as the request has
+                left the process, or would have to wait for a stalled connection.
             invalidate: Whether to mark the value block as invalid. This requires mode PW or EX.
 
         Raises:
@@ -65,6 +65,8 @@ class BlockingHandle(AnyHandle, Block[Any]):
         except BaseException:
             self.abandon()
             raise
+        if self._session.channel.remote:
+            self._push_release_out()
         if lost or unlocks:
             run(self._released_by(lost, unlocks))
 

@@ -130,6 +130,9 @@ class Channel(ABC):
     def catch_up(self) -> None:  # noqa: B027 - a local lease is always current
         """Handle the frames that have arrived while the program was stalled, because they may renew the lease."""
 
+    def push_out(self) -> None:  # noqa: B027 - a local request is written by its caller
+        """Wait until the kernel has what was sent, so that it survives ``os._exit``. Never waits for the node."""
+
     def has_stalled(self) -> bool:
         """True if a stall of this process has kept a remote session from renewing its latest lease."""
         return False

@@ -11,6 +11,7 @@ import contextlib
 import itertools
 import os
 import sys
+import threading
 import weakref
 from collections.abc import Callable, Sequence
 from functools import cache, partial
@@ -187,11 +188,16 @@ class Keeper:
 
         await session.driver.wait(is_settled, timeout, connection.changed, connection.dialed)
 
+    def deliver_releases(self, deadline: Deadline) -> None:
+        """Wait for ``settle``, unless that needs an event loop."""
+        if (session := self._connection.session) is not None and isinstance(session.channel, ThreadChannel):
+            run(self.settle(deadline.within(SETTLE_S)))
+
     def at_exit(self, deadline: Deadline = FOREVER) -> None:
         """Step back: a remote program that ends must not be waited for. Its last handlers still have the locks."""
         self._exits = True
-        if (session := self._connection.session) is not None and isinstance(session.channel, ThreadChannel):
-            run(self.settle(deadline.within(SETTLE_S)))
+        self.deliver_releases(deadline)
+        session = self._connection.session
         ordinary = oldest(session, MAX_KEPT_PER_SESSION) if session and session.seed and not session.closed else []
         for note in ordinary:
             note.keep = False  # first, as in ``make_ordinary``
@@ -362,14 +368,21 @@ def _run_at_exit_of_child(pid: int) -> None:
     """A child of ``multiprocessing`` skips ``atexit``, so its last releases would never be sent."""
     util = sys.modules.get("multiprocessing.util")
     if util is not None and hasattr(util, "Finalize") and util.process.parent_process() is not None:
-        util.Finalize(None, _at_exit, exitpriority=0)
+        util.Finalize(None, _after_target, exitpriority=0)
+
+
+def _after_target() -> None:
+    """The target of the child has returned. Its threads may continue, and their locks must still be kept."""
+    others = [thread for thread in threading.enumerate() if thread is not threading.current_thread()]
+    continues = True in [not thread.daemon for thread in others]
+    _at_exit(Keeper.deliver_releases if continues else Keeper.at_exit)
 
 
 @atexit.register
-def _at_exit() -> None:
+def _at_exit(finish: Callable[[Keeper, Deadline], None] = Keeper.at_exit) -> None:
     deadline = Deadline(SETTLE_S)
     for reference in _keepers.valuerefs():  # a copy, made in one step
         if (keeper := reference()) is not None:
-            keeper.at_exit(deadline)
+            finish(keeper, deadline)
     if _keepers and (tunnel := sys.modules.get("vsync.ipc.remote.tunnel")):  # only remote clients load it
         tunnel.flush()

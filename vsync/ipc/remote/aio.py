@@ -41,6 +41,11 @@ class RemoteLoopChannel(RemoteBase, SocketLoopChannel):
         finally:
             self._is_handling = False
 
+    def push_out(self) -> None:
+        """This blocks the loop for a thread switch, because a release takes effect without being awaited."""
+        while self._tunnel.wait_until_sent() and self._unsent and asyncio._get_running_loop() is self.loop:
+            self._writable()
+
     def _can_catch_up(self) -> bool:
         return not self._is_handling and asyncio._get_running_loop() is self.loop
 

@@ -45,6 +45,9 @@ class RemoteBase(SocketBase):
             self._let_frames_in()
         self._next_catch_up = boot_us() + patience
 
+    def push_out(self) -> None:
+        self._tunnel.wait_until_sent()
+
     def has_stalled(self) -> bool:
         return self._tunnel.has_stalled()
 

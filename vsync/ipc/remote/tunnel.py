@@ -23,6 +23,7 @@ from vsync.ipc.framing import encode
 from vsync.ipc.portability import NO_SIGPIPE
 from vsync.ipc.remote.dial import BYE, Line, try_last
 from vsync.ipc.remote.tls import reason
+from vsync.ipc.reply import Signal, wait_until
 from vsync.ipc.socket_channel import RECEIVE
 from vsync.ipc.socket_writer import hang_up
 
@@ -56,6 +57,11 @@ class Tunnel:
         self._stall_ended = 0  #: when this thread last ran again after a stall
         self.bytes_received = 0
         self._idle = False
+        self._is_congested = False  #: the kernel takes no more for the node
+        self._has_read_all = True  #: of the channel, in this step
+        self._clean_steps = 0  #: the steps that have sent everything that the channel had written before them
+        self._stuck_at = -1  #: their number when a caller last gave up waiting for this thread
+        self._stepped = Signal()
         self._thread = threading.Thread(target=self._run, name="vsync-tunnel", daemon=True)
         close_in_child(self._close)
         _running.add(self)
@@ -71,6 +77,28 @@ class Tunnel:
         with contextlib.suppress(ValueError):  # closed meanwhile
             poll.register(self._near, select.POLLIN)
         return self in _running and (bool(poll.poll(0)) or not self._idle)
+
+    def wait_until_sent(self) -> bool:
+        """Wait until the kernel has what the channel has written so far, and return whether it has.
+
+        This waits only for the tunnel's thread: not for a connection that is congested, and only once for a thread
+        that does not run, as at the interpreter's exit.
+        """
+        before = self._clean_steps
+        if before == self._stuck_at or threading.get_ident() == self._thread.ident:
+            return False
+
+        def is_hopeless() -> bool:
+            return self.over or self._is_congested or self not in _running
+
+        def is_settled() -> bool:
+            # Other threads can keep the tunnel busy. The first step may have begun before the caller's write.
+            return is_hopeless() or self._clean_steps >= before + 2 or not self.busy()
+
+        if not wait_until(is_settled, LAST_S, self._stepped):
+            self._stuck_at = self._clean_steps
+            return False
+        return not is_hopeless()
 
     def is_behind(self) -> bool:
         """True if this thread has ended, is stalled, or has just been stalled and awaits a new lease."""
@@ -90,18 +118,22 @@ class Tunnel:
         try:
             while self._step():
                 pass
-            self.over = True
+            self._set_over()
             if self.says_bye:
                 self._say_bye()
         except OSError as e:
             self.failure = f"the connection to {host_text(*self._address)} was lost: {reason(e)}"
             try_last(self._address)
         finally:
-            self.over = True
+            self._set_over()
             with contextlib.suppress(OSError):
                 self._deliver_rest()
             hang_up(self._near)
             self._close()
+
+    def _set_over(self) -> None:
+        self.over = True
+        self._stepped.notify()
 
     def _deliver_rest(self) -> None:
         """Wait until the channel takes the last frames. A blocked event loop needs their leases for kept locks."""
@@ -121,6 +153,7 @@ class Tunnel:
         usual = self._asked + answer.lease // ASKS_PER_LEASE
         ask_at = usual if self.needs_lease() else self._asked + answer.idle_pause
         ready = self._wait(ask_at - before)
+        self._has_read_all = len(self._up) < _BUFFER  # otherwise the channel was not polled
         now = boot_us()
         if self._is_stalled(now):
             self._stall_ended = now
@@ -137,7 +170,8 @@ class Tunnel:
         if now >= ask_at or (now >= usual and self._up):  # a request may be for a lock
             self._asked = now
             self._up += encode(["lease", now])
-        _send(self._far, self._up)
+        self._is_congested = not _send(self._far, self._up)
+        self._clean_steps += self._has_read_all and not self._up
         _send(self._near, self._down)
         return True
 
@@ -146,6 +180,7 @@ class Tunnel:
         for end, read, unsent in ((self._near, self._up, self._down), (self._far, self._down, self._up)):
             poll.register(end, (select.POLLIN if len(read) < _BUFFER else 0) | (select.POLLOUT if unsent else 0))
         self._idle = not self._up
+        self._stepped.notify()
         ready = dict(poll.poll(min(max(us // 1000, 0) + 1, LONGEST_WAIT_MS)))
         self._idle = False
         return ready
@@ -156,6 +191,7 @@ class Tunnel:
             data = self._near.recv(RECEIVE)
         except ConnectionError:
             return False
+        self._has_read_all = len(data) < RECEIVE
         partial = self._partial
         partial += data
         while len(partial) >= (size := 4 + int.from_bytes(partial[:4], "big")):
@@ -194,14 +230,16 @@ class Tunnel:
         self._far.close()
 
 
-def _send(end: socket.socket, unsent: bytearray) -> None:
+def _send(end: socket.socket, unsent: bytearray) -> bool:
+    """Send a part. Return false if the socket is full."""
     try:
         if unsent:
             del unsent[: end.send(bytes(unsent[:RECEIVE]), 0 if isinstance(end, ssl.SSLSocket) else NO_SIGPIPE)]
     except _NOT_NOW:
-        pass
+        return False
     except ConnectionError:  # reading finds the end, after the last frames
         unsent.clear()
+    return True
 
 
 @atexit.register
