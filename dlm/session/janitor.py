@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import _thread
 import logging
-import os
 import queue
 import threading
 import weakref
 from collections.abc import Callable
 from typing import Any
+
+from vsync.helpers.forked import call_in_child
 
 __all__ = ["Note", "do", "janitor"]
 
@@ -42,7 +43,7 @@ class Janitor:
 
     def __init__(self) -> None:
         self._reset()
-        os.register_at_fork(after_in_child=self._reset)
+        call_in_child(self._reset)
 
     def start(self) -> None:
         """Start the thread, if this process has none."""

@@ -9,13 +9,13 @@ from __future__ import annotations
 import atexit
 import contextlib
 import logging
-import os
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
 from dlm.session import replies
 from dlm.types.names import name_text
+from vsync.helpers.forked import call_in_child
 
 if TYPE_CHECKING:
     from dlm.session.connection import Connection
@@ -122,4 +122,4 @@ def _write_all() -> None:
         log.write()
 
 
-os.register_at_fork(after_in_child=forget_unwritten)
+call_in_child(forget_unwritten)

@@ -12,9 +12,9 @@ but not stored, as readers share the lock: of two holders of PR, each may read a
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -23,6 +23,9 @@ from pathlib import Path
 from typing import Any, BinaryIO, Literal
 
 from dlm.errors import StaleFence
+
+if sys.platform != "win32":  # there ``from dlm import *`` must succeed
+    import fcntl
 
 __all__ = ["Access", "FencedResource"]
 

@@ -10,11 +10,17 @@ from collections.abc import Callable
 from types import MethodType
 from weakref import ref
 
-__all__ = ["close_in_child"]
+__all__ = ["call_in_child", "close_in_child"]
 
 #: Names by object. A ``WeakMethod`` prints a traceback if object and class end together, as at a program's end.
 #: A ``WeakKeyDictionary`` runs Python code when an object ends, where the exception of a signal handler is lost.
 _methods: dict[ref[object], list[str]] = {}
+
+
+def call_in_child(function: Callable[[], None]) -> None:
+    """Let every child that is forked from now on call ``function``. Windows cannot fork."""
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(after_in_child=function)
 
 
 def close_in_child(method: Callable[[], None]) -> None:
@@ -30,4 +36,4 @@ def _forked() -> None:
                 getattr(owner, name)()
 
 
-os.register_at_fork(after_in_child=_forked)
+call_in_child(_forked)

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from vsync.errors import NotConnected
 from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
 
-__all__ = ["DEFAULT_PORT", "Url", "host_and_port", "host_text", "lacks_scheme", "parse"]
+__all__ = ["DEFAULT_PORT", "Url", "host_and_port", "host_text", "lacks_scheme", "parse", "stripped"]
 
 DEFAULT_PORT = 7412
 _FORMS = "use unix:///run/vsync/vsyncd.sock or a path, or vsync://HOST:PORT,HOST:PORT"
@@ -31,6 +31,7 @@ def parse(url: str) -> Url:
     """Read an address. Raises ``NotConnected``, which says what is wrong with it."""
     if is_pasted_key(url):
         raise NotConnected(f"the address of vsyncd {PASTED_KEY}")
+    url = stripped(url)
     scheme, separator, rest = url.partition("://")
     if not separator:
         return Url(url, (), {})
@@ -42,6 +43,11 @@ def parse(url: str) -> Url:
         return _vsync(rest)
     except ValueError as e:
         raise NotConnected(f"{url} is not an address of vsyncd: {e}; {_FORMS}") from None
+
+
+def stripped(url: str) -> str:
+    """Remove the white space that a YAML block leaves around ``vsync://…``. In a path it is significant."""
+    return url.strip() if url.lstrip().startswith("vsync://") else url
 
 
 def lacks_scheme(url: str) -> bool:
@@ -60,6 +66,10 @@ def _vsync(rest: str) -> Url:
     place, _, query = rest.partition("?")
     pairs = (pair.partition("=") for pair in query.split("&") if pair)
     options = {unquote(name): unquote(value) for name, _, value in pairs}
+    if any(name.startswith("amp;") for name in options):
+        raise ValueError("it contains &amp; from HTML or XML, where it needs a plain &")
+    if options.get("order", "") not in ("", "listed", "random"):
+        raise ValueError(f"order must be 'listed' or 'random', not {options['order']!r}")
     if place.startswith("/"):
         return Url(unquote(place), (), options)
     return Url("", tuple(map(host_and_port, place.removesuffix("/").split(","))), options)

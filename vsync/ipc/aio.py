@@ -22,18 +22,31 @@ from vsync.ipc import socket_channel as ipc
 from vsync.ipc.channel import Channel
 from vsync.ipc.framing import encode
 from vsync.ipc.local import LocalBase
+from vsync.ipc.portability import refuse_windows
 from vsync.ipc.sessions import LocalHost
 from vsync.ipc.socket_writer import hang_up
 
-__all__ = ["LocalLoopChannel", "LoopChannel", "SocketLoopChannel", "connect", "connect_local"]
+__all__ = ["LocalLoopChannel", "LoopChannel", "SocketLoopChannel", "connect", "connect_local", "running_loop"]
 
 BACKLOG_POLL_S = 0.01  #: between attempts while the daemon's backlog is full; nothing reports its end
+
+
+def running_loop() -> asyncio.AbstractEventLoop:
+    """Return the running asyncio event loop. Without one, the ``RuntimeError`` names the alternatives."""
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        raise RuntimeError(
+            "no running event loop: AsyncClient needs asyncio; with trio, use Client in trio.to_thread.run_sync()"
+        ) from None
 
 
 async def connect(url: str | os.PathLike[str] | None = None, name: str | None = None) -> SocketLoopChannel:
     """Open a session with the daemon at ``url``, for the running event loop. Arguments and exceptions are those of
     ``vsync.ipc.socket_channel.connect``.
     """
+    refuse_windows()
+    running_loop()  # fails before the channel opens its socket
     kind = SocketLoopChannel
     if parse(ipc.url_of(url)).hosts:
         check_release("vsync.ipc.remote.aio")
@@ -60,7 +73,7 @@ class LoopChannel(Channel):
 
     def __init__(self) -> None:
         super().__init__()
-        self.loop = asyncio.get_running_loop()
+        self.loop = running_loop()
 
     def _handle_all(self, next_frame: Callable[[], Any]) -> None:
         """Handle frames until there is none; the session ends if that fails."""

@@ -13,6 +13,7 @@ from vsync.helpers.clock import wall_us
 
 __all__ = ["is_expected", "remaining_us", "remove", "write"]
 
+_NO_WAIT = getattr(os, "O_NONBLOCK", 0)  #: a named pipe must not block the client; Windows lacks the flag
 _MAX_BYTES = 64
 
 
@@ -44,7 +45,7 @@ def remaining_us(socket: str) -> int:
     Remember the result: that daemon removes the note as soon as it listens, before any client has a session.
     """
     try:
-        descriptor = os.open(_path(socket), os.O_RDONLY | os.O_NONBLOCK)  # a named pipe must not block the client
+        descriptor = os.open(_path(socket), os.O_RDONLY | _NO_WAIT)
         try:
             left, keep = map(int, os.read(descriptor, _MAX_BYTES).split())
         finally:

@@ -7,18 +7,21 @@ client could make it shorter, the kernel would kill the daemon at its next acces
 from __future__ import annotations
 
 import ctypes
-import fcntl
 import mmap
 import os
+import sys
 from _thread import RLock
 from types import MethodDescriptorType
 
 from vsync.service import SHARED_WORDS, SharedMemory
 
+if sys.platform != "win32":
+    import fcntl
+
 __all__ = ["POSSIBLE", "MappedMemory", "sealed_file"]
 
 #: Python has no memory barrier. On x86 the acquire of a native mutex is one; on ARM a release and then an acquire.
-_X86, _ARM = (os.uname().machine == name for name in ("x86_64", "aarch64"))
+_X86, _ARM = (sys.platform != "win32" and os.uname().machine == name for name in ("x86_64", "aarch64"))
 
 _SIZE = 8 * SHARED_WORDS
 _CLOEXEC, _ALLOW_SEALING = 1, 2  # a Python that was built for an old C library lacks these, and memfd_create
@@ -26,9 +29,10 @@ _ADD_SEALS, _SEAL_SEAL, _SEAL_SHRINK, _SEAL_GROW = 1033, 1, 2, 4
 _MAP_FIXED = 0x10
 
 # Python's own mmap keeps a descriptor open, which would cost the daemon a third of its clients.
-_libc = ctypes.PyDLL(None, use_errno=True)
-_libc.mmap.restype = ctypes.c_void_p
-_libc.mmap.argtypes = ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long
+if sys.platform != "win32":  # there this module only has to be importable
+    _libc = ctypes.PyDLL(None, use_errno=True)
+    _libc.mmap.restype = ctypes.c_void_p
+    _libc.mmap.argtypes = ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long
 
 POSSIBLE = (_X86 or _ARM) and isinstance(RLock.acquire, MethodDescriptorType) and hasattr(_libc, "memfd_create")
 

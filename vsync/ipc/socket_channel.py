@@ -18,10 +18,11 @@ from vsync.helpers.clock import boot_us
 from vsync.helpers.late_import import check_release
 from vsync.helpers.polling import new_poll
 from vsync.helpers.shapes import COUNT, either, fits
-from vsync.helpers.url import lacks_scheme, parse
+from vsync.helpers.url import lacks_scheme, parse, stripped
 from vsync.ipc.channel import Channel, OnReply, ThreadChannel
 from vsync.ipc.framing import PROTOCOL_VERSION, Decoder, encode
 from vsync.ipc.lease_page import LeasePageError, LeasePageReader
+from vsync.ipc.portability import refuse_windows
 from vsync.ipc.shared_memory import POSSIBLE, MappedMemory
 from vsync.ipc.socket_writer import SocketWriter, hang_up
 
@@ -53,6 +54,7 @@ def connect(url: str | os.PathLike[str] | None = None, name: str | None = None) 
     ``name`` is what operators see; default: the program's. Raises ``NotConnected``, which names the URL and the
     remedy.
     """
+    refuse_windows()
     if parse(url_of(url)).hosts:
         check_release("vsync.ipc.remote.channel")
         from vsync.ipc.remote.channel import RemoteChannel
@@ -63,7 +65,7 @@ def connect(url: str | os.PathLike[str] | None = None, name: str | None = None) 
 
 def url_of(url: str | os.PathLike[str] | None) -> str:
     """Return ``url`` as text, or the default."""
-    return os.fspath(url or os.environ.get("VSYNC_URL") or DEFAULT_URL)
+    return stripped(os.fspath(url or os.environ.get("VSYNC_URL") or DEFAULT_URL))
 
 
 def socket_path(url: str) -> str:

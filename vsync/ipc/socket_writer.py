@@ -21,7 +21,7 @@ __all__ = ["SocketWriter", "hang_up"]
 
 WHOLE = 1 << 15 if IS_LINUX else 0  #: bytes that the kernel does not cut
 QUEUED_S = 1.0  #: how long a caller waits until its queued frame is written; the daemon may be stopped
-_AT_ONCE = int(socket.MSG_DONTWAIT | NO_SIGPIPE)
+_AT_ONCE = int(getattr(socket, "MSG_DONTWAIT", 0) | NO_SIGPIPE)  # Windows lacks it, and cannot connect
 
 
 class SocketWriter:

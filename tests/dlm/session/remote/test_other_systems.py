@@ -106,3 +106,28 @@ def test_commands_that_need_linux_say_so(run, command, tmp_path):
     assert "needs Linux" in done.stderr
     assert "Traceback" not in done.stderr
     assert list(tmp_path.iterdir()) == []
+
+
+ON_WINDOWS = """
+import asyncio, dlm, pytest_dlm, vsync
+from dlm import *
+from vsync import AsyncReplica, AsyncReplicatedDict, Replica, ReplicatedDict
+
+locks = dlm.Client(patience=None)
+job = locks.synchronized("job")(lambda: None)
+for connect in (
+    job, dlm.connect, dlm.Lockspace, vsync.connect,
+    lambda: asyncio.run(dlm.AsyncClient().open()), lambda: asyncio.run(vsync.AsyncClient().open()),
+):
+    try:
+        connect()
+    except (dlm.ConfigError, vsync.ConfigError) as error:
+        print(error)
+"""
+
+
+@pytest.mark.parametrize("url", [{}, {"VSYNC_URL": "vsync://127.0.0.1:1?key=none"}], ids=["local", "remote"])
+def test_on_windows_a_program_can_be_imported_and_connecting_points_to_wsl(run, url):
+    done = run(ON_WINDOWS, platform="win32", **url)
+    assert (done.returncode, done.stderr) == (0, "")
+    assert ["WSL" in line for line in done.stdout.splitlines()] == [True] * 6

@@ -28,6 +28,20 @@ def test_wrong_addresses(rest):
         parse(f"vsync://{rest}")
 
 
+@pytest.mark.parametrize(
+    "text", ["vsync://a?order=listed\n", "vsync://a?order=listed ", " vsync://a?order=listed\r\n"]
+)
+def test_white_space_around_an_address_is_ignored(text):
+    assert parse(text) == ("", (("a", 7412),), {"order": "listed"})
+
+
+@pytest.mark.parametrize("query", ["order=Listed", "order=listed%20", "key=k&amp;order=listed"])
+def test_an_option_that_would_be_ignored_by_mistake_is_refused(query):
+    with pytest.raises(NotConnected):
+        parse(f"vsync://a?{query}")
+    assert parse("vsync://a?order=random&newer=1").options == {"order": "random", "newer": "1"}
+
+
 def test_the_clients_deadline_is_never_after_the_nodes():
     for client, node, delay, left in itertools.product((99, 101), (99, 101), (0, 5 * S), (100, S, 9 * S)):
         promise, came = Promise(), 70 * S + delay * node // 100  # the request leaves at the real time 0
