@@ -199,7 +199,8 @@ def _description(cluster: LocalCluster) -> dict[str, Any]:
 
 
 def _invite(cluster: LocalCluster) -> None:
-    print(f"{len(cluster.nodes)} nodes are up, in {cluster.folder}:")
+    count = len(cluster.nodes)
+    print(f"{'1 node is' if count == 1 else f'{count} nodes are'} up, in {cluster.folder}:")
     for node in cluster.nodes:
         print(f"  {node.name}  pid {node.pid}  {node.url}")
     print("\nIn another terminal:\n")

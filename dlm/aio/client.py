@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from typing import Protocol, Self
+from typing import Any, Protocol, Self
 
 from dlm.aio.connections import Connections, LoopConnection
 from dlm.aio.driver import LoopDriver
@@ -21,7 +21,7 @@ from dlm.aio.held import AsyncHeld, AsyncHeldAll, OnLost
 from dlm.aio.lock import AsyncLock, AsyncLockAll, AsyncReentrantLock
 from dlm.aio.recipes import AsyncBarrier, AsyncCounter, AsyncElection, AsyncSemaphore
 from dlm.client import failures as node_failures
-from dlm.client import lockspaces
+from dlm.client import lockspaces, pickling
 from dlm.client.base import ClientBase
 from dlm.recipes import Recipes, once
 from dlm.recipes.lock_object import check_plain_number
@@ -34,6 +34,7 @@ from dlm.session.keeping.kept import Keep
 from dlm.session.requests import WhenNoQuorum
 from dlm.session.session import Session
 from dlm.types.locks import Mode
+from vsync.client.attributes import ForTasks
 from vsync.helpers.clock import boot_us
 from vsync.ipc import aio
 from vsync.ipc.channel import Channel
@@ -50,7 +51,7 @@ class HasAsyncChannel(Protocol):
         ...
 
 
-class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
+class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
     """An asyncio client that acquires locks through a connection to a node.
 
     It has the methods of :class:`~dlm.Client`, for use with ``await``, ``async with`` and ``async for``. Any number
@@ -112,6 +113,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
         connection = LoopConnection(LoopDriver, channel, patience, reconnect, dropped, keep)
         connection.attach(url)
         super().__init__(connection, space, create)
+        self._note_origin(url, name)
 
     @classmethod
     def over(
@@ -308,6 +310,9 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll]):
         if self._root:
             self._connections.reopen()
         return await self._open()
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        pickling.restore(self, state, AsyncClient)
 
     async def __aenter__(self) -> Self:
         if self._root:

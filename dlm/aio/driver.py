@@ -14,6 +14,7 @@ from typing import Any
 
 from dlm.session.flows import CANCEL_SCOPE, Flow, Owner
 from dlm.session.janitor import do
+from vsync.ipc.aio import running_loop
 from vsync.ipc.reply import Signal
 
 __all__ = ["LoopDriver"]
@@ -28,7 +29,7 @@ class LoopDriver:
 
     def __init__(self) -> None:
         self.later: Callable[[Any], object] = self._later
-        self._loop = asyncio.get_running_loop()
+        self._loop = running_loop()
         self._pid = os.getpid()
         self._numbers = itertools.count(1)
         self._owners: weakref.WeakKeyDictionary[asyncio.Task[Any], Owner] = weakref.WeakKeyDictionary()
@@ -73,7 +74,7 @@ class LoopDriver:
         return self._owners.get(task) or self._owners.setdefault(task, Owner(next(self._numbers)))
 
     def usable(self) -> bool:
-        if asyncio.get_running_loop() is self._loop:
+        if running_loop() is self._loop:
             return True
         if not self._loop.is_closed():
             raise RuntimeError(

@@ -15,6 +15,7 @@ from dlm.recipes.election import ElectionBase, Leader, Observer, TermBase, TermE
 from dlm.recipes.semaphore import PermitBase, SemaphoreBase
 from dlm.session.blocks import Entry
 from dlm.session.flows import Claims, Flow, async_call
+from vsync.client.attributes import assignable_property
 
 __all__ = [
     "AsyncBarrier", "AsyncCounter", "AsyncElection", "AsyncPermit", "AsyncSemaphore", "AsyncTerm", "AsyncTermEnd",
@@ -86,7 +87,7 @@ class AsyncTerm(TermBase[AsyncHeld], AsyncHandle):
         """An event that is set when the term is over, because leadership was lost or the leader resigned."""
         return AsyncTermEnd(self)
 
-    @property
+    @assignable_property
     def ending(self) -> AsyncTermEnd:
         """An event that is set when the leader should not start any more work.
 

@@ -26,6 +26,7 @@ from dlm.cli.record import record, replay
 from dlm.cli.reset_once import reset_once
 from dlm.cli.run.locked_command import UNREACHABLE
 from dlm.cli.space import space
+from dlm.session.replies import suggest_demo
 from vsync import __version__
 from vsync.helpers.habits import url_option, with_habits
 from vsync.helpers.text_table import any_text, say
@@ -51,21 +52,14 @@ def main(arguments: Sequence[str]) -> int:
     except dlm.NoQuorum as error:
         return _fail(str(error), NO_QUORUM)
     except dlm.NotConnected as error:
-        hint = "; `vsync demo --keep` starts a cluster to try" if _has_no_local_daemon(error) else ""
-        return _fail(f"{error}{hint}", UNREACHABLE)
+        suggest_demo(error)
+        return _fail(str(error), UNREACHABLE)
     except dlm.DLMError as error:
         return _fail(str(error), 1)
     except BrokenPipeError:
         sys.stderr.close()  # the reader has gone: print nothing more, not even at exit
         return 1
     return int(code or 0)
-
-
-def _has_no_local_daemon(error: BaseException) -> bool:
-    """True if nothing listens at the socket. Whoever is refused by a daemon has a cluster already."""
-    while error.__cause__ is not None:
-        error = error.__cause__
-    return isinstance(error, FileNotFoundError | ConnectionRefusedError)
 
 
 def _fail(text: str, code: int) -> int:

@@ -1,12 +1,16 @@
-"""The methods that ``Client`` and ``AsyncClient`` have for tries and multi-locks."""
+"""The methods that ``Client`` and ``AsyncClient`` have for tries, multi-locks and copies."""
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
-from typing import Generic
+from typing import Any, Generic, Self
 
+from dlm.client import pickling
 from dlm.client.lock import G, LockAllBase
+from dlm.recipes.copying import Copyable
 from dlm.recipes.lock_object import none_if_taken
+from dlm.recipes.mistakes import refuse_none_in_with
 from dlm.session.deadline import Timeout
 from dlm.session.flows import Claims
 from dlm.session.handle import H
@@ -19,10 +23,22 @@ from dlm.types.locks import Mode
 __all__ = ["ClientBase"]
 
 
-class ClientBase(LockClient[H], Generic[H, G]):
+class ClientBase(LockClient[H], Copyable, Generic[H, G]):
     """``G`` is the class of the handles of multi-locks."""
 
     _multilock: type[LockAllBase[G]]
+    _origin: dict[str, Any] | None = None  #: the arguments that say where it connects, unless the node is embedded
+
+    def _note_origin(self, node: object, name: str | None) -> None:
+        if node is None or isinstance(node, str | os.PathLike):
+            self._origin = {"url": node and os.fspath(node), "name": name, "space": self._space}
+
+    def __getstate__(self) -> dict[str, Any]:
+        return pickling.state_of(self, self._origin)
+
+    def __deepcopy__(self, memo: object) -> Self:
+        """A copy of a structure that contains a client, such as a configuration, still uses that client."""
+        return self
 
     async def _try_lock(
         self,
@@ -39,7 +55,8 @@ class ClientBase(LockClient[H], Generic[H, G]):
         exceptions, except for :exc:`~dlm.LockTimeout`.
 
         Returns:
-            The handle of the lock, or ``None`` if the lock is not free.
+            The handle of the lock, or ``None`` if the lock is not free. Test the result before you use it in a
+            ``with`` statement.
 
         Raises:
             ~dlm.NoQuorum: The node is not in the primary view. This method does not wait for a quorum.
@@ -56,7 +73,8 @@ class ClientBase(LockClient[H], Generic[H, G]):
                     with held:
                         print("cleaning up")
         """
-        return await none_if_taken(self._acquire(claims, name, mode, 0, on_lost=on_lost, keep=keep))
+        held = await none_if_taken(self._acquire(claims, name, mode, 0, on_lost=on_lost, keep=keep))
+        return refuse_none_in_with(held, "try_lock")
 
     async def _acquire_all(
         self,
@@ -98,6 +116,7 @@ class ClientBase(LockClient[H], Generic[H, G]):
         Returns:
             A sequence of the lock handles, or ``None`` if any lock is not free. In that case no lock is acquired.
         """
-        return await none_if_taken(
+        held = await none_if_taken(
             self._acquire_all(claims, *names, mode=mode, timeout=0, on_lost=on_lost, keep=keep)
         )
+        return refuse_none_in_with(held, "try_all")

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Any, Literal, Protocol, Self, overload
 
 from dlm.client import failures as node_failures
-from dlm.client import lockspaces
+from dlm.client import lockspaces, pickling
 from dlm.client.base import ClientBase
 from dlm.client.lock import Lock, LockAll
 from dlm.recipes import Recipes, ReentrantLock
@@ -33,6 +33,7 @@ from dlm.session.requests import WhenNoQuorum
 from dlm.session.threads import ThreadDriver
 from dlm.types.locks import Mode
 from dlm.types.names import name_bytes
+from vsync.client.attributes import ForThreads
 from vsync.helpers.clock import boot_us
 from vsync.ipc import socket_channel
 from vsync.ipc.channel import Channel
@@ -111,7 +112,7 @@ def connect(
     return run(client._open_or_close())
 
 
-class Client(ClientBase[Held, HeldAll], Recipes):
+class Client(ClientBase[Held, HeldAll], Recipes, ForThreads):
     """A blocking client that acquires locks through a connection to a node.
 
     The client is thread-safe, and signal handlers may also use it. Calling :meth:`dlm.Client.close` or leaving the
@@ -119,6 +120,9 @@ class Client(ClientBase[Held, HeldAll], Recipes):
 
     Timeouts are numbers of seconds or ``datetime.timedelta`` objects. Any method that contacts the daemon can raise
     :exc:`~dlm.NotConnected`; the ``patience`` argument of :func:`dlm.connect` controls how long it waits first.
+
+    A client can be pickled, for example for a task of Dask or joblib. The copy has the same arguments, but none of
+    the locks. See :doc:`/docs/sessions`.
     """
 
     handle_class = Held
@@ -166,6 +170,7 @@ class Client(ClientBase[Held, HeldAll], Recipes):
 
         super().__init__(Connection(ThreadDriver, channel, patience, reconnect, dropped, keep), space, create)
         self.connection.attach(node)
+        self._note_origin(node, name)
         if hasattr(node, "channel"):
             run(self._open_or_close())
 
@@ -340,6 +345,9 @@ class Client(ClientBase[Held, HeldAll], Recipes):
         :meth:`dlm.Client.close`.
         """
         return run(self._open())
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        pickling.restore(self, state, Client)
 
     def __enter__(self) -> Self:
         return self

@@ -16,6 +16,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from dlm.errors import InvalidRequest, LockBusy, LockTimeout
+from dlm.recipes.copying import Portable
+from dlm.recipes.mistakes import needs_client
 from dlm.recipes.notifier import Notifier
 from dlm.session.any_handle import add_loss
 from dlm.session.blocks import Block
@@ -53,9 +55,10 @@ class Passage:
         return self.seat.lost
 
 
-class BarrierBase:
+class BarrierBase(Portable):
     """The logic that ``Barrier`` and ``AsyncBarrier`` share."""
 
+    @needs_client("barrier(name, parties)")
     def __init__(self, client: LockClient[Any], name: str | bytes, parties: int, timeout: Timeout = None) -> None:
         """``timeout``, in seconds, is the default for all waits. Raises ``InvalidRequest``."""
         self.name: bytes = recipe_name(name)  #: The name of the barrier, as bytes.

@@ -15,6 +15,8 @@ from contextlib import suppress
 from typing import Any, Self
 
 from dlm.errors import DLMError, InvalidRequest, LockLost, NotConnected, NotHeld
+from dlm.recipes.copying import ProcessBound
+from dlm.recipes.mistakes import needs_client
 from dlm.session.blocks import Block
 from dlm.session.deadline import FOREVER, TRY_PATIENCE_S, Deadline, Timeout
 from dlm.session.flows import Claims, blocking_call, run
@@ -34,9 +36,10 @@ class OutcomeUnknown(LockLost, NotConnected):
     """The lock or the daemon was lost during a change, which was made once or not at all."""
 
 
-class CounterBase:
+class CounterBase(ProcessBound):
     """The logic that ``Counter`` and ``AsyncCounter`` share."""
 
+    @needs_client("counter(name)")
     def __init__(self, client: LockClient[Any], name: str | bytes, start: int = 0) -> None:
         self.name: bytes = name_bytes(name) and recipe_name(name)  #: The name of the counter, as bytes.
         self.start: int = _whole(start)  #: The value at which a new or forgotten counter starts.

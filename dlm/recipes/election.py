@@ -15,11 +15,14 @@ import socket
 import struct
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
+from types import MappingProxyType
 from typing import Any, Generic, TypeVar
 from weakref import ref
 
 from dlm.errors import DLMError, InvalidRequest, LockBusy, LockCancelled, LockLost, LockTimeout, NotHeld
+from dlm.recipes.copying import ProcessBound
+from dlm.recipes.mistakes import ExplainsMissing, needs_client, warn
 from dlm.recipes.notifier import Notifier
 from dlm.session import inspection
 from dlm.session.any_handle import AnyHandle, LossBase, Released, Unlock
@@ -35,6 +38,7 @@ from dlm.session.requests import LockRequest
 from dlm.session.session import Session
 from dlm.types.locks import Flag, Holder, LockInfo, Mode
 from dlm.types.names import name_text
+from vsync.client.attributes import assignable_property
 from vsync.helpers.forked import close_in_child
 from vsync.ipc.reply import Signal
 
@@ -54,6 +58,13 @@ class Leader:
     term: int  #: The number of the leader's term, which equals its :attr:`dlm.Term.fence`.
     node: int  #: The ID of the node to which the leader is connected.
     session: int  #: The number of the leader's session on that node.
+
+    def __eq__(self, other: object) -> bool:
+        if isinstance(other, str):
+            warn("a Leader never equals a string: compare leader.identity instead", RuntimeWarning)
+        if not isinstance(other, Leader) or type(other) is not type(self):
+            return NotImplemented
+        return astuple(self) == astuple(other)
 
 
 class TermEndBase(LossBase):
@@ -168,11 +179,18 @@ class TermBase(AnyHandle, Generic[H]):
 T = TypeVar("T", bound=TermBase[Any])
 
 
-class ElectionBase(Generic[T]):
+class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
     """The logic that ``Election`` and ``AsyncElection`` share."""
 
     term_class: type[T]
+    _instead_of = MappingProxyType(
+        {
+            "is_leader": "test `term.valid` on the term that campaign() or `for term in election` gives you",
+            "run": "do the leader's work in the body of `for term in election`",
+        }
+    )
 
+    @needs_client("election(name)")
     def __init__(
         self, client: LockClient[Any], name: str | bytes, identity: str | None = None, keep: Keep = None
     ) -> None:
@@ -219,7 +237,7 @@ class ElectionBase(Generic[T]):
 
     async def _next_term(self, claims: Claims, resigned: int) -> T | None:
         """Return the next term of a loop; ``None`` after ``resign()`` or ``stop()``."""
-        while resigned == self._resigned and not self.stopped:
+        while resigned == self._resigned and not self._stop.is_set:
             with suppress(LockCancelled, LockLost):
                 return await self._until_won(claims, FOREVER, resigned)
             claims.abandon()
@@ -272,7 +290,7 @@ class ElectionBase(Generic[T]):
         """
         self._stop.set()
 
-    @property
+    @assignable_property
     def stopped(self) -> bool:
         """Whether :meth:`~dlm.Election.stop` has been called."""
         return self._stop.is_set
@@ -443,7 +461,7 @@ class Term(TermBase[Held], BlockingHandle):
         """An event that is set when the term is over, because it was lost or the leader resigned."""
         return TermEnd(self)
 
-    @property
+    @assignable_property
     def ending(self) -> TermEnd:
         """An event that is set when the leader should start no more work.
 

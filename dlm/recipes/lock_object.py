@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import functools
-import itertools
 import logging
-import sys
-import traceback
-import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from types import EllipsisType
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, TypeVar, overload
 
 from dlm.errors import LockTimeout, NoQuorum, NotHeld
+from dlm.recipes.copying import Portable
+from dlm.recipes.mistakes import NoDecorator, no_client, refuse_none_in_with, warn
 from dlm.session import inspection
 from dlm.session.any_handle import AnyHandle
 from dlm.session.blocks import Block
@@ -58,10 +56,9 @@ def _warn_or_refuse(number: object) -> None:
     advice = f"the second argument is the mode: write timeout={number!r}, or mode="
     if not isinstance(number, int) or isinstance(number, bool) or number not in list(Mode):
         raise TypeError(f"{advice}…")
-    # The warning names the program's line, however many frames of the client lie between.
-    modules = (frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_stack(sys._getframe()))
-    ours = sum(1 for _ in itertools.takewhile(lambda module: module.startswith("dlm."), modules))
-    warnings.warn(f"{advice}dlm.Mode.{Mode(number).name}", FutureWarning, stacklevel=ours + 1)
+    mode = Mode(number)
+    danger = "" if mode is Mode.EX else f"; {number} means the mode {mode.name}, which lets other holders in"
+    warn(f"{advice}dlm.Mode.{mode.name}{danger}")
 
 
 async def none_if_taken(attempt: Flow[R]) -> R | None:
@@ -87,7 +84,7 @@ class _Acquired(Note):
             _log.warning("%r stays held: its thread or task finished without release(); use `with`", self.held)
 
 
-class LockObject(ABC, Generic[T]):
+class LockObject(NoDecorator, Portable, ABC, Generic[T]):
     """Reusable, also by several threads or tasks at once. ``T`` is the class of its handles."""
 
     def __init__(
@@ -149,7 +146,7 @@ class LockObject(ABC, Generic[T]):
             note.claims, note.caller, note.is_handed_over = claims, Caller(owner), _is_whole_task()
             note.held, owner.failed = held, None
             self._acquired[id(held)] = note
-        return held
+        return refuse_none_in_with(held, "acquire")
 
     def _unreleased(self) -> list[_Acquired]:
         for key, note in self._acquired.copy().items():
@@ -193,7 +190,7 @@ class NamedLock(LockObject[T]):
     def __init__(
         self,
         client: LockClient[Any],
-        name: str | bytes,
+        name: str | bytes = ...,  # type: ignore[assignment]  # so that Lock(name) gets the error below
         mode: Mode | str = Mode.EX,
         timeout: Timeout = None,
         no_quorum: WhenNoQuorum = "wait",
@@ -202,6 +199,8 @@ class NamedLock(LockObject[T]):
         cache: bool | None = None,
         keep: Keep = None,
     ) -> None:
+        if isinstance(client, str):  # not ``needs_client``, because most acquisitions create a lock object
+            raise no_client(self, "lock(name)")
         LockObject.__init__(self, client, timeout, no_quorum, on_lost, xid, keep)
         self.name: bytes = name_bytes(name)  #: The name of the lock, as bytes.
         self.mode: Mode = mode if type(mode) is Mode else Mode.of(mode)  #: The mode in which the lock is requested.

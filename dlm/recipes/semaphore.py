@@ -18,10 +18,13 @@ from __future__ import annotations
 import random
 import struct
 from collections.abc import Iterator, Sequence
+from types import MappingProxyType
 from typing import Any, Generic, TypeVar
 
 from dlm.errors import InvalidRequest, LockCancelled, LockLost, LockTimeout, NotHeld
+from dlm.recipes.copying import Portable
 from dlm.recipes.lock_object import none_if_taken
+from dlm.recipes.mistakes import ExplainsMissing, NoDecorator, needs_client, refuse_none_in_with, warn
 from dlm.session import inspection
 from dlm.session.any_handle import AnyHandle, Released
 from dlm.session.blocks import Block
@@ -83,11 +86,16 @@ class PermitBase(AnyHandle, Generic[H]):
 T = TypeVar("T", bound=PermitBase[Any])
 
 
-class SemaphoreBase(Generic[T]):
+class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
     """The logic that ``Semaphore`` and ``AsyncSemaphore`` share."""
 
     permit_class: type[T]
+    _instead_of_decorator = "use a `with` statement in the function"
+    _instead_of = MappingProxyType(
+        {"release": "use `with`, or call release() on the permit that acquire() returns"}
+    )
 
+    @needs_client("semaphore(name, permits)")
     def __init__(
         self,
         client: LockClient[Any],
@@ -125,6 +133,11 @@ class SemaphoreBase(Generic[T]):
             NoQuorum: ``timeout`` is 0, and the node has no quorum.
             NotConnected: The daemon is unavailable.
         """
+        if isinstance(timeout, bool):
+            warn(
+                f"the first argument is the timeout, so {timeout} means {timeout:d} s: "
+                "write acquire() to wait, try_acquire() not to wait, or timeout=…"
+            )
         deadline = Deadline(timeout)
         return await self._client.attempt(lambda s: self._take(claims, s, deadline), claims, deadline, self.name)
 
@@ -133,7 +146,7 @@ class SemaphoreBase(Generic[T]):
 
         Apart from :exc:`~dlm.LockTimeout`, it raises the same exceptions as :meth:`~dlm.Semaphore.acquire`.
         """
-        return await none_if_taken(self._acquire(claims, 0))
+        return refuse_none_in_with(await none_if_taken(self._acquire(claims, 0)), "try_acquire")
 
     async def _holders(self, *, fresh: bool = False) -> list[LockInfo]:
         """Return a :class:`~dlm.LockInfo` for each permit in use. Its name ends with the number of the permit.

@@ -18,6 +18,7 @@ from dlm.errors import NotHeld
 from dlm.session.flows import Claims, Owner
 from dlm.session.janitor import Note, janitor
 from dlm.session.owners.callers import Caller, only_acquisition, own_acquisition
+from vsync.client.attributes import ForThreads
 
 __all__ = ["Block", "Entry", "enclosing_owners", "pop_entry", "sweep_blocks"]
 
@@ -109,7 +110,7 @@ class _Exit:
         return sentinel
 
 
-class Block(ABC, Generic[T]):
+class Block(ForThreads, ABC, Generic[T]):
     """A context manager for threads. Several of them may be in it at once."""
 
     @abstractmethod

@@ -318,6 +318,8 @@ class Connection:
             if self.closed:  # meanwhile
                 await self.close()
         except Exception as error:  # noqa: BLE001 - raised in the callers
+            if self.session is None and not self.url:  # a client that had a session has a cluster
+                replies.suggest_demo(error)
             self._failure = error
             self.failed_dials += 1
             self._note_setback(error)

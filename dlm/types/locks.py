@@ -47,7 +47,10 @@ class Mode(IntEnum):
         try:
             return cls[text.upper()]
         except KeyError:
-            raise ValueError(f"unknown mode {text!r}: use one of {', '.join(m.name for m in cls)}") from None
+            names = ", ".join(mode.name for mode in cls)
+            raise ValueError(
+                f"unknown mode {text!r}: use one of {names}; EX is exclusive, and PR is shared"
+            ) from None
 
 
 class Flag(IntFlag):

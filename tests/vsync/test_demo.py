@@ -71,6 +71,15 @@ def test_a_kept_cluster_runs_until_it_is_ended(number: signal.Signals) -> None:
     assert not os.path.exists(os.path.dirname(ready["nodes"][0]["socket"]))
 
 
+def test_a_single_node_is_announced_in_the_singular() -> None:
+    with subprocess.Popen([*DEMO, "--keep", "--nodes", "1"], stdout=subprocess.PIPE, text=True) as demo:
+        assert demo.stdout is not None
+        first = demo.stdout.readline()
+        demo.terminate()
+        demo.communicate()
+    assert first.startswith("1 node is up")
+
+
 def test_the_daemons_die_with_a_demo_that_is_killed(tmp_path: Path) -> None:
     surroundings = {**os.environ, "TMPDIR": str(tmp_path)}
     with subprocess.Popen(

@@ -1,5 +1,6 @@
 """Arguments that users expect from similar calls, and addresses that they mistype."""
 
+import asyncio
 import functools
 import re
 
@@ -42,3 +43,10 @@ def test_the_overview_of_the_package_names_documented_things():
     names = ", ".join(re.findall(r"^    (\S.*?)  ", dlm.__doc__, re.MULTILINE)).split(", ")
     assert "Client.lock" in names
     assert all(functools.reduce(getattr, name.split("."), dlm).__doc__ for name in names)
+
+
+@pytest.mark.parametrize("kind", ["Client", "AsyncClient"])
+def test_the_error_without_a_daemon_suggests_the_demo(kind, tmp_path):
+    with pytest.raises(dlm.NotConnected) as caught:
+        asyncio.run(getattr(dlm, kind)(tmp_path / "missing").open())
+    assert str(caught.value).count("vsync demo --keep") == 1

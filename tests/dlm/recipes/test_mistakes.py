@@ -1,0 +1,179 @@
+"""Forms that programmers know from other lock libraries: each error or warning names the right form."""
+
+import asyncio
+import contextlib
+import functools
+import warnings
+
+import pytest
+
+import dlm
+import vsync
+
+
+@pytest.fixture
+def client(three):
+    return three.client("a")
+
+
+@pytest.mark.parametrize("kind", [dlm.Client, dlm.AsyncClient])
+def test_a_lock_object_is_no_decorator(kind):
+    for lock in (kind().lock("x"), kind().lock("x", reentrant=True), kind().all("x", "y")):
+        with pytest.raises(TypeError, match="synchronized"):
+            lock(print)
+        assert (lock() if callable(lock) else lock) is lock
+    with pytest.raises(TypeError, match="`with`"):
+        kind().semaphore("x", 1)(print)
+
+
+def test_a_subclass_can_still_get_the_missing_forms_from_mixins(client, name):
+    class Awaitable:
+        async def __aenter__(self):
+            return self.acquire()
+
+        async def __aexit__(self, *_):
+            self.release()
+
+    class Lock(dlm.Lock, contextlib.ContextDecorator, Awaitable):
+        def __init__(self, name):
+            super().__init__(client, name)
+
+    async def enter():
+        async with lock as held:
+            return held.valid
+
+    lock = Lock(name)
+    assert lock(lock.locked)()
+    assert asyncio.run(enter())
+
+
+def test_async_with_on_blocking_objects_names_the_async_client(three, client, name):
+    async def enter(thing):
+        async with thing:
+            pass
+
+    with client.lock(name) as held, vsync.Client(three.nodes["a"].channel()) as groups:
+        for thing in (client, held, groups, client.lock(name), client.semaphore(name, 1), client.counter(name)):
+            with pytest.raises(TypeError, match="use AsyncClient"):
+                asyncio.run(enter(thing))
+            assert not hasattr(thing, "__aenter__")
+            assert not hasattr(thing, "__aexit__")
+            assert not isinstance(thing, contextlib.AbstractAsyncContextManager)
+
+
+def test_a_plain_with_on_async_objects_names_async_with(three, name):
+    async def main():
+        async with dlm.AsyncClient(three.nodes["a"]) as locks, locks.lock(name) as held:
+            for thing in (locks, held, vsync.AsyncClient(), locks.lock(name), locks.semaphore(name, 1)):
+                with pytest.raises(TypeError, match="write `async with`"), thing:
+                    pass
+                assert not hasattr(thing, "__enter__")
+                assert not isinstance(thing, contextlib.AbstractContextManager)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("kind", "more", "form"),
+    [
+        (dlm.Lock, (), "dlm.Client().lock("),
+        (dlm.ReentrantLock, ("EX",), "dlm.Client().lock("),
+        (dlm.AsyncLock, (), "dlm.AsyncClient().lock("),
+        (dlm.Semaphore, (3,), "dlm.Client().semaphore("),
+        (dlm.Election, (), "dlm.Client().election("),
+        (dlm.AsyncElection, (), "dlm.AsyncClient().election("),
+        (dlm.Barrier, (3,), "dlm.Client().barrier("),
+        (dlm.Counter, (), "dlm.Client().counter("),
+    ],
+)
+def test_a_class_that_gets_a_name_instead_of_a_client_names_the_method(kind, more, form):
+    with pytest.raises(TypeError) as caught:
+        kind("name", *more)
+    assert form in str(caught.value)
+
+
+@pytest.mark.parametrize("kind", [dlm.Client, dlm.AsyncClient])
+def test_missing_attributes_name_the_handle_that_has_them(kind):
+    with pytest.raises(AttributeError, match=r"term\.valid"):
+        _ = kind().election("x").is_leader
+    with pytest.raises(AttributeError, match="on the permit"):
+        kind().semaphore("x", 1).release()
+    assert not hasattr(kind().election("x"), "anything")
+
+
+def test_an_unknown_mode_names_the_shared_one():
+    with pytest.raises(ValueError, match="PR is shared"):
+        dlm.Client().lock("x", mode="shared")
+
+
+def test_an_event_loop_other_than_asyncio_is_told_the_alternative(tmp_path):
+    """Like trio, this drives the coroutine without an asyncio loop."""
+    locks = dlm.AsyncClient(tmp_path / "none")
+    for call in (locks.lock("x").__aenter__, locks.open, vsync.AsyncClient(tmp_path / "none").__aenter__):
+        with pytest.raises(RuntimeError, match=r"trio\.to_thread"):
+            call().send(None)
+
+
+def test_a_failed_try_in_a_with_statement_is_explained(three, client, name):
+    rival, semaphore = three.client("b"), client.semaphore(name, 1)
+    explained = functools.partial(pytest.raises, TypeError, match="test it first")
+
+    async def with_asyncio():
+        async with dlm.AsyncClient(three.nodes["a"]) as locks:
+            assert await locks.try_lock(name) is None
+            with explained():
+                async with await locks.try_lock(name):
+                    pass
+
+    with rival.lock(name), rival.semaphore(name, 1):
+        with explained(), client.try_lock(name):
+            pass
+        with explained(), client.try_all(name, "other"):
+            pass
+        with explained(), client.lock(name).acquire(blocking=False):
+            pass
+        with explained(), semaphore.try_acquire():
+            pass
+        asyncio.run(with_asyncio())
+        for _ in range(50):  # the interpreter specializes instructions that it runs often
+            with client.try_lock(name) or contextlib.nullcontext() as held:
+                assert held is None
+            with contextlib.nullcontext(client.try_lock(name)) as held:
+                assert held is None
+            with explained(), client.try_lock(name):
+                pass
+
+
+def test_a_boolean_timeout_of_a_semaphore_warns_and_still_works(client, name):
+    with (
+        pytest.warns(FutureWarning, match="try_acquire") as caught,
+        client.semaphore(name, 1).acquire(True) as permit,
+    ):
+        assert permit.valid
+    assert caught[0].filename == __file__
+
+
+def test_comparing_a_leader_with_a_string_warns():
+    leader = dlm.Leader("me", 1, 2, 3)
+    with pytest.warns(RuntimeWarning, match=r"leader\.identity") as caught:
+        assert leader != "me"
+    assert caught[0].filename == __file__
+    with warnings.catch_warnings(action="error"):
+        assert leader not in (None, dlm.Leader("me", 2, 2, 3), ("me", 1, 2, 3))
+        assert {leader} == {dlm.Leader("me", 1, 2, 3)}
+
+
+def test_a_number_that_is_not_the_exclusive_mode_warns_of_other_holders():
+    with pytest.warns(FutureWarning, match="timeout=1.*lets other holders in"):
+        assert dlm.Client().lock("x", 1).mode is dlm.Mode.CR
+
+
+def test_a_subclass_of_an_election_may_use_the_names_that_later_releases_added(client, name):
+    class Candidate(dlm.Election):
+        def __init__(self):
+            super().__init__(client, name)
+            self.is_leader, self.stopped = False, "its own meaning"
+
+    candidate = Candidate()
+    assert (candidate.is_leader, candidate.stopped) == (False, "its own meaning")
+    assert next(term.valid for term in candidate)
