@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable
-from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE
-from types import FrameType
+from collections.abc import Awaitable, Sequence
 from typing import TYPE_CHECKING, Any, Generic, Literal, Self, TypeVar, overload
 
 from dlm.aio.cancel import CancelOnLost, raise_loss
@@ -15,7 +13,7 @@ from dlm.aio.held import AsyncHandle, AsyncHeld, AsyncHeldAll
 from dlm.client.lock import LockAllBase
 from dlm.recipes.lock_object import LockObject, NamedLock
 from dlm.recipes.reentrant import ReentrantBase
-from dlm.session.blocks import Entry, pop_entry
+from dlm.session.blocks import Entry, expect_entry, pop_entry, take_expectation
 from dlm.session.deadline import Timeout
 from dlm.session.flows import Claims, async_call
 from dlm.session.owners.callers import Caller
@@ -25,6 +23,20 @@ __all__ = ["AsyncBlock", "AsyncLock", "AsyncLockAll", "AsyncReentrantLock"]
 
 T = TypeVar("T")
 A = TypeVar("A", bound=AsyncHandle)
+
+
+class _AsyncExit:
+    """The ``__aexit__`` of a block. Each look-up returns a new function, for the entry that follows it."""
+
+    def __get__(self, block: AsyncBlock[Any] | None, owner: Any = None) -> Any:
+        expected = expect_entry(sys._getframe(1))
+
+        async def __aexit__(
+            self: AsyncBlock[Any], kind: object, error: BaseException | None, trace: object
+        ) -> None:
+            await self._exit_expected(error, expected)
+
+        return __aexit__.__get__(block, owner)
 
 
 class AsyncBlock(ForTasks, ABC, Generic[T]):
@@ -51,20 +63,28 @@ class AsyncBlock(ForTasks, ABC, Generic[T]):
 
     async def __aenter__(self) -> T:
         entry = Entry()
+        take_expectation(sys._getframe(1)).append(entry)
         try:
             value = await self._enter(entry)
             guard = CancelOnLost(value) if self._cancels and isinstance(value, AsyncHandle) else None
             if guard is not None:
                 guard.start()
-            entry.value, entry.caller, entry.frame = (value, guard), Caller(), _awaiting_frame()
+            entry.value, entry.caller = (value, guard), Caller()
             vars(self).setdefault("_entries", []).append(entry)
             return value
         except BaseException:
             entry.abandon()
             raise
 
-    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        entry = pop_entry(self, _awaiting_frame())
+    if TYPE_CHECKING:
+
+        async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None: ...
+
+    else:
+        __aexit__ = _AsyncExit()
+
+    async def _exit_expected(self, error: BaseException | None, expected: Sequence[Entry]) -> None:
+        entry = pop_entry(self, expected)
         _, guard = entry.value
         try:
             lost, ours = guard.stop(error) if guard else (None, False)
@@ -73,12 +93,6 @@ class AsyncBlock(ForTasks, ABC, Generic[T]):
             entry.abandon()
             raise
         raise_loss(lost, ours, error)
-
-
-def _awaiting_frame() -> FrameType | None:
-    """Return the frame that awaits the calling method. For ``async with``, it is the same at both ends."""
-    frame = sys._getframe(2)
-    return frame if frame.f_code.co_flags & (CO_COROUTINE | CO_ASYNC_GENERATOR) else None
 
 
 class AsyncLockObject(LockObject[A], AsyncBlock[A]):

@@ -149,6 +149,7 @@ class LockObject(NoDecorator, Portable, ABC, Generic[T]):
         return refuse_none_in_with(held, "acquire")
 
     def _unreleased(self) -> list[_Acquired]:
+        """Return the open acquisitions. Forget the others, whose frames keep the program's variables alive."""
         for key, note in self._acquired.copy().items():
             if note.held.released:
                 self._acquired.pop(key, None)
@@ -160,7 +161,8 @@ class LockObject(NoDecorator, Portable, ABC, Generic[T]):
         owner, notes = driver.owner(), self._unreleased()
         caller = Caller(owner)
         if (due := own_acquisition(caller, notes)) is None:
-            notes = [note for note in notes if caller.continues(note.caller) or not self._has_failed(owner, note)]
+            continued = [note for note in notes if caller.continues(note.caller)]
+            notes = continued or [note for note in notes if not self._has_failed(owner, note.caller)]
             notes = [note for note in notes if note.held._session.driver is driver] or notes  # of this event loop
             # Ending a lost lock harms nobody, and raises ``LockLost``. The valid one then remains for its holder.
             lost = [note for note in notes if note.held.loss_now() not in (None, "lease")]
@@ -169,13 +171,17 @@ class LockObject(NoDecorator, Portable, ABC, Generic[T]):
             raise NotHeld(f"{self!r} is not held by this thread or task: release() needs an acquire()")
         return due.held
 
-    def _has_failed(self, owner: Owner, other: _Acquired) -> bool:
+    def _has_failed(self, owner: Owner, other: Caller) -> bool:
         """True if the caller's last ``acquire`` has failed. Its ``finally`` must not free the other's lock.
 
         ``acquire`` and ``release`` may be two jobs of a pool, so a failure of any job in this thread counts. But
-        not if the other is a job too: this call may be the only ``release`` that it will ever get.
+        not if the other is a job too: this call may be the only ``release`` that it will ever get. The jobs in one
+        thread of a plain pool share an owner, so there even the owner's failure may be that of a third request.
         """
-        return owner.failed is self or (other.caller.job is None and owner.thread().failed is self)
+        if other.job is None:
+            return owner.failed is self or owner.thread().failed is self
+        needs_another_job = other.generator is None and other.owner is not None and other.owner() is owner
+        return owner.failed is self and not needs_another_job
 
 
 def _is_whole_task() -> bool:
@@ -254,6 +260,7 @@ class BlockingLock(LockObject[T], Block[T]):
             LockLost: The lock may have been lost before it was released.
         """
         self._due().release()
+        self._unreleased()
 
     def locked(self) -> bool:
         """Return whether any client in the cluster holds the lock."""

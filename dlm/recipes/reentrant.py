@@ -98,7 +98,7 @@ class ReentrantBase(NamedLock[H]):
 
     def _hold_for(self, owner: Owner, caller: Caller) -> _Hold | None:
         """Return the hold that the caller may re-enter."""
-        admitting = [hold for hold in self._holds_of(owner.acts_for()) if hold.admits(caller)]
+        admitting = [hold for hold in self._holds_of(owner.neighbours()) if hold.admits(caller)]
         return admitting[0] if admitting else None
 
     async def _take(self, claims: Claims, timeout: Timeout) -> H:
@@ -139,7 +139,8 @@ class ReentrantBase(NamedLock[H]):
         if use := own_acquisition(caller, uses) or self._own_use(owner, caller):
             return use
         left = [use for use in uses if use.hold in nearby or use.caller.is_finished_task()]
-        if owner.failed is not self and (use := only_acquisition(caller, left, self, lambda use: use.hold)):
+        left = [use for use in left if not self._has_failed(owner, use.caller)]
+        if use := only_acquisition(caller, left, self, lambda use: use.hold):
             return use
         raise self._not_held()
 
@@ -195,6 +196,7 @@ class ReentrantLock(ReentrantBase[Held], BlockingLock[Held]):
         try:
             if isinstance(held := use.end(), Held):
                 held.release()
+                self._unreleased()
         except BaseException:
             use.abandon()
             raise

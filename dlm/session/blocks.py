@@ -3,6 +3,9 @@
 A signal handler may raise at the first step of ``__exit__``, where no ``try`` can help. But ``with`` looks
 ``__exit__`` up before it calls ``__enter__``. That look-up returns a new function, the *sentinel*, which only the
 interpreter's stack holds. However the block ends, the sentinel ends with it, and the janitor abandons what is left.
+
+``async with`` and the exit stacks of ``contextlib`` also look the exit method up just before they enter. They get a
+function that knows its entry (``expect_entry``), so they release the right lock from any thread or task.
 """
 
 from __future__ import annotations
@@ -10,8 +13,9 @@ from __future__ import annotations
 import sys
 import threading
 from abc import ABC, abstractmethod
+from collections.abc import Sequence
 from functools import partial
-from types import FrameType
+from types import CodeType, FrameType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from dlm.errors import NotHeld
@@ -20,9 +24,12 @@ from dlm.session.janitor import Note, janitor
 from dlm.session.owners.callers import Caller, only_acquisition, own_acquisition
 from vsync.client.attributes import ForThreads
 
-__all__ = ["Block", "Entry", "enclosing_owners", "pop_entry", "sweep_blocks"]
+__all__ = ["Block", "Entry", "enclosing_owners", "expect_entry", "pop_entry", "sweep_blocks", "take_expectation"]
 
 T = TypeVar("T")
+
+#: Since Python 3.15, the exit stacks look methods up through these functions.
+_LOOKUP_HELPERS = frozenset({"_descriptor_get", "_lookup_special"})
 
 
 class Entry(Claims):
@@ -31,24 +38,35 @@ class Entry(Claims):
     in_block = True
     value: Any = None
     caller: Caller  #: who has entered; not set by a synchronous ``with``, which knows its entry
-    frame: FrameType | None = None  #: the coroutine that has awaited ``__aenter__``
 
     def __eq__(self, other: object) -> bool:
         return self is other
 
 
-def pop_entry(block: object, frame: FrameType | None = None) -> Entry:
-    """Remove and return the pass through ``block`` that the caller ends. ``frame`` is that of ``async with``."""
+def expect_entry(frame: FrameType) -> list[Entry]:
+    """Note that ``frame`` has looked an exit method up. Return a list that gets its next entry."""
+    while frame.f_code.co_name in _LOOKUP_HELPERS and frame.f_back is not None:
+        frame = frame.f_back
+    expected: list[Entry] = []
+    _thread.expectation = (id(frame), frame.f_code), expected  # the frame itself would keep its variables alive
+    return expected
+
+
+def take_expectation(frame: FrameType) -> list[Entry]:
+    """Return the list to which the entry belongs that ``frame`` begins now."""
+    expectation, _thread.expectation = _thread.expectation, None
+    return expectation[1] if expectation and expectation[0] == (id(frame), frame.f_code) else []
+
+
+def pop_entry(block: object, expected: Sequence[Entry]) -> Entry:
+    """Remove and return the pass through ``block`` that the caller ends. ``expected`` is from ``expect_entry``."""
     entries: list[Entry] = vars(block).get("_entries", [])
-    if frame is not None:
-        for entry in entries[::-1]:
-            if entry.frame is frame:
-                entries.remove(entry)
-                return entry
-    caller, candidates = Caller(), entries[:]
-    found = own_acquisition(caller, candidates)
-    if found is None and (found := only_acquisition(caller, candidates, block)) is None:
-        raise NotHeld(f"{block!r} was not entered, or has been exited already")
+    found = expected[0] if expected and expected[0] in entries else None
+    if found is None:
+        caller, candidates = Caller(), entries[:]
+        found = own_acquisition(caller, candidates)
+        if found is None and (found := only_acquisition(caller, candidates, block)) is None:
+            raise NotHeld(f"{block!r} was not entered, or has been exited already")
     entries.remove(found)
     return found
 
@@ -72,6 +90,7 @@ class _Thread(threading.local):
     def __init__(self) -> None:
         self.fresh: _ExitNote | None = None  #: of the block that is about to be entered
         self.open: set[_ExitNote] = set()
+        self.expectation: tuple[tuple[int, CodeType], list[Entry]] | None = None
 
 
 _thread = _Thread()
@@ -96,18 +115,26 @@ def enclosing_owners() -> list[Owner | None]:
 
 
 class _Exit:
-    """The ``__exit__`` of a block. ``ExitStack`` looks it up in the class, and gets a plain function."""
+    """The ``__exit__`` of a block. ``ExitStack`` gets no sentinel, because a dropped stack releases nothing."""
 
     def __get__(self, block: Block[Any] | None, owner: Any = None) -> Any:
-        if block is None:
-            return owner._exit_by_hand
+        frame = sys._getframe(1)
+        if block is None or frame.f_code.co_name in _LOOKUP_HELPERS:
+            return _exit_for_stack(expect_entry(frame)).__get__(block, owner)
         notes: list[_ExitNote] = []
         sentinel = partial(block._exit_noted, notes)
         note = _ExitNote(sentinel, janitor.later)
-        note.entry, note.place = None, (id(block), id(sys._getframe(1)))
+        note.entry, note.place = None, (id(block), id(frame))
         notes.append(note)
         _thread.fresh = note
         return sentinel
+
+
+def _exit_for_stack(expected: Sequence[Entry]) -> Any:
+    def __exit__(self: Block[Any], kind: object, error: BaseException | None, trace: object) -> None:
+        self._exit_by_hand(error, expected)
+
+    return __exit__
 
 
 class Block(ForThreads, ABC, Generic[T]):
@@ -135,6 +162,7 @@ class Block(ForThreads, ABC, Generic[T]):
                 note.open.add(note)
                 value = entry.value = self._enter(entry)
             else:  # the program, or ``ExitStack``, calls the two methods itself
+                take_expectation(sys._getframe(1)).append(entry)
                 value = entry.value = self._enter(entry)
                 entry.caller = Caller()
                 vars(self).setdefault("_entries", []).append(entry)
@@ -153,13 +181,13 @@ class Block(ForThreads, ABC, Generic[T]):
     def _exit_noted(self, notes: list[_ExitNote], kind: object, error: BaseException | None, trace: object) -> None:
         note = notes.pop() if notes else None
         if note is None or note.entry is None:
-            self._exit_by_hand(kind, error, trace)
+            self._exit_by_hand(error, ())
         else:
             self._exit_entry(note.entry, error)
             note.open.discard(note)  # the note ends before the sentinel, so the janitor sleeps on
 
-    def _exit_by_hand(self, kind: object, error: BaseException | None, trace: object) -> None:
-        entry = pop_entry(self)
+    def _exit_by_hand(self, error: BaseException | None, expected: Sequence[Entry]) -> None:
+        entry = pop_entry(self, expected)
         try:
             self._exit_entry(entry, error)
         except BaseException:

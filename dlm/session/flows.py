@@ -52,6 +52,7 @@ class Owner:
     """A thread, a task or a job of a pool, as one client knows it. Deadlock detection uses its ``number``."""
 
     tracks_locks = False  #: it needs calls of ``track``
+    is_initial = False  #: it is the context in which a thread began that may belong to a pool
     failed: object = None  #: the lock object whose ``acquire`` has failed last
 
     def __init__(self, number: int) -> None:

@@ -79,7 +79,7 @@ class BlockingHandle(AnyHandle, Block[Any]):
         self._begin_block(claims)
         return self
 
-    def _exit_by_hand(self, kind: object, error: BaseException | None, trace: object) -> None:
+    def _exit_by_hand(self, error: BaseException | None, expected: object) -> None:
         vars(self).pop("_entries", None)  # ``ExitStack.push`` takes a handle without entering it
         self._exit(self, error)
 

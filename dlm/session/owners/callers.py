@@ -19,6 +19,7 @@ from weakref import ref
 from dlm.errors import InvalidRequest
 from dlm.session.flows import Owner
 from dlm.session.owners.surroundings import (
+    in_child_greenlet,
     is_of_asgiref,
     running_generator,
     running_job,
@@ -56,11 +57,14 @@ class Caller:
 
     def continues(self, earlier: Caller) -> bool:
         """True if this is the same code as ``earlier``, or a call for which that code waits."""
-        if self.thread is not earlier.thread or self.greenlet != earlier.greenlet or not self._acts_for(earlier):
+        continues_greenlet = self.greenlet == earlier.greenlet or self._is_helper_greenlet_of(earlier)
+        if self.thread is not earlier.thread or not continues_greenlet or not self._acts_for(earlier):
             return False
         has_run_its_task = self.task is None and earlier.is_finished_task()  # as after ``asyncio.run``
         continues_task = earlier.task is None or self.task == earlier.task or has_run_its_task
-        continues_job = self.job is earlier.job or self.is_generator_of(earlier) or self._is_request_of(earlier)
+        continues_job = (
+            earlier.job in (None, self.job) or self.is_generator_of(earlier) or self._is_request_of(earlier)
+        )
         return continues_task and continues_job
 
     def is_generator_of(self, earlier: Caller) -> bool:
@@ -74,11 +78,18 @@ class Caller:
         task: Any = self.task()
         return not hasattr(task, "done") or bool(task.done())
 
+    def _is_helper_greenlet_of(self, earlier: Caller) -> bool:
+        """A task of SQLAlchemy runs blocking code in a new greenlet, and waits for it."""
+        return self.task is not None and earlier.greenlet is None and in_child_greenlet()
+
     def _acts_for(self, earlier: Caller) -> bool:
         if earlier.owner is None:
             return True
-        owner = self.owner and self.owner()
-        return owner is not None and earlier.owner() in owner.acts_for()
+        owner, theirs = self.owner() if self.owner else None, earlier.owner()
+        if owner is None or theirs is None:
+            return False
+        is_nested_in_its_job = theirs.is_initial and self.job is not None and self.job is earlier.job
+        return is_nested_in_its_job or theirs in owner.acts_for()
 
     def _is_request_of(self, earlier: Caller) -> bool:
         """Each call of ``sync_to_async`` is a job. Only the owners can tell whether two belong to one request."""

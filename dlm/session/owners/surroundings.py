@@ -15,8 +15,9 @@ from types import FrameType
 from typing import Any
 
 __all__ = [
-    "context_of", "entered_contexts", "in_event_loop", "in_plain_pool", "is_initial_context", "is_of_asgiref",
-    "is_of_dlm", "running_generator", "running_job", "running_loop", "running_task", "spawned_greenlet",
+    "context_of", "entered_contexts", "in_child_greenlet", "in_event_loop", "in_plain_pool", "is_initial_context",
+    "is_of_asgiref", "is_of_dlm", "running_generator", "running_job", "running_loop", "running_task",
+    "spawned_greenlet",
 ]  # fmt: skip
 
 #: The modules of pools that run a job in the thread's initial context, unless the job brings its own.
@@ -25,11 +26,17 @@ _POOLS = _PLAIN_POOLS | {"anyio._backends._asyncio"}
 _WRAPPERS = 12  #: so many frames may lie between a generator and its call; the whole stack would take too long
 
 
-def spawned_greenlet() -> object | None:
+def spawned_greenlet() -> Any:
     """Return the running greenlet, or ``None`` if that is the one with which the thread began."""
     getcurrent = getattr(sys.modules.get("greenlet"), "getcurrent", None)
     greenlet = getcurrent() if getcurrent else None
     return greenlet if greenlet is not None and greenlet.parent is not None else None
+
+
+def in_child_greenlet() -> bool:
+    """True if the thread's first greenlet has started the running one. Those of gevent are children of its hub."""
+    greenlet = spawned_greenlet()
+    return greenlet is not None and greenlet.parent.parent is None
 
 
 def running_loop() -> Any:
@@ -51,11 +58,14 @@ def running_task() -> Any:
 
 def running_job(pools: frozenset[str] = _POOLS) -> FrameType | None:
     """Return the frame of the function that a thread pool has called, if any. This searches the whole stack."""
-    job, frame = None, sys._getframe()
-    while (outer := frame.f_back) is not None:
-        if _module_of(outer) in pools and _module_of(frame) not in pools:
-            job = frame
-        frame = outer
+    job = inner = None
+    frame = spawned_greenlet().parent.gr_frame if in_child_greenlet() else sys._getframe()
+    while frame is not None:
+        if frame.f_globals.get("__name__") in pools:
+            job, inner = inner or job, None
+        else:
+            inner = frame
+        frame = frame.f_back
     return job
 
 

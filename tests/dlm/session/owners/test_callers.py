@@ -5,21 +5,23 @@ import contextlib
 import gc
 import logging
 import threading
-from contextvars import copy_context
+import weakref
+from contextvars import Context, copy_context
 
 import pytest
 
 import dlm
-from dlm.aio import lock as aio_lock
 from dlm.recipes.lock_object import LockObject
 from dlm.recipes.reentrant import _Hold
+from dlm.session import blocks
 from dlm.session.owners.callers import Caller
-from tests.dlm.session.owners.ways import BRIEF_S, LONG_S, by_acquire, by_exit_stack, by_with, use
+from tests.dlm.session.owners.ways import BRIEF_S, LONG_S, by_acquire, by_exit_stack, by_with, in_own_thread, use
 from tests.mutation import fails_with, reverted
 from tests.waiting import until
 
 both_kinds = pytest.mark.parametrize("reentrant", [False, True])
 FAILURES = (AssertionError, pytest.fail.Exception, dlm.DLMError)
+UNKNOWN_ENTRY = reverted(blocks.pop_entry, "expected[0] if expected", "None if expected")
 
 
 def with_async_client(three, main):
@@ -175,6 +177,34 @@ def test_a_job_reenters_in_an_event_loop_that_is_older_than_its_lock(client, nam
     one.job(work)
 
 
+@fails_with(reverted(Caller._acts_for, "is_nested_in_its_job or ", ""), raises=FAILURES)
+def test_a_plain_job_reenters_in_a_context_that_is_older_than_its_lock(client, name, one):
+    lock = client.lock(name, timeout=0, reentrant=True)
+
+    def work():
+        held = lock.acquire(timeout=LONG_S)
+        assert Context().run(use, lock) is held
+        lock.release()
+
+    one.plain(work)
+
+
+@fails_with(reverted(Caller.continues, "in (None, self.job)", "is self.job"), raises=FAILURES)
+def test_a_thread_reenters_under_anyio_if_it_first_used_a_lock_there(client, name):
+    anyio = pytest.importorskip("anyio")  # its module is that of a pool, too
+    lock = client.lock(name, timeout=LONG_S, reentrant=True)
+
+    async def step():
+        return use(lock)
+
+    def work():
+        anyio.run(step)
+        with lock as held:
+            assert anyio.run(step) is held
+
+    in_own_thread(work)
+
+
 def test_a_context_manager_that_holds_a_lock_can_be_nested(client, name, one):
     locked = contextlib.contextmanager(by_with)
 
@@ -257,7 +287,7 @@ def test_an_async_generator_that_another_task_closes_releases_its_own_hold(three
     with_async_client(three, main)
 
 
-@fails_with(reverted(aio_lock._awaiting_frame, "return frame if", "return None if"))
+@fails_with(UNKNOWN_ENTRY)
 def test_a_coroutine_that_another_task_closes_releases_its_own_permit(three, name):
     async def main(client):
         semaphore, permits = client.semaphore(name, 2), []
@@ -282,6 +312,62 @@ def test_a_coroutine_that_another_task_closes_releases_its_own_permit(three, nam
             assert (permits[0].released, own.released) == (True, False)
 
     with_async_client(three, main)
+
+
+@fails_with(UNKNOWN_ENTRY, raises=FAILURES)
+@pytest.mark.parametrize("closes", ["here", "in another thread"])
+def test_an_exit_stack_releases_its_own_permit(client, name, one, closes):
+    semaphore = client.semaphore(name, 2)
+    with contextlib.ExitStack() as stack:
+        first = stack.enter_context(semaphore)
+        moved = stack.pop_all()
+        second = stack.enter_context(semaphore)
+        moved.close() if closes == "here" else one.job(moved.close)
+        assert (first.released, second.released) == (True, False)
+    assert second.released
+
+
+@fails_with(UNKNOWN_ENTRY, raises=FAILURES)
+@pytest.mark.parametrize("closes", ["here", "in another task"])
+def test_an_async_exit_stack_releases_its_own_permit(three, name, closes):
+    async def main(client):
+        semaphore, stack = client.semaphore(name, 2), contextlib.AsyncExitStack()
+        first = await stack.enter_async_context(semaphore)
+        async with semaphore as second:
+            await (stack.aclose() if closes == "here" else in_task(stack.aclose()))
+            assert (first.released, second.released) == (True, False)
+
+    with_async_client(three, main)
+
+
+@fails_with(UNKNOWN_ENTRY, raises=FAILURES)
+def test_an_exit_stack_releases_permits_that_a_generator_expression_took(client, name):
+    semaphore = client.semaphore(name, 2)
+    with contextlib.ExitStack() as stack:
+        permits = tuple(stack.enter_context(semaphore) for _ in range(2))
+    assert [permit.released for permit in permits] == [True, True]
+
+
+def test_a_dropped_exit_stack_leaves_its_lock_to_an_exit_by_hand(client, name):
+    lock = client.lock(name)
+    with contextlib.ExitStack() as stack:
+        held = stack.enter_context(lock)
+        stack.pop_all()
+    use(client.lock(f"{name}/other"))  # a request releases what interrupted blocks have left
+    assert held.valid
+    lock.__exit__(None, None, None)
+    assert held.released
+
+
+def test_a_pushed_exit_does_not_adopt_the_next_entry(client, name):
+    semaphore = client.semaphore(name, 2)
+    with contextlib.ExitStack() as stack:
+        first = semaphore.__enter__()
+        stack.push(semaphore)
+        generator = (semaphore.__enter__() for _ in "x")
+        second = next(generator)
+    assert (first.released, second.released) == (True, False)
+    second.release()
 
 
 def test_an_exit_by_hand_is_refused_if_it_could_mean_two_permits(three, name):
@@ -345,6 +431,45 @@ def test_a_failed_job_does_not_keep_another_request_from_releasing(client, name,
     assert one.job(lock.acquire, False) is None
     one.job(lock.release)
     assert held.released
+
+
+@fails_with(reverted(LockObject._has_failed, " and not needs_another_job", ""), raises=FAILURES)
+@both_kinds
+def test_a_failed_plain_job_does_not_keep_another_request_from_releasing(client, name, one, reentrant):
+    lock = client.lock(name, reentrant=reentrant)
+    held = one.plain(lock.acquire)
+    with contextlib.suppress(dlm.Deadlock):
+        assert one.plain(lock.acquire, False) is None
+    one.plain(lock.release)
+    assert held.released
+
+
+@fails_with(reverted(LockObject._due, "continued or ", ""), raises=FAILURES)
+def test_a_thread_releases_what_its_generator_acquired_and_not_a_lost_lock(three, client, name, one):
+    lock = client.lock(name, timeout=LONG_S)
+    broken = one.job(lock.acquire)
+    three.client("b").break_lock(name)
+    assert broken.lost.wait(LONG_S)
+    (held,) = (each.acquire() for each in [lock])
+    lock.release()
+    assert (held.released, broken.released) == (True, False)
+
+
+@pytest.mark.parametrize("kind", ["lock", "reentrant", "exit stack"])
+def test_the_variables_of_a_job_are_freed_after_its_release(client, name, one, kind):
+    lock = client.lock(name, reentrant=kind == "reentrant")
+
+    def work():
+        variable = threading.Event()
+        list((by_exit_stack if kind == "exit stack" else by_acquire)(lock))
+        return weakref.ref(variable)
+
+    gc.disable()
+    try:
+        variable = one.plain(work)
+        until(lambda: variable() is None, "the variable is freed", LONG_S)
+    finally:
+        gc.enable()
 
 
 @both_kinds

@@ -1,15 +1,13 @@
 """Who owns a lock in thread pools, copied contexts, generators and event loops."""
 
 import asyncio
-import threading
-from concurrent.futures import Future
 from contextvars import Context, copy_context
 
 import pytest
 
 import dlm
 from dlm.session.owners.contexts import _ContextOwner
-from tests.dlm.session.owners.ways import BRIEF_S, LONG_S, by_acquire, by_exit_stack, by_with, use
+from tests.dlm.session.owners.ways import BRIEF_S, LONG_S, by_acquire, by_exit_stack, by_with, in_own_thread, use
 from tests.mutation import fails_with, reverted
 from tests.waiting import until
 
@@ -189,19 +187,6 @@ def test_a_lock_outlives_the_context_that_acquired_it(client, name, one):
     held = one.job(lock.acquire)
     one.job(lock.release)
     assert held.released
-
-
-def in_own_thread(function):
-    outcome = Future()
-
-    def run():
-        try:
-            outcome.set_result(function())
-        except BaseException as error:  # noqa: BLE001 - raised in the caller
-            outcome.set_exception(error)
-
-    threading.Thread(target=run, daemon=True).start()
-    return outcome.result(2 * LONG_S)
 
 
 def directly(function, *args):

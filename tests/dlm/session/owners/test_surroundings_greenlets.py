@@ -1,12 +1,16 @@
 """Greenlets are separate callers, whether or not gevent has patched ``threading``, and whenever it has."""
 
+import asyncio
 import subprocess
 import sys
 
 import pytest
 
 import dlm
+from dlm.session.owners import surroundings
+from dlm.session.owners.callers import Caller
 from tests.dlm.session.owners.ways import use
+from tests.mutation import fails_with, reverted
 from vsync.testing.local_cluster import LocalCluster
 
 REQUESTS = """
@@ -49,6 +53,31 @@ def test_a_greenlet_does_not_reenter_the_lock_of_another(client, name):
         greenlet.greenlet(use).switch(lock)
     holder.switch()
     assert holder.dead
+
+
+@fails_with(reverted(Caller.continues, " or self._is_helper_greenlet_of(earlier)", ""), raises=dlm.Deadlock)
+@pytest.mark.parametrize("thread", ["main", "pool"])
+def test_a_task_reenters_in_the_greenlet_that_sqlalchemy_starts_for_it(client, name, one, thread):
+    greenlet = pytest.importorskip("greenlet")
+    lock = client.lock(name, reentrant=True)
+
+    async def request():
+        with lock as held:
+            helper = greenlet.greenlet(use)
+            helper.gr_context = greenlet.getcurrent().gr_context
+            assert helper.switch(lock) is held
+
+    asyncio.run(request()) if thread == "main" else one.job(asyncio.run, request())
+
+
+@fails_with(reverted(surroundings.running_job, "if in_child_greenlet()", "if False"), raises=pytest.fail.Exception)
+def test_a_pool_thread_that_first_locks_in_a_greenlet_keeps_its_jobs_apart(client, name, one):
+    greenlet = pytest.importorskip("greenlet")
+    lock = client.lock(name, reentrant=True)
+    one.plain(lambda: greenlet.greenlet(use).switch(lock))
+    one.plain(lock.acquire)
+    with pytest.raises(dlm.Deadlock):
+        one.plain(use, lock)
 
 
 @pytest.mark.live

@@ -1,7 +1,8 @@
 """Ways in which programs run code and take locks."""
 
 import contextlib
-from concurrent.futures import ThreadPoolExecutor
+import threading
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import copy_context
 
 LONG_S = 20
@@ -17,6 +18,19 @@ class Worker(ThreadPoolExecutor):
     def job(self, function, *args, context=None):
         """Call a function in a copy of a context, as anyio and ``asyncio.to_thread`` do."""
         return self.plain((copy_context() if context is None else context.copy()).run, function, *args)
+
+
+def in_own_thread(function):
+    outcome = Future()
+
+    def run():
+        try:
+            outcome.set_result(function())
+        except BaseException as error:  # noqa: BLE001 - raised in the caller
+            outcome.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return outcome.result(2 * LONG_S)
 
 
 def by_with(lock):
