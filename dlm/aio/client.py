@@ -242,7 +242,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
         return AsyncCounter(self, name, start)
 
     synchronized = Recipes.synchronized
-    once_per = async_call(once.once_per)
+    once_per = once.requiring_job(async_call(once.once_per))
     reset_once = async_call(once.reset_once)
 
     # -- questions, lockspaces, failures

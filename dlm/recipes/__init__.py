@@ -133,12 +133,13 @@ class Recipes:
         Raises:
             ConfigError: A template field or ``held_as`` is not a parameter of the decorated function.
             TypeError: The function is a generator, whose body would run after the release, or does not match the
-                client. Use :class:`~dlm.AsyncClient` for coroutine functions, and :class:`~dlm.Client` for plain
-                functions.
+                client. Use :class:`~dlm.AsyncClient` for coroutine functions and for wrappers that return an
+                awaitable, and :class:`~dlm.Client` for plain functions. If another decorator hides the mismatch,
+                the call raises this error instead.
         """
         return synchronized(self, template, mode, timeout, reentrant=reentrant, held_as=held_as)
 
-    once_per = blocking_call(once.once_per_in_thread)
+    once_per = once.requiring_job(blocking_call(once.once_per_in_thread))
     reset_once = blocking_call(once.reset_once)
 
     contenders = blocking(inspection.contenders)

@@ -3,18 +3,25 @@
 The job holds its name in EX. The value block records the last successful run, and a pin keeps it while no client
 is connected. The release writes the record, so the next holder sees either the old record or the new one. That is
 why a value block that a crashed holder has left invalid can still be trusted.
+
+An at-most-once job writes the record before it starts, marked as unfinished, and again when it has succeeded.
 """
 
 from __future__ import annotations
 
+import functools
 import inspect
+import logging
+import os
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
-from typing import Any
+from types import MethodType
+from typing import Any, TypeVar, cast
 
-from dlm.errors import InvalidRequest, LockTimeout, NotConnected, NotHeld, NotSupported
+from dlm.errors import DLMError, InvalidRequest, LockTimeout, NotConnected, NotHeld, NotSupported
+from dlm.recipes.deferred_bodies import Bodies, discard, is_pending_future, unstarted_body
 from dlm.session import inspection, replies
 from dlm.session.deadline import TRY_PATIENCE_S, Deadline, Timeout
 from dlm.session.flows import Claims
@@ -22,42 +29,148 @@ from dlm.session.handle import H, LockHandle
 from dlm.session.held import Held
 from dlm.session.keeping.kept import Keep
 from dlm.session.lock_client import LockClient
-from dlm.types.locks import Mode
+from dlm.types.locks import Flag, Mode
 from dlm.types.names import name_text
-from dlm.types.periods import RECORD_SIZE, Periods, decode_record, encode_record, time_text
+from dlm.types.periods import (
+    RECORD_SIZE,
+    UNFINISHED,
+    Periods,
+    decode_record,
+    encode_record,
+    is_unfinished,
+    time_text,
+)
+from vsync.helpers.text import one_line
 
-__all__ = ["Attempt", "once_per", "once_per_in_thread", "reset_once", "runs_elsewhere", "write_and_release"]
+__all__ = [
+    "CLOCK_SHIFT", "Attempt", "once_per", "once_per_in_thread", "requiring_job", "reset_once", "write_and_release",
+]  # fmt: skip
+
+F = TypeVar("F", bound=Callable[..., Any])
 
 PIN_PAUSE_S = 0.01  #: between requests for a pin
+#: The environment variable in which an in-memory test cluster says by how many seconds it has advanced the time.
+CLOCK_SHIFT = "DLM_TEST_CLOCK_SHIFT"
+
+_log = logging.getLogger("dlm")
+
+
+def _wall_clock() -> float:
+    return time.time() + float(os.environ.get(CLOCK_SHIFT) or 0)
 
 
 class Attempt:
     """One host's attempt to run the job. It belongs to the period in which it is created, however long it waits."""
 
-    def __init__(self, periods: Periods, clock: Callable[[], float] | None = None) -> None:
+    def __init__(
+        self, periods: Periods, clock: Callable[[], float] | None = None, at_most_once: bool = False
+    ) -> None:
         self._periods = periods
-        self._clock = clock or time.time
+        self._clock = clock or _wall_clock
+        self._at_most_once = at_most_once
         self._started = self._now()
+        self._previous_record = b""
+        self.warning = ""  #: set if the job is skipped although this period's run has not succeeded
 
     def _now(self) -> int:
         return round(self._clock() * 1e6)
 
     async def begin(self, held: LockHandle) -> bool:
         """Return whether the job is due. If so, make sure first that its success can be recorded."""
-        if not self._periods.is_due(self._last_run(held), self._started):
+        if not self._is_due(held):
+            self._warn_if_unfinished(held)
             return False
-        if held._session.value_limit < RECORD_SIZE:
-            text = f"a periodic job needs a lockspace with a value_limit of at least {RECORD_SIZE} bytes"
+        needed = RECORD_SIZE + (len(f" {UNFINISHED}") if self._at_most_once else 0)
+        if held._session.value_limit < needed:
+            text = f"this periodic job needs a lockspace with a value_limit of at least {needed} bytes"
             raise InvalidRequest(text, rule="E7")
         await _set_pin(held, True)
+        if self._at_most_once:
+            self._previous_record = held.value
+            # The reply comes only when all members have the value block, so no crash can undo the record.
+            await held._convert(Mode.EX, _write_limit_s(held), value=self._record(held, f"{UNFINISHED} "))
+            await held._wait_for_lease(Deadline(TRY_PATIENCE_S))
         return True
 
     def succeeded(self, held: LockHandle) -> None:
         """Let the release of the lock record this run."""
-        node = held._session.channel.welcome.get("node", {}).get("name", "?")
-        held.value = encode_record(self._started, f"at node {node}")[: held._session.value_limit]
+        held.value = self._record(held)
 
-    def _last_run(self, held: LockHandle) -> int | None:
+    def did_not_start(self, held: LockHandle) -> bool:
+        """Let the release undo the record of an at-most-once job. Return whether there is one to undo."""
+        if self._at_most_once:
+            held.value = self._previous_record
+        return self._at_most_once
+
+    async def may_skip(self, client: LockClient[Any], late: LockTimeout) -> bool:
+        """After a timeout, return whether this period has a recorded run, or a run that is in progress.
+
+        A timeout alone proves neither: the holder may be dead, or may hang since an earlier period, and even a free
+        lock times out while the ring stalls. If the holder is the problem, that is added to the text of ``late``.
+        """
+        has_holder = late.reason == "held" and (late._was_taken or late.holders)
+        if not has_holder:
+            return False
+        claims = Claims()
+        try:
+            return await self._inspect(client, claims, late)
+        except DLMError:
+            return False  # the caller reports the timeout
+        finally:
+            claims.abandon()
+
+    async def _inspect(self, client: LockClient[Any], claims: Claims, late: LockTimeout) -> bool:
+        """Look with an NL lock. It reads the record, and its time of request shows the node's clock."""
+        claims.in_block = True
+        probe = await client._acquire(
+            claims,
+            late.name,
+            Mode.NL,
+            TRY_PATIENCE_S,
+            no_quorum="fail",
+            flags=Flag.EXPEDITE,
+            cache=False,
+            keep=False,
+        )
+        now, is_due = self._now(), self._is_due(probe)
+        if not is_due and not is_unfinished(probe.value):
+            return True
+        info = await inspection.show(client, late.name, fresh=True)
+        holders = (*(info.holders or ()), *(info.converting or ())) if info else ()
+        runner = next((each for each in holders if each.mode is Mode.EX), None)
+        own = next((each for each in holders if each.mode is Mode.NL and each.fence == probe.fence), None)
+        if runner is None or own is None:
+            return await self._has_just_finished(probe)
+        age = own.since_us - runner.since_us
+        if runner.parked or runner.orphan:
+            problem = "The job's previous run has lost its connection and may be dead, but its lock has not expired"
+        elif self._periods.is_overdue(now - age, self._started, now):
+            problem = f"A run that began {age / 1e6:.0f} s ago has outlasted its period, and may hang"
+        else:
+            return True
+        late.args = (f"{late}. {problem}",)
+        return False
+
+    async def _has_just_finished(self, probe: LockHandle) -> bool:
+        """The holder has gone since the timeout. Read the record again, because its release may have written it."""
+        await probe._convert(Mode.NL, TRY_PATIENCE_S)
+        if self._is_due(probe):
+            return False
+        self._warn_if_unfinished(probe)
+        return True
+
+    def _record(self, held: LockHandle, mark: str = "") -> bytes:
+        node = held._session.channel.welcome.get("node", {}).get("name", "?")
+        return encode_record(self._started, f"{mark}at node {node}")[: held._session.value_limit]
+
+    def _warn_if_unfinished(self, held: LockHandle) -> None:
+        if is_unfinished(held.value):
+            self.warning = (
+                f"job {name_text(held.name)!r} {one_line(name_text(held.value))}. That run has failed or was "
+                "killed, and is not repeated because the job runs at most once. To run it again, use dlm reset-once"
+            )
+
+    def _is_due(self, held: LockHandle) -> bool:
         job, now = f"job {name_text(held.name)!r}", self._now()
         try:
             last_run = decode_record(held.value)
@@ -69,16 +182,11 @@ class Attempt:
             ) from None
         if last_run is not None and self._periods.is_implausible(last_run, now):
             raise InvalidRequest(
-                f"{job} last {name_text(held.value)}, but this host's clock shows {time_text(now)}. "
+                f"{job} last {one_line(name_text(held.value))}, but this host's clock shows {time_text(now)}. "
                 "Correct the wrong clock; if the record is wrong, remove it with dlm reset-once",
                 code="clock",
             )
-        return last_run
-
-
-def runs_elsewhere(late: LockTimeout) -> bool:
-    """True if the node has reported another holder. A free lock also times out, while a failure is undetected."""
-    return late.reason == "held" and (late._was_taken or bool(late.holders))
+        return self._periods.is_due(last_run, self._started)
 
 
 async def _set_pin(held: LockHandle, on: bool) -> None:
@@ -101,10 +209,39 @@ async def _set_pin(held: LockHandle, on: bool) -> None:
             await session.driver.wait(lambda: False, PIN_PAUSE_S)
 
 
+def _write_limit_s(held: LockHandle) -> float:
+    """Return how long to wait for a write of the value block. Without a quorum it would never be confirmed."""
+    return held.lease_rest_s() + held._session.root.keep_us / 1e6 + TRY_PATIENCE_S
+
+
 async def write_and_release(held: LockHandle) -> None:
     """Release the lock, and wait until all members have its value block. Without a quorum that wait is limited."""
-    limit = held.lease_rest_s() + held._session.root.keep_us / 1e6 + TRY_PATIENCE_S
+    limit = _write_limit_s(held)
     await held._released_by(*held._release(True, False), limit)
+
+
+class _JobRequired(functools.partial[Any]):
+    """A method that checks for its job when it is called, even if it is a coroutine function.
+
+    It is a ``partial``, because ``inspect.iscoroutinefunction`` looks through one. Schedulers rely on that function
+    to decide whether they await a call.
+    """
+
+    def __get__(self, client: object, owner: type | None = None) -> Any:
+        return self.func if client is None else MethodType(self, client)
+
+    def __call__(self, client: object, /, *args: Any, **kwargs: Any) -> Any:
+        if len(args) <= len(("name", "period")) and "job" not in kwargs:
+            raise TypeError(
+                "once_per() needs a job, and is neither a decorator nor a context manager: "
+                "call locks.once_per(name, period, job), where job is a function that takes the lock's handle"
+            )
+        return self.func(client, *args, **kwargs)
+
+
+def requiring_job(method: F) -> F:
+    """Return the method ``once_per`` of a client, which names the right form if it is used as a decorator."""
+    return cast(F, functools.update_wrapper(_JobRequired(method), method))
 
 
 async def once_per(
@@ -118,36 +255,67 @@ async def once_per(
     timeout: Timeout = None,
     keep: Keep = None,
     clock: Callable[[], float] | None = None,
+    at_most_once: bool = False,
 ) -> bool:
     """Await ``job(held)`` under the lock ``name``, unless the job has already succeeded in the current period.
 
-    See :meth:`dlm.Client.once_per` for the arguments, the result and the exceptions. A cancelled job is not
-    recorded.
+    See :meth:`dlm.Client.once_per` for the arguments, the result and the exceptions. A cancelled job counts as
+    failed.
     """
+    attempt = Attempt(Periods.of(period, offset), clock, at_most_once)
+    return await _offer(self, claims, attempt, name, job, period if timeout is None else timeout, keep, awaits=True)
+
+
+async def _offer(
+    client: LockClient[H],
+    claims: Claims,
+    attempt: Attempt,
+    name: str | bytes,
+    job: Callable[[H], object],
+    timeout: Timeout,
+    keep: Keep,
+    *,
+    awaits: bool,
+) -> bool:
+    """Run the job if it is due, and return whether it ran."""
     if not callable(job):
         raise TypeError(f"job must be a function that takes the lock's handle, not {job!r}")
-    attempt = Attempt(Periods.of(period, offset), clock)
     claims.in_block = True
     try:
-        held = await self._acquire(
-            claims, name, Mode.EX, period if timeout is None else timeout, cache=False, keep=keep
-        )
+        held = await client._acquire(claims, name, Mode.EX, timeout, cache=False, keep=keep)
     except LockTimeout as late:
-        if not runs_elsewhere(late):
+        if not await attempt.may_skip(client, late):
             raise
-        return False
-    if not await attempt.begin(held):
+    else:
+        if await attempt.begin(held):
+            await _run(attempt, held, job, awaits)
+            return True
         held.abandon()
-        return False
+    if attempt.warning:
+        _log.warning("%s", attempt.warning)
+    return False
+
+
+async def _run(attempt: Attempt, held: H, job: Callable[[H], object], awaits: bool) -> None:
+    """Run the job, record it and release the lock. Nobody uses the job's result, so it must leave no work there."""
     try:
-        work = job(held)
-        if inspect.isawaitable(work):  # a plain function has already done its work
-            await work
+        result = job(held)
+        if awaits and inspect.isawaitable(result):  # a plain function has already done its work
+            result = await result
     finally:
         held._discard_value()  # a value that the job has set must not replace the record
+    if (body := unstarted_body(result) or Bodies(job).left_over(result)) is not None:
+        discard(result)
+        if attempt.did_not_start(held):
+            await write_and_release(held)
+        await_it = "await it in the job" if awaits else "a coroutine function needs AsyncClient.once_per"
+        drive_it = "a generator or context manager needs a job that iterates over it or enters it"
+        remedy = await_it if body.co_flags & inspect.CO_COROUTINE else drive_it
+        raise TypeError(f"the job has returned without running {body.co_qualname}: {remedy}")
+    if is_pending_future(result):
+        _log.warning("job %r counts as done, but has returned the unfinished %r", name_text(held.name), result)
     attempt.succeeded(held)
     await write_and_release(held)
-    return True
 
 
 async def once_per_in_thread(
@@ -161,12 +329,13 @@ async def once_per_in_thread(
     timeout: Timeout = None,
     keep: Keep = None,
     clock: Callable[[], float] | None = None,
+    at_most_once: bool = False,
 ) -> bool:
     """Run a job under an exclusive lock, unless the job has already succeeded in the current period.
 
     If another client is running the job, the call waits, and takes over if that run fails. An exception from the
     job propagates, and the job remains due. The call also raises the exceptions of :meth:`dlm.Client.acquire`,
-    except for a :exc:`~dlm.LockTimeout` that is caused by another holder.
+    except for a :exc:`~dlm.LockTimeout` that is caused by this period's run. This method is not a decorator.
 
     Args:
         name: The name of the job and of its lock.
@@ -176,28 +345,28 @@ async def once_per_in_thread(
         timeout: How many seconds to wait for the lock. ``None`` waits for one period.
         keep: See :meth:`dlm.Client.acquire`.
         clock: A function to use in place of ``time.time``.
+        at_most_once: Record the run before the job starts, so that nobody repeats it in this period if it fails.
+            Later calls in that period then log a warning and return ``False``.
 
     Returns:
-        ``True`` if this call ran the job. ``False`` if the job had already succeeded, or is still running
-        elsewhere.
+        ``True`` if this call ran the job. ``False`` if the job had already run in this period, or if this period's
+        run is in progress elsewhere.
 
     Raises:
+        LockTimeout: The lock was not granted, and this period's run is not known to be in progress. For example,
+            the holder has lost its connection, or its run has outlasted its period.
         LockLost: The lock was lost. If the job has run, the run may not have been recorded.
         NotConnected: The daemon is unavailable. If the job has run, the run may not have been recorded.
         InvalidRequest: The last recorded run is in the future (code ``clock``), the value block contains other data
             (code ``mismatch``), or the lockspace's ``value_limit`` is too small for the record.
         NotSupported: A node is too old to record periodic jobs.
-        TypeError: ``job`` is not callable, or is a coroutine function.
+        TypeError: ``job`` is not callable, or has returned a coroutine, generator or context manager instead of
+            running it. The job remains due.
     """
-    if not callable(job):
-        raise TypeError(f"job must be a function that takes the lock's handle, not {job!r}")
-
-    async def call(held: Held) -> None:
-        if inspect.iscoroutine(result := job(held)):
-            result.close()
-            raise TypeError("a job that is a coroutine function needs AsyncClient.once_per")
-
-    return await once_per(self, claims, name, period, call, offset=offset, timeout=timeout, keep=keep, clock=clock)
+    attempt = Attempt(Periods.of(period, offset), clock, at_most_once)
+    return await _offer(
+        self, claims, attempt, name, job, period if timeout is None else timeout, keep, awaits=False
+    )
 
 
 async def _has_foreign_value(client: LockClient[Any], held: LockHandle) -> bool:

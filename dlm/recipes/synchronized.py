@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any, ParamSpec, TypeVar, cast
 
 from dlm.errors import ConfigError
+from dlm.recipes.deferred_bodies import Bodies, discard, is_pending_future, unstarted_body
 from dlm.session.deadline import Timeout, checked_timeout
 from dlm.types.locks import Mode
 
@@ -24,6 +25,11 @@ _ADDRESS_WARNING = (
     "the lock name %r contains a memory address, so calls with another copy of the object use a different lock; "
     "in the template %r, use an attribute that identifies the object, as in {order.id}"
 )
+_LATER_WARNING = (
+    "%s has returned %r, which runs after the lock has been released. If that work needs the lock, finish it "
+    "before returning, or acquire the lock inside it"
+)
+_INSIDE = "acquire the lock inside its body, with locks.lock(name)"
 
 _log = logging.getLogger("dlm")
 
@@ -44,17 +50,20 @@ def synchronized(
     ``held_as`` is the name of a keyword parameter that gets the ``Held``, for its fencing token. If a name
     contains the memory address of an object, a warning is logged once for the function.
 
-    The decorator raises ``ConfigError`` if a field is not a parameter. It raises ``TypeError`` for generators, as
-    their bodies run after the call. ``AsyncClient`` decorates coroutine functions, ``Client`` all others. A call
-    raises what ``with client.lock(...)`` raises, also ``LockLost`` at its end.
+    The decorator raises ``ConfigError`` if a field is not a parameter. It raises ``TypeError`` for generators,
+    because their bodies run after the call. ``AsyncClient`` decorates coroutine functions and wrappers that return
+    awaitables, ``Client`` all others. If another decorator hides such a mismatch, the call raises ``TypeError``. A
+    call also raises what ``with client.lock(...)`` raises, including ``LockLost`` at its end.
     """
     checked_timeout(timeout)
     for_tasks = hasattr(client, "__aenter__")
 
     def decorate(function: Callable[P, R]) -> Callable[P, R]:
         signature = inspect.signature(function)
-        _check(function, template, held_as, for_tasks)
-        warned = False
+        bodies = Bodies(function)
+        _check_kind(function, bodies, for_tasks)
+        _check_names(function, template, held_as)
+        warned = warned_of_result = False
 
         def lock(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
             nonlocal warned
@@ -69,26 +78,53 @@ def synchronized(
         def given(kwargs: dict[str, Any], held: object) -> dict[str, Any]:
             return {**kwargs, held_as: held} if held_as else kwargs
 
-        def locked(*args: Any, **kwargs: Any) -> R:
+        def checked(result: Any) -> Any:
+            """Refuse a result that is the function's own body. Other unfinished work may be intended."""
+            nonlocal warned_of_result
+            if (body := bodies.left_over(result)) is not None:
+                discard(result)
+                is_coroutine = body.co_flags & inspect.CO_COROUTINE
+                await_it = "await it in the wrapper" if for_tasks else "use a dlm.AsyncClient"
+                remedy = await_it if is_coroutine else _INSIDE
+                raise TypeError(f"{body.co_qualname} would run after its lock has been released: {remedy}")
+            if not warned_of_result and (
+                unstarted_body(result) or (bodies.is_wrapper and is_pending_future(result))
+            ):
+                warned_of_result = True
+                _log.warning(_LATER_WARNING, getattr(function, "__qualname__", function), result)
+            return result
+
+        def locked(*args: Any, **kwargs: Any) -> Any:
             with lock(args, kwargs) as held:
-                return function(*args, **given(kwargs, held))
+                return checked(function(*args, **given(kwargs, held)))
 
         async def awaited(*args: Any, **kwargs: Any) -> Any:
             async with lock(args, kwargs) as held:
-                return await cast(Any, function(*args, **given(kwargs, held)))
+                if inspect.isawaitable(work := function(*args, **given(kwargs, held))):
+                    return checked(await work)
+                checked(work)
+                raise TypeError(f"{function!r} has returned no awaitable, so it needs a dlm.Client")
 
         return cast(Callable[P, R], functools.wraps(function)(awaited if for_tasks else locked))
 
     return decorate
 
 
-def _check(function: Callable[..., object], template: str, held_as: str | None, for_tasks: bool) -> None:
-    """Raise for mistakes that can be seen before the first call."""
-    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-        raise TypeError(f"{function!r} is a generator, so it would run after its lock has been released")
-    if inspect.iscoroutinefunction(function) != for_tasks:
-        late = "" if for_tasks else "would run after its lock has been released: it "
-        raise TypeError(f"{function!r} {late}needs a dlm.{'Client' if for_tasks else 'AsyncClient'}")
+def _check_kind(function: Callable[..., object], bodies: Bodies, for_tasks: bool) -> None:
+    """Raise if it is certain before the first call that the client cannot protect the function."""
+    is_coroutine = inspect.iscoroutinefunction(function)
+    is_generator = inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
+    hides_generator = bodies.has_generator and not (is_coroutine or bodies.has_coroutine)
+    if is_generator or (for_tasks and hides_generator):
+        raise TypeError(f"{function!r} is a generator, so it would run after its lock has been released: {_INSIDE}")
+    if is_coroutine and not for_tasks:
+        raise TypeError(f"{function!r} would run after its lock has been released: it needs a dlm.AsyncClient")
+    if for_tasks and not (is_coroutine or bodies.may_return_awaitable()):
+        raise TypeError(f"{function!r} needs a dlm.Client. If it returns an awaitable, declare it with async def")
+
+
+def _check_names(function: Callable[..., object], template: str, held_as: str | None) -> None:
+    """Raise if the template or ``held_as`` names a parameter that the function does not have."""
     names = set(inspect.signature(function).parameters)
     if held_as is not None and held_as not in names:
         raise ConfigError(f"{function!r} has no parameter {held_as!r}")

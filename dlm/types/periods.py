@@ -11,9 +11,11 @@ import re
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
-__all__ = ["RECORD_SIZE", "Periods", "decode_record", "encode_record", "time_text"]
+__all__ = ["RECORD_SIZE", "UNFINISHED", "Periods", "decode_record", "encode_record", "is_unfinished", "time_text"]
 
 RECORD_SIZE = 31  #: bytes of a record without its remark
+#: Begins the remark of a run that was recorded before it started. Programs that ignore remarks see a completed run.
+UNFINISHED = "(unfinished)"
 LONGEST_S = 366 * 86_400
 LEAST_TOLERANCE_US = 60_000_000  #: a smaller clock difference is never reported as an error
 
@@ -42,6 +44,15 @@ class Periods:
         """True if an attempt at ``started`` falls into a later period than the last successful one."""
         return last_run is None or last_run < started - (started - self.offset) % self.length
 
+    def is_overdue(self, other: int, started: int, now: int) -> bool:
+        """True if a run that was attempted at ``other`` is no reason to skip the attempt at ``started``.
+
+        That is so if the run belongs to an earlier period, or has lasted for a whole one. A host whose clock is
+        slightly ahead starts this period's run before the boundary, so a small head start does not count.
+        """
+        has_head_start = started - other > min(LEAST_TOLERANCE_US, self.length // 2)
+        return (has_head_start and self.is_due(other, started)) or now - other >= self.length
+
     def is_implausible(self, last_run: int, now: int) -> bool:
         """True if the last run lies so far in the future that one of the two clocks must be wrong."""
         return last_run - now > max(self.length, LEAST_TOLERANCE_US)
@@ -63,6 +74,11 @@ def time_text(time: int) -> str:
 def encode_record(started: int, remark: str) -> bytes:
     """Return the value block for a successful run. ``remark`` is for people, and may be truncated."""
     return f"ran {time_text(started)} {remark}".encode()
+
+
+def is_unfinished(value: bytes) -> bool:
+    """True for the record of an at-most-once run that is in progress or has failed."""
+    return value[RECORD_SIZE:].lstrip().startswith(UNFINISHED.encode())
 
 
 def decode_record(value: bytes) -> int | None:

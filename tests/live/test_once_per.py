@@ -112,11 +112,26 @@ def test_while_the_job_runs_elsewhere_a_host_waits_or_skips_silently(cluster, ho
     a, b, _ = hosts
     with cluster.connect("c") as locks, locks.lock("slow"):
         b.start(0, "slow", "echo", "ran")
-        for option in (["-n"], ["--once-per", "1500ms"]):
+        for option in (["-n"], ["--wait", "500ms"]):
             assert a.run(0, *option, "slow", "echo", "ran") == (0, "")
         code, output = a.run(0, "-n", "-E", "9", "slow", "true")
         assert (code, "is not free" in output) == (9, True)
     assert b.result() == (0, "ran\n")
+
+
+def test_a_run_that_outlasts_its_period_is_reported(cluster, hosts):
+    with cluster.connect("c") as locks, locks.lock("hung"):
+        code, output = hosts[0].run(0, "--once-per", "500ms", "hung", "echo", "ran")
+    assert (code, "outlasted its period" in output) == (75, True)
+
+
+def test_at_most_once_repeats_only_a_command_that_could_not_start(hosts):
+    a, b, c = hosts
+    assert a.run(0, "--at-most-once", "mail", "/no/such/program")[0] == 127
+    assert b.run(0, "--at-most-once", "mail", "-c", "exit 3") == (3, "")
+    code, output = c.run(0, "--at-most-once", "mail", "-c", "exit 4")
+    assert (code, "(unfinished) at node b" in output) == (0, True)
+    assert [host.run(1, "--at-most-once", "mail", "echo", "ran") for host in (a, b)] == [(0, "ran\n"), (0, "")]
 
 
 def test_an_operator_sees_and_resets_a_record_from_the_future(hosts):

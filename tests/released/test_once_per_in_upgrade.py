@@ -36,3 +36,9 @@ def test_a_job_runs_once_per_period_throughout_an_upgrade(fresh, old, today):
         assert [runs(node, now) for node in NAMES] == [False] * 3
         now += 60
         assert [runs(upgraded, now), runs_with_old_library("c", now)] == [True, False]
+        now += 60
+        with dlm.connect(fresh.url("b")) as locks, pytest.raises(ZeroDivisionError):
+            locks.once_per(
+                "job", 60, lambda held: 1 / 0, timeout=LIMIT_S, clock=lambda now=now: now, at_most_once=True
+            )
+        assert not runs_with_old_library("c", now)

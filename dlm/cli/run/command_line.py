@@ -33,8 +33,11 @@ terminates dlm run.
 With --once-per, the command is skipped, silently and with exit code 0, if it
 has already succeeded on any host in the current period. Periods are aligned to
 the clock in UTC. While another host is running the command, dlm run waits for
-up to one period, and takes over if that run fails. "dlm show NAME" prints the
-record of the last run, and "dlm reset-once NAME" clears it.
+up to one period, and takes over if that run fails. If the wait times out, it
+stays silent only if this period's run is in progress. It reports a holder that
+has lost its connection or has outlasted its period, and exits with code 75.
+"dlm show NAME" prints the record of the last run, and "dlm reset-once NAME"
+clears it.
 
 A nested dlm run identifies its outer runs through the inherited variable
 DLM_XIDS. It fails immediately if it would wait forever, either for the lock of
@@ -118,6 +121,8 @@ def parse(arguments: Sequence[str]) -> tuple[Options, str | None]:
     if found["keep"] and found["no_fork"]:
         parser.error("--keep needs dlm run to keep running, so that it can resume the lock: leave out --no-fork")
     found["periods"] = _periods(parser, found.pop("once_per"), found.pop("period_offset"))
+    if found["at_most_once"] and not found["periods"]:
+        parser.error("--at-most-once needs --once-per")
     if found["periods"] and found["no_fork"]:
         parser.error("--once-per needs the exit code of the command: leave out --no-fork")
     if found["periods"] and found["mode"] != "EX":
@@ -260,6 +265,12 @@ def command_line() -> argparse.ArgumentParser:
         "such as 15m, 1h or 1d.",
     )
     time("--period-offset", help="Shift the start of the periods by this time from midnight UTC. Default: 0.")
+    add(
+        "--at-most-once",
+        action="store_true",
+        help="With --once-per, record the run before the command starts, so that no host repeats it in this period "
+        "if it fails.",
+    )
     add(
         "--verbose",
         "-v",

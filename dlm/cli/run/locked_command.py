@@ -29,7 +29,7 @@ from dlm.cli.run.job import OWN_FAILURE, Job, not_started, say
 from dlm.cli.run.long_wait import explaining
 from dlm.cli.run.processes import reserve_standard_descriptors
 from dlm.cli.run.terminal import STOPS
-from dlm.recipes.once import Attempt, runs_elsewhere, write_and_release
+from dlm.recipes.once import Attempt, write_and_release
 from dlm.session import flows
 from dlm.session.loss_log import keep_off_stderr
 from dlm.session.replies import LOST_TEXT, cause
@@ -38,6 +38,7 @@ from dlm.types.locks import Mode
 from dlm.types.names import NO_NAMES, name_bytes, name_text
 from dlm.types.periods import Periods
 from vsync.helpers.clock import boot_us
+from vsync.helpers.text import one_line
 from vsync.ipc.socket_channel import SocketBase
 
 if TYPE_CHECKING:
@@ -78,6 +79,7 @@ class Options:
     no_fork: bool
     keep: bool | None = None
     periods: Periods | None = None  #: of ``--once-per``
+    at_most_once: bool = False
     skips_if_held: bool = False  #: another holder is no error, so it causes no message and exit code 0
 
 
@@ -90,7 +92,7 @@ class LockedCommand:
     def __init__(self, options: Options, connect: Callable[[], Client]) -> None:
         self._options = options
         self._connect = connect
-        self._attempt = Attempt(options.periods) if options.periods else None
+        self._attempt = Attempt(options.periods, at_most_once=options.at_most_once) if options.periods else None
         self._order = threading.Lock()
         self._started = False
         self._ended = threading.Event()  #: the command has exited; its process is reaped only after this is set
@@ -132,10 +134,9 @@ class LockedCommand:
 
     def _not_granted(self, error: errors.DLMError) -> int:
         """Say why, and return the exit code."""
-        if isinstance(error, errors.LockTimeout) and self._options.skips_if_held:
-            is_held = runs_elsewhere(error) if self._attempt else error.reason == "held"
-            if is_held:
-                return self._skip(str(error))
+        is_held = isinstance(error, errors.LockTimeout) and error.reason == "held"
+        if is_held and self._options.skips_if_held and not self._attempt:  # a periodic job has looked at the holder
+            return self._skip(str(error))
         say(self._text(error))
         if getattr(error, "reason", "") in ("no_daemon", "daemon_gone", "leaving"):
             return UNREACHABLE
@@ -145,7 +146,9 @@ class LockedCommand:
 
     def _skip(self, reason: str) -> int:
         """Stay silent by default, because cron mails any output."""
-        if self._options.verbose:
+        if self._attempt and self._attempt.warning:
+            say(self._attempt.warning)
+        elif self._options.verbose:
             say(f"skipped: {reason}")
         return 0
 
@@ -166,9 +169,14 @@ class LockedCommand:
         xids = [*nesting.outer_xids(), locks.transaction().xid]
         locks.connection.keeper.before_resume = self._before_resume
         locks.connection.keeper.after_look = self._tell_guard
-        held = self._acquire(locks, xids)
+        try:
+            held = self._acquire(locks, xids)
+        except errors.LockTimeout as late:
+            if self._attempt and options.skips_if_held and flows.run(self._attempt.may_skip(locks, late)):
+                return self._skip(str(late))
+            raise
         if self._attempt and not self._is_due(self._attempt, held):
-            return self._skip(f"{options.name!r} already {name_text(held.value)}")
+            return self._skip(f"{options.name!r} already {one_line(name_text(held.value))}")
         if options.on_lost == "kill":
             self._watch_lease(held)
         variables = {"DLM_LOCK": options.name, "DLM_SPACE": options.space, "DLM_MODE": held.mode.name}
@@ -180,6 +188,7 @@ class LockedCommand:
                     self._job.start(variables, locks.fileno())
                     self._started = True
             except OSError as error:
+                records = self._attempt is not None and self._attempt.did_not_start(held)
                 return not_started(options.command[0], error)
             threading.Thread(target=self._watch_loss, args=(held,), name="loss", daemon=True).start()
             code = self._wait_for_end()
@@ -275,7 +284,10 @@ class LockedCommand:
                 say(str(lost))
             return False
         except errors.NotConnected:
-            say("the command succeeded, but the cluster did not confirm recording the run, so it may run again")
+            if self._options.at_most_once:
+                say("the cluster did not confirm the result of the run, so it may stay recorded as unfinished")
+            else:
+                say("the command succeeded, but the cluster did not confirm recording the run, so it may run again")
         return True
 
     # -- the other threads

@@ -1,6 +1,7 @@
 """Tasks that start the same periodic jobs.
 
 ONCE  A job does not run in a period that has a confirmed run, unless the lock table has begun empty since then.
+      The run of an at-most-once job counts as confirmed as soon as it begins.
 """
 
 from __future__ import annotations
@@ -54,15 +55,21 @@ class Periodic(RandomCalls):
             await self._make("reset_once()", program.client.reset_once(SPARE_JOB))
             return
         name, fences = SPARE_JOB if self._happens(0.2) else JOB, []
+        at_most_once = period % 3 == 1
+        timeout = 0 if period % 4 == 3 else None
 
         async def job(held: AsyncHeld) -> None:
             program.got(held)
             if name == JOB and world.cluster.options.quorum.excludes:
                 world.runs.begins(program, period)
                 fences.append(held.fence)
+                if at_most_once:
+                    world.runs.confirmed(period, held.fence)
             await program.process.sleep(self._moment())
 
-        call = program.client.once_per(name, 1, job, keep=self._keep(), clock=self._period)
+        call = program.client.once_per(
+            name, 1, job, timeout=timeout, keep=self._keep(), clock=self._period, at_most_once=at_most_once
+        )
         has_run = await self._make("once_per()", call)
         world.met["periodic job ran" if has_run else "periodic job skipped"] += 1
         for fence in fences:

@@ -183,6 +183,7 @@ def test_a_request_that_makes_no_sense_is_125(runs: Runs) -> None:
         ["--once-per", "1d", "--shared", "job", "--", "true"],
         ["--once-per", "1d", "--no-fork", "job", "--", "true"],
         ["--once-per", "1d", "--period-offset", "24h", "job", "--", "true"],
+        ["--at-most-once", "job", "--", "true"],
         ["--period-offset", "1h", "job", "--", "true"],
         ["-E", "256", "job", "--", "true"],
         ["--wait", "1e12", "job", "--", "true"],

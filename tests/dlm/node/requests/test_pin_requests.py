@@ -168,3 +168,28 @@ def test_hosts_that_start_together_skip_without_an_error(timeout):
     for period in range(3):
         calls = [begin(stage, each, period, work_s=0.02 * period, timeout=timeout) for each in programs]
         assert Counter(stage.result(call) for call in calls) == {True: 1, False: 8}
+
+
+def test_the_parked_lock_of_a_dead_run_is_reported():
+    stage = KeepStage()
+    begin(stage, stage.program(1), work_s=50, keep=True)
+    stage.cluster.advance(LEASE_S / 4)
+    stage.crash(1)
+    stage.cluster.advance(2 * LEASE_S)
+    late = stage.result(begin(stage, stage.program(2), timeout=0))
+    assert [each.parked for each in late.holders] == [True]
+
+
+@pytest.mark.parametrize("remote", [False, True])
+def test_an_at_most_once_job_is_recorded_on_all_members_before_it_begins(remote):
+    stage = KeepStage()
+    program, began = stage.program(1, remote), []
+
+    async def job(held):
+        began.append(stage.mute(1))
+        await program.process.sleep(50_000_000)
+
+    stage.begin(program, lambda: program.client.once_per("r", 60, job, clock=lambda: 0, at_most_once=True))
+    stage.until(lambda: began)
+    stage.crash(1)
+    assert [runs(stage, 2), runs(stage, 2, period=1)] == [False, True]

@@ -1,0 +1,288 @@
+"""``synchronized`` and ``once_per`` protect a body that runs later, or refuse it, whatever hides it."""
+
+import asyncio
+import contextlib
+import functools
+import inspect
+import itertools
+from concurrent.futures import Future, ThreadPoolExecutor
+
+import pytest
+
+from dlm.testing.clusters import MemoryCluster
+from tests.in_loop import in_loop
+
+YEAR = 366 * 86_400
+seen = []  #: for each body that has run, whether the lock was held
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with MemoryCluster(1, init_settings=True) as started:
+        yield started
+
+
+@pytest.fixture
+def locks(cluster, monkeypatch):
+    with cluster.connect() as client, cluster.connect() as observer:
+        monkeypatch.setitem(globals(), "is_held", observer.lock("x").locked)
+        seen.clear()
+        yield client
+        client.reset_once("x")
+
+
+def is_held():
+    raise AssertionError("the fixture replaces this function")
+
+
+def plain(*_):
+    seen.append(is_held())
+
+
+async def coroutine(*_):
+    await asyncio.sleep(0)
+    plain()
+
+
+def generator(*_):
+    plain()
+    yield 1
+
+
+async def async_generator(*_):
+    plain()
+    yield 1
+
+
+def bare(function):
+    def call(*args):
+        return function(*args)
+
+    return call
+
+
+def wrapping(function):
+    return functools.wraps(function)(bare(function))
+
+
+class CallableWrapper:
+    def __init__(self, function):
+        self.function = function
+
+    def __call__(self, *args):
+        return self.function(*args)
+
+
+def in_lambda(function):
+    return lambda *args: function(*args)
+
+
+def stacked(function):
+    return wrapping(functools.partial(CallableWrapper(bare(function))))
+
+
+def then(convert, function):
+    def call(*args):
+        return convert(function(*args))
+
+    return call
+
+
+def in_own_coroutine(function):
+    def call(*args):
+        async def run():
+            return await function(*args)
+
+        return run()
+
+    return call
+
+
+def primed(items):
+    next(items)
+    return items
+
+
+def replay(items):
+    yield from items
+
+
+class GeneratorObject:
+    def __call__(self, *_):
+        yield plain()
+
+
+class CoroutineObject:
+    async def __call__(self, *_):
+        plain()
+
+
+HIDERS = [bare, wrapping, CallableWrapper, in_lambda, functools.partial, stacked]
+GENERATORS = {
+    "generator": generator,
+    "async generator": async_generator,
+    "context manager": contextlib.contextmanager(generator),
+    "async context manager": contextlib.asynccontextmanager(async_generator),
+    "object": GeneratorObject(),
+    "map": then(lambda items: map(str, items), generator),
+    "expression": then(lambda items: (each for each in items), generator),
+    "slice": then(lambda items: itertools.islice(items, 5), generator),
+    "second generator": then(replay, generator),
+}
+COROUTINES = {"coroutine": coroutine, "coroutine object": CoroutineObject(), "inner": in_own_coroutine(coroutine)}
+FINISHED = {
+    "plain": plain,
+    "asyncio.run": then(asyncio.run, coroutine),
+    "list": then(list, generator),
+    "iterator over a list": then(lambda items: iter(list(items)), generator),
+    "expression over a list": then(lambda items: (each for each in list(items)), generator),
+    "expression over a result": then(lambda result: (each for each in [result]), plain),
+    "inside a context manager": contextlib.contextmanager(replay)([1])(plain),
+    "open file": then(lambda _: contextlib.nullcontext(), plain),
+}
+
+
+def each_of(functions):
+    return pytest.mark.parametrize("function", functions.values(), ids=functions)
+
+
+@each_of(GENERATORS | COROUTINES)
+def test_a_blocking_client_refuses_a_body_that_runs_later(locks, function):
+    for hide in HIDERS:
+        with pytest.raises(TypeError, match="after its lock"):
+            locks.synchronized("x")(hide(function))()
+        for at_most_once in (False, True):
+            with pytest.raises(TypeError, match="without running"):
+                locks.once_per("x", YEAR, hide(function), at_most_once=at_most_once)
+    assert seen == []
+    assert locks.once_per("x", YEAR, plain)
+
+
+@each_of(GENERATORS)
+@in_loop
+async def test_an_async_client_refuses_generators_and_context_managers(cluster, locks, function):
+    async def returns_it(*args):
+        return function(*args)
+
+    async with cluster.async_client() as client:
+        for hidden in [returns_it, *(hide(function) for hide in HIDERS)]:
+            with pytest.raises(TypeError, match="after its lock"):
+                await client.synchronized("x")(hidden)()
+            with pytest.raises(TypeError, match="without running"):
+                await client.once_per("x", YEAR, hidden)
+        assert seen == []
+        assert await client.once_per("x", YEAR, coroutine)
+
+
+def in_thread(function):
+    return functools.wraps(function)(lambda *_: asyncio.to_thread(function))
+
+
+def calls_a_coroutine(*_):
+    return coroutine()
+
+
+@each_of(COROUTINES | {"by name": calls_a_coroutine, "in a thread": in_thread(plain)})
+@in_loop
+async def test_an_async_client_protects_any_wrapper_that_returns_an_awaitable(cluster, locks, function):
+    async with cluster.async_client() as client:
+        for hidden in [function, *(hide(function) for hide in HIDERS)]:
+            await client.synchronized("x")(hidden)()
+            assert await client.once_per("x", YEAR, hidden)
+            await client.reset_once("x")
+    assert seen == [True] * 2 * (1 + len(HIDERS))
+
+
+@in_loop
+async def test_an_async_client_refuses_a_function_without_an_awaitable(cluster, locks):
+    async with cluster.async_client() as client:
+        with pytest.raises(TypeError, match=r"dlm\.Client"):
+            client.synchronized("x")(plain)
+        with pytest.raises(TypeError, match=r"dlm\.Client"):
+            await client.synchronized("x")(wrapping(plain))()
+    assert seen == [True]
+
+
+@each_of(FINISHED)
+def test_a_body_that_finishes_under_the_lock_is_accepted(locks, function, caplog):
+    for hide in HIDERS:
+        locks.synchronized("x")(hide(function))()
+        assert locks.once_per("x", YEAR, hide(function))
+        locks.reset_once("x")
+    assert seen == [True] * 2 * len(HIDERS)
+    assert not caplog.records
+
+
+def test_a_generator_that_a_decorator_has_only_started_is_refused(locks):
+    with pytest.raises(TypeError):
+        locks.synchronized("x")(then(primed, generator))()
+
+
+@in_loop
+async def test_a_body_that_a_decorator_has_made_a_task_is_cancelled(locks):
+    with pytest.raises(TypeError):
+        locks.synchronized("x")(then(asyncio.create_task, coroutine))()
+    await asyncio.wait(asyncio.all_tasks() - {asyncio.current_task()})
+    assert seen == []
+
+
+@in_loop
+async def test_a_function_may_return_a_future_of_other_work(cluster, locks, caplog):
+    async def start_task():
+        return asyncio.create_task(asyncio.sleep(0, "done"))
+
+    def promise():
+        return Future()
+
+    async with cluster.async_client() as client:
+        assert await (await client.synchronized("x")(start_task)()) == "done"
+    assert not locks.synchronized("x")(promise)().done()
+    assert not [each for each in caplog.records if each.name == "dlm"]
+
+
+def test_other_unfinished_work_is_returned_with_one_warning(locks, caplog):
+    def nearby(rows):
+        yield from rows
+
+    def with_global_helper():
+        return replay([is_held()])
+
+    def with_local_helper():
+        return nearby([is_held()])
+
+    for function in (with_global_helper, with_local_helper, then(lambda _: replay([True]), then(list, generator))):
+        caplog.clear()
+        decorated = locks.synchronized("x")(function)
+        assert [*decorated(), *decorated()] == [True, True]
+        assert len(caplog.records) == 1
+
+
+def test_a_body_that_a_decorator_passes_to_a_pool_is_reported(locks, caplog):
+    gate = Future()
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(gate.result)
+        in_pool = functools.wraps(plain)(lambda *_: pool.submit(plain))
+        locks.synchronized("x")(in_pool)()
+        assert locks.once_per("x", YEAR, in_pool)
+        gate.set_result(None)
+    assert len(caplog.records) == 2
+
+
+def test_a_lazy_proxy_in_a_closure_is_not_touched(locks):
+    class Proxy:
+        def __call__(self): ...
+
+        def __getattribute__(self, name):
+            raise RuntimeError("outside of a request")
+
+    proxy = Proxy()
+    assert locks.synchronized("x")(lambda: proxy)() is proxy
+
+
+def test_once_per_as_a_decorator_names_the_right_form(cluster, locks):
+    client = cluster.async_client()
+    for each in (locks, client):
+        with pytest.raises(TypeError, match=r"once_per\(name, period, job\)"):
+            each.once_per("x", YEAR)(plain)
+    assert [inspect.iscoroutinefunction(each.once_per) for each in (locks, client)] == [False, True]
+    assert locks.once_per(name="x", period=YEAR, job=plain)
