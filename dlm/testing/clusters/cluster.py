@@ -24,7 +24,7 @@ from vsync.config.plugins import load_services
 from vsync.settings import INIT_SETTINGS
 from vsync.testing.local_cluster import ClusterError, LocalCluster
 
-__all__ = ["LOG_LINES", "NO_TIMING", "Cluster"]
+__all__ = ["LOG_LINES", "NO_TIMING", "Cluster", "environment"]
 
 MAX_NODES = 16
 LOG_LINES = 10  #: of each node in a report
@@ -131,14 +131,8 @@ class Cluster(ABC):
     @contextlib.contextmanager
     def on(self, node: str) -> Iterator[None]:
         """Point ``$VSYNC_URL`` at ``node`` during a ``with`` block, for all threads and for new processes."""
-        before = os.environ.get("VSYNC_URL")
-        os.environ["VSYNC_URL"] = self.url(node)
-        try:
+        with environment("VSYNC_URL", self.url(node)):
             yield
-        finally:
-            os.environ.pop("VSYNC_URL", None)
-            if before is not None:
-                os.environ["VSYNC_URL"] = before
 
     # -- faults
 
@@ -248,6 +242,8 @@ class Cluster(ABC):
 
     def advance(self, seconds: float) -> None:
         """Let ``seconds`` pass on the cluster's clock. With real daemons, this call sleeps.
+
+        The periods of :meth:`dlm.Client.once_per` move by the same time.
 
         Raises:
             ValueError: ``seconds`` is negative or not finite.
@@ -437,6 +433,19 @@ class Cluster(ABC):
 
     @abstractmethod
     def _log(self, node: str) -> list[str]: ...
+
+
+@contextlib.contextmanager
+def environment(variable: str, value: str) -> Iterator[None]:
+    """Set an environment variable during a ``with`` block."""
+    before = os.environ.get(variable)
+    os.environ[variable] = value
+    try:
+        yield
+    finally:
+        os.environ.pop(variable, None)
+        if before is not None:
+            os.environ[variable] = before
 
 
 def _with_init_settings(config: str) -> str:

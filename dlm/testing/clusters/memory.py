@@ -17,7 +17,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from dlm.testing.clusters.cluster import LOG_LINES, NO_ANSWER, NO_TIMING, STEP_S, Cluster
+from dlm.recipes.once import CLOCK_SHIFT
+from dlm.testing.clusters.cluster import LOG_LINES, NO_ANSWER, NO_TIMING, STEP_S, Cluster, environment
+from dlm.testing.clusters.idle_time import IdleTime
 from dlm.testing.clusters.served_node import ServedNode
 from vsync.config.plugins import load_services
 from vsync.core.core import Core
@@ -50,6 +52,7 @@ class MemoryCluster(Cluster):
 
     _failure: Exception | None = None
     _resume_until = 0.0
+    _clock_shift = 0.0  #: the seconds by which the verbs have moved the periods of periodic jobs
 
     @property
     def now(self) -> float:
@@ -78,6 +81,7 @@ class MemoryCluster(Cluster):
         )
 
     def _start(self, stack: contextlib.ExitStack) -> None:
+        stack.enter_context(environment(CLOCK_SHIFT, "0"))
         self._sockets = _Sockets(self._local)
         options = Options(nodes=len(self.nodes), links=LinkOptions(HOP_US, HOP_US))
         self._sim = SimCluster(options=options, plugins=[self._sockets], core_factory=_core)
@@ -171,9 +175,13 @@ class MemoryCluster(Cluster):
 
     def _advance(self, seconds: float) -> None:
         with self._control():
-            until = self.now + seconds
+            until, idle = self.now + seconds, IdleTime(self._sim)
             while self.now + STEP_S < until:
-                self._skip(STEP_S)
+                if interval := idle.skippable(round(until * SECOND)):
+                    idle.skip(interval)
+                    self._shift_periods(interval / SECOND)
+                else:
+                    self._skip(STEP_S)
                 self._turn()
             self._skip(max(0, until - self.now))
 
@@ -184,7 +192,14 @@ class MemoryCluster(Cluster):
         resuming = self.now < self._resume_until and any(core.by_name["dlm"].status()["kept"] for core in cores)
         if keeping or resuming:
             time.sleep(seconds)
+        else:
+            self._shift_periods(seconds)
         self._sim.advance(seconds)
+
+    def _shift_periods(self, seconds: float) -> None:
+        """Move the clock of ``once_per``, in this process and in those that it starts from now on."""
+        self._clock_shift += seconds
+        os.environ[CLOCK_SHIFT] = f"{self._clock_shift:.6f}"
 
     def _cut(self) -> None:
         with self._control():

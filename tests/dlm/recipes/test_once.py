@@ -1,6 +1,8 @@
 """``once_per`` of both clients. Restarts and crashes are in ``tests/dlm/node/requests/test_pin_requests.py``."""
 
 import asyncio
+import contextlib
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
 
@@ -176,3 +178,71 @@ def test_a_pin_is_not_described_as_a_process(locks):
     assert not locks.lock("job").locked()
     on_web_page = one_lock.queue({}, flows.run(locks.call("show", {"name": b"job"})))
     assert [each["node"] for each in on_web_page["holders"]] == ["no node (pinned)"]
+
+
+def test_the_clock_error_shows_the_value_block_on_one_line(locks):
+    assert runs(locks, 0)
+    with locks.lock("job") as held:
+        held.value = b"ran 2031-01-01T12:00:00.000000Z\nforged \x1b[2J"
+    with pytest.raises(dlm.InvalidRequest) as refusal:
+        runs(locks, 0)
+    assert (refusal.value.code, str(refusal.value).isprintable()) == ("clock", True)
+
+
+@pytest.mark.parametrize(
+    ("age", "in_period", "is_silent"),
+    [
+        (600, 900, True),  # this period's run
+        (600, 300, False),  # the previous period's run
+        (30, 0, True),  # this period's run on a host whose clock is ahead
+        (HOUR - 1, HOUR - 10, False),  # the previous period's run, if the job is scheduled just before a boundary
+    ],
+)
+def test_a_run_from_an_earlier_period_is_reported(locks, cluster, age, in_period, is_silent):
+    with cluster.connect("b").lock("job"):
+        cluster.advance(age)
+        with (
+            contextlib.nullcontext() if is_silent else pytest.raises(dlm.LockTimeout, match="outlasted its period")
+        ):
+            assert not runs(locks, in_period, timeout=0)
+
+
+def test_a_call_that_has_waited_for_a_whole_period_reports_the_holder(locks, cluster):
+    with ThreadPoolExecutor(1) as thread, cluster.connect("b").lock("job"):
+        call = thread.submit(locks.once_per, "job", HOUR, id)
+        cluster.wait_for_waiters("job")
+        cluster.advance(HOUR + 1)
+        assert [each.mode for each in call.exception(30).holders] == [dlm.Mode.EX]
+
+
+def test_any_holder_is_ignored_once_the_period_has_succeeded(locks, cluster):
+    assert runs(locks, 0)
+    with cluster.connect("b").lock("job", "PR"):
+        assert not runs(locks, 1, timeout=0)
+        with pytest.raises(dlm.LockTimeout):  # a reader does not run the job
+            runs(locks, HOUR, timeout=0)
+
+
+def test_an_at_most_once_job_that_fails_is_reported_but_not_repeated(locks, cluster, caplog):
+    def job(held):
+        assert not runs(cluster.connect("b"), 0, timeout=0)
+        assert not caplog.records
+        held.value = b"half done"
+        raise KeyError
+
+    with pytest.raises(KeyError):
+        runs(locks, 0, job=job, at_most_once=True)
+    assert [runs(locks, 1, at_most_once=True), runs(locks, 2)] == [False, False]
+    assert ["at most once" in each for each in caplog.messages] == [True, True]
+    assert runs(locks, HOUR, at_most_once=True)
+
+
+def test_an_at_most_once_job_that_succeeds_is_skipped_silently(locks, caplog):
+    assert [runs(locks, each, at_most_once=True) for each in (0, 1)] == [True, False]
+    assert not caplog.records
+
+
+def test_an_at_most_once_job_needs_room_for_its_mark(locks):
+    locks.create_space("s43", value_limit=43)
+    with pytest.raises(dlm.InvalidRequest, match="at least 44"):
+        runs(locks.space("s43"), 0, job=pytest.fail, at_most_once=True)
