@@ -35,21 +35,30 @@ class Recipes:
     """The recipes as methods of ``Client``. Thread-safe. Nothing is sent before the returned object is used."""
 
     def semaphore(
-        self: Any, name: str | bytes, permits: int, timeout: Timeout = None, *, keep: Keep = None
+        self: Any,
+        name: str | bytes,
+        permits: int,
+        timeout: Timeout = None,
+        *,
+        keep: Keep = None,
+        resizable: bool = False,
     ) -> Semaphore:
         """Return a cluster-wide semaphore, whose waiters are served in FIFO order.
 
         Args:
             name: The name of the semaphore, up to 255 bytes.
-            permits: The number of permits, from 1 to 1024. All programs must use the same number.
+            permits: The number of permits, from 1 to 1024.
             timeout: How many seconds a ``with`` statement waits. ``None`` waits forever, and 0 does not wait.
             keep: See :meth:`dlm.Client.acquire`.
+            resizable: Whether other programs may use a different number of permits, as in a rolling deploy that
+                changes it. There are never more holders than the largest number in use. By default, a different
+                number is an error.
 
         Raises:
             InvalidRequest: ``name`` or ``permits`` is invalid.
             ValueError: ``timeout`` is out of range.
         """
-        return Semaphore(self, name, permits, timeout, keep)
+        return Semaphore(self, name, permits, timeout, keep, resizable)
 
     def election(self: Any, name: str | bytes, identity: str | None = None, *, keep: Keep = None) -> Election:
         """Return a candidate for a leader election. You can also use it just to observe who leads.

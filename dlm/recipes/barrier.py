@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import struct
 from dataclasses import dataclass, field
+from random import Random
 from typing import Any
 
 from dlm.errors import InvalidRequest, LockBusy, LockTimeout
@@ -34,6 +35,7 @@ from dlm.types.names import name_text
 __all__ = ["MAX_PARTIES", "Barrier", "BarrierBase", "Passage"]
 
 MAX_PARTIES = 256
+FIRST_LOOK = 8  #: seats that an arriving party checks first
 _STATE = struct.Struct(">4sIQ")  #: the gate's value block: magic, parties, generation
 _MAGIC = b"bar1"
 _LAST_GENERATION = (1 << 64) - 1  #: no barrier opens so often
@@ -146,9 +148,7 @@ class BarrierBase(Portable):
         """
         seats = [self._seat(generation, number) for number in range(self.parties)]
         while True:
-            looks = [self._ask(claims, session, seat, Mode.CR, deadline, Flag.NOQUEUE) for seat in seats]
-            free = [number for number, look in enumerate(looks) if await look.if_free()]
-            Claims([look.held for look in looks]).abandon()
+            free = await self._free_seats(claims, session, seats, deadline)
             for number in free:
                 asked = self._ask(claims, session, seats[number], Mode.EX, deadline, Flag.NOQUEUE)
                 if seat := await asked.if_free(relied_on=True):
@@ -159,6 +159,24 @@ class BarrierBase(Portable):
                 LockRequest(claims, LockHandle(session, seat, Mode.EX), deadline, apart=True) for seat in seats
             ]
             (await first_answered(waits, deadline)).held.abandon()
+
+    async def _free_seats(
+        self, claims: Claims, session: Session, seats: list[bytes], deadline: Deadline
+    ) -> list[int]:
+        """Return the numbers of at least two free seats, or of all if there are fewer.
+
+        Two are enough to know that this party is not the last. The seats are checked in random, growing portions,
+        because in a fixed order each party would check the seats of all who came before it.
+        """
+        unchecked, size = list(range(self.parties)), FIRST_LOOK
+        Random(session.clock_us()).shuffle(unchecked)
+        free: list[int] = []
+        while unchecked and len(free) < 2:
+            portion, unchecked, size = sorted(unchecked[:size]), unchecked[size:], 2 * size
+            looks = {n: self._ask(claims, session, seats[n], Mode.CR, deadline, Flag.NOQUEUE) for n in portion}
+            free += [number for number, look in looks.items() if await look.if_free()]
+            Claims([look.held for look in looks.values()]).abandon()
+        return free
 
     def _seat(self, generation: int, number: int) -> bytes:
         return b"%s/%x/%d" % (self._gate, generation, number)

@@ -5,7 +5,8 @@ without resigning the lock manager marks the block as not valid, so what can be 
 notifier tells the observers when to read again.
 
 No notification comes when the lock is broken, or expires. So observers also look at their own node's table from
-time to time. A kept term goes on in another session, where the leader joins the group and writes the block again.
+time to time, one for each session. A kept term goes on in another session, where the leader joins the group and
+writes the block again.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from dlm.errors import DLMError, InvalidRequest, LockBusy, LockCancelled, LockLo
 from dlm.recipes.copying import ProcessBound
 from dlm.recipes.mistakes import ExplainsMissing, needs_client, warn
 from dlm.recipes.notifier import Notifier
+from dlm.recipes.summary import summary_of
 from dlm.session import inspection
 from dlm.session.any_handle import AnyHandle, LossBase, Released, Unlock
 from dlm.session.blocks import Block
@@ -36,7 +38,7 @@ from dlm.session.lock_client import LockClient
 from dlm.session.replies import recipe_name, with_holders
 from dlm.session.requests import LockRequest
 from dlm.session.session import Session
-from dlm.types.locks import Flag, Holder, LockInfo, Mode
+from dlm.types.locks import Flag, Holder, Mode
 from dlm.types.names import name_text
 from vsync.client.attributes import assignable_property
 from vsync.helpers.forked import close_in_child
@@ -254,7 +256,6 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
         return term
 
     async def _win(self, claims: Claims, session: Session, deadline: Deadline, resigned: int) -> T:
-        notifier = await Notifier.open(claims, session, "election", self.name, deadline)
         wanted = self._client.handle_class(session, self._key, Mode.EX)
         wanted._choose_keep(self._keep)
         asked = LockRequest(claims, wanted, deadline)
@@ -265,6 +266,8 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
         if (held := await asked.if_free(relied_on=True)) is None:
             text = f"election {name_text(self.name)!r} was not won within {deadline.timeout:g} s"
             raise with_holders(LockTimeout(text, name=self.name, timeout=deadline.timeout), asked.reply.error)
+        # Only the winner joins the group. Otherwise every candidate would be told of every term and every rival.
+        notifier = await Notifier.open(claims, session, "election", self.name, deadline)
         term = self.term_class(self, held, notifier)
         claims[:] = [term]
         self._terms.add(term)
@@ -412,7 +415,7 @@ class Observer:
         """
         who, patience = (leader.node, leader.session), _pause(session)
         while who not in notifier.heard.members:
-            holder = _holder_of(leader.term, await self._show(session))
+            holder = await self._holder_of(leader.term, session)
             if holder is None:
                 return False
             if holder.kept or (holder.node, holder.session) != who or patience.over:
@@ -422,26 +425,22 @@ class Observer:
 
     async def _until_news(self, session: Session, notifier: Notifier) -> None:
         """Wait for a notification, or until this node's table does not show the known leader."""
-        known = self._known[0] if self._known else None
-        while not await notifier.wait(self._seen, FOREVER if known is None else _pause(session)):
-            if known is not None and _holder_of(known.term, await self._show(session)) is None:
-                return
+        known, heard = self._known[0] if self._known else None, notifier.heard
+        while not await notifier.wait(self._seen, FOREVER if known is None else heard.next_poll):
+            if known is not None and heard.next_poll.over:  # else another observer of this session has just polled
+                heard.next_poll = _pause(session)
+                if await self._holder_of(known.term, session) is None:
+                    notifier.notify_session()
 
-    async def _show(self, session: Session) -> LockInfo | None:
-        """Return what this node knows of the lock. It waits for a daemon that stands still, as a look does."""
-        reply = session.request("show", {"name": self._election._key, "space": session.space, "local": True})
-        await session.driver.wait(reply.done, None, reply)
+    async def _holder_of(self, term: int, session: Session) -> Holder | None:
+        """Return who holds this term, as this node knows it. It waits for a stalled daemon, as a look does."""
+        summary = await summary_of(session, self._election._key, FOREVER)
         session.check_open()
-        return LockInfo.from_row(reply.result) if reply.error is None else None
+        return next((one for one in summary.holders if one.fence == term), None)
 
 
 def _pause(session: Session) -> Deadline:
     return Deadline(session.channel.welcome.get("lease_us", 2_000_000) / 1e6 / LOOKS_PER_LEASE)
-
-
-def _holder_of(term: int, info: LockInfo | None) -> Holder | None:
-    holding = (*(info.holders or ()), *(info.converting or ())) if info else ()
-    return next((one for one in holding if one.fence == term), None)
 
 
 class TermEnd(TermEndBase, Loss):

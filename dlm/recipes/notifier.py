@@ -36,6 +36,7 @@ class Membership:
         self.members: frozenset[tuple[int, int]] = frozenset()  #: node and session
         self.verb = "join"  #: of the last request
         self.reply = Reply()
+        self.next_poll = Deadline(0)  #: for users that also poll; one of them does it for the whole session
 
     def on_push(self, kind: str, data: Mapping[str, Any]) -> None:
         """Take in an event of the group. It is counted last, when all that it says can be read."""
@@ -88,6 +89,11 @@ class Notifier:
         """Wake all who wait. If the session ends first, the group's view wakes them."""
         self.due = True
         self._groups.wake()
+
+    def notify_session(self) -> None:
+        """Wake only those who wait in this session."""
+        self.heard.notifications += 1
+        self.session.changed.notify()
 
     async def wait(self, seen: int, deadline: Deadline, stop: Callable[[], bool] = bool) -> bool:
         """Wait for more than ``seen`` notifications. Return ``False`` after ``stop()`` or at the deadline."""

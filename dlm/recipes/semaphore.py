@@ -7,7 +7,9 @@ all N names at once, and its node withdraws the rest when one is granted. So a w
 costs one permit at most. If it holds the gate, those behind it notice that and look for free permits themselves.
 
 N is in the value block of the gate. Each permit has an NL lock on the gate as well, which keeps the block. So N can
-be changed only when nobody has a permit.
+be changed only when nobody has a permit. The number only detects mistakes: programs with different numbers compete
+for the same names, so there are never more holders than the largest number. A *resizable* semaphore therefore
+accepts any number, and records none, because programs that check the number would refuse it.
 
 Costs: two requests if the last permit of this object is free. Else it looks at a few others, and at more only if
 those are taken. If none is free, the holder of the gate sends 3 N requests, and others wait with one request.
@@ -18,11 +20,13 @@ from __future__ import annotations
 import random
 import struct
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from types import MappingProxyType
 from typing import Any, Generic, TypeVar
 
 from dlm.errors import InvalidRequest, LockCancelled, LockLost, LockTimeout, NotHeld
 from dlm.recipes.copying import Portable
+from dlm.recipes.gate_watch import GateWatch
 from dlm.recipes.lock_object import none_if_taken
 from dlm.recipes.mistakes import ExplainsMissing, NoDecorator, needs_client, refuse_none_in_with, warn
 from dlm.session import inspection
@@ -44,7 +48,6 @@ from vsync.ipc.reply import Reply
 __all__ = ["MAX_PERMITS", "Permit", "PermitBase", "Semaphore", "SemaphoreBase"]
 
 MAX_PERMITS = 1024
-LOOK_S = 0.5  #: between two looks of a waiter at the holder of the gate
 FIRST_LOOK = 8  #: permits that are looked at together at first
 _COUNT = struct.Struct(">4sI")  #: the gate's value block
 _MAGIC = b"sem1"
@@ -103,6 +106,7 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
         permits: int,
         timeout: Timeout = None,
         keep: Keep = None,
+        resizable: bool = False,
     ) -> None:
         """``timeout`` is how long ``with`` waits, in seconds. Raises ``InvalidRequest``, ``ValueError``."""
         self.name: bytes = recipe_name(name)  #: The name of the semaphore, as bytes.
@@ -113,6 +117,7 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
         self.timeout: float | None = checked_timeout(timeout)
         self._client = client
         self._keep = checked_keep(keep)
+        self._resizable = resizable
         self._gate = self.name + b"/permits"
         self._slots = [b"%s/%d" % (self._gate, number) for number in range(permits)]
         self._last = 0  #: the last permit: it is likely to be free, and its name private to this node
@@ -129,7 +134,7 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
 
         Raises:
             LockTimeout: No permit became available in time.
-            InvalidRequest: The semaphore is in use with a different number of permits.
+            InvalidRequest: The semaphore is in use with a different number of permits, and is not ``resizable``.
             NoQuorum: ``timeout`` is 0, and the node has no quorum.
             NotConnected: The daemon is unavailable.
         """
@@ -154,8 +159,11 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
         Args:
             fresh: See :meth:`dlm.Client.show`.
         """
-        found = {info.name: info for info in await inspection.ls(self._client, self._gate + b"/", fresh=fresh)}
-        return [found[slot] for slot in self._slots if slot in found and found[slot].holders is not None]
+        prefix = self._gate + b"/"
+        listed = await inspection.ls(self._client, prefix, fresh=fresh)
+        found = {info.name.removeprefix(prefix): info for info in listed if info.holders is not None}
+        numbers = (b"%d" % number for number in range(MAX_PERMITS if self._resizable else self.permits))
+        return [found[number] for number in numbers if number in found]
 
     # -- finding a permit
 
@@ -216,24 +224,15 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
     async def _past_stopped_waiter(
         self, claims: Claims, gate: LockRequest[LockHandle], deadline: Deadline
     ) -> LockHandle | None:
-        """Wait for the gate. Return a permit instead, if one is free while the holder of the gate asks for none.
-
-        A holder that runs has a request for each permit, so it is enough to look at the one it asks for last.
-        """
-        session, idle = gate.held._session, None
-        while (
-            not await session.driver.wait(gate.reply.done, deadline.within(LOOK_S), gate.reply)
-            and not deadline.over
-        ):
-            last, found = await self._show(session, [self._slots[-1], self._gate], deadline)
-            holders = [one for one in (found.holders or () if found else ()) if one.mode is Mode.EX]
-            before, idle = idle, holders[0].fence if holders and not (last and last.waiters) else None
-            if idle is None or idle != before or found is None or gate.reply.settled:
-                continue
-            self._agree_with(found.value or b"")
-            if slot := await self._find(claims, session, deadline, idle, []):
-                return slot
-        return None
+        """Wait for the gate. Return a permit instead, if one is free while the holder of the gate asks for none."""
+        session, slot = gate.held._session, None
+        watch = GateWatch(claims, session, self._gate, self._slots[-1])
+        while slot is None and (found := await watch.until_holder_is_paused(gate.reply, deadline)):
+            self._agree_with(found.value)
+            if slot := await self._find(claims, session, deadline, found.holders[0].fence, []):
+                watch.found_permit()
+        watch.abandon()
+        return slot
 
     async def _keep_gate(self, claims: Claims, session: Session, deadline: Deadline) -> LockHandle:
         return await LockRequest(
@@ -242,7 +241,7 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
 
     async def _leave_gate(self, claims: Claims, gate: LockHandle, deadline: Deadline) -> LockHandle:
         """Convert the gate to NL and return it: that lets the next waiter in and keeps the block."""
-        count = None if self._agree(gate) and gate.value_valid else _COUNT.pack(_MAGIC, self.permits)
+        count = None if self._agree(gate) and gate.value_valid else self._record(gate)
         try:
             await gate._convert(Mode.NL, deadline.rest(), value=count)
         except LockLost:  # while we waited; the permit was granted after the node joined again
@@ -305,30 +304,22 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
         return LockRequest(claims, slot, deadline, flags, apart=True, one_of=one_of)
 
     async def _taken(self, session: Session, numbers: Sequence[int]) -> set[int]:
-        """Return those of these permits that this node knows to be taken."""
-        infos = await self._show(session, [self._slots[number] for number in numbers], None)
-        known = zip(numbers, infos, strict=True)
-        return {number for number, info in known if info and (info.holders or info.converting or info.waiters)}
+        """Return those of these permits that this node knows to be taken. ``ls`` would ask other nodes."""
+        args = {"space": session.space, "local": True}
+        asked = {number: session.request("show", {"name": self._slots[number], **args}) for number in numbers}
+        taken = set()
+        for number, reply in asked.items():
+            with suppress(NotHeld):
+                info = LockInfo.from_row(await session.answer(reply))
+                if info.holders or info.converting or info.waiters:
+                    taken.add(number)
+        return taken
 
-    async def _show(
-        self, session: Session, names: Sequence[bytes], deadline: Deadline | None
-    ) -> list[LockInfo | None]:
-        """Return what this node knows of some names; ``ls`` would ask other nodes.
-
-        With a deadline a daemon that does not answer is no error: the request for the gate goes on.
-        """
-        asked = [session.request("show", {"name": name, "space": session.space, "local": True}) for name in names]
-        found: list[LockInfo | None] = []
-        for reply in asked:
-            if deadline is not None:
-                await session.driver.wait(reply.done, deadline.rest(), reply)
-                found.append(LockInfo.from_row(reply.result) if reply.settled and reply.error is None else None)
-                continue
-            try:
-                found.append(LockInfo.from_row(await session.answer(reply)))
-            except NotHeld:
-                found.append(None)
-        return found
+    def _record(self, gate: LockHandle) -> bytes:
+        """Return the gate's value block. The magic alone tells operators' tools that this name is a semaphore."""
+        if not self._resizable:
+            return _COUNT.pack(_MAGIC, self.permits)
+        return gate.value if self._agree(gate) else _MAGIC
 
     def _agree(self, gate: LockHandle) -> bool:
         return self._agree_with(gate.value)
@@ -338,12 +329,15 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
 
         The bytes are right even if the block is not *valid*, as nothing else is ever written.
         """
+        if self._resizable:
+            return value.startswith(_MAGIC)
         if len(value) != _COUNT.size:
             return False
         magic, permits = _COUNT.unpack(value)
         if magic != _MAGIC or permits != self.permits:
             text = f"semaphore {name_text(self.name)!r} is in use with {permits} permits"
-            raise InvalidRequest(f"{text}, not {self.permits}", code="mismatch")
+            remedy = "to change the number while it is in use, pass resizable=True"
+            raise InvalidRequest(f"{text}, not {self.permits}; {remedy}", code="mismatch")
         return True
 
     def _too_late(self, deadline: Deadline) -> LockTimeout:
@@ -366,9 +360,9 @@ class Semaphore(SemaphoreBase[Permit], Block[Permit]):
     ``with semaphore as permit:`` holds a :class:`~dlm.Permit` for the duration of the block. The object is
     reusable, and several threads or tasks may use it simultaneously. One thread can hold several permits.
 
-    All programs must specify the same number of permits. While any permit is held, acquiring with a different
-    number raises :exc:`~dlm.InvalidRequest`. Deadlock detection ignores waits for a permit, because any one of the
-    holders could release one.
+    While any permit is held, acquiring with a different number of permits raises :exc:`~dlm.InvalidRequest`, unless
+    the semaphore is ``resizable``. Deadlock detection ignores waits for a permit, because any one of the holders
+    could release one.
 
     Example::
 

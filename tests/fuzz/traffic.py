@@ -45,6 +45,7 @@ REQUESTS = [
     *(("dlm", verb, _LIST) for verb in ("ls", "ls_fresh")),
     *(("dlm", verb, {**_LIST, "contains": b"a", "node": 1, "pid": 1, "fresh": True}) for verb in ("find", "waits")),
     *(("dlm", verb, {**_NAME, "local": False}) for verb in ("show", "show_fresh", "why")),
+    ("dlm", "summary", _NAME),
     *(("dlm", verb, {**_NAME, "limit": 5, "position": 3, "at": 3}) for verb in ("history", "held_at")),
     ("dlm", "pin", {"h": 1, "on": True}),
     ("dlm", "reads_marks", {"in_order": True}),

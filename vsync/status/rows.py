@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import NotRequired, TypedDict
 
 __all__ = [
-    "Blocker", "DeadlockStep", "Explained", "HeldRow", "Holder", "LockRow", "NameRow", "Party", "SpaceRow", "Wait",
-    "WaitReason", "Waits",
+    "Blocker", "DeadlockStep", "Explained", "HeldRow", "Holder", "LockRow", "NameRow", "NameSummary", "Party",
+    "RecipeWait", "SpaceRow", "Wait", "WaitReason", "Waits",
 ]  # fmt: skip
 
 
@@ -50,6 +50,14 @@ class NameRow(TypedDict):
     value: NotRequired[bytes | None]
 
 
+class NameSummary(TypedDict):
+    """The reply to ``summary``."""
+
+    holders: list[LockRow]  #: except those in NL
+    waiting_sessions: int
+    value: bytes
+
+
 class Party(TypedDict):
     """A lock that waits, or that another one waits for."""
 
@@ -68,6 +76,15 @@ class Blocker(Party):
     how: str  #: "holds" or "ahead"
 
 
+class RecipeWait(TypedDict):
+    """The semaphore or election in which a request waits; see ``vsync.status.recipes``."""
+
+    kind: str
+    name: str
+    holders: list[Blocker]  #: the leader, or holders of permits
+    others: int  #: holders that are not listed
+
+
 class Wait(Party):
     space: str
     name: bytes
@@ -75,6 +92,7 @@ class Wait(Party):
     ahead: int
     by: list[Blocker]
     others: int  #: blockers that are not in ``by``
+    recipe: NotRequired[RecipeWait]
 
 
 class Explained(Party):
@@ -90,6 +108,9 @@ class Explained(Party):
     others: NotRequired[int]
     together: NotRequired[list[bytes]]
     again: NotRequired[bool]
+    # Of one that waits for a permit:
+    semaphore: NotRequired[bytes]
+    permit_holders: NotRequired[list[Explained]]
     # Of one that blocks it:
     how: NotRequired[str]
     then: NotRequired[list[Explained]]

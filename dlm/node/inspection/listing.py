@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import msgpack
 
-from dlm.modes import NAMES, NONE
+from dlm.modes import NAMES, NL, NONE
 from dlm.node.holders import lock_row
 from dlm.table.grants.resource import Resource, State
 from dlm.table.messages import split_key
 from dlm.table.names.directory import DirectoryEntry, Placement
 from dlm.table.names.packing import contents
 from dlm.table.table import Table
-from vsync.status.rows import LockRow, NameRow
+from vsync.status.rows import LockRow, NameRow, NameSummary
 
-__all__ = ["local_row", "locks_of", "look", "row", "size"]
+__all__ = ["local_row", "locks_of", "look", "row", "size", "summary"]
 
 
 _FORMS = {Placement.PRIVATE: "private", Placement.SHARED: "shared", Placement.HANDOVER: "handover"}
@@ -30,6 +30,18 @@ def local_row(table: Table, key: bytes) -> NameRow | None:
     """Return what this table has about a name; ``None`` if it is free."""
     entry, resource = look(table, key)
     return None if entry is None else row(key, entry, resource)
+
+
+def summary(table: Table, key: bytes) -> NameSummary:
+    """Return what this table has about a name, in a size that does not depend on its queue."""
+    _, resource = look(table, key)
+    if resource is None:
+        return {"holders": [], "waiting_sessions": 0, "value": b""}
+    return {
+        "holders": [lock_row(lock) for lock in resource.locks.values() if lock.mode not in (NONE, NL)],
+        "waiting_sessions": len({lock.key[:2] for lock in resource.waiting}),
+        "value": resource.value,
+    }
 
 
 def locks_of(row: NameRow) -> list[LockRow]:

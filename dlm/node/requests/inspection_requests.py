@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any
 
 from dlm import arguments
+from dlm.node.inspection import listing
 from dlm.node.inspection.questions import Question
 from dlm.node.inspection.selection import Selection
 from dlm.node.locks.lockspace_visibility import history_begins
@@ -88,6 +89,12 @@ def _show(service: LockNode, session: int, rid: int, args: Args, fresh: bool = F
     show(Question(session, rid, space, fresh), key_of(space, arguments.name(args)))
 
 
+def _summary(service: LockNode, session: int, rid: int, args: Args) -> None:
+    key = key_of(service.lockspaces.seen(session, args), arguments.name(args))
+    service.cached.make_way(key)
+    service.host.reply(session, rid, listing.summary(service.table, key))
+
+
 def _history(service: LockNode, session: int, rid: int, args: Args) -> None:
     space, table = service.lockspaces.seen(session, args), service.table
     key, first = key_of(space, arguments.name(args)), history_begins(table.spaces, service.sessions[session], space)
@@ -160,6 +167,7 @@ VERBS: dict[str, Callable[[LockNode, int, int, Args], None]] = {
     "show": _show,
     "ls_fresh": partial(_ls, fresh=True),  # verbs of their own: an older daemon would pass over an argument
     "show_fresh": partial(_show, fresh=True),
+    "summary": _summary,
     "find": _find,
     "waits": waits,
     "history": _history,

@@ -47,7 +47,7 @@ DLM = {
     **dict.fromkeys(("show", "show_fresh"), Arguments("space name", "local")),
     "history": Arguments("space name position limit"),
     "held_at": Arguments("space name position"),
-    "why": Arguments("space name"),
+    **dict.fromkeys(("why", "summary"), Arguments("space name")),
     **dict.fromkeys(("space_ls", "failures", "fences", "stats"), Arguments()),
     **dict.fromkeys(("record", "record_read", "record_end"), Arguments()),
 }

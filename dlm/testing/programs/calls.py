@@ -309,9 +309,9 @@ class RandomCalls:
         client, timeout = await self._client(self._space()), self._timeout()
         got: AsyncPermit | AsyncTerm
         if self._happens(0.5):
-            got = await self._make(
-                "semaphore.acquire()", client.semaphore("s", PERMITS, keep=self._keep()).acquire(timeout)
-            )
+            resizes = self.program.pid % 3 == 0  # as in a rolling deploy that adds a permit
+            semaphore = client.semaphore("s", PERMITS + resizes, keep=self._keep(), resizable=resizes)
+            got = await self._make("semaphore.acquire()", semaphore.acquire(timeout))
         else:
             got = await self._campaign(client.election("e", str(self.program.pid), keep=self._keep()), timeout)
         self._world.met["permit" if isinstance(got, AsyncPermit) else "term"] += 1

@@ -92,6 +92,9 @@ TINY: dict[str, tuple[int | Limit, ...]] = {
     # holders in a refusal
     "dlm.node.holders.MAX_NAMED": (1,),
     "dlm.node.holders.MAX_SCANNED": (1, 2),
+    # recipes
+    "dlm.recipes.gate_watch.POLL_MS": (5, 20),
+    "dlm.recipes.gate_watch.FEW_SESSIONS": (1,),
 }
 
 #: The client's pauses between attempts to connect, in seconds. The real ones would outlast a simulated keep time.

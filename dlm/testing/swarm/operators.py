@@ -27,7 +27,7 @@ _DATA = FrameType.DATA
 _USERS = (0, 1001, 1002)
 _LOOKS = (
     "ls", "ls_fresh", "find", "show", "show_fresh", "why", "why", "why", "waits", "waits", "history", "held_at",
-    "waiting", "stats", "space_ls", "failures", "recoveries", "recover_watch", "fences",
+    "summary", "waiting", "stats", "space_ls", "failures", "recoveries", "recover_watch", "fences",
 )  # fmt: skip
 _AFTER_FAILURE = ("tighten", "tighten", "tighten", "release", "release", "force", "loosen", "look", "fence")
 _MAY_WAIT = frozenset({"lock", "lock_all", "convert"})  # for locks that these sessions never release

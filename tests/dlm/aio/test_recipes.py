@@ -12,7 +12,7 @@ import pytest
 
 import dlm
 from dlm.recipes import Leader
-from tests.in_loop import in_loop, soon, turns
+from tests.in_loop import in_loop, turns
 
 LONG_S = 20.0
 Check = Callable[[dlm.Client, str], None]
@@ -191,7 +191,7 @@ async def _candidate_gives_up(three: Any, name: str) -> None:
             with pytest.raises(dlm.LockCancelled, match="resigned"):
                 await task
             await waiting(a, name, 0)
-        await soon(lambda: not b.session.shared["group"].memberships, "leaving the group")
+        assert "group" not in b.session.shared  # only a winner joins it
 
 
 def test_a_candidate_that_gives_up(three: Any, name: str, nothing_left: Check) -> None:

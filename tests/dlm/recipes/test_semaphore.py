@@ -102,3 +102,56 @@ def test_a_client_that_is_closed_at_the_grant_has_lost_no_lock(three: Any, name:
     monkeypatch.setattr(LockHandle, "mark_granted", lambda *args: (mark_granted(*args), locks.close()))
     with pytest.raises(dlm.NotConnected):
         locks.semaphore(name, 1).acquire(LONG_S)
+
+
+@pytest.mark.parametrize(("before", "after"), [(2, 4), (4, 2)])
+def test_resizable_semaphores_have_at_most_the_larger_number_of_holders(
+    three: Any, name: str, before: int, after: int
+) -> None:
+    def all_free(semaphore: dlm.Semaphore) -> list[dlm.Permit]:
+        return list(iter(semaphore.try_acquire, None))
+
+    old = three.client("a").semaphore(name, before)
+    new = three.client("b").semaphore(name, after, resizable=True)
+    permits = [old.acquire(), new.acquire()]
+    permits += all_free(new) + all_free(old)
+    assert sorted(permit.number for permit in permits) == [0, 1, 2, 3]
+    assert len(new.holders(fresh=True)) == 4
+    with pytest.raises(dlm.InvalidRequest, match="resizable=True"):
+        three.client("c").semaphore(name, 3).acquire(LONG_S)
+    for permit in permits:
+        permit.release(wait=True)
+    assert len(all_free(new)) == after
+
+
+def test_a_waiter_of_the_smaller_size_does_not_block_the_additional_permits(
+    three: Any, name: str, in_thread: InThread
+) -> None:
+    old = three.client("a").semaphore(name, 1)
+    with old:
+        waiter = in_thread(old.acquire)
+        until(lambda: three.client("b").contenders(f"{name}/permits/0"), "the old waiter")
+        assert three.client("b").semaphore(name, 2, resizable=True).acquire(LONG_S).number == 1
+    assert waiter.outcome().number == 0
+
+
+def test_the_next_waiter_of_a_session_takes_over_the_polling(
+    three: Any, name: str, in_thread: InThread, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def fail_when_the_next_waits(*_: Any) -> None:
+        monkeypatch.undo()
+        until(lambda: len(locks.contenders(f"{name}/permits") or ()) == 2, "the second waiter")
+        raise KeyboardInterrupt
+
+    def second() -> dlm.Permit:
+        until(lambda: locks.session.shared.get("gate watches"), "the first waiter")
+        return locks.semaphore(name, 1).acquire(LONG_S)
+
+    locks = three.client("b")
+    with three.client("a").acquire(f"{name}/permits"):  # like a paused waiter
+        monkeypatch.setattr("dlm.recipes.gate_watch.summary_of", fail_when_the_next_waits)
+        waiter = in_thread(second)
+        with pytest.raises(KeyboardInterrupt):
+            locks.semaphore(name, 1).acquire(LONG_S)
+        assert waiter.outcome().valid
+    assert not locks.session.shared["gate watches"]
