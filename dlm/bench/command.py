@@ -11,6 +11,7 @@ from dlm.bench import overview
 from dlm.bench.answers import ANSWER, answers
 from dlm.bench.busy import busy_threads
 from dlm.bench.contention import CONTENDED, RIVALS, contention
+from dlm.bench.crowded_semaphore import SEMAPHORE, crowded_semaphore
 from dlm.bench.failover import outages
 from dlm.bench.faults import lossy_host
 from dlm.bench.faults.heavy_loss import HEAVY_LOSS, heavy_loss
@@ -39,6 +40,7 @@ PAIRS = ("lock-private", "lock-cached", "lock-shared", "lock-multi")  #: rows wi
 #: Rows with one transport. Those of "busy-thread", "matrix" and "growth" are of lock-private and lock-shared.
 OTHERS = (
     (contention, (CONTENDED,)),
+    (crowded_semaphore, (SEMAPHORE,)),
     (waits, (BYSTANDER,)),
     (answers, (ANSWER,)),
     (pingpong, ("bast-pingpong",)),
