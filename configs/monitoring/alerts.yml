@@ -214,4 +214,3 @@ groups:
           summary: "A request in {{ $labels.job }} has been waiting for a lock for over 10 minutes."
           description: >-
             Run "dlm ls --waiting" to find the holder. If the holder is stuck, kill it or run "dlm break NAME".
-            Remove this rule if you use leader election, because candidates wait by design.

@@ -9,6 +9,7 @@ import click
 import dlm
 from dlm.cli.node_names import node_names
 from dlm.cli.output import in_space, json_option, print_json
+from dlm.cli.recipe_hints import break_hints, recipe_hints, recipes_in_use
 from vsync.helpers.habits import url_option
 from vsync.helpers.text import as_word
 from vsync.helpers.text_table import say
@@ -38,6 +39,8 @@ def break_lock(url: str | None, name: str, space_name: str, fence: int | None, a
     Breaking a lock does not stop the holder's process. If your storage does not check fencing tokens, kill the
     process instead.
 
+    If NAME is a semaphore or an election, nothing is broken. The command prints how to break each holder's lock.
+
     Users can break their own locks and any lock in a lockspace that they own. Root can break any lock. The log and
     "dlm history" record who broke the lock. The exit code is 1 if no lock was broken.
     """
@@ -48,6 +51,7 @@ def break_lock(url: str | None, name: str, space_name: str, fence: int | None, a
         except (dlm.PermissionDenied, dlm.NotSupported) as error:
             error.args = (REFUSED.sub(lambda found: found[1] + nodes.get(int(found[2]), found[2]), str(error)),)
             raise
+        recipes = [] if broken or as_json else list(recipes_in_use(locks, name, fresh=False))
     if as_json:
         print_json(broken=[one.to_json() for one in broken])
     elif broken:
@@ -55,6 +59,9 @@ def break_lock(url: str | None, name: str, space_name: str, fence: int | None, a
             whom = f"{'the orphan of ' * one.orphan}process {one.pid} ({as_word(one.program or '?')})"
             where = "" if one.parked else f" of node {nodes.get(one.node, one.node)}"
             say(f"took {name!r} from {whom}{where}, fence {one.fence}")
+    elif recipes:
+        for line in (f"dlm: {recipe_hints(recipes, nodes)}", *break_hints(recipes, nodes)):
+            say(line, err=True)
     else:
         say(f"dlm: nobody holds {name!r}{f' with fence {fence}' if fence else ''}", err=True)
     return 0 if broken else 1

@@ -21,7 +21,8 @@ from dlm.cli.history import history
 from dlm.cli.ls import ls
 from dlm.cli.node_names import node_names
 from dlm.cli.output import fresh_option, in_space, json_option, print_json, print_lock
-from dlm.cli.recipe_hints import recipe_hints
+from dlm.cli.recipe_hints import RecipeInUse, recipe_hints, recipes_in_use
+from dlm.cli.recipe_state import state_of
 from dlm.cli.record import record, replay
 from dlm.cli.reset_once import reset_once
 from dlm.cli.run.locked_command import UNREACHABLE
@@ -90,26 +91,35 @@ for _command in (
 def show(url: str | None, name: str, space_name: str, explain: bool, fresh: bool, as_json: bool) -> int:
     """Show the holders of the lock NAME and its queue of waiting requests.
 
-    The exit code is 1 if the lock has neither holders nor waiting requests.
+    If NAME is a semaphore or an election, show who holds its permits or leads it, and who waits. The exit code is 1
+    if no lock with this name has a holder or a waiting request.
     """
     with dlm.connect(url, space=space_name, create=False) as locks:
         info = locks.show(name, fresh=fresh)
         why = locks.why(name) if explain else None
         nodes = {} if as_json else node_names(locks.session.channel)
-        hints = list(recipe_hints(locks, name, nodes, fresh)) if info is None and not as_json else []
-    if why is not None and as_json:
-        print_json(why=why.to_json())
+        recipes = list(recipes_in_use(locks, name, fresh)) if info is None else []
+        states = [state_of(locks, info, fresh)] if info else [recipe.state for recipe in recipes]
+        described = [state for state in states if state is not None]
+    if as_json:
+        found = {"why": why.to_json()} if why else {"lock": None if info is None else info.to_json()}
+        print_json(**found, **({"recipes": [state.to_json() for state in described]} if described else {}))
+    elif recipes or (why is not None and described):
+        withheld = [line for each in (why.withheld if why else ()) for line in each.lines()]
+        for line in (*withheld, *(line for state in described for line in state.lines(nodes))):
+            say(line)
+        if recipes:
+            say(f"dlm: {recipe_hints(recipes, nodes)}", err=True)
     elif why is not None and (why.known or why.withheld):
         for line in why.lines(nodes):
             say(line)
-    elif as_json:
-        print_json(lock=None if info is None else info.to_json())
-    elif hints:
-        say(f"dlm: {name!r} is not a lock, but {', and '.join(hints)}", err=True)
     elif info is None:
         say(f"dlm: nobody holds or waits for {name!r}", err=True)
     else:
         print_lock(info, nodes)
+        for state in described:
+            command = RecipeInUse(state.kind, state.name, space_name, state).command("show", state.name)
+            say(f"dlm: this is an internal lock of the {state.kind} {state.name!r}; see {command}", err=True)
     return 1 if info is None else 0
 
 

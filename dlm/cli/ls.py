@@ -13,16 +13,19 @@ import dlm
 from dlm.cli.connection import find_node
 from dlm.cli.node_names import node_names
 from dlm.cli.output import fresh_option, in_space, json_option, print_json, print_locks, print_table
+from dlm.cli.recipe_state import folded
 from dlm.session import inspection
 from dlm.session.flows import blocking
 from dlm.types.names import name_bytes, name_text
 from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import MAX_COUNT
 from vsync.helpers.text_table import say
+from vsync.status.recipes import ELECTION, SEMAPHORE, in_recipe_terms
 
 __all__ = ["ls"]
 
 WAIT_COLUMNS = ("RESOURCE", "SPACE", "WAITED", "ASKED", "NODE", "PID", "PROGRAM", "BLOCKED BY")
+ROLES = {ELECTION: "leader", SEMAPHORE: "permit"}  #: what the holders of a recipe have instead of a mode
 
 Row = Mapping[str, Any]
 
@@ -52,7 +55,8 @@ def ls(
     """List the lock names in use, or only those that begin with PREFIX.
 
     The list covers the whole cluster, whichever node you ask. Unless you pass --space, --waiting covers all
-    lockspaces that you have permission to open.
+    lockspaces that you have permission to open. A semaphore or an election is listed under its own name, with the
+    holders of its permits or its leader. --json lists the underlying locks.
     """
     if gc.isenabled():
         gc.disable()  # it would look at all rows again and again
@@ -68,16 +72,17 @@ def ls(
         else:
             names = blocking(inspection.find)(locks, prefix, limit and limit + 1, fresh, whose)
             reasons = locks.waiting()
+            table = [] if as_json else list(folded(locks, names[:limit], bool(whose or limit), fresh))
         nodes = {} if as_json else node_names(locks.session.channel)
     if as_json:
         found = _waits_json(answer) if waiting else {"locks": [info.to_json() for info in names[:limit]]}
         print_json(**found, waiting=[each.to_json() for each in reasons])
     else:
         if waiting:
-            rows = [_wait_cells(row, nodes) for row in answer["waits"]]
+            rows = [_wait_cells(row, nodes) for row in in_recipe_terms(answer["waits"])]
             print_table(WAIT_COLUMNS, rows, spare=("ASKED", "PROGRAM"))
         else:
-            print_locks(names[:limit], nodes)
+            print_locks(table, nodes)
         for line in (line for each in reasons for line in each.lines()):
             say(line)
     if waiting:
@@ -94,14 +99,17 @@ def _say_what_is_missing(answer: Row) -> None:
 
 
 def _wait_cells(row: Row, nodes: Mapping[int, str]) -> tuple[object, ...]:
-    blockers = [_blocker(one, nodes) for one in row["by"]] + ([f"{row['others']} more"] if row["others"] else [])
+    role = ROLES[row["recipe"]["kind"]] if "recipe" in row else None
+    blockers = [_blocker(one, nodes, role) for one in row["by"]] + (
+        [f"{row['others']} more"] if row["others"] else []
+    )
     what = name_text(row["name"]), row["space"], _span(row["waited_us"] / 1e6), row["asked"]
     node = nodes.get(row["node"], row["node"])
     return *what, node, row["pid"], row["program"] or None, ", ".join(blockers) or None
 
 
-def _blocker(one: Row, nodes: Mapping[int, str]) -> str:
-    how = "ahead" if one["how"] == "ahead" else one["mode"] + "(orphan)" * one["orphan"]
+def _blocker(one: Row, nodes: Mapping[int, str], role: str | None) -> str:
+    how = "ahead" if one["how"] == "ahead" else (role or one["mode"]) + "(orphan)" * one["orphan"]
     node = nodes.get(one["node"], one["node"]) or "parked"
     return f"{node}/{one['pid'] or one['session']}:{how} {one['program']}".rstrip()
 
@@ -122,6 +130,9 @@ def _waits_json(answer: Row) -> dict[str, Any]:
 
     def wait(row: Row) -> dict[str, Any]:
         by = list(map(party, row["by"]))
-        return {**party(row), "name": name_text(row["name"]), "waited_s": row["waited_us"] / 1e6, "by": by}
+        found = {**party(row), "name": name_text(row["name"]), "waited_s": row["waited_us"] / 1e6, "by": by}
+        if recipe := row.get("recipe"):
+            found["recipe"] = {**recipe, "holders": list(map(party, recipe["holders"]))}
+        return found
 
     return {"waits": list(map(wait, answer["waits"])), "total": answer["total"], "hidden": answer["hidden"]}

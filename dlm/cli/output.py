@@ -42,9 +42,9 @@ def print_json(**content: Any) -> None:
     click.echo(json_text(content))
 
 
-def print_locks(rows: Iterable[dlm.LockInfo], nodes: Mapping[int, str]) -> None:
-    """Print the table of ``dlm ls``, one line for each name. ``nodes`` has the names of nodes by their ids."""
-    print_table(LOCK_COLUMNS, (_lock_cells(row, nodes) for row in rows), spare=("VALUE", "FENCE"))
+def print_locks(rows: Iterable[tuple[dlm.LockInfo, str | None]], nodes: Mapping[int, str]) -> None:
+    """Print the table of ``dlm ls``. A recipe's row comes with its kind. ``nodes`` has the names of nodes by id."""
+    print_table(LOCK_COLUMNS, (_lock_cells(row, nodes, kind) for row, kind in rows), spare=("VALUE", "FENCE"))
 
 
 def print_recorded_locks(rows: Iterable[dlm.LockInfo]) -> None:
@@ -94,14 +94,14 @@ def print_lock(info: dlm.LockInfo, nodes: Mapping[int, str]) -> None:
     print_table(("QUEUE", "NODE", "PID", "PROGRAM", "MODE", "ASKED", "FENCE"), rows)
 
 
-def _lock_cells(row: dlm.LockInfo, nodes: Mapping[int, str]) -> tuple[object, ...]:
+def _lock_cells(row: dlm.LockInfo, nodes: Mapping[int, str], kind: str | None = None) -> tuple[object, ...]:
     """Return the columns of one name."""
     waiting = None if row.waiters is None else (row.converting or ()) + row.waiters
     value = None if row.value_valid is None else "valid" if row.value_valid else "invalid"
     queues = _queue(row.holders, nodes), _queue(waiting, nodes)
     holding = (*(row.holders or ()), *(row.converting or ()))
     programs = ",".join(dict.fromkeys(one.program for one in holding if one.program))
-    return name_text(row.name), row.mode, *queues, row.fence, value, programs or None
+    return name_text(row.name), kind or row.mode, *queues, row.fence, value, programs or None
 
 
 def _queue(queue: tuple[dlm.Holder, ...] | None, nodes: Mapping[int, str]) -> str:

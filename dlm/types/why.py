@@ -78,6 +78,9 @@ class Wait(Row):
     #: same request.
     again: bool
     together: tuple[bytes, ...]  #: The names in the multi-lock to which the request belongs, if any.
+    semaphore: bytes | None = None  #: The name of the semaphore, if the request waits for a permit.
+    #: Holders of that semaphore's permits. In this case, ``by`` lists only the semaphore's internal locks.
+    permit_holders: tuple[Blocker, ...] = ()
 
     _keys: ClassVar[Mapping[str, str]] = {"party": WHOLE_ROW, "waited_s": "waited_us"}
 
@@ -182,6 +185,9 @@ class _Tree:
             return
         party = wait.party
         self._waits.add(_lock(party))
+        if wait.semaphore is not None:
+            yield from self._wait_for_permit(wait, wait.semaphore, indent)
+            return
         # Further down a holder is named again: it shows where a chain leads.
         new = [each for each in wait.by if not self._listed(each) or (indent and each.how == "holds")]
         what = party.asked.name if party.asked is not None else "?"
@@ -200,6 +206,14 @@ class _Tree:
             yield from self.blocker(blocker, indent + 1)
         if wait.others and new:
             yield "  " * (indent + 1) + f"and {wait.others} more"
+
+    def _wait_for_permit(self, wait: Wait, semaphore: bytes, indent: int) -> Iterator[str]:
+        who, name = wait.party.who_with(self._nodes), as_word(name_text(semaphore))
+        yield "  " * indent + f"{who} waits for a permit of the semaphore {name}, {wait.waited_s:.1f} s"
+        for holder in (each.party for each in wait.permit_holders):
+            if indent or _lock(holder) not in self._blockers:
+                self._blockers.add(_lock(holder))
+                yield "  " * (indent + 1) + f"{holder.who_with(self._nodes)} holds a permit"
 
     def blocker(self, blocker: Blocker, indent: int) -> Iterator[str]:
         """Yield the line of a lock that is in the way, and below it what its owner waits for."""

@@ -431,6 +431,8 @@ def _fencing(found: Diagnosis, site: Site) -> list[Step]:
 
 @_remedy_of("long_wait")
 def _long_wait(found: Diagnosis, site: Site) -> list[Step]:
+    if "semaphore" in found.details:
+        return [site.at_daemon(site.node, f"dlm show {found.details['semaphore']}", "to see who holds the permits")]
     if "lock" not in found.details:
         return [
             site.at_daemon(

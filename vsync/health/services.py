@@ -21,9 +21,9 @@ from vsync.health.finding import (
 from vsync.health.remedies import CODES, with_remedy
 from vsync.health.steps import Site
 from vsync.helpers.text import as_word, duration, setting, shell_words
-from vsync.status.locks import LockStatus, ServiceFinding
+from vsync.status.locks import LockStatus, ServiceFinding, longest_blocked
 from vsync.status.node import NodeListStatus, Status
-from vsync.status.rows import WaitReason
+from vsync.status.rows import Blocker, WaitReason
 
 __all__ = ["check", "longest_wait"]
 
@@ -54,24 +54,34 @@ def check(status: Status) -> Iterator[Diagnosis]:
 def longest_wait(status: Status, limit_us: float | None = None, site: Site | None = None) -> Finding | None:
     """Return the request that has waited longest, if that is a second or more, or above the limit.
 
-    It is a warning only above the limit: the candidate of an election waits for months, and all is well.
+    It is a warning only above the limit, because some programs hold a lock for hours. Standby candidates of
+    elections do not count.
     """
-    wait = status["services"].get("dlm", {}).get("longest_wait")
+    locks = status["services"].get("dlm")
+    wait = longest_blocked(locks) if locks and "longest_wait" in locks else None
     if not wait or wait["waited_us"] < min(limit_us or 1_000_000, 1_000_000):
         return None
     level = Level.WARNING if limit_us is not None and wait["waited_us"] > limit_us else Level.OK
     waited = f"a request has waited {duration(wait['waited_us'])}"
     holder = next((row for row in wait.get("by", ()) if row["how"] == "holds"), None)
-    if holder is None:
-        cause, details = (
-            f"{waited} in lockspace {as_word(wait['space'])}",
-            Details(space=shell_words(wait["space"])),
-        )
+    if semaphore := wait.get("recipe"):
+        holders = list(dict.fromkeys(_process(status, row) for row in semaphore["holders"]))
+        holders += [f"{semaphore['others']} more"] if semaphore["others"] else []
+        cause = f"{waited} for a permit of the semaphore {as_word(semaphore['name'])}"
+        cause += f", whose permits are held by {', '.join(holders)}" if holders else ""
+        details = Details(semaphore=shell_words(semaphore["name"]))
+    elif holder is None:
+        cause = f"{waited} in lockspace {as_word(wait['space'])}"
+        details = Details(space=shell_words(wait["space"]))
     else:
-        place = f"on {names(status, [holder['node']])}" if holder["node"] else "with a parked lock"
-        who = f"process {holder['pid']} ({holder['program']}) {place}"
-        cause, details = f"{waited} for {as_word(wait['name'])}, held by {who}", {"lock": shell_words(wait["name"])}
+        cause = f"{waited} for {as_word(wait['name'])}, held by {_process(status, holder)}"
+        details = Details(lock=shell_words(wait["name"]))
     return with_remedy(Diagnosis(level, "locks", "long_wait", cause, (), details), site or Site.of(status))
+
+
+def _process(status: Status, holder: Blocker) -> str:
+    place = f"on {names(status, [holder['node']])}" if holder["node"] else "with a parked lock"
+    return f"process {holder['pid']} ({holder['program']}) {place}"
 
 
 def _files(status: Status, nodes: NodeListStatus) -> Iterator[Diagnosis]:

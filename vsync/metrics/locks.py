@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from vsync.metrics.metric import Metric, one_of, seconds
-from vsync.status.locks import LockStatus
+from vsync.status.locks import LockStatus, longest_blocked
 
 __all__ = ["LOCKS"]
 
@@ -56,8 +56,9 @@ LOCKS: tuple[Metric[LockStatus], ...] = (
            lambda s: s["spaces"]),
     Metric("dlm_cluster_waiters", "Requests that are waiting for a lock.",
            lambda s: s["waiters"]),
-    Metric("dlm_cluster_longest_wait_seconds", "Age of the oldest waiting request, or 0 if no request is waiting.",
-           lambda s: seconds(s["longest_wait"]["waited_us"]) if s["longest_wait"] else 0),
+    Metric("dlm_cluster_longest_wait_seconds",
+           "Age of the oldest waiting request, or 0 if there is none. Standby candidates do not count.",
+           lambda s: seconds(wait["waited_us"]) if (wait := longest_blocked(s)) else 0),
     Metric("dlm_cluster_unfenced_nodes", "Failed nodes that have yet to be fenced (STONITH).",
            lambda s: len({row["node"] for row in s["fences"]})),
     Metric("dlm_cluster_fencing_attempts", "Failed attempts to power off the nodes that have yet to be fenced.",

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import NotRequired, TypedDict
 
-from vsync.status.rows import Blocker, WaitReason
+from vsync.status.rows import Blocker, RecipeWait, WaitReason
 
-__all__ = ["Draining", "FencingRow", "LockStatus", "LongestWait", "ServiceFinding", "Waiting"]
+__all__ = ["Draining", "FencingRow", "LockStatus", "LongestWait", "ServiceFinding", "Waiting", "longest_blocked"]
 
 
 class ServiceFinding(TypedDict):
@@ -49,11 +49,14 @@ class LongestWait(TypedDict):
     waited_us: int
     name: NotRequired[str]
     by: NotRequired[list[Blocker]]
+    recipe: NotRequired[RecipeWait]
 
 
 class Waiting(TypedDict):
     waiters: int
     longest_wait: LongestWait | None
+    #: The same without the standby candidates of elections, which wait by design. A daemon of 0.3.0 lacks it.
+    longest_blocked: NotRequired[LongestWait | None]
 
 
 class LockStatus(Waiting):
@@ -92,3 +95,8 @@ class LockStatus(Waiting):
     generation: int
     lease_left_ms: int
     grants_wait_ms: int
+
+
+def longest_blocked(locks: Waiting) -> LongestWait | None:
+    """Return the longest wait that may indicate a problem."""
+    return locks["longest_blocked"] if "longest_blocked" in locks else locks["longest_wait"]

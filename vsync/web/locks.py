@@ -9,6 +9,7 @@ from vsync.errors import RequestFailed
 from vsync.helpers.clock import boot_us
 from vsync.helpers.text import duration
 from vsync.ipc.channel import Channel
+from vsync.status.recipes import MAX_PERMITS, SEMAPHORE, SUFFIXES, gate_of, in_recipe_terms, recipe_of
 from vsync.status.rows import NameRow, SpaceRow, Wait, Waits
 from vsync.web.cluster import Row
 from vsync.web.one_lock import MAX_EVENTS, LockAddress, events, queue, reasons, who
@@ -59,9 +60,10 @@ class LockReader:
         spaces = self._spaces()
         answer: Waits = self._channel.call("dlm", "waits", {"limit": MAX_WAITS}, ANSWER_S)
         shown = self._permitted(answer["waits"], spaces)
+        rows = in_recipe_terms(shown)
         return {
-            "waits": [self._wait(row) for row in shown],
-            "total": answer["total"] + answer["hidden"],
+            "waits": [self._wait(row) for row in rows],
+            "total": answer["total"] + answer["hidden"] - (len(shown) - len(rows)),
             "hidden": answer["hidden"] + len(answer["waits"]) - len(shown),
             "spaces": [{"name": name, "key": name.encode().hex()} for name in sorted(spaces)],
         }
@@ -87,7 +89,10 @@ class LockReader:
         if len(rows) > PAGE_NAMES:
             del rows[PAGE_NAMES:]
             following = _position(rows[-1]["space"], rows[-1]["name"])
-        return {"names": [self._name(row, query.node) for row in rows], "next": following, "closed": closed}
+        gates = {(row["space"], row["name"]) for row in rows if _recipe_in(row)}
+        rows = [row for row in rows if (row["space"], gate_of(row["name"])) not in gates]
+        names = self._permitted([self._with_permits(row) for row in rows], spaces) if gates else rows
+        return {"names": [self._name(row, query.node) for row in names], "next": following, "closed": closed}
 
     def lock(self, address: LockAddress) -> Row:
         """Return queue, reasons and history of one name; or why it is ``missing``."""
@@ -96,6 +101,7 @@ class LockReader:
             return {"missing": NO_SPACE}
         try:
             row = self._show(address)
+            row = row and self._with_permits(row)
             why = self._channel.call("dlm", "why", args, SEARCH_S)
             history = self._channel.call("dlm", "history", {**args, "limit": MAX_EVENTS}, ANSWER_S)
         except RequestFailed as error:
@@ -108,10 +114,30 @@ class LockReader:
         if address.space not in spaces:
             return {"missing": NO_SPACE}
         first = before[address.space]["created"] if self._public else 0  # a closed lockspace may have had its name
+        recipe = row and _recipe_in(row)
         return {
             **queue(self._nodes, row),
             **reasons(self._nodes, why, spaces),
             "events": events(self._nodes, history, first),
+            **({"recipe": {"kind": recipe[0], "name": recipe[1]}} if recipe else {}),
+        }
+
+    def _with_permits(self, row: NameRow) -> NameRow:
+        """Give the gate of a semaphore the holders of its permits. Other rows are returned unchanged."""
+        recipe = _recipe_in(row)
+        if recipe is None or recipe[0] != SEMAPHORE:
+            return row
+        args = {"space": row["space"], "prefix": row["name"] + b"/", "limit": MAX_PERMITS}
+        below: list[NameRow] = self._channel.call("dlm", "ls", args, SEARCH_S)
+        permits = [each for each in below if gate_of(each["name"]) == row["name"]]
+        holders = [lock for each in permits for lock in each["holders"] or () if lock["mode"] == "EX"]
+        first = [lock for each in permits for lock in each["waiters"] or ()][:1]  # it requests every permit
+        return {
+            **row,
+            "holders": holders,
+            "converting": [],
+            "waiters": [*first, *(row["waiters"] or ())],
+            "fence": 0,
         }
 
     def _show(self, address: LockAddress) -> NameRow | None:
@@ -151,11 +177,13 @@ class LockReader:
         return {name for name in now.keys() & before.keys() if now[name]["created"] == before[name]["created"]}
 
     def _wait(self, row: Wait) -> Row:
+        kind = row["recipe"]["kind"] if "recipe" in row else ""
         return {
             **who(self._nodes, row, row["program"]),
             "space": row["space"],
             "name": row["name"],
-            "path": LockAddress(row["space"], row["name"]).path,
+            "path": LockAddress(row["space"], row["name"] + SUFFIXES.get(kind, b"")).path,
+            **({"recipe": kind} if kind else {}),
             "asked": row["asked"],
             "others": row["others"],
             "waited": duration(row["waited_us"]),
@@ -167,11 +195,12 @@ class LockReader:
         holders = [*(row["holders"] or ()), *(row["converting"] or ())]
         holders.sort(key=lambda lock: lock["node"] != node)
         since = min((each["since_us"] for each in row["holders"] or ()), default=None)
+        mode, name = _recipe_in(row) or (row["mode"], row["name"])
         return {
             "space": row["space"],
-            "name": row["name"],
+            "name": name,
             "path": LockAddress(row["space"], row["name"]).path,
-            "mode": row["mode"],
+            "mode": mode,
             "known": row["holders"] is not None,
             "holders": [who(self._nodes, each, each["name"]) for each in holders[:MAX_HOLDERS]],
             "others": len(holders[MAX_HOLDERS:]),
@@ -179,6 +208,11 @@ class LockReader:
             "waiters": len(row["waiters"] or ()) + len(row["converting"] or ()),
             "fence": str(row["fence"] or ""),  # JavaScript would round the number
         }
+
+
+def _recipe_in(row: NameRow) -> tuple[str, bytes] | None:
+    holding = (*(row["holders"] or ()), *(row["converting"] or ()))
+    return recipe_of(row["name"], row.get("value"), (lock["fence"] for lock in holding))
 
 
 def _position(space: str, name: bytes) -> str:

@@ -157,10 +157,14 @@ class _Chains:
         key = _key(wait)
         wait, again = self._explained.get(key, wait), key in self._shown
         self._shown.add(key)
+        path = LockAddress(wait["space"], wait["name"]).path
+        if "semaphore" in wait:
+            holders: list[Explained] = [{**each, "mode": "permit"} for each in wait["permit_holders"]]
+            wait = {**wait, "name": wait["semaphore"], "asked": "permit", "by": holders, "others": 0}
         return {
             "space": wait["space"],
             "name": wait["name"],
-            "path": LockAddress(wait["space"], wait["name"]).path,
+            "path": path,
             "asked": wait["asked"],
             "waited": duration(wait["waited_us"]),
             "cycle": key in way,

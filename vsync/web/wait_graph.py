@@ -8,12 +8,15 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Hashable, Sequence
 
+from vsync.status.recipes import ELECTION, SEMAPHORE
 from vsync.web.cluster import Row
 
 __all__ = ["wait_graph"]
 
 MAX_BOXES = 24  #: no further lock is drawn once there are so many
 CROWD = 3  #: so many requests for one lock share a box, if their programs appear nowhere else
+#: The labels of a recipe's arrows. They form no deadlock: a program may hold one permit and wait for another.
+HELD = {ELECTION: "led by", SEMAPHORE: "used by"}
 
 
 def wait_graph(waits: Sequence[Row]) -> Row:
@@ -23,7 +26,7 @@ def wait_graph(waits: Sequence[Row]) -> Row:
     merged, waits = len(waits) - len(shown), shown
     for wait in waits:
         blockers = frozenset((_who(each), each["how"]) for each in wait["by"])
-        queues.setdefault((wait["space"], wait["name"], blockers), []).append(wait)
+        queues.setdefault((wait["space"], wait["name"], wait.get("recipe"), blockers), []).append(wait)
     appears = Counter(who for queue in queues.values() for who in {_who(wait) for wait in queue})
     appears.update(_who(each) for wait in waits for each in wait["by"])
     graph = _Graph(merged)
@@ -50,14 +53,13 @@ class _Graph:
 
     def add(self, lock: Hashable, queue: list[Row], appears: Counter[Hashable]) -> None:
         first = queue[0]
-        self._box(lock, "lock", first["name"], first["space"])
+        held = HELD.get(first.get("recipe", ""), "held by")
+        self._box(lock, "lock", first["name"], first.get("recipe") or first["space"])
         self.boxes[lock]["path"] = first["path"]
         for each in first["by"]:
-            self._targets[lock][self._program(each)] = "held by" if each["how"] == "holds" else "behind"
+            self._targets[lock][self._program(each)] = held if each["how"] == "holds" else "behind"
         if first["others"]:
-            self._targets[lock][self._box((lock, "others"), "crowd", f"{first['others']} more", "holders")] = (
-                "held by"
-            )
+            self._targets[lock][self._box((lock, "others"), "crowd", f"{first['others']} more", "holders")] = held
         crowd = [wait for wait in queue if appears[_who(wait)] == 1 or len(queue) > MAX_BOXES]
         if len(crowd) >= CROWD:
             programs = ", ".join(dict.fromkeys(wait["program"] for wait in crowd))

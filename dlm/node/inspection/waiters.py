@@ -7,10 +7,12 @@ waits of the cluster in its table, and the work grows with the waiters, not with
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from functools import cache
 from itertools import islice
 from typing import cast
 
 from dlm.modes import COMPATIBLE, NAMES, NONE
+from dlm.node.inspection.recipes import holders_of, recipe_at
 from dlm.node.locks.private_names import PrivateNames
 from dlm.replication.replica import Replica
 from dlm.table.grants.lock import Lock, State
@@ -18,7 +20,8 @@ from dlm.table.grants.resource import Resource
 from dlm.table.messages import split_key
 from dlm.types.names import name_text
 from vsync.status.locks import LongestWait, Waiting
-from vsync.status.rows import Blocker, Party, Wait
+from vsync.status.recipes import ELECTION
+from vsync.status.rows import Blocker, Party, RecipeWait, Wait
 
 __all__ = ["Waiter", "Waiters", "began"]
 
@@ -57,25 +60,46 @@ class Waiters:
         """Return their number and the longest wait. Everybody may read that, so only ``default`` has details."""
         count = sum(map(len, self._replica.table.waits.queued.values()))
         count += sum(resource.queued for resource in islice(self._in_private_names(), FOR_STATUS))
-        oldest = min(islice(self.walk(FOR_STATUS // 16), FOR_STATUS), key=began, default=None)
+        is_election = cache(self._is_election)
+        blocked = (waiter for waiter in self.walk(FOR_STATUS // 16) if not is_election(waiter[1]))
+        return {
+            "waiters": count,
+            "longest_wait": self._longest(self.walk(FOR_STATUS // 16), now),
+            "longest_blocked": self._longest(blocked, now),
+        }
+
+    def _is_election(self, resource: Resource) -> bool:
+        recipe = recipe_at(self._replica.table, resource)
+        return recipe is not None and recipe[0] == ELECTION
+
+    def _longest(self, waiters: Iterator[Waiter], now: int) -> LongestWait | None:
+        oldest = min(islice(waiters, FOR_STATUS), key=began, default=None)
         row = next(self.rows([oldest] if oldest else [], now), None)
-        longest: LongestWait | None = None
-        if row is not None and row["space"] == "default":
-            longest = cast(LongestWait, {**row, "name": name_text(row["name"])})
-        elif row is not None:
-            longest = {"space": row["space"], "waited_us": row["waited_us"]}
-        return {"waiters": count, "longest_wait": longest}
+        if row is None:
+            return None
+        if row["space"] == "default":
+            return cast(LongestWait, {**row, "name": name_text(row["name"])})
+        return {"space": row["space"], "waited_us": row["waited_us"]}
 
     def rows(self, waiters: Iterable[Waiter], now: int) -> Iterator[Wait]:
         """Yield the rows of those that still wait. The table must not change in between."""
         holders: dict[tuple[Resource, int], list[Lock]] = {}
+        describe = cache(self._recipe)
         for lock, resource in waiters:
             entry = self._replica.table.peek(resource.name)
             present = entry is not None and entry.resource is resource and resource.locks.get(lock.key) is lock
             if present and lock.state is not State.GRANTED:
                 if (resource, lock.asked) not in holders:
                     holders[resource, lock.asked] = _conflicting(resource, lock.asked)
-                yield self._row(lock, resource, holders[resource, lock.asked], now)
+                row = self._row(lock, resource, holders[resource, lock.asked], now)
+                if recipe := recipe_at(self._replica.table, resource):
+                    row["recipe"] = describe(row["space"], *recipe)
+                yield row
+
+    def _recipe(self, space: str, kind: str, name: bytes) -> RecipeWait:
+        holders = [lock for lock, _ in holders_of(self._replica.table, space, kind, name)]
+        listed: list[Blocker] = [{**_party(lock), "how": "holds"} for lock in holders[:MAX_BLOCKERS]]
+        return {"kind": kind, "name": name_text(name), "holders": listed, "others": len(holders) - len(listed)}
 
     def _row(self, lock: Lock, resource: Resource, holders: list[Lock], now: int) -> Wait:
         space, name = split_key(resource.name)
@@ -86,10 +110,10 @@ class Waiters:
         others = len(holders) - (lock in holders) - len(by)
         if not by and queue[0] is not lock:
             by = [{**_party(queue[0]), "how": "ahead"}]
-        return {
+        return cast(Wait, {
             "space": space, "name": name, **_party(lock), "waited_us": max(0, now - lock.since),
             "ahead": queue.index(lock), "by": by, "others": others,
-        }  # fmt: skip
+        })  # fmt: skip
 
 
 def _conflicting(resource: Resource, asked: int) -> list[Lock]:

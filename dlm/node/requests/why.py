@@ -11,10 +11,12 @@ Everything is bounded: people read the answer, and a queue of thousands has the 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import islice
 from typing import Any, cast
 
 from dlm.modes import NAMES, NONE
 from dlm.node.inspection.questions import BATCH, Question
+from dlm.node.inspection.recipes import holders_of, recipe_at
 from dlm.node.locks.handles import Session
 from dlm.node.locks.lockspace_visibility import hidden_wait, may_see
 from dlm.node.node import LockNode
@@ -25,6 +27,7 @@ from dlm.table.grants.resource import Resource
 from dlm.table.messages import split_key
 from dlm.table.names.history import PLACEMENTS
 from dlm.table.table import Table
+from vsync.status.recipes import SEMAPHORE
 from vsync.status.rows import Explained
 
 __all__ = ["MAX_BLOCKERS", "MAX_DEPTH", "MAX_WAITS", "explain"]
@@ -112,6 +115,12 @@ class _Chain:
         found = list(dict.fromkeys(blocker.lock for blocker in blockers(resource, lock)))
         row["by"] = [self._blocker(other, resource, depth) for other in found[:MAX_BLOCKERS]]
         row["others"] = len(found) - len(row["by"])
+        if (recipe := recipe_at(self._table, resource)) and recipe[0] == SEMAPHORE:
+            holders = islice(holders_of(self._table, row["space"], *recipe), MAX_BLOCKERS)
+            row["semaphore"] = recipe[1]
+            row["permit_holders"] = [
+                {**self.party(holder, permit.name), "how": "holds", "then": []} for holder, permit in holders
+            ]
         return row
 
     def _blocker(self, lock: Lock, resource: Resource, depth: int) -> Explained:

@@ -1,6 +1,8 @@
-"""``dlm show`` with the name of a recipe."""
+"""``dlm show`` and ``dlm break`` with the name of a recipe."""
 
 import os
+import re
+import subprocess
 
 import pytest
 
@@ -9,14 +11,19 @@ from tests.waiting import until
 
 
 @pytest.fixture
-def show(three, monkeypatch, capsys):
+def failing(three, monkeypatch, capsys):
     monkeypatch.setattr("dlm.connect", lambda *_, **__: three.client("b"))
 
-    def shown(name):
-        assert main(["show", "--fresh", name]) == 1
-        return capsys.readouterr().err
+    def shown(*words):
+        assert main(words) == 1
+        return capsys.readouterr()
 
     return shown
+
+
+@pytest.fixture
+def show(failing):
+    return lambda name: failing("show", "--fresh", name).err
 
 
 def test_show_names_the_leader_of_an_election(three, name, show):
@@ -35,3 +42,21 @@ def test_show_points_to_the_other_recipes(three, name, show, in_thread):
         assert f"the counter '{name}' is in use" in show(name)
         three.client("c").barrier(name, 2).wait()
         party.outcome()
+
+
+@pytest.mark.parametrize("odd", ["-x", "line\nfeed", "two words"])
+def test_the_suggested_command_survives_a_shell(three, name, failing, odd):
+    with three.client("a").semaphore(odd + name, 1):
+        command = failing("show", "--fresh", "--", odd + name).err.partition("; see dlm ls ")[2]
+    words = subprocess.run(["bash", "-c", f"printf '%s\\0' {command}"], capture_output=True, text=True, check=True)
+    assert words.stdout.split("\0")[:-1] == ["--"] * odd.startswith("-") + [f"{odd}{name}/permits"]
+
+
+@pytest.mark.parametrize("kind", ["election", "semaphore"])
+def test_break_prints_the_command_that_breaks_the_real_holder(three, name, failing, kind):
+    locks = three.client("a")
+    held = locks.election(name).campaign() if kind == "election" else locks.semaphore(name, 2).acquire()
+    said = until(lambda: re.search(r"dlm (break .*)", failing("break", name).err), "the holder at node b")
+    assert held.valid
+    assert main(said[1].split()) == 0
+    assert held.lost.wait(60)

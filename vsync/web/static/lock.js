@@ -1,11 +1,15 @@
 // The view of one lock: why it waits, who holds it, its queue and its history.
 
 import { byId, chip, count, html, number, show, small, table } from "./dom.js";
-import { lockLink, program } from "./locks.js";
+import { lockLink, program, waitTone } from "./locks.js";
 
 const MAX_BESIDE = 5;
 const TONES = { granted: "ok", converted: "ok", waiting: "warning", refused: "critical", lost: "critical",
   broken: "critical", orphaned: "critical" };
+const RECIPES = {
+  semaphore: { held: "permit", wanted: "permit", reason: "Each request waits until any of the holders releases its permit." },
+  election: { held: "leader", wanted: "leadership", reason: "The candidates are on standby until the leader's term ends." },
+};
 
 const none = (text) => html("p", { class: "none" }, text);
 const more = (all, shown) => all > shown.length && none(`And ${number(all - shown.length)} more.`);
@@ -17,19 +21,23 @@ const remarked = (columns, rows) => rows.some((row) => row.at(-1))
 
 // `lock` is null before the first answer.
 export function showLock(lock, { cluster: { node: seenFrom }, locks }) {
-  show("heading", lock?.name ? [html("code", {}, lock.name), " ", small(`in lockspace ${lock.space}`)] : "");
+  const kind = lock?.recipe?.kind, recipe = RECIPES[kind];
+  const place = [kind, `in lockspace ${lock?.space}`].filter(Boolean).join(" ");
+  show("heading", lock?.name ? [html("code", {}, lock.recipe?.name ?? lock.name), " ", small(place)] : "");
   show("summary", !lock ? "Asking the daemon…" : lock.problem ?? lock.missing ?? summary(lock));
   if (!lock?.events) return;
   byId("why").hidden = !lock.waiting && lock.withheld.length === 0;
   byId("queue").hidden = !lock.held && !lock.waiting;
   show("reasons", reasons(lock, locks.waits ?? []));
   show("holders", remarked(["Program", "Mode", "Held for", "Fence"], lock.holders.map((row) =>
-    [program(row), chip("ok", row.mode), row.since, fence(row), row.remark])) || none("No holders."),
+    [program(row), chip("ok", recipe?.held ?? row.mode), row.since, fence(row), row.remark])) || none("No holders."),
   more(lock.held, lock.holders));
   show("waiters", remarked(["Program", "Position", "Wants", "Waited"], lock.waiters.map((row, index) => [
-    program(row), index + 1, chip("warning", row.asked), row.since,
+    program(row), index + 1, chip(waitTone(kind), recipe?.wanted ?? row.asked), row.since,
     [row.mode && `holds ${row.mode}`, row.remark].filter(Boolean).join(", "),
   ])) || none("No requests are waiting."), more(lock.waiting, lock.waiters));
+  // The events of a semaphore's lock would show each first waiter as a holder.
+  byId("past").hidden = kind === "semaphore";
   show("events", remarked(["When", "Event", "Mode", "Program", "Fence"], lock.events.map((row) => [
     `${row.ago} ago`,
     ...row.place ? [small(row.place), null, null, null, null]
@@ -39,21 +47,26 @@ export function showLock(lock, { cluster: { node: seenFrom }, locks }) {
     : `The latest events recorded by ${seenFrom}. None are recorded while the name is private to another node.`);
 }
 
-function summary({ known, owner, held, waiting, holders }) {
+function summary({ known, owner, held, waiting, holders, recipe }) {
   if (!known) return `Only ${owner} knows the locks on this name, and it cannot be queried.`;
   if (!held && !waiting) return "Nobody holds this name or waits for it.";
+  if (recipe?.kind === "election") {
+    return [chip("ok", "has a leader"), chip("unknown", count(waiting, "standby candidate"))];
+  }
   const modes = [...new Set(holders.map((row) => row.mode))].join(", ");
+  const holding = recipe ? `${count(held, "permit")} in use` : `${count(held, "holder")}: ${modes}`;
   return [
-    chip(held ? "ok" : "unknown", held ? `${count(held, "holder")}: ${modes}` : "no holder"),
+    chip(held ? "ok" : "unknown", held ? holding : "no holder"),
     chip(waiting ? "warning" : "unknown", waiting ? `${number(waiting)} waiting` : "no waiters"),
   ];
 }
 
-function reasons({ withheld, blockers, behind }, waits) {
+function reasons({ withheld, blockers, behind, recipe }, waits) {
   const found = [
     ...withheld.map(({ text, remedy }) => html("p", { class: "warning" }, text, small(`→ ${remedy}`))),
-    blockers.length > 0 && html("ul", {}, blockers.map((who) => blocker(who, waits))),
-    behind && html("p", {}, "Some requests wait only for earlier ones in the queue."),
+    recipe && html("p", {}, RECIPES[recipe.kind].reason),
+    !recipe && blockers.length > 0 && html("ul", {}, blockers.map((who) => blocker(who, waits))),
+    !recipe && behind && html("p", {}, "Some requests wait only for earlier ones in the queue."),
   ].filter(Boolean);
   return found.length > 0 ? found : none("This node knows of no conflicting lock.");
 }

@@ -18,9 +18,12 @@ export const program = (who) => html("span", { class: "text" }, who.program, " "
     who.how === "ahead" && ", ahead in the queue"));
 const programs = (some, others) => [...some.map(program), others > 0 && small(`and ${number(others)} more`)];
 
+// A standby candidate waits by design, so it is not marked as a problem.
+export const waitTone = (recipe) => recipe === "election" ? "unknown" : "warning";
+
 export const waitsTable = (waits) =>
   table(["Name", "Lockspace", "Waited", "Wants", "Program", "Waits for"], waits.map((wait) => [
-    lockLink(wait), code(wait.space), wait.waited, chip("warning", wait.asked), program(wait),
+    lockLink(wait), code(wait.space), wait.waited, chip(waitTone(wait.recipe), wait.asked), program(wait),
     programs(wait.by, wait.others),
   ]));
 
@@ -45,7 +48,7 @@ export function showNames(names) {
   show("names", table(["Name", "Lockspace", "Mode", "Held by", "Held for", "Waiting", "Fence"], names.map((row) => [
     lockLink(row), code(row.space), row.mode && chip("ok", row.mode),
     row.known ? programs(row.holders, row.others) : small("unknown: its node cannot be queried"),
-    row.held, row.waiters ? chip("warning", number(row.waiters)) : null, row.fence && small(row.fence),
+    row.held, row.waiters ? chip(waitTone(row.mode), number(row.waiters)) : null, row.fence && small(row.fence),
   ])));
 }
 

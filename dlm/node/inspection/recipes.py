@@ -1,0 +1,36 @@
+"""Finds the semaphore or election that a lock belongs to, and its real holders (``vsync.status.recipes``)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from dlm.modes import EX
+from dlm.node.inspection.listing import look
+from dlm.table.grants.lock import Lock
+from dlm.table.grants.resource import Resource
+from dlm.table.messages import key_of, split_key
+from dlm.table.table import Table
+from vsync.status.recipes import ELECTION, MAX_PERMITS, SEMAPHORE, SUFFIXES, gate_of, recipe_of
+
+__all__ = ["holders_of", "recipe_at"]
+
+
+def recipe_at(table: Table, resource: Resource) -> tuple[str, bytes] | None:
+    """Return the kind and the name of the recipe in which the requests for this lock wait."""
+    space, name = split_key(resource.name)
+    if (gate := gate_of(name)) is None:
+        return recipe_of(name, resource.value, (lock.fence for lock in resource.locks.values()))
+    entry, contents = look(table, key_of(space, gate))
+    if contents is not None:
+        return recipe_of(gate, contents.value, ())
+    is_private_elsewhere = entry is not None  # then this node cannot read the gate's value block
+    return (SEMAPHORE, gate.removesuffix(SUFFIXES[SEMAPHORE])) if is_private_elsewhere else None
+
+
+def holders_of(table: Table, space: str, kind: str, name: bytes) -> Iterator[tuple[Lock, Resource]]:
+    """Yield the leader, or the holders of permits. A permit that is private to another node is missing."""
+    key = key_of(space, name + SUFFIXES[kind])
+    below = () if kind == ELECTION else table.keys.page(key + b"/", b"", MAX_PERMITS)
+    for each in [key] if kind == ELECTION else [permit for permit in below if gate_of(permit) == key]:
+        if (resource := look(table, each)[1]) is not None:
+            yield from ((lock, resource) for lock in resource.locks.values() if lock.mode == EX)

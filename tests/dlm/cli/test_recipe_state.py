@@ -1,0 +1,138 @@
+"""The commands name the holders of permits and the leaders, and do not mistake a waiter for one."""
+
+import json
+from contextlib import ExitStack
+
+import pytest
+
+import dlm
+from dlm.cli import main
+from tests.waiting import until
+from vsync.health import longest_wait
+from vsync.metrics.locks import LOCKS
+
+
+@pytest.fixture
+def program(three):
+    with ExitStack() as stack:
+        yield lambda name, node="a": stack.enter_context(dlm.Client(three.nodes[node], name=name))
+
+
+@pytest.fixture
+def run(three, monkeypatch, capsys):
+    monkeypatch.setattr("dlm.connect", lambda *_, **__: three.client("c"))
+
+    def output(*words):
+        main(words)
+        return capsys.readouterr().out
+
+    return output
+
+
+@pytest.fixture(params=[False, True], ids=["fixed", "resizable"])
+def semaphore(request, program, name, in_thread):
+    """``owner`` has both permits, ``first`` holds the gate, and ``second`` queues for it."""
+    locks, onlooker = program("owner"), program("onlooker", "c")
+    permits = [locks.semaphore(name, 2, resizable=request.param).try_acquire() for _ in range(2)]
+    in_thread(program("first", "b").semaphore(name, 2, resizable=request.param).acquire)
+    until(lambda: onlooker.contenders(f"{name}/permits/1"), "the first waiter")
+    in_thread(program("second", "b").semaphore(name, 2, resizable=request.param).acquire)
+    until(lambda: onlooker.contenders(f"{name}/permits"), "the second waiter")
+    return permits
+
+
+@pytest.fixture
+def election(program, name, in_thread):
+    term, onlooker = program("chief").election(name).campaign(), program("onlooker", "c")
+    in_thread(program("standby", "b").election(name).campaign)
+    until(lambda: onlooker.contenders(f"{name}/leader"), "the candidate")
+    return term
+
+
+def programs(rows):
+    return [row["program"] for row in rows]
+
+
+def longest_wait_metric(status):
+    (metric,) = (each for each in LOCKS if each.name == "dlm_cluster_longest_wait_seconds")
+    return metric.read(status["services"]["dlm"])
+
+
+def test_show_explains_a_semaphore(semaphore, name, run):
+    for words in ([name], ["--why", name], ["--why", f"{name}/permits"]):
+        title, *lines = run("show", *words).splitlines()
+        assert title == f"semaphore {name}:"
+        assert [line.partition("(")[2] for line in lines] == [
+            *(f"owner) of node a holds permit {each.number} with fence {each.fence}" for each in semaphore),
+            "first) of node b waits for a permit",
+            "second) of node b waits for a permit",
+        ]
+    found = json.loads(run("show", "--json", name))
+    (recipe,) = found["recipes"]
+    assert (found["lock"], recipe["kind"], programs(recipe["waiters"])) == (None, "semaphore", ["first", "second"])
+
+
+def test_show_explains_an_election(election, name, run):
+    _, leader, candidate = run("show", "--why", name).splitlines()
+    assert leader.endswith(f"(chief) of node a is the leader in term {election.fence}")
+    assert candidate.endswith("(standby) of node b is a standby candidate")
+
+
+def test_why_names_the_holders_of_permits(semaphore, name, program):
+    why = program("onlooker", "c").why(f"{name}/permits")
+    assert [each.party.program for each in why.waits[0].permit_holders] == ["owner", "owner"]
+    assert ("(owner)" in str(why), "(first)" in str(why)) == (True, False)
+
+
+@pytest.mark.parametrize("options", [[], ["--node", "b"], ["--limit", "1"]])
+def test_ls_has_one_row_for_a_semaphore(semaphore, name, run, options):
+    _, row = run("ls", name, *options).splitlines()
+    cells = [cell.partition("/")[0] for cell in row.split()]
+    assert cells == [name, "semaphore", "a", "a", "b", "b", "-", "-", "owner"]
+    assert len(json.loads(run("ls", "--json", name))["locks"]) == 3
+
+
+def test_ls_waiting_has_one_row_for_each_waiter(semaphore, election, name, run):
+    rows = [row.split() for row in run("ls", "--waiting", name).splitlines()[1:]]
+    assert sorted((row[0], row[3], row[6], row[-1]) for row in rows) == [
+        (name, "leadership", "standby", "chief"),
+        (name, "permit", "first", "owner"),
+        (name, "permit", "second", "owner"),
+    ]
+    waits = json.loads(run("ls", "--waiting", "--json", name))["waits"]
+    (second,) = (wait for wait in waits if wait["program"] == "second")
+    assert (programs(second["by"]), programs(second["recipe"]["holders"])) == (["first"], ["owner", "owner"])
+
+
+def test_check_never_blames_a_waiter(semaphore, three, name):
+    def finding_when(program):
+        status = three.nodes["c"].status()
+        wait = status["services"]["dlm"]["longest_blocked"]
+        return wait and wait["program"] == program and longest_wait(status, 1)
+
+    findings = [until(lambda: finding_when("first"))]
+    semaphore[0].release()
+    findings.append(until(lambda: finding_when("second")))
+    for finding in findings:
+        assert f"permit of the semaphore {name}, whose permits are held by" in finding.cause
+        assert "(owner)" in finding.cause
+        assert f"dlm show {name}" in finding.remedy
+        assert "kill" not in finding.remedy
+
+
+def test_a_standby_candidate_is_not_a_long_wait(election, three, name, program, in_thread):
+    status = three.nodes["c"].status()
+    assert status["services"]["dlm"]["longest_wait"]["program"] == "standby"
+    assert (longest_wait(status, 1), longest_wait_metric(status)) == (None, 0)
+    with program("plain").lock(f"{name}/team/leader", cache=False):
+        in_thread(lambda: program("rival", "b").acquire(f"{name}/team/leader"))
+        assert "(plain)" in until(lambda: longest_wait(three.nodes["c"].status(), 1)).cause
+        assert longest_wait_metric(three.nodes["c"].status()) > 0
+
+
+def test_plain_locks_with_similar_names_stay_plain(program, name, run):
+    names = [f"{name}/leader", f"{name}/permits", f"{name}/permits/0"]
+    with program("plain").all(*names):
+        assert [row.split()[:2] for row in run("ls", "--fresh", name).splitlines()[1:]] == [
+            [n, "EX"] for n in names
+        ]

@@ -1,0 +1,60 @@
+"""How to recognize semaphores and elections among the locks, so that tools can speak of permits and leaders.
+
+The leader of an election holds ``NAME/leader``. The holders of a semaphore hold ``NAME/permits/0`` and so on. Its
+waiters queue for the *gate* ``NAME/permits``, so the gate's exclusive holder is only the first waiter.
+A program may give such names to plain locks, too. A name therefore counts only if its value block fits as well.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from vsync.status.rows import Wait
+
+__all__ = ["ELECTION", "MAX_PERMITS", "SEMAPHORE", "SUFFIXES", "gate_of", "in_recipe_terms", "recipe_of"]
+
+ELECTION, SEMAPHORE = "election", "semaphore"
+SUFFIXES = {ELECTION: b"/leader", SEMAPHORE: b"/permits"}
+MAX_PERMITS = 1024
+_WANTED = {ELECTION: "leadership", SEMAPHORE: "permit"}
+_PERMIT = re.compile(rb"(.*/permits)/(?:0|[1-9][0-9]{0,3})", re.DOTALL)
+
+
+def recipe_of(name: bytes, value: bytes | None, fences: Iterable[int]) -> tuple[str, bytes] | None:
+    """Return the kind and the name of the recipe whose waiters queue for this lock. ``fences``: of its locks."""
+    if not value:
+        return None
+    if name.endswith(SUFFIXES[SEMAPHORE]) and value.startswith(b"sem1"):
+        return SEMAPHORE, name.removesuffix(SUFFIXES[SEMAPHORE])
+    if name.endswith(SUFFIXES[ELECTION]) and (term := int.from_bytes(value[:8], "big")) and term in fences:
+        return ELECTION, name.removesuffix(SUFFIXES[ELECTION])
+    return None
+
+
+def gate_of(name: bytes) -> bytes | None:
+    """Return the name of the gate, if ``name`` has the form of a permit."""
+    found = _PERMIT.fullmatch(name)
+    return found[1] if found else None
+
+
+def in_recipe_terms(waits: Iterable[Wait]) -> list[Wait]:
+    """Return the rows for people. A wait in a recipe gets the recipe's name, and its real holders as blockers.
+
+    The first waiter of a semaphore has a request for each permit. Only one of them is returned.
+    """
+    rows: list[Wait] = []
+    gates: set[tuple[str, bytes]] = set()
+    for row in waits:
+        if "recipe" not in row:
+            rows.append(row)
+            continue
+        recipe, gate = row["recipe"], gate_of(row["name"])
+        if gate is not None:
+            if (row["space"], gate) in gates:
+                continue
+            gates.add((row["space"], gate))
+        name = (gate or row["name"]).removesuffix(SUFFIXES[recipe["kind"]])
+        asked = _WANTED[recipe["kind"]]
+        rows.append({**row, "name": name, "asked": asked, "by": recipe["holders"], "others": recipe["others"]})
+    return rows
