@@ -144,6 +144,8 @@ class InTask(Request):
 
     async def gather(self, *functions):
         self.children = [self.world.start(function) for function in functions]
+        for child in self.children:
+            child.can_wait = False  # this request may hold the lock until they are done
         tasks = [child.watch(asyncio.ensure_future(child.run())) for child in self.children]
         gathered = asyncio.gather(*tasks, return_exceptions=True)
         await self.pause()
