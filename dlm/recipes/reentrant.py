@@ -5,6 +5,7 @@ That counts for all objects of one client. All uses share one grant, and so one 
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterable
 from weakref import ref
 
@@ -12,11 +13,12 @@ from dlm.errors import InvalidRequest, NotHeld
 from dlm.modes import COMPATIBLE
 from dlm.recipes.lock_object import BlockingLock, NamedLock
 from dlm.session.blocks import Entry
-from dlm.session.deadline import Timeout
+from dlm.session.deadline import Deadline, Timeout
 from dlm.session.flows import Claims, Owner, blocking
 from dlm.session.handle import H, LockHandle
 from dlm.session.held import Held
 from dlm.session.owners.callers import Caller, only_acquisition, own_acquisition
+from dlm.session.replies import too_late
 from dlm.types.locks import Mode
 from dlm.types.names import name_text
 
@@ -24,6 +26,7 @@ __all__ = ["ReentrantBase", "ReentrantLock"]
 
 
 _Key = tuple[str, bytes]  #: the lockspace and the name
+_serials = itertools.count()
 
 
 class _Hold:
@@ -66,6 +69,7 @@ class _Use:
         self.hold = hold
         self.in_block = in_block
         self.caller = caller
+        self.serial = next(_serials)  #: orders the uses of different holds
 
     def end(self) -> LockHandle | None:
         """Undo it. Return the handle if it was the last use."""
@@ -111,6 +115,8 @@ class ReentrantBase(NamedLock[H]):
                 claims[:], hold.uses[use] = [use], None
                 self._check_reentry(hold.held)
                 return hold.held  # type: ignore[return-value]
+        if caller.job is not None and owner.holds:
+            timeout = await self._wait_for_earlier_job(owner, caller, timeout)
         held = await super()._take(claims, timeout)
         owner = self._owner()  # a new connection has new owners
         hold = _Hold(held, owner, self._key)
@@ -120,6 +126,28 @@ class ReentrantBase(NamedLock[H]):
         hold.uses[use] = None
         owner.holds[self._key] = (*self._holds_of([owner]), hold)
         return held
+
+    async def _wait_for_earlier_job(self, owner: Owner, caller: Caller, timeout: Timeout) -> Timeout:
+        """Wait for a lock that another job of a plain pool has left in this thread. Return the remaining time.
+
+        The node sees one owner, and would report a deadlock, although another thread of the pool can release the
+        lock. Without a timeout that report is better, because both jobs may belong to one request.
+        """
+        blocking_locks = [
+            hold.held
+            for hold in self._holds_of([owner])
+            if not COMPATIBLE[hold.held.mode][self.mode]
+            and caller.job not in [use.caller.job for use in hold.uses.copy()]
+        ]
+        if not blocking_locks or not (deadline := Deadline(timeout)).rest():
+            return timeout
+        held = blocking_locks[-1]
+        held.observed, session = True, held._session
+        if not await session.driver.wait(
+            lambda: held.lost_reason or not held._at_node, deadline.rest(), session.changed
+        ):
+            raise too_late(self.name, deadline.timeout)
+        return deadline.rest()
 
     def _check_reentry(self, held: LockHandle) -> None:
         held.check()
@@ -136,6 +164,7 @@ class ReentrantBase(NamedLock[H]):
         caller, nearby = Caller(owner), self._holds_of(owner.neighbours())
         distant = [_use_in(note.claims).hold for note in self._unreleased() if note.claims]
         uses = [use for hold in dict.fromkeys(nearby + distant) for use in hold.uses.copy() if not use.in_block]
+        uses.sort(key=lambda use: use.serial)
         if use := own_acquisition(caller, uses) or self._own_use(owner, caller):
             return use
         left = [use for use in uses if use.hold in nearby or use.caller.is_finished_task()]

@@ -48,10 +48,11 @@ class Caller:
     __slots__ = ("generator", "greenlet", "job", "owner", "task", "thread")
 
     def __init__(self, owner: Owner | None = None) -> None:
-        self.owner = _weakly(owner)
+        greenlet, task = spawned_greenlet(), running_task()
+        self.owner = None if owner is None else ref(owner)
         self.thread = _thread.identity
-        self.greenlet = _weakly(spawned_greenlet())
-        self.task = _weakly(running_task())
+        self.greenlet = None if greenlet is None else ref(greenlet)
+        self.task = None if task is None else ref(task)
         self.job = running_job() if _thread.is_in_pool else None
         self.generator = running_generator()
 
@@ -89,7 +90,7 @@ class Caller:
         if owner is None or theirs is None:
             return False
         is_nested_in_its_job = theirs.is_initial and self.job is not None and self.job is earlier.job
-        return is_nested_in_its_job or theirs in owner.acts_for()
+        return theirs is owner or is_nested_in_its_job or theirs in owner.acts_for()
 
     def _is_request_of(self, earlier: Caller) -> bool:
         """Each call of ``sync_to_async`` is a job. Only the owners can tell whether two belong to one request."""
@@ -131,7 +132,3 @@ def only_acquisition(
             code="ambiguous_release",
         )
     return candidates[-1] if candidates else None
-
-
-def _weakly(thing: Any) -> ref[Any] | None:
-    return None if thing is None else ref(thing)

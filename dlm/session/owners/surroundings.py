@@ -23,6 +23,7 @@ __all__ = [
 #: The modules of pools that run a job in the thread's initial context, unless the job brings its own.
 _PLAIN_POOLS = frozenset({"concurrent.futures.thread", "multiprocessing.pool", "twisted.python.threadpool"})
 _POOLS = _PLAIN_POOLS | {"anyio._backends._asyncio"}
+_CAN_PAUSE = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
 _WRAPPERS = 12  #: so many frames may lie between a generator and its call; the whole stack would take too long
 
 
@@ -81,7 +82,7 @@ def is_of_asgiref(job: FrameType | None) -> bool:
 
 def is_of_dlm(frame: FrameType | None) -> bool:
     """True if the frame runs code of this library."""
-    return frame is not None and _module_of(frame).startswith("dlm.")
+    return frame is not None and (frame.f_globals.get("__name__") or "").startswith("dlm.")
 
 
 def running_generator() -> FrameType | None:
@@ -98,11 +99,13 @@ def running_generator() -> FrameType | None:
         if frame is None:
             break
         flags = frame.f_code.co_flags
-        if flags & CO_ASYNC_GENERATOR or (flags & CO_GENERATOR and not in_task):
-            return frame
-        if in_task and not flags & (CO_COROUTINE | CO_GENERATOR):
+        if flags & _CAN_PAUSE:
+            if flags & CO_ASYNC_GENERATOR or (flags & CO_GENERATOR and not in_task):
+                return frame
+            in_task = True
+        elif in_task:
             break
-        in_task, frame = in_task or bool(flags & CO_COROUTINE), frame.f_back
+        frame = frame.f_back
     return None
 
 

@@ -12,7 +12,7 @@ import pytest
 
 import dlm
 from dlm.recipes.lock_object import LockObject
-from dlm.recipes.reentrant import _Hold
+from dlm.recipes.reentrant import ReentrantBase, _Hold
 from dlm.session import blocks
 from dlm.session.owners.callers import Caller
 from tests.dlm.session.owners.ways import BRIEF_S, LONG_S, by_acquire, by_exit_stack, by_with, in_own_thread, use
@@ -132,6 +132,36 @@ def test_a_job_of_a_plain_pool_does_not_reenter_the_lock_of_an_earlier_job(clien
         one.plain(next, style(lock))
     one.plain(list, first)
     assert held.released
+
+
+@fails_with(reverted(ReentrantBase._wait_for_earlier_job, "if not blocking_locks", "if True"), raises=FAILURES)
+def test_a_job_of_a_plain_pool_with_a_timeout_waits_for_an_earlier_job(client, name, one, two):
+    first = by_with(client.lock(name, reentrant=True))
+    held = one.plain(next, first)
+    with pytest.raises(dlm.LockTimeout):
+        one.plain(use, client.lock(name, timeout=BRIEF_S, reentrant=True))
+    held.observed = False  # the next waiter sets it again
+    waiting = one.submit(use, client.lock(name, timeout=LONG_S, reentrant=True))
+    until(lambda: held.observed or waiting.done())
+    two.plain(list, first)
+    assert waiting.result(LONG_S).fence > held.fence
+
+
+@fails_with(reverted(ReentrantBase._use_to_release, "lambda use: use.serial", "lambda use: 0"))
+def test_a_generator_with_two_grants_releases_the_inner_one_first(client, name, one, two):
+    lock = client.lock(name, "PR", reentrant=True)
+
+    def steps():
+        yield lock.acquire()
+        yield lock.acquire()
+        yield lock.release()
+        lock.release()
+
+    generator = steps()
+    outer, inner = one.job(next, generator), two.job(next, generator)
+    two.job(next, generator)
+    assert (outer.released, inner.released) == (False, True)
+    one.job(list, generator)
 
 
 def test_a_generator_reenters_its_own_lock_in_a_later_job(client, name, one):
