@@ -3,7 +3,7 @@
 This simulates macOS, or Windows for the platform ``win32``. The program can call ``sleep_machine(seconds)``.
 """
 
-import asyncio  # noqa: F401 - libraries choose their implementation for the real system
+import asyncio  # libraries choose their implementation for the real system
 import ctypes
 import errno
 import fcntl
@@ -93,6 +93,7 @@ def remove(names):
 
 if __name__ == "__main__":
     sysconfig.get_config_vars()
+    asyncio.new_event_loop().close()  # since Python 3.14, asyncio chooses its implementation at the first use
     remove(LINUX_NAMES)
     time.clock_gettime_ns, socket.socketpair = clock_gettime_ns, small_socketpair
     tempfile._O_TMPFILE_WORKS = False
