@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import re
+from functools import partial
 from types import ModuleType
 from typing import Any
 
@@ -69,7 +70,8 @@ def members(package: ModuleType, name: str) -> dict[str, Any]:
         assigned = re.findall(r"\bself\.(\w+)(?=(?:, self\.\w+)*(?:: .+)? = )", constructor_source(base))
         for key in ["to_json"] if base is Row else [*inspect.get_annotations(base), *assigned, *vars(base)]:
             value = vars(base).get(key)
-            is_code = isinstance(value, property | classmethod | staticmethod) or inspect.isfunction(value)
+            is_descriptor = isinstance(value, property | classmethod | staticmethod | partial)
+            is_code = is_descriptor or inspect.isfunction(value)
             found.setdefault(key, value if is_code else None)
     owner = f"{package.__name__}.{name.removeprefix('Async')}"
     return {
