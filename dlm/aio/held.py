@@ -86,7 +86,7 @@ class AsyncHandle(AnyHandle, ForTasks):
         return self
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        if not self.released and not self._session.foreign:
+        if not self.released and not self._session.foreign and not self._leave_nested():
             try:
                 await self.release()
             except (LockLost, NotHeld) as lost:

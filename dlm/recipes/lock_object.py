@@ -35,6 +35,10 @@ T = TypeVar("T", bound=AnyHandle)
 
 _MODES = (Mode, str)
 _log = logging.getLogger("dlm")
+_LOST_FIRST = (
+    "release() of %r cannot tell which of several holders is calling, and ends the lost lock %r; "
+    "use a `with` statement, or keep the handle that acquire() returns and call its release()"
+)
 
 
 def check_plain_number(method: Callable[P, R], place: int = 2) -> Callable[P, R]:
@@ -166,6 +170,8 @@ class LockObject(NoDecorator, Portable, ABC, Generic[T]):
             notes = [note for note in notes if note.held._session.driver is driver] or notes  # of this event loop
             # Ending a lost lock harms nobody, and raises ``LockLost``. The valid one then remains for its holder.
             lost = [note for note in notes if note.held.loss_now() not in (None, "lease")]
+            if lost and len(notes) > 1:
+                _log.warning(_LOST_FIRST, self, lost[0].held)
             due = lost[0] if lost else only_acquisition(caller, notes, self)
         if due is None:
             raise NotHeld(f"{self!r} is not held by this thread or task: release() needs an acquire()")

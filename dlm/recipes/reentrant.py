@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterable
+from functools import partial
 from weakref import ref
 
 from dlm.errors import InvalidRequest, NotHeld
@@ -40,6 +41,7 @@ class _Hold:
         self.owner = ref(owner)
         self.uses: dict[_Use, None] = {}
         self._holds, self._key = owner.holds, key
+        held._leave_nested = partial(_leave_nested, ref(self))
 
     def admits(self, caller: Caller) -> bool:
         """True if the caller continues every use. So two tasks under one holder do not both get in."""
@@ -206,7 +208,7 @@ class ReentrantLock(ReentrantBase[Held], BlockingLock[Held]):
     ``with`` block may exit in any thread. Only the holder itself, and code that it calls and waits for, can acquire
     the lock again. Other tasks, greenlets and jobs of a pool cannot, even if they run in the same thread.
 
-    Nested acquisitions all return the same handle. Do not release that handle directly. A nested acquisition raises
+    Nested acquisitions all return the same handle. Do not call its ``release()``. A nested acquisition raises
     :exc:`~dlm.LockLost` if the lock has been lost, and :exc:`~dlm.InvalidRequest` if the held mode does not include
     the requested mode.
     """
@@ -233,6 +235,13 @@ class ReentrantLock(ReentrantBase[Held], BlockingLock[Held]):
     def _exit_entry(self, entry: Entry, error: BaseException | None) -> None:
         if (held := self._end_block(entry)) is not None:
             self._exit(held, error)
+
+
+def _leave_nested(reference: ref[_Hold]) -> bool:
+    """End the block of ``with lock.acquire():``. Return ``True`` if outer uses still need the lock."""
+    hold = reference()
+    acquired = [use for use in hold.uses.copy() if not use.in_block] if hold else []
+    return bool(acquired) and acquired[-1].end() is None
 
 
 def _use_in(claims: Claims) -> _Use:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from dlm.errors import LockLost, NotConnected
@@ -30,6 +30,8 @@ class AnyHandle(ABC):
     """
 
     _session: Session
+    #: Set on the shared handle of a reentrant lock: undoes one ``acquire``, and says whether others remain.
+    _leave_nested: Callable[[], bool] = bool
 
     @property
     @abstractmethod

@@ -87,6 +87,8 @@ class BlockingHandle(AnyHandle, Block[Any]):
         if self.released or self._session.foreign:
             self.abandon()  # what an interrupted release has left
             return
+        if self._leave_nested():
+            return
         try:
             self.release()
         except (LockLost, NotHeld) as lost:

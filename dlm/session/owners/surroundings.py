@@ -52,9 +52,14 @@ def in_event_loop() -> bool:
 
 
 def running_task() -> Any:
-    """Return the running asyncio task. In a callback return the event loop, and outside a loop ``None``."""
-    loop = running_loop()
-    return None if loop is None else sys.modules["asyncio"].current_task(loop) or loop
+    """Return the running task of asyncio or Trio, if any. In a callback of asyncio, return the event loop."""
+    if (loop := running_loop()) is not None:
+        return sys.modules["asyncio"].current_task(loop) or loop
+    trio = sys.modules.get("trio.lowlevel")
+    try:
+        return trio.current_task() if trio else None
+    except RuntimeError:  # this thread does not run Trio
+        return None
 
 
 def running_job(pools: frozenset[str] = _POOLS) -> FrameType | None:

@@ -177,3 +177,9 @@ def test_a_subclass_of_an_election_may_use_the_names_that_later_releases_added(c
     candidate = Candidate()
     assert (candidate.is_leader, candidate.stopped) == (False, "its own meaning")
     assert next(term.valid for term in candidate)
+
+
+def test_a_failed_try_that_a_builtin_skips_is_no_mistake(three, name):
+    locks, names = three.client("a"), [f"{name}/taken", f"{name}/free"]
+    with three.client("b").lock(names[0]), next(filter(None, map(locks.try_lock, names))) as held:
+        assert held.name == names[1].encode()

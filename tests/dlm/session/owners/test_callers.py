@@ -73,6 +73,23 @@ def test_the_deadlock_of_two_tasks_advises_only_the_async_client(client, name, r
     assert "reentrant" not in str(refusal.value)
 
 
+def test_a_task_of_trio_does_not_reenter_the_lock_of_another_task(client, name):
+    trio = pytest.importorskip("trio")
+    lock = client.lock(name, reentrant=True)
+
+    async def intrude():
+        with pytest.raises(dlm.Deadlock):
+            use(lock)
+
+    async def main():
+        with lock as held:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(intrude)
+            assert use(lock) is held
+
+    trio.run(main)
+
+
 def test_a_task_reenters_its_own_lock_after_an_await(client, name):
     async def main():
         with client.lock(name, reentrant=True) as held:
@@ -422,6 +439,28 @@ def test_a_release_is_refused_if_it_could_mean_two_readers(client, name, one, re
     assert (first.valid, second.valid) == (True, True)
     first.release()
     second.release()
+
+
+def test_the_block_of_a_nested_acquire_leaves_the_outer_hold(client, name):
+    lock = client.lock(name, reentrant=True)
+    for _ in range(2):
+        with lock.acquire() as outer:
+            with lock.acquire():
+                assert lock.count == 2
+            assert (outer.valid, lock.count) == (True, 1)
+        assert (outer.released, lock.count) == (True, 0)
+
+
+def test_the_async_block_of_a_nested_acquire_leaves_the_outer_hold(three, name):
+    async def main(client):
+        lock = client.lock(name, reentrant=True)
+        async with lock as outer:
+            async with await lock.acquire():
+                assert lock.count == 2
+            assert (outer.valid, lock.count) == (True, 1)
+        assert outer.released
+
+    with_async_client(three, main)
 
 
 def test_any_thread_releases_the_only_acquisition(client, name, one):
