@@ -11,10 +11,10 @@ may contain lazy proxies, which run code or raise when they are asked for an att
 
 from __future__ import annotations
 
-import asyncio
 import functools
 import gc
 import inspect
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from contextlib import _GeneratorContextManagerBase, suppress
@@ -58,7 +58,9 @@ class Bodies:
             return unstarted
         if not self._deferred or not _may_run_later(result):
             return None
-        contents = _search(result.get_coro() if issubclass(type(result), asyncio.Task) else result, _contents)
+        contents = _search(
+            result.get_coro() if issubclass(type(result), _of_asyncio("Task")) else result, _contents
+        )
         codes = [_unfinished(each) for each in contents]
         if unstarted:  # a wrapper's own coroutine or generator, which is yet to call the function
             codes += [each.__code__ for each in contents if type(each) is FunctionType]
@@ -82,7 +84,7 @@ def unstarted_body(result: Any) -> CodeType | None:
 
 def is_pending_future(result: Any) -> bool:
     """True for a task or a future, of asyncio or of a pool, that is not done."""
-    return issubclass(type(result), (asyncio.Future, Future)) and not result.done()
+    return issubclass(type(result), (Future, *_of_asyncio("Future"))) and not result.done()
 
 
 def discard(result: Any) -> None:
@@ -91,6 +93,12 @@ def discard(result: Any) -> None:
         result.close()
     elif is_pending_future(result):
         result.cancel()
+
+
+def _of_asyncio(*names: str) -> tuple[type, ...]:
+    """Return these classes of asyncio, if the program has imported it. ``dlm run`` must not pay for the import."""
+    module = sys.modules.get("asyncio")
+    return tuple(getattr(module, name) for name in names if hasattr(module, name))
 
 
 def _unfinished(value: object) -> CodeType | None:
@@ -118,8 +126,8 @@ def _search(start: object, neighbours: Callable[[Any], Iterable[object]]) -> lis
 
 def _contents(value: object) -> list[object]:
     """The search stops at objects that lead to the rest of the program, such as other calls of the function."""
-    is_shared = issubclass(type(value), (FunctionType, type, ModuleType, asyncio.Future, asyncio.AbstractEventLoop))
-    return [] if is_shared else gc.get_referents(value)
+    shared = FunctionType, type, ModuleType, *_of_asyncio("Future", "AbstractEventLoop")
+    return [] if issubclass(type(value), shared) else gc.get_referents(value)
 
 
 def _wrapped_by(layer: Any) -> Iterator[object]:
