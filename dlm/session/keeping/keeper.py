@@ -188,15 +188,11 @@ class Keeper:
 
         await session.driver.wait(is_settled, timeout, connection.changed, connection.dialed)
 
-    def deliver_releases(self, deadline: Deadline) -> None:
-        """Wait for ``settle``, unless that needs an event loop."""
-        if (session := self._connection.session) is not None and isinstance(session.channel, ThreadChannel):
-            run(self.settle(deadline.within(SETTLE_S)))
-
     def at_exit(self, deadline: Deadline = FOREVER) -> None:
         """Step back: a remote program that ends must not be waited for. Its last handlers still have the locks."""
         self._exits = True
-        self.deliver_releases(deadline)
+        if (session := self._connection.session) is not None and isinstance(session.channel, ThreadChannel):
+            run(self.settle(deadline.within(SETTLE_S)))
         session = self._connection.session
         ordinary = oldest(session, MAX_KEPT_PER_SESSION) if session and session.seed and not session.closed else []
         for note in ordinary:
@@ -372,17 +368,28 @@ def _run_at_exit_of_child(pid: int) -> None:
 
 
 def _after_target() -> None:
-    """The target of the child has returned. Its threads may continue, and their locks must still be kept."""
+    """The target of the child has returned. Its threads may continue, and their locks must still be kept.
+
+    Older Pythons join those threads after the finalizers, and have no hook between that and ``os._exit``.
+    """
     others = [thread for thread in threading.enumerate() if thread is not threading.current_thread()]
-    continues = True in [not thread.daemon for thread in others]
-    _at_exit(Keeper.deliver_releases if continues else Keeper.at_exit)
+    join_threads = getattr(threading, "_shutdown", None)
+    if join_threads is None or False not in [thread.daemon for thread in others]:
+        _at_exit()
+        return
+
+    def join_threads_and_exit() -> None:
+        join_threads()
+        _at_exit()
+
+    vars(threading)["_shutdown"] = join_threads_and_exit
 
 
 @atexit.register
-def _at_exit(finish: Callable[[Keeper, Deadline], None] = Keeper.at_exit) -> None:
+def _at_exit() -> None:
     deadline = Deadline(SETTLE_S)
     for reference in _keepers.valuerefs():  # a copy, made in one step
         if (keeper := reference()) is not None:
-            finish(keeper, deadline)
+            keeper.at_exit(deadline)
     if _keepers and (tunnel := sys.modules.get("vsync.ipc.remote.tunnel")):  # only remote clients load it
         tunnel.flush()

@@ -108,3 +108,25 @@ def test_a_thread_that_outlives_the_target_of_its_process_keeps_its_lock_in_a_re
     assert rival.try_lock("outlives") is None
     assert program.communicate("\n", LONG_S)[0] == "True\n"
     rival.acquire("outlives", timeout=KEEP_MS / 2000).release()
+
+
+LEAVES_AN_IDLE_POOL = """
+import concurrent.futures, multiprocessing, os, sys, dlm
+orders, pool, handles = os.fdopen(os.dup(0)), concurrent.futures.ThreadPoolExecutor(1), []
+
+def target():
+    handles.append(pool.submit(dlm.connect(sys.argv[1]).acquire, "idle pool").result())
+    orders.readline()
+
+child = multiprocessing.get_context("fork").Process(target=target)
+child.start()
+child.join()
+"""
+
+
+def test_the_lock_of_a_process_that_exits_after_its_threads_is_not_kept(site):
+    command, rival = [sys.executable, "-c", LEAVES_AN_IDLE_POOL, site.url("a")], site.local("b")
+    program = site.stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, text=True))
+    until(lambda: any(holder.kept for holder in rival.holders("idle pool") or ()), "the kept lock", LONG_S)
+    program.communicate("\n", LONG_S)
+    rival.acquire("idle pool", timeout=KEEP_MS / 2000).release()
