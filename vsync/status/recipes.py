@@ -17,6 +17,7 @@ __all__ = ["ELECTION", "MAX_PERMITS", "SEMAPHORE", "SUFFIXES", "gate_of", "in_re
 ELECTION, SEMAPHORE = "election", "semaphore"
 SUFFIXES = {ELECTION: b"/leader", SEMAPHORE: b"/permits"}
 MAX_PERMITS = 1024
+_ANNOUNCEMENT_SIZE = 20  #: the bytes of term, node and session that a leader writes before its identity
 _WANTED = {ELECTION: "leadership", SEMAPHORE: "permit"}
 _PERMIT = re.compile(rb"(.*/permits)/(?:0|[1-9][0-9]{0,3})", re.DOTALL)
 
@@ -27,7 +28,8 @@ def recipe_of(name: bytes, value: bytes | None, fences: Iterable[int]) -> tuple[
         return None
     if name.endswith(SUFFIXES[SEMAPHORE]) and value.startswith(b"sem1"):
         return SEMAPHORE, name.removesuffix(SUFFIXES[SEMAPHORE])
-    if name.endswith(SUFFIXES[ELECTION]) and (term := int.from_bytes(value[:8], "big")) and term in fences:
+    term = int.from_bytes(value[:8], "big") if len(value) >= _ANNOUNCEMENT_SIZE else 0
+    if name.endswith(SUFFIXES[ELECTION]) and term and term in fences:
         return ELECTION, name.removesuffix(SUFFIXES[ELECTION])
     return None
 

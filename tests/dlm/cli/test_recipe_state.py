@@ -136,3 +136,12 @@ def test_plain_locks_with_similar_names_stay_plain(program, name, run):
         assert [row.split()[:2] for row in run("ls", "--fresh", name).splitlines()[1:]] == [
             [n, "EX"] for n in names
         ]
+
+
+def test_a_plain_lock_that_stores_its_fencing_token_is_no_election(program, three, name, run, in_thread):
+    with program("plain").lock(f"{name}/leader", cache=False) as held:
+        held.convert("EX", value=held.fence.to_bytes(8, "big"))
+        in_thread(lambda: program("rival", "b").acquire(f"{name}/leader"))
+        until(lambda: three.nodes["c"].status()["services"]["dlm"]["longest_wait"])
+        assert longest_wait_metric(three.nodes["c"].status()) > 0
+        assert run("ls", name).splitlines()[1].split()[:2] == [f"{name}/leader", "EX"]
