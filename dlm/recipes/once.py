@@ -17,7 +17,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
-from types import MethodType
+from types import FunctionType, MethodType
 from typing import Any, TypeVar, cast
 
 from dlm.errors import DLMError, InvalidRequest, LockTimeout, NotConnected, NotHeld, NotSupported
@@ -227,6 +227,12 @@ class _JobRequired(functools.partial[Any]):
     to decide whether they await a call.
     """
 
+    # ``unittest.mock`` drops ``self`` from the signature of a method only if the class has a function there.
+    __class__ = FunctionType  # type: ignore[assignment]
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.func, name)  # the other attributes of a function, such as ``__code__``
+
     def __get__(self, client: object, owner: type | None = None) -> Any:
         return self.func if client is None else MethodType(self, client)
 
@@ -241,6 +247,7 @@ class _JobRequired(functools.partial[Any]):
 
 def requiring_job(method: F) -> F:
     """Return the method ``once_per`` of a client, which names the right form if it is used as a decorator."""
+    method.__name__ = "once_per"  # pickle finds a bound method by this name
     return cast(F, functools.update_wrapper(_JobRequired(method), method))
 
 
@@ -304,9 +311,11 @@ async def _run(attempt: Attempt, held: H, job: Callable[[H], object], awaits: bo
             result = await result
     finally:
         held._discard_value()  # a value that the job has set must not replace the record
-    if (body := unstarted_body(result) or Bodies(job).left_over(result)) is not None:
+    own_body = Bodies(job).left_over(result)
+    if (body := unstarted_body(result) or own_body) is not None:
         discard(result)
-        if attempt.did_not_start(held):
+        # A job that returns the body of another function has run itself, so an at-most-once record must stay.
+        if own_body is not None and attempt.did_not_start(held):
             await write_and_release(held)
         await_it = "await it in the job" if awaits else "a coroutine function needs AsyncClient.once_per"
         drive_it = "a generator or context manager needs a job that iterates over it or enters it"
@@ -361,7 +370,7 @@ async def once_per_in_thread(
             (code ``mismatch``), or the lockspace's ``value_limit`` is too small for the record.
         NotSupported: A node is too old to record periodic jobs.
         TypeError: ``job`` is not callable, or has returned a coroutine, generator or context manager instead of
-            running it. The job remains due.
+            running it. The job remains due, unless it has begun and runs ``at_most_once``.
     """
     attempt = Attempt(Periods.of(period, offset), clock, at_most_once)
     return await _offer(

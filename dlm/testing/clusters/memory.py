@@ -52,7 +52,6 @@ class MemoryCluster(Cluster):
 
     _failure: Exception | None = None
     _resume_until = 0.0
-    _clock_shift = 0.0  #: the seconds by which the verbs have moved the periods of periodic jobs
 
     @property
     def now(self) -> float:
@@ -81,7 +80,8 @@ class MemoryCluster(Cluster):
         )
 
     def _start(self, stack: contextlib.ExitStack) -> None:
-        stack.enter_context(environment(CLOCK_SHIFT, "0"))
+        # Another cluster may have moved the clock, and its periodic jobs would fail if the clock went back.
+        stack.enter_context(environment(CLOCK_SHIFT, os.environ.get(CLOCK_SHIFT, "0")))
         self._sockets = _Sockets(self._local)
         options = Options(nodes=len(self.nodes), links=LinkOptions(HOP_US, HOP_US))
         self._sim = SimCluster(options=options, plugins=[self._sockets], core_factory=_core)
@@ -198,8 +198,7 @@ class MemoryCluster(Cluster):
 
     def _shift_periods(self, seconds: float) -> None:
         """Move the clock of ``once_per``, in this process and in those that it starts from now on."""
-        self._clock_shift += seconds
-        os.environ[CLOCK_SHIFT] = f"{self._clock_shift:.6f}"
+        os.environ[CLOCK_SHIFT] = f"{float(os.environ.get(CLOCK_SHIFT) or 0) + seconds:.6f}"
 
     def _cut(self) -> None:
         with self._control():

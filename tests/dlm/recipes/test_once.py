@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
+from unittest import mock
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -246,3 +247,43 @@ def test_an_at_most_once_job_needs_room_for_its_mark(locks):
     locks.create_space("s43", value_limit=43)
     with pytest.raises(dlm.InvalidRequest, match="at least 44"):
         runs(locks.space("s43"), 0, job=pytest.fail, at_most_once=True)
+
+
+@in_loop
+async def test_an_at_most_once_job_that_forgets_an_await_after_its_work_is_not_repeated(locks, cluster):
+    mails = []
+
+    async def job(held):
+        mails.append(held.fence)
+        return asyncio.sleep(0)
+
+    async with cluster.async_client() as client:
+        with pytest.raises(TypeError):
+            await runs(client, 0, job=job, at_most_once=True)
+        assert not await runs(client, 1, job=job, at_most_once=True)
+    assert len(mails) == 1
+
+
+@pytest.mark.parametrize("kind", [dlm.Client, dlm.AsyncClient])
+@in_loop
+async def test_a_mock_of_a_client_accepts_the_same_arguments(kind):
+    client = mock.create_autospec(kind, instance=True)
+    result = client.once_per("job", HOUR, id)
+    if kind is dlm.AsyncClient:
+        await result
+    client.once_per.assert_called_once_with("job", HOUR, job=id)
+    with mock.patch.object(kind, "once_per", autospec=True) as patched:
+        result = (client := kind()).once_per("job", HOUR, id)
+        if kind is dlm.AsyncClient:
+            await result
+    patched.assert_called_once_with(client, "job", HOUR, id)
+
+
+def test_a_second_test_cluster_does_not_set_the_clock_back():
+    with MemoryCluster() as first:
+        locks = first.connect()
+        first.advance(HOUR)
+        assert locks.once_per("job", 60, id)
+        with MemoryCluster() as second:
+            second.advance(60)
+            assert locks.once_per("job", 60, id)
