@@ -177,10 +177,10 @@ def run(flow: Flow[R]) -> R:
 def blocking(flow: Callable[P, Flow[R]]) -> Callable[P, R]:
     """Return a flow as a method for threads."""
 
-    @functools.wraps(flow)
     def method(*args: P.args, **kwargs: P.kwargs) -> R:
         return run(flow(*args, **kwargs))
 
+    _name_after(method, flow)
     return method
 
 
@@ -224,9 +224,15 @@ def async_call(flow: Callable[Concatenate[S, Claims, P], Flow[R]]) -> Callable[C
     return method
 
 
+def _name_after(method: Any, flow: Callable[..., Any]) -> None:
+    """Pickle finds a bound method by its name, so a method must not have the name of its private flow."""
+    functools.update_wrapper(method, flow)
+    method.__name__ = method.__name__.removeprefix("_")
+
+
 def _describe(method: Any, flow: Callable[..., Any]) -> None:
     """Give a method the help of its flow, and its signature without the claims."""
-    functools.update_wrapper(method, flow)
+    _name_after(method, flow)
     signature = inspect.signature(flow)
     first, _, *rest = signature.parameters.values()
     method.__signature__ = signature.replace(parameters=[first, *rest])

@@ -2,6 +2,7 @@
 
 import asyncio
 import copy
+import inspect
 import os
 import pickle
 import subprocess
@@ -193,3 +194,14 @@ def test_tasks_of_a_process_pool_exclude_each_other_through_a_pickled_lock(dlm_c
     (count := tmp_path / "count").write_text("0")
     subprocess.run([sys.executable, "-c", IN_A_POOL, count], env=os.environ, check=True, timeout=90)
     assert count.read_text() == "150"
+
+
+@pytest.mark.parametrize("kind", [dlm.Client, dlm.AsyncClient])
+def test_a_bound_method_arrives_as_the_same_method(kind):
+    """As in ``pool.submit(barrier.wait)``. Pickle finds a method by its ``__name__``."""
+    client = kind()
+    objects = client.lock("x"), client.lock("x", reentrant=True), client.all("x", "y")
+    for each in (client, *objects, client.semaphore("x", 1), client.barrier("x", 1)):
+        for name, function in inspect.getmembers(type(each), inspect.isfunction):
+            if not name.startswith("_") and inspect.ismethod(method := getattr(each, name)):
+                assert travelled(method).__func__ is method.__func__, function
