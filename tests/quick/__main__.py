@@ -19,7 +19,7 @@ from tests.quick.trials import collected
 
 REQUIRED = 0.75  #: the share of the listed mutants that the quick tests must catch
 WANTED = 0.8  #: a renewal aims higher, because later changes make some tests miss their mutant
-MARKS_OF_OTHERS = {"live", "alone", "skipif"}  #: such tests need daemons, or something that a user may not have
+MARKS_OF_OTHERS = {"long", "live", "alone", "skipif"}  #: slow, or in need of something that a user may not have
 
 
 def is_candidate(item):
@@ -106,7 +106,7 @@ def main():
     os.chdir(ROOT)
     if args.check:
         return collected(check, "-m", "quick")
-    return collected(lambda trials: renew(trials, args.seconds), "-m", "not long")
+    return collected(lambda trials: renew(trials, args.seconds))
 
 
 if __name__ == "__main__":
