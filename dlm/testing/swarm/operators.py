@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import TYPE_CHECKING, Any
 
+from dlm.modes import NL
 from dlm.testing.simulated_clients import split_name
 from dlm.testing.swarm.odd_requests import draw_request
 from vsync.service import Credentials
@@ -350,6 +351,9 @@ class Operators:
         space = rng.choice([space, space, space, "u", "u", "*"])
         self._ask(node, "space_create", {"space": space, "permissions": rng.choice([0o600, 0o666])}, uid)
         wrong = rng.choice([0.0, 0.5, 0.9])
+        if not wrong:  # this spelling of a cancel needs a lock that exists, which the random requests seldom name
+            self._ask(node, "lock", {"space": space, "name": b"odd0", "h": 100, "mode": NL}, uid)
+            self._ask(node, "unlock", {"space": space, "h": 100, "cancel": True}, uid)
         for _ in range(rng.randint(4, 12)):
             request = draw_request(rng, space, rng.choice([self._name(), b"odd0"]), wrong)
             delay = rng.choice([0, rng.randrange(self._token // 3)])

@@ -61,7 +61,7 @@ def never_sent(sent: Counter[str]) -> list[str]:
 def test_every_verb_flag_and_option_succeeds() -> None:
     """The odd requests name a new verb or flag by themselves, but the node may refuse all of them."""
     served = Counter[str]()
-    for seed in (182, 141, 205, 256, 344, 89, 310, 342, *range(1, 601)):  # the first ones have the rarest verbs
+    for seed in (141, 205, 256, 344, 89, 310, 342, *range(1, 601)):  # the first ones have the rarest verbs
         if not never_sent(served):
             break
         served += run_seed(seed, kept=set(never_sent(served)) <= {"keep", "unkeep", "resume", "pin"}).served
