@@ -49,6 +49,8 @@ def test_last_man_standing_does_not_end_in_a_view_that_the_last_men_can_discard(
     assert desk.acting() == {(4, 5)}
     desk.sim.heal()
     desk.sim.advance(5)
+    assert desk.acting() == {(1, 2, 4, 5)}  # node 3 has broken the ring twice, and is on probation for 8 s
+    desk.sim.advance(3)
     assert policies(desk) == {"majority"}
 
 

@@ -112,13 +112,17 @@ def test_the_tutorial():
         assert "start vsyncd on a" in " ".join(shell("vsync check", env).stdout.split())
 
 
+def shows_a_waiter(name, env):
+    return bool(json.loads(shell(f"dlm show --json {name}", env).stdout)["lock"]["waiters"])
+
+
 @pytest.mark.live
 @pytest.mark.long
 def test_the_leader_survives_an_upgrade_and_not_its_own_end():
     with kept_demo() as (nodes, env), python("recipes-1", env) as leader:
         term = leader.line().split()[-1]
         with python("recipes-1", env | {"VSYNC_URL": nodes["b"]["url"]}) as second:
-            until(lambda: "waits for EX" in shell("dlm show --why scheduler/leader", env).stdout, "a candidate")
+            until(lambda: shows_a_waiter("scheduler/leader", env), "a candidate")
             os.kill(nodes["a"]["pid"], signal.SIGTERM)
             until(lambda: shell("vsync status", env).returncode == 4, "the end of the daemon")
             with running("vsyncd", "--config", nodes["a"]["config"], env=env):
