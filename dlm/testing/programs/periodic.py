@@ -12,7 +12,7 @@ from dlm.testing.programs.program import Program
 from dlm.testing.table_watch import Entered
 from vsync.testing.violation import Violation
 
-__all__ = ["ConfirmedRuns", "Periodic"]
+__all__ = ["JOB", "SPARE_JOB", "ConfirmedRuns", "Periodic"]
 
 JOB, SPARE_JOB = b"job", b"spare job"  #: the second one is also reset, so ONCE does not apply to it
 PAUSES_PER_PERIOD = 20
