@@ -8,6 +8,7 @@ from typing import Any
 import msgpack
 
 from vsync.errors import ProtocolError
+from vsync.ipc.reply import from_c
 
 __all__ = ["MAX_IPC_FRAME", "PROTOCOL_VERSION", "Decoder", "encode"]
 
@@ -17,6 +18,8 @@ PROTOCOL_VERSION = 1
 _HEAD = 4
 _length_at = struct.Struct(">I").unpack_from
 _LONG = 1 << 12  # bytes; fewer are copied more quickly than looked at through a view
+#: Packers that no thread is using. Creating one allocates a large buffer, which costs more than packing a request.
+_idle_packers: list[msgpack.Packer] = []
 
 
 def encode(frame: Any) -> bytes:
@@ -24,8 +27,16 @@ def encode(frame: Any) -> bytes:
 
     Raises ``ProtocolError`` if it would be too long, ``TypeError`` or ``ValueError`` if msgpack cannot express it.
     """
-    body: bytes = msgpack.packb(frame)
-    if len(body) > MAX_IPC_FRAME:
+    try:
+        packer = _idle_packers.pop()
+    except IndexError as error:
+        if not from_c(error):
+            raise
+        packer = msgpack.Packer()
+    body: bytes = packer.pack(frame)
+    if len(body) < _LONG:  # otherwise its buffer may have grown
+        _idle_packers.append(packer)
+    elif len(body) > MAX_IPC_FRAME:
         raise ProtocolError(f"a frame of {len(body)} bytes; at most {MAX_IPC_FRAME} are allowed")
     return len(body).to_bytes(_HEAD, "big") + body
 
@@ -36,13 +47,20 @@ class Decoder:
     def __init__(self) -> None:
         self._data = bytearray()
         self._at = 0
+        self.has_bytes = False  #: something has arrived that ``next`` has not returned, perhaps part of a frame
 
-    def feed(self, data: bytes) -> None:
-        """Append what was received."""
+    def feed(self, data: bytes) -> bool:
+        """Append what was received, and return ``has_frame()``."""
+        buffer = self._data
         if self._at:
-            del self._data[: self._at]
+            del buffer[: self._at]
             self._at = 0
-        self._data += data
+        buffer += data
+        self.has_bytes = bool(buffer)
+        if len(buffer) < _HEAD:
+            return False
+        size: int = _length_at(buffer)[0]
+        return len(buffer) - _HEAD >= size or size > MAX_IPC_FRAME
 
     def has_frame(self) -> bool:
         """True if ``next`` would return a frame or raise."""
@@ -72,7 +90,7 @@ class Decoder:
         end = start + size
         if len(self._data) < end:
             return None
-        self._at = end
+        self._at, self.has_bytes = end, end < len(self._data)
         if size < _LONG:
             return _decoded(self._data[start:end])
         with memoryview(self._data) as data, data[start:end] as body:

@@ -8,32 +8,51 @@ from typing import Any
 
 import zmq
 
+from vsync.helpers.polling import new_poll
+
 __all__ = ["Poller"]
 
-_MAX_EVENTS = 16  # descriptors that one call of epoll reports
+_MAX_EVENTS = 32  # descriptors that one call of epoll reports; a larger buffer would need malloc for each call
+_MAX_EVENTS_IF_BUSY = 512
 
 
 class Poller:
-    """Watches ``pollables``, which are file descriptors or ZeroMQ sockets."""
+    """Watches ``pollables``, which are file descriptors or ZeroMQ sockets, and the descriptors in ``clients``.
 
-    def __init__(self, pollables: Iterable[Any]) -> None:
-        pollables = tuple(pollables)
-        has_only_descriptors = all(isinstance(pollable, int) for pollable in pollables)
-        self._poller: select.epoll | zmq.Poller = select.epoll() if has_only_descriptors else zmq.Poller()
-        for pollable in pollables:
-            self.register(pollable)
+    ``clients`` is the epoll set of the node's server. The pollables are added to that set, because nesting it in
+    another one would cost a second system call for each request.
+    """
 
-    def register(self, pollable: Any) -> None:
-        """Also watch a file descriptor."""
-        self._poller.register(pollable, select.EPOLLIN if isinstance(self._poller, select.epoll) else zmq.POLLIN)
+    def __init__(self, pollables: Iterable[Any], clients: select.epoll | None = None) -> None:
+        self.own = frozenset(pollables)  #: anything else that ``wait`` returns is for the server
+        self._clients = clients
+        self._zmq: zmq.Poller | None = None
+        self._epoll = clients or select.epoll()
+        if all(isinstance(pollable, int) for pollable in self.own):
+            self._own_only = new_poll()
+            for descriptor in self.own:
+                self._epoll.register(descriptor, select.EPOLLIN)
+                self._own_only.register(descriptor, select.POLLIN)
+        else:
+            self._zmq = zmq.Poller()
+            for pollable in (*self.own, self._epoll.fileno()):
+                self._zmq.register(pollable, zmq.POLLIN)
 
     def wait(self, timeout_ms: int) -> dict[Any, int]:
-        """Return what becomes readable within the timeout. A timeout of -1 waits forever."""
-        if isinstance(self._poller, select.epoll):
-            return dict(self._poller.poll(timeout_ms / 1000 if timeout_ms > 0 else timeout_ms, _MAX_EVENTS))
-        return dict(self._poller.poll(timeout_ms))
+        """Return what becomes ready within the timeout, with its events. A timeout of -1 waits forever."""
+        if self._zmq is not None:
+            ready = dict(self._zmq.poll(timeout_ms))
+            if ready.pop(self._epoll.fileno(), 0):
+                ready.update(self._epoll.poll(0, _MAX_EVENTS_IF_BUSY))
+            return ready
+        ready = dict(self._epoll.poll(timeout_ms / 1000 if timeout_ms > 0 else timeout_ms, _MAX_EVENTS))
+        if len(ready) == _MAX_EVENTS:
+            ready.update(self._epoll.poll(0, _MAX_EVENTS_IF_BUSY))
+            # epoll reports descriptors in rotation, and the token must not wait behind thousands of clients.
+            ready.update(self._own_only.poll(0))
+        return ready
 
     def close(self) -> None:
         """Close the poller, but not what it watches."""
-        if isinstance(self._poller, select.epoll):
-            self._poller.close()
+        if self._clients is None:
+            self._epoll.close()
