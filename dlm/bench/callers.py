@@ -11,7 +11,7 @@ from functools import cache
 from typing import Any
 
 from dlm.bench.measuring import Daemons, Spent
-from dlm.bench.pairs import Caller, Pair, at_daemon, at_peer, keep
+from dlm.bench.pairs import Caller, Pair, Sparse, at_daemon, at_peer, keep
 from dlm.bench.peers.services import Server
 from vsync.bench.report.rounds import Measure
 from vsync.bench.report.rows import Sample, sample
@@ -34,24 +34,21 @@ class Callers(Workers):
     ) -> Sample:
         """Return pairs per second of all of them, or of ``which``, with what they and ``daemons`` spent on them."""
 
-        def spent() -> tuple[Spent, Spent]:
-            return Spent(self.cpu_s(), sum(self.each("messages"))), daemons.spent() if daemons else Spent()
+        def callers_spent() -> Spent:
+            return Spent(self.cpu_s(), sum(self.each("messages")))
 
         self.each(way, 0.0, which=which)  # makes what the first pair needs
-        before = spent()
+        callers_before, daemons_before = callers_spent(), daemons.spent() if daemons else Spent()
         replies: list[tuple[int, float, list[float]]] = self.each(way, seconds, which=which)
-        by_callers, by_daemons = map(Spent.since, spent(), before)
+        by_daemons = daemons.spent_since(daemons_before) if daemons else Spent()
+        by_callers = callers_spent().since(callers_before)
         count = sum(pairs for pairs, _, _ in replies)
         rate = sum(pairs / took for pairs, took, _ in replies)
         times = [each for _, _, kept in replies for each in kept]
-        totals = {
-            "cpu_us": (by_callers.cpu_s + by_daemons.cpu_s) * 1e6,
-            "messages": by_callers.messages + by_daemons.messages,
-        }
-        if daemons:
-            totals["daemon_cpu_us"] = by_daemons.cpu_s * 1e6
-            totals["token_hops"], totals["wakeups"] = by_daemons.token_hops, by_daemons.wakeups
-        return sample(times, value=rate, **{name: total / count for name, total in totals.items()})
+        costs = by_daemons.per_operation(count) if daemons else {}
+        costs["cpu_us"] = (by_callers.cpu_s + by_daemons.cpu_s) * 1e6 / count
+        costs["messages"] = (by_callers.messages + by_daemons.messages) / count
+        return sample(times, value=rate, **costs)
 
     def do(self, way: str, which: int) -> None:
         """Have one caller do something once; "busy" and "calm" begin and end a thread of it that computes."""
@@ -127,7 +124,7 @@ def _timed(pair: Pair, seconds: float) -> tuple[int, float, list[float]]:
             times.append((now - last) * 1e6)
         count += 1
         last = now
-    return count, last - began, times
+    return count, last - began, pair.take_times_us() if isinstance(pair, Sparse) else times
 
 
 class Busy:

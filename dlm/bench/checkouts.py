@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 import sys
-import time
 from collections.abc import Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -16,6 +15,7 @@ from pathlib import Path
 
 import dlm
 from dlm.bench.callers import Callers, of_daemons
+from dlm.bench.compare.checkout import CheckoutCluster, source_tree
 from dlm.bench.measuring import Daemons
 from dlm.bench.pairs import ENTITY
 from vsync.bench.report.rounds import Measure, contest
@@ -23,30 +23,13 @@ from vsync.bench.report.rows import Sample
 from vsync.errors import VsyncError
 from vsync.helpers.option_types import whole
 from vsync.helpers.text_table import show_all
-from vsync.testing.local_cluster import LocalCluster, LocalNode
 
 __all__ = ["main"]
 
 TURN_S = 0.25
 
 
-class _Cluster(LocalCluster):
-    """Three daemons that run the code of a source tree."""
-
-    def __init__(self, tree: Path) -> None:
-        super().__init__()
-        self._tree = tree.resolve()
-
-    def _next_environment(self, node: LocalNode) -> dict[str, str]:
-        return super()._next_environment(node) | {"PYTHONPATH": str(self._tree)}
-
-    def cpu_us(self) -> float:
-        """Return the CPU time of all daemons. The ticks in ``/proc`` are too coarse for a short turn."""
-        clocks = (~node.pid << 3 | 2 for node in self.nodes)  # what clock_getcpuclockid(3) returns on Linux
-        return sum(map(time.clock_gettime_ns, clocks)) / 1000
-
-
-def _turn(cluster: _Cluster, callers: Callers) -> Sample:
+def _turn(cluster: CheckoutCluster, callers: Callers) -> Sample:
     before = cluster.cpu_us()
     locks = sum(count for count, _, _ in callers.each(ENTITY, TURN_S))
     return Sample((cluster.cpu_us() - before) / locks)
@@ -54,19 +37,11 @@ def _turn(cluster: _Cluster, callers: Callers) -> Sample:
 
 def _start(stack: ExitStack, tree: Path, caller_count: int) -> Measure:
     """Start a cluster and its callers, warm them up, and return the function that measures a turn."""
-    cluster = _Cluster(tree)
+    cluster = CheckoutCluster(tree)
     stack.enter_context(cluster)
     callers = stack.enter_context(of_daemons(Daemons(cluster.nodes, ()), "bench", caller_count))
     _turn(cluster, callers)
     return partial(_turn, cluster, callers)
-
-
-def _source_tree(text: str) -> Path:
-    """Refuse a directory without both packages, because Python would silently use the installed ones."""
-    for file in ("vsync/daemon.py", "dlm/__init__.py"):
-        if not Path(text, file).is_file():
-            raise argparse.ArgumentTypeError(f"{text} has no {file}; give the top directory of a checkout")
-    return Path(text)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -74,7 +49,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         prog="python -m dlm.bench.checkouts", description="Compare the daemons' CPU time per lock in checkouts."
     )
-    parser.add_argument("trees", nargs="+", type=_source_tree, metavar="DIRECTORY", help="the first is the base")
+    parser.add_argument("trees", nargs="+", type=source_tree, metavar="DIRECTORY", help="the first is the base")
     parser.add_argument("--callers", type=whole(1, 64), default=1, help="processes that take locks (1)")
     parser.add_argument("--rounds", type=whole(1, 10_000), default=30, help="turns of each cluster (30)")
     args = parser.parse_args(argv)

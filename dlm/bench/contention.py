@@ -11,16 +11,18 @@ import itertools
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
 
 import dlm
-from dlm.bench.measuring import Bench
+from dlm.bench.measuring import Bench, Daemons, Spent
+from dlm.bench.pairs import with_timeout
 from dlm.bench.peers.services import ALL_PEERS, ETCD, Acquire, Server, present_peers
 from vsync.bench.report.rows import Row, Sample, sample
 from vsync.bench.worker_processes import Handler, Workers
 
-__all__ = ["CONTENDED", "RIVALS", "Grant", "contention", "hand_overs"]
+__all__ = ["CONTENDED", "RIVALS", "Grant", "Waiters", "contention", "hand_overs"]
 
 CONTENDED = "contended"
 RIVALS: Sequence[str] = ("redis-py", "redlock", ETCD, "etcd-grpc", "kazoo", "postgres")
@@ -45,26 +47,39 @@ def contention(bench: Bench) -> Iterator[Row]:
     """Yield the rows. Raises ``VsyncError``."""
     with contextlib.ExitStack() as stack:
         bench.tell("the cluster is started")
-        addresses: dict[str, list[Any]] = {OURS: [node.url for node in bench.cluster(stack).nodes]}
+        systems = {OURS: stack.enter_context(Waiters(bench.cluster(stack)))}
         for peer in present_peers(bench.options.peers, RIVALS):
             bench.tell(f"{peer} is started")
-            addresses[peer] = stack.enter_context(Server(peer)).ports
-        workers = stack.enter_context(Workers((_waiters, (index, addresses)) for index in range(PROCESSES)))
-        for system in addresses:
+            systems[peer] = stack.enter_context(Waiters(stack.enter_context(Server(peer))))
+        for system, waiters in systems.items():
             bench.tell(f"{system} is warmed up")
-            _turn(workers, system, PROCESSES, WARM_S if system == "kazoo" else TURN_S)
+            waiters.measure(PROCESSES, WARM_S if system == "kazoo" else TURN_S)
         for count in WAITERS:
-            entrants = {system: partial(_turn, workers, system, count, TURN_S) for system in addresses}
+            entrants = {system: partial(waiters.measure, count, TURN_S) for system, waiters in systems.items()}
             found = bench.contest(f"{count} waiters", entrants)
             yield from bench.rows(CONTENDED, "hand-overs", found.pop(OURS), found, callers=count)
 
 
-def _turn(workers: Workers, system: str, count: int, seconds: float) -> Sample:
-    threads = count // PROCESSES
-    workers.each(system, threads, 0.0)  # makes the clients
-    began = time.monotonic()
-    grants = workers.each(system, threads, began + seconds)
-    return hand_overs([grant for some in grants for grant in some], began)
+class Waiters(Workers):
+    """The processes whose threads wait for the lock, at our daemons or at the servers of a peer."""
+
+    def __init__(self, servers: Daemons | Server) -> None:
+        self._daemons = servers if isinstance(servers, Daemons) else None
+        if isinstance(servers, Daemons):
+            urls = [node.url for node in servers.nodes]
+            super().__init__((_waiters, (index, OURS, urls)) for index in range(PROCESSES))
+        else:
+            super().__init__((_waiters, (index, servers.peer, servers.ports)) for index in range(PROCESSES))
+
+    def measure(self, count: int, seconds: float) -> Sample:
+        """Return the hand-overs per second between ``count`` waiters, and the daemons' work for each grant."""
+        threads = count // PROCESSES
+        self.each(threads, 0.0)  # makes the clients
+        before = self._daemons.spent() if self._daemons else Spent()
+        began = time.monotonic()
+        grants = [grant for some in self.each(threads, began + seconds) for grant in some]
+        costs = self._daemons.spent_since(before).per_operation(len(grants)) if self._daemons else {}
+        return replace(hand_overs(grants, began), **costs)
 
 
 def hand_overs(grants: Sequence[Grant], began: float) -> Sample:
@@ -76,30 +91,29 @@ def hand_overs(grants: Sequence[Grant], began: float) -> Sample:
 
 
 @contextlib.contextmanager
-def _waiters(index: int, addresses: dict[str, list[Any]]) -> Iterator[Handler]:
-    """The body of a process. ``addresses`` has those of all nodes of each system."""
-    clients: dict[str, list[Acquire]] = {system: [] for system in addresses}
+def _waiters(index: int, system: str, addresses: list[Any]) -> Iterator[Handler]:
+    """The body of a process. ``addresses`` has the URL of each of our nodes, or the port of each of a peer's."""
+    clients: list[Acquire] = []
 
-    def connect(system: str) -> Acquire:
+    def connect() -> Acquire:
         if system == OURS:
-            return stack.enter_context(dlm.connect(addresses[system][index], name="bench")).acquire
-        ports = addresses[system]
+            return with_timeout(stack.enter_context(dlm.connect(addresses[index], name="bench")))
         first = index if system != "redlock" else 0  # its clients agree sooner if they ask in the same order
-        return ALL_PEERS[system].client(ports[first:] + ports[:first])
+        return ALL_PEERS[system].client(addresses[first:] + addresses[:first])
 
-    def wait(system: str, until: float, thread: int) -> list[Grant]:
+    def wait(until: float, thread: int) -> list[Grant]:
         grants: list[Grant] = []
         while (asked := time.monotonic()) < until or not grants:
-            held = clients[system][thread](NAME)
+            held = clients[thread](NAME)
             grants.append(Grant(time.monotonic(), asked, (index, thread)))
             time.sleep(HOLD_S)
             held.release()
         return grants
 
-    def turn(system: str, threads: int, until: float) -> list[Grant]:
-        clients[system] += [connect(system) for _ in range(threads - len(clients[system]))]
+    def turn(threads: int, until: float) -> list[Grant]:
+        clients.extend([connect() for _ in range(threads - len(clients))])
         with ThreadPoolExecutor(threads) as pool:
-            found = pool.map(partial(wait, system, until), range(threads if until else 0))
+            found = pool.map(partial(wait, until), range(threads if until else 0))
             return [grant for grants in found for grant in grants]
 
     with contextlib.ExitStack() as stack:

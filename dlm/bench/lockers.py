@@ -189,7 +189,7 @@ def _lock_all_the_time(url: str, node: str) -> Iterator[Handler]:
     def work(locks: dlm.Client) -> None:
         for kind in itertools.cycle(KINDS):
             start = boot_us()
-            locks.acquire(names[kind], cache=False).release(wait=True)
+            locks.acquire(names[kind], timeout=WAIT_S, cache=False).release(wait=True)
             done[kind].append((start, boot_us()))
             time.sleep(PACE_S)
 
@@ -199,6 +199,6 @@ def _lock_all_the_time(url: str, node: str) -> Iterator[Handler]:
 
     with dlm.connect(url, name="locker") as locks:
         for name in names.values():
-            locks.acquire(name, cache=False).release(wait=True)
+            locks.acquire(name, timeout=WAIT_S, cache=False).release(wait=True)
         threading.Thread(target=work, args=(locks,), daemon=True).start()
         yield pauses

@@ -32,6 +32,15 @@ class Spent(NamedTuple):
         """Return the difference."""
         return Spent._make(now - then for now, then in zip(self, before, strict=True))
 
+    def per_operation(self, count: float) -> dict[str, float]:
+        """Return the daemons' fields of a ``Sample``, if this is their work for ``count`` operations."""
+        return {
+            "daemon_cpu_us": self.cpu_s * 1e6 / count,
+            "messages": self.messages / count,
+            "token_hops": self.token_hops / count,
+            "wakeups": self.wakeups / count,
+        }
+
 
 class Daemons(NamedTuple):
     """The nodes of a cluster, and a client at each of them."""
@@ -45,13 +54,23 @@ class Daemons(NamedTuple):
 
     def spent(self) -> Spent:
         """Return their work so far."""
+        messages, token_hops = self._ring_counters()
+        cpu, wakeups = self._kernel_counters()
+        return Spent(cpu, messages, token_hops, wakeups)
+
+    def spent_since(self, before: Spent) -> Spent:
+        """Return their work since a call of ``spent``."""
+        cpu, wakeups = self._kernel_counters()  # first, so that the cost of a status is not included
+        messages, token_hops = self._ring_counters()
+        return Spent(cpu, messages, token_hops, wakeups).since(before)
+
+    def _ring_counters(self) -> tuple[int, int]:
         statuses = self.statuses()
-        return Spent(
-            sum(cpu_s(node.pid) for node in self.nodes),
-            sum(map(sent_by, statuses)),
-            sum(status["ring"]["counters"].get("orf_token_tx", 0) for status in statuses),
-            sum(_wakeups(node.pid) for node in self.nodes),
-        )
+        token_hops = sum(status["ring"]["counters"].get("orf_token_tx", 0) for status in statuses)
+        return sum(map(sent_by, statuses)), token_hops
+
+    def _kernel_counters(self) -> tuple[float, int]:
+        return sum(cpu_s(node.pid) for node in self.nodes), sum(_wakeups(node.pid) for node in self.nodes)
 
 
 def _wakeups(pid: int) -> int:

@@ -3,6 +3,7 @@
 - ``entities``: each caller locks a random one of 10,000 names that all callers use, and holds it for 0 to 1 ms.
 - ``entities-batch``: the same with several names in one ``acquire_all``, beside one name at a time.
 - ``lock-first``: each name is new.
+- ``sparse``: one caller at each node locks a new name every 30 ms. The value is the time of ``acquire``.
 
 The other rows are a choice from ``dlm.bench.locking`` and ``dlm.bench.matrix``.
 """
@@ -15,18 +16,19 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
-from dlm.bench.callers import MANY, Callers, callers_text, of_daemons, of_peer, share
+from dlm.bench.callers import MANY, Callers, by_time, callers_text, of_daemons, of_peer, share
 from dlm.bench.matrix import in_cluster
 from dlm.bench.measuring import Bench
-from dlm.bench.pairs import BATCHES, ENTITY, NEW_NAME
+from dlm.bench.pairs import BATCHES, ENTITY, NEW_NAME, SPARSE
 from dlm.bench.peers.services import PEERS, Server, present_peers
+from vsync.bench.report.rounds import Measure
 from vsync.bench.report.rows import Row, Sample
 
 __all__ = ["OVERVIEW", "WHATS", "WITH_PEERS", "overview"]
 
 OVERVIEW = "overview"
 BATCH = "entities-batch"
-WITH_PEERS = (OVERVIEW, "entities", "lock-first")
+WITH_PEERS = (OVERVIEW, "entities", "sparse", "lock-first")
 WHATS = (*WITH_PEERS, BATCH)
 SINGLY = "one name at a time"
 OURS = "vsyncd"
@@ -53,6 +55,7 @@ OTHERS = (
     Load("entities", ENTITY, 4, warm=True),
     Load("entities", ENTITY, MANY),
     Load("entities", ENTITY, 1),
+    Load("sparse", SPARSE, 3),
     Load("lock-first", NEW_NAME, 1),
 )
 
@@ -105,6 +108,9 @@ def _rows(
     systems = {OURS: ours, **peers}
     for measure in systems.values() if load.warm else ():
         measure(load.way, WARM_S, which)
-    entrants = {name: partial(measure, load.way, TURN_S, which) for name, measure in systems.items()}
+    entrants: dict[str, Measure] = {name: partial(each, load.way, TURN_S, which) for name, each in systems.items()}
+    unit = "1/s"
+    if load.way == SPARSE:
+        entrants, unit = {name: by_time(measure) for name, measure in entrants.items()}, "us"
     found = bench.contest(callers_text(load.what, load.callers), entrants)
-    return bench.rows(load.what, load.way, found.pop(OURS), found, callers=load.callers)
+    return bench.rows(load.what, load.way, found.pop(OURS), found, unit=unit, callers=load.callers)

@@ -27,21 +27,27 @@ __all__ = [
     "ENTITY",
     "MULTI",
     "NEW_NAME",
+    "SPARSE",
+    "TIMEOUT_S",
     "WAYS",
     "Caller",
     "Pair",
+    "Sparse",
     "at_daemon",
     "at_peer",
     "embedded",
     "keep",
     "sent_by",
+    "with_timeout",
 ]
 
 MULTI = 10  #: names of a multi-lock, and of pipelined requests
 PATIENCE_S = 10.0
+TIMEOUT_S = 60.0  #: Every lock call has a timeout, as in most programs. It is not meant to expire.
+PAUSES_S = (0.01, 0.05)  #: the shortest and the longest pause of the sparse load
 ENTITIES = 10_000
 HOLD_S = 0.001  #: an entity is held for a random time up to this
-ENTITY, NEW_NAME = f"{ENTITIES} names", "new name"  #: ways that other lock services have, too
+ENTITY, NEW_NAME, SPARSE = f"{ENTITIES} names", "new name", "every 30 ms"  #: ways that the peers have, too
 BATCHES = {f"{size} of {ENTITY}": size for size in (4, 16)}  #: ways, and the names of their pairs
 
 Pair = Callable[[], object]
@@ -70,12 +76,41 @@ def entity(acquire: Acquire, name: str) -> Pair:
     return pair
 
 
+class Sparse:
+    """A new name after a pause of 30 ms on average. The figure of this load is the time of ``acquire`` alone."""
+
+    def __init__(self, acquire: Acquire, name: str) -> None:
+        self._acquire = acquire
+        self._names = (f"{name}-sparse-{number}" for number in itertools.count())
+        self._chance = random.Random(name)
+        self._times_us: list[float] = []
+
+    def __call__(self) -> None:
+        time.sleep(self._chance.uniform(*PAUSES_S))
+        name = next(self._names)
+        began = time.perf_counter()
+        held = self._acquire(name)
+        self._times_us.append((time.perf_counter() - began) * 1e6)
+        held.release()
+
+    def take_times_us(self) -> list[float]:
+        """Return the time of each ``acquire`` since the previous call."""
+        times, self._times_us = self._times_us, []
+        return times
+
+
+def with_timeout(client: dlm.Client) -> Acquire:
+    """Return the client's ``acquire``, in the form that the clients of the peers have."""
+    return partial(client.acquire, timeout=TIMEOUT_S)
+
+
 def entities(client: dlm.Client, name: str, size: int) -> Pair:
     """So many of them with one ``acquire_all``, held for a moment."""
     chance = random.Random(f"{name}/{size}")
 
     def pair() -> None:
-        held = client.acquire_all(*(f"entity-{number}" for number in chance.sample(range(ENTITIES), size)))
+        names = (f"entity-{number}" for number in chance.sample(range(ENTITIES), size))
+        held = client.acquire_all(*names, timeout=TIMEOUT_S)
         time.sleep(chance.random() * HOLD_S)
         held.release()
 
@@ -84,17 +119,17 @@ def entities(client: dlm.Client, name: str, size: int) -> Pair:
 
 def handle(client: dlm.Client, name: str, cache: bool | None = False) -> Pair:
     """``acquire`` and ``release``, without a wait for the message of the release."""
-    return lambda: client.acquire(name, cache=cache).release()
+    return lambda: client.acquire(name, timeout=TIMEOUT_S, cache=cache).release()
 
 
 def awaited(client: dlm.Client, name: str) -> Pair:
     """``acquire`` and ``release(wait=True)``."""
-    return lambda: client.acquire(name, cache=False).release(wait=True)
+    return lambda: client.acquire(name, timeout=TIMEOUT_S, cache=False).release(wait=True)
 
 
 def with_block(client: dlm.Client, name: str, cache: bool | None = False) -> Pair:
     """``with lock:``."""
-    lock = client.lock(name, cache=cache)
+    lock = client.lock(name, timeout=TIMEOUT_S, cache=cache)
 
     def pair() -> None:
         with lock:
@@ -108,8 +143,8 @@ def conversion(client: dlm.Client, name: str) -> Pair:
     held = client.acquire(name, Mode.NL)
 
     def pair() -> None:
-        held.convert(Mode.EX)
-        held.convert(Mode.NL)
+        held.convert(Mode.EX, timeout=TIMEOUT_S)
+        held.convert(Mode.NL, timeout=TIMEOUT_S)
 
     return pair
 
@@ -117,7 +152,7 @@ def conversion(client: dlm.Client, name: str) -> Pair:
 def multi(client: dlm.Client, name: str) -> Pair:
     """Ten names with one multi-lock."""
     names = _names(name)
-    return lambda: client.acquire_all(*names).release()
+    return lambda: client.acquire_all(*names, timeout=TIMEOUT_S).release()
 
 
 def pipelined(client: dlm.Client, name: str) -> Pair:
@@ -177,9 +212,10 @@ WAYS: Mapping[str, Callable[[dlm.Client, str], Pair]] = {
     "cached": partial(handle, cache=True),
     "cached with": partial(with_block, cache=True),
     "default with": partial(with_block, cache=None),
-    ENTITY: lambda client, name: entity(client.acquire, name),
+    ENTITY: lambda client, name: entity(with_timeout(client), name),
     **{way: partial(entities, size=size) for way, size in BATCHES.items()},
-    NEW_NAME: lambda client, name: new_name(client.acquire, name),
+    NEW_NAME: lambda client, name: new_name(with_timeout(client), name),
+    SPARSE: lambda client, name: Sparse(with_timeout(client), name),
     "awaited": awaited,
     "with": with_block,
     "conversion": conversion,
@@ -229,4 +265,5 @@ def embedded(
 def at_peer(peer: str, ports: Sequence[int], name: str) -> Iterator[Caller]:
     """A client of another lock service. It has only one way to lock the same name again."""
     acquire = ALL_PEERS[peer].client(ports)
-    yield Caller(lambda way: {ENTITY: entity, NEW_NAME: new_name}.get(way, same_name)(acquire, name))
+    ways: dict[str, Callable[[Acquire, str], Pair]] = {ENTITY: entity, NEW_NAME: new_name, SPARSE: Sparse}
+    yield Caller(lambda way: ways.get(way, same_name)(acquire, name))

@@ -8,6 +8,7 @@ from functools import partial
 
 import dlm
 from dlm.bench.measuring import Bench
+from dlm.bench.pairs import TIMEOUT_S
 from vsync.bench.report.rows import Row, Sample, sample
 from vsync.bench.worker_processes import cpu_s
 from vsync.testing.local_cluster import LocalCluster
@@ -32,7 +33,7 @@ def remote(bench: Bench) -> Iterator[Row]:
 
 def _pairs(cache: bool, url: str, daemon: int) -> Sample:
     with dlm.connect(url) as locks:
-        return _timed(lambda: locks.acquire("x", cache=cache).release(), PAIRS, daemon)
+        return _timed(lambda: locks.acquire("x", timeout=TIMEOUT_S, cache=cache).release(), PAIRS, daemon)
 
 
 def _sessions(url: str, daemon: int) -> Sample:

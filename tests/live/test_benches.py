@@ -79,7 +79,7 @@ def test_the_default_is_the_overview(capsys: pytest.CaptureFixture[str], monkeyp
     found = rows(capsys, dlm_main)
     assert [(row["what"], row["callers"]) for row in found] == [
         ("lock-cached", 1), ("lock-private", 1), ("lock-shared", 1), ("lock-shared", 16),
-        ("entities", 4), ("entities", 16), ("entities", 1), ("lock-first", 1),
+        ("entities", 4), ("entities", 16), ("entities", 1), ("sparse", 3), ("lock-first", 1),
         ("entities-batch", 4), ("entities-batch", 4),
     ]  # fmt: skip
     assert clusters == [2, 3]

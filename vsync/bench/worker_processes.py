@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import multiprocessing
 import os
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from multiprocessing.connection import Connection
@@ -91,9 +92,8 @@ def _safe_path() -> Iterator[None]:
 
 def cpu_s(pid: int) -> float:
     """Return the CPU time of a process so far, of all its threads."""
-    with open(f"/proc/{pid}/stat") as stat:
-        fields = stat.read().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    clock = ~pid << 3 | 2  # as from clock_getcpuclockid(3); the ticks in /proc are too coarse for a short turn
+    return time.clock_gettime(clock)
 
 
 def _answer(pipe: Connection) -> Any:

@@ -16,7 +16,7 @@ from dlm.bench.callers import Busy
 from dlm.bench.failover import CALM, FIGURES, LEASE_MS, Failover, outage_rows
 from dlm.bench.measuring import Bench
 from dlm.bench.memory import TARGETS, memory_rows, rss_bytes
-from dlm.bench.pairs import WAYS, sent_by
+from dlm.bench.pairs import TIMEOUT_S, WAYS, sent_by
 from dlm.bench.pingpong import rated
 from dlm.bench.scale import Scale, recovery_rows
 from vsync.bench.report.options import Options
@@ -119,7 +119,7 @@ def test_there_is_a_row_beside_nothing() -> None:
 def test_only_rows_that_say_so_cache_their_locks(way: str, cache: bool | None) -> None:
     client = MagicMock()
     WAYS[way](client, "name")()
-    assert client.method_calls[0].kwargs == {"cache": cache}
+    assert client.method_calls[0].kwargs == {"cache": cache, "timeout": TIMEOUT_S}
 
 
 @pytest.mark.parametrize("end", [VsyncError, KeyboardInterrupt, SystemExit])

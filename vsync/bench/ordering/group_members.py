@@ -26,7 +26,7 @@ from vsync.testing.local_cluster import LocalCluster, free_ports
 from vsync.transport.config import TransportConfig
 from vsync.types import ClusterConfig
 
-__all__ = ["COUNT", "ClientMembers", "EmbeddedMembers", "Members"]
+__all__ = ["COUNT", "ClientMembers", "EmbeddedMembers", "Members", "client_jobs"]
 
 GROUP = "bench"
 COUNT = 400  #: messages whose latency is measured
@@ -71,8 +71,12 @@ class ClientMembers(Members):
 
     def __init__(self, transport: str, *, encrypted: bool = False, nodes: int = 3) -> None:
         cluster = LocalCluster(nodes, settings={"transport": transport}, key=encrypted)
-        jobs = [(_as_client, (node.url, number, nodes)) for number, node in enumerate(cluster.nodes)]
-        super().__init__(jobs, cluster)
+        super().__init__(client_jobs([node.url for node in cluster.nodes]), cluster)
+
+
+def client_jobs(urls: Sequence[str]) -> list[Job]:
+    """Return the jobs of one member at each of these daemons."""
+    return [(_as_client, (url, number, len(urls))) for number, url in enumerate(urls)]
 
 
 class EmbeddedMembers(Members):

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 
 from vsync.bench.report.rows import Sample, middle
 
-__all__ = ["Measure", "contest"]
+__all__ = ["Measure", "contest", "take_turns"]
 
 Measure = Callable[[], Sample]
 
@@ -14,7 +14,14 @@ Measure = Callable[[], Sample]
 def contest(
     entrants: Mapping[str, Measure], rounds: int, tell: Callable[[str], None] = lambda text: None
 ) -> dict[str, Sample]:
-    """Measure every entrant once in each of ``rounds`` rounds. Return the medians.
+    """Return the median of each entrant's samples from ``take_turns``."""
+    return {name: middle(samples) for name, samples in take_turns(entrants, rounds, tell).items()}
+
+
+def take_turns(
+    entrants: Mapping[str, Measure], rounds: int, tell: Callable[[str], None] = lambda text: None
+) -> dict[str, list[Sample]]:
+    """Measure every entrant once in each of ``rounds`` rounds. Return the samples in the order of the rounds.
 
     Every other round has the opposite order, so that an entrant does not always follow the same one.
     """
@@ -24,4 +31,4 @@ def contest(
         for name in order:
             tell(f"{name}, {number + 1} of {rounds}")
             found[name].append(entrants[name]())
-    return {name: middle(samples) for name, samples in found.items()}
+    return found
