@@ -38,7 +38,7 @@ def test_offsets_and_check_word_are_those_of_the_lease_page(tmp_path):
     page, before = LeasePage(tmp_path / "page"), boot_us()
     page.write(2, 82966533422)
     page.note_hang_up()
-    data = page.path.read_bytes()
+    data = Path(page.path).read_bytes()
     page.close()
     rows = re.findall(r"^\| (\d+) \| `(\w+)`", text, re.MULTILINE)
     words = {word: struct.unpack_from("=Q", data, int(offset))[0] for offset, word in rows}

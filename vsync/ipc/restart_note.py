@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-from pathlib import Path
 
 from vsync.helpers.clock import wall_us
 
@@ -17,21 +16,22 @@ _NO_WAIT = getattr(os, "O_NONBLOCK", 0)  #: a named pipe must not block the clie
 _MAX_BYTES = 64
 
 
-def _path(socket: str | os.PathLike[str]) -> Path:
-    return Path(f"{os.fspath(socket)}.restarting")
+def _path(socket: str | os.PathLike[str]) -> str:
+    return f"{os.fspath(socket)}.restarting"
 
 
-def write(socket: Path, keep: int) -> None:
+def write(socket: os.PathLike[str], keep: int) -> None:
     """Say that a daemon is expected within ``keep`` µs. Without room for the note, clients fail at once."""
     with contextlib.suppress(OSError):
-        _path(socket).write_text(f"{wall_us()} {keep}\n")
-        _path(socket).chmod(0o644)
+        with open(_path(socket), "w") as note:
+            note.write(f"{wall_us()} {keep}\n")
+        os.chmod(_path(socket), 0o644)
 
 
-def remove(socket: Path) -> None:
+def remove(socket: os.PathLike[str]) -> None:
     """The next daemon listens."""
     with contextlib.suppress(OSError):
-        _path(socket).unlink()
+        os.unlink(_path(socket))
 
 
 def is_expected(socket: str) -> bool:

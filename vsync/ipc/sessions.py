@@ -27,7 +27,7 @@ class Session(ABC):
 
     def welcome(self, body: Mapping[str, Any]) -> None:
         """Queue the first frame."""
-        page = str(self.page.path) if self.page else None
+        page = self.page.path if self.page else None
         strict = {"strict": True} if self.strict else {}
         self._put(["welcome", PROTOCOL_VERSION, {**body, "session": self.number, "page": page, **strict}])
 

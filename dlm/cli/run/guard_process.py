@@ -13,7 +13,6 @@ import socket
 import subprocess
 from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
-from pathlib import Path
 from typing import Any, NamedTuple
 
 from dlm.cli.run.descendants import GUARD_NAME, adopt_orphans, kill_descendants
@@ -221,7 +220,9 @@ def _end_all() -> None:
 def _rename() -> None:
     """Replace the command line of ``dlm run``, as the kernel shows it, by ``GUARD_NAME``."""
     with contextlib.suppress(OSError, ValueError):
-        Path("/proc/self/comm").write_bytes(GUARD_NAME)
-        begin, end = map(int, Path("/proc/self/stat").read_text().rpartition(")")[2].split()[_ARGUMENTS])
+        with open("/proc/self/comm", "wb") as name:
+            name.write(GUARD_NAME)
+        with open("/proc/self/stat") as stat:
+            begin, end = map(int, stat.read().rpartition(")")[2].split()[_ARGUMENTS])
         if end - begin > len(GUARD_NAME):
             ctypes.memmove(begin, GUARD_NAME.ljust(end - begin, b"\0"), end - begin)

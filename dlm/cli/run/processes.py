@@ -6,7 +6,6 @@ import contextlib
 import os
 import select
 from collections.abc import Iterable
-from pathlib import Path
 from typing import NamedTuple
 
 __all__ = [
@@ -29,7 +28,8 @@ class Process(NamedTuple):
 def process(pid: int) -> Process | None:
     """Return the process; ``None`` if there is none, or it cannot be seen."""
     try:
-        head, _, rest = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")  # its name is any bytes
+        with open(f"/proc/{pid}/stat", "rb") as stat:
+            head, _, rest = stat.read().rpartition(b")")  # its name is any bytes
     except OSError:
         return None
     if not (fields := rest.split()):

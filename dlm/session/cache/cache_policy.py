@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from dlm.idle_page import SLOTS, begin_use, end_use, occupant
 from dlm.modes import EX, MAX_FENCES, PR, PW
-from vsync.service import SharedMemory
+from vsync.helpers.shared_words import SharedMemory
 
 __all__ = ["FIRST_FENCES", "MODES", "CachedLocks", "Entry", "Key"]
 

@@ -10,7 +10,7 @@ from dlm.errors import InvalidRequest
 from dlm.session.cache.cache_policy import MODES, CachedLocks
 from dlm.session.transaction import in_transaction
 from dlm.types.locks import Flag, Mode
-from vsync.service import SharedMemory
+from vsync.helpers.shared_words import SharedMemory
 
 if TYPE_CHECKING:
     from dlm.session.flows import Claims
