@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import mmap
 import sys
+from typing import Any
 
 from vsync import daemon
+from vsync.transport.direct.paths import DirectPaths
 from vsync.transport.zmq import ZmqTransport
 
 
@@ -16,12 +18,17 @@ def main() -> int:
     """Run the daemon. Return its exit code."""
     with open(sys.argv[1], "rb") as file:
         cuts = mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)
-    put = ZmqTransport._put
+    put, put_datagram = ZmqTransport._put, DirectPaths._put
 
     def put_unless_cut(self: ZmqTransport, node: int, link: int, wire: bytes) -> bool:
         return any(cuts[node : node + 1]) or put(self, node, link, wire)
 
+    def put_datagram_unless_cut(self: DirectPaths, path: Any, datagram: bytes) -> bool:
+        node = path.remote.node
+        return any(cuts[node : node + 1]) or put_datagram(self, path, datagram)
+
     ZmqTransport._put = put_unless_cut  # type: ignore[method-assign]
+    DirectPaths._put = put_datagram_unless_cut  # type: ignore[method-assign]
     return daemon.main(sys.argv[2:])
 
 

@@ -123,9 +123,9 @@ class Datagrams(Target):
     def take(self, data):
         key = self.key if data[:2] == self.seeds[0][:2] else None
         decryptor = Decryptor(key, 1, frozenset({2, 3}))
-        opened = decryptor.open(memoryview(data))
+        opened = decryptor.open(data)
         assert opened is None or key is None or data == self.seeds[0]
-        assert decryptor.open(memoryview(data)) is None
+        assert decryptor.open(data) is None
         return opened is not None
 
 

@@ -119,10 +119,18 @@ def _complaints(answer: Mapping[str, Any]) -> None:
         say("Keys    two keys are accepted until the key rotation is finished: see vsync keys show")
     for warning in answer.get("transport", {}).get("warnings", ()):
         say(f"Network {warning}")
+    if names := _reached_by_tcp_only(answer.get("transport", {}).get("links", ())):
+        say(f"Path    TCP only to {', '.join(names)}: the faster direct path (UDP) is closed")
     for name, service in answer["services"].items():
         for row in _waiting(service.get("waiting")) or ():
             say(f"{name}: {row['text']}")
             say(f"{' ' * len(name)}  {row['remedy']}")
+
+
+def _reached_by_tcp_only(rows: Sequence[Mapping[str, Any]]) -> list[str]:
+    """Return the names of the nodes that are reachable, but not on the direct path."""
+    direct = {row["name"] for row in rows if row.get("path") == "direct"}
+    return sorted({row["name"] for row in rows if row.get("path") == "tcp" and row["state"] == "up"} - direct)
 
 
 def _history(views: Sequence[Mapping[str, Any]], verbose: bool) -> None:
@@ -173,12 +181,14 @@ def links(transport: Mapping[str, Any]) -> None:
     """The links to the other nodes: ``*`` marks those in use."""
     key = f"authenticated with key {transport['key']}" if transport.get("key") else "not authenticated"
     say(f"Links   {transport['name']}, {key}")
+    has_paths = all("path" in row for row in transport["links"])
     rows = []
     for row in transport["links"]:
         rtt = "-" if row["rtt_us"] is None else f"{row['rtt_us'] / 1000:.2f}"
         use = "*" if row["used"] else ""
-        rows.append((row["name"], row["link"], row["address"], row["state"] + use, rtt, row["loss"], row["downs"]))
-    show(("NODE", "LINK", "ADDRESS", "STATE", "RTT ms", "LOSS %", "DOWNS"), rows)
+        health = row["state"] + use, rtt, row["loss"], row["downs"]
+        rows.append((row["name"], row["link"], row["address"], *health, *([row["path"]] if has_paths else ())))
+    show(("NODE", "LINK", "ADDRESS", "STATE", "RTT ms", "LOSS %", "DOWNS", *(["PATH"] if has_paths else ())), rows)
 
 
 def groups(answer: Mapping[str, Sequence[Mapping[str, Any]]], names: Mapping[int, str]) -> None:

@@ -160,6 +160,7 @@ class LinkHealth(TypedDict):
     loss: float  #: percent
     pings: int
     downs: int
+    path: NotRequired[str]  #: only with ``zmq``: small frames take the "direct" path, or "tcp"
 
 
 class Link(LinkHealth):

@@ -24,7 +24,7 @@ from vsync.errors import ConfigError
 from vsync.helpers.files import as_text
 from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
 
-__all__ = ["ClusterKey", "create_key_file", "load_key"]
+__all__ = ["KEY_BYTES", "ClusterKey", "create_key_file", "load_key"]
 
 KEY_BYTES = 32
 _TAG = "vsync-key-1"

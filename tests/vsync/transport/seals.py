@@ -21,4 +21,4 @@ def opener(key: ClusterKey | None = KEY, me: int = 2) -> Decryptor:
 
 
 def give(receiver: Decryptor, datagram: bytes) -> tuple[int, bytes] | None:
-    return receiver.open(memoryview(datagram))
+    return receiver.open(datagram)

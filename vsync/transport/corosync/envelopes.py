@@ -56,7 +56,7 @@ class Envelopes:
 
         Raises ``FrameError`` with the reason if it is refused.
         """
-        opened = self._decryptor.open(memoryview(message))
+        opened = self._decryptor.open(message)
         if opened is None:
             return []
         if opened[0] != node:
