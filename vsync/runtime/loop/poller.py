@@ -24,19 +24,28 @@ class Poller:
     """
 
     def __init__(self, pollables: Iterable[Any], clients: select.epoll | None = None) -> None:
-        self.own = frozenset(pollables)  #: anything else that ``wait`` returns is for the server
+        self.own: frozenset[Any] = frozenset()  #: anything else that ``wait`` returns is for the server
         self._clients = clients
         self._zmq: zmq.Poller | None = None
         self._epoll = clients or select.epoll()
-        if all(isinstance(pollable, int) for pollable in self.own):
-            self._own_only = new_poll()
-            for descriptor in self.own:
-                self._epoll.register(descriptor, select.EPOLLIN)
-                self._own_only.register(descriptor, select.POLLIN)
+        pollables = frozenset(pollables)
+        if all(isinstance(pollable, int) for pollable in pollables):
+            self.watch_only(pollables)
         else:
-            self._zmq = zmq.Poller()
+            self.own, self._zmq = pollables, zmq.Poller()
             for pollable in (*self.own, self._epoll.fileno()):
                 self._zmq.register(pollable, zmq.POLLIN)
+
+    def watch_only(self, descriptors: Iterable[int]) -> None:
+        """Replace the pollables. Those that are no longer watched must still be open."""
+        before, self.own = self.own, frozenset(descriptors)
+        for descriptor in before - self.own:
+            self._epoll.unregister(descriptor)
+        for descriptor in self.own - before:
+            self._epoll.register(descriptor, select.EPOLLIN)
+        self._own_only = new_poll()
+        for descriptor in self.own:
+            self._own_only.register(descriptor, select.POLLIN)
 
     def wait(self, timeout_ms: int) -> dict[Any, int]:
         """Return what becomes ready within the timeout, with its events. A timeout of -1 waits forever."""
