@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from hashlib import sha256
-
 from dlm.arguments import BadArgument
+from vsync.helpers.digests import sha256
 
 __all__ = ["SECRET_BYTES", "checked_secret", "secret_from", "ticket_of"]
 

@@ -8,8 +8,8 @@ The record holds a time instead of the number of a period, so it keeps its meani
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from typing import NamedTuple
 
 __all__ = ["RECORD_SIZE", "UNFINISHED", "Periods", "decode_record", "encode_record", "is_unfinished", "time_text"]
 
@@ -23,8 +23,7 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 
 
-@dataclass(frozen=True, slots=True)
-class Periods:
+class Periods(NamedTuple):
     """Consecutive intervals of ``length``, one of which begins ``offset`` after the epoch."""
 
     length: int

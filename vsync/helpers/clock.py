@@ -10,13 +10,13 @@ the same names for clocks that stop, so they are refused.
 
 from __future__ import annotations
 
-import hashlib
 import os
 import sys
 import time
 from collections.abc import Callable
 
 from vsync.errors import ConfigError
+from vsync.helpers.digests import sha256
 
 __all__ = ["EPOCH_2024_S", "boot_us", "clock_id", "first_ring_seq", "wall_us"]
 
@@ -51,7 +51,7 @@ def clock_id() -> int:
         namespace = os.readlink(_NAMESPACE) if os.path.lexists(_NAMESPACE) else b""
     except OSError:
         return 0
-    return int.from_bytes(hashlib.sha256(kernel + namespace).digest()[:8], "little")
+    return int.from_bytes(sha256(kernel + namespace).digest()[:8], "little")
 
 
 def wall_us() -> int:

@@ -12,9 +12,9 @@ from socketserver import BaseRequestHandler
 from typing import Any
 
 from vsync.errors import RequestFailed, VsyncError
-from vsync.helpers.bounded_server import BoundedServer
 from vsync.helpers.forked import close_in_child
 from vsync.helpers.url import host_and_port
+from vsync.ipc.bounded_server import BoundedServer
 from vsync.ipc.remote.tls import reason
 from vsync.keystore.ports import join_address
 from vsync.management import messages

@@ -10,7 +10,7 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 from prometheus_client.exposition import choose_encoder
 
-from vsync.helpers.bounded_server import BoundedServer
+from vsync.ipc.bounded_server import BoundedServer
 from vsync.metrics.collector import StatusCollector
 from vsync.metrics.probes import why_not_live, why_not_ready
 from vsync.metrics.reader import Reader

@@ -13,7 +13,7 @@ from importlib.resources import files
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
-from vsync.helpers.bounded_server import BoundedServer
+from vsync.ipc.bounded_server import BoundedServer
 from vsync.web.locks import Query
 from vsync.web.one_lock import LockAddress
 from vsync.web.shared_answers import SharedAnswers

@@ -160,7 +160,8 @@ def command_line() -> argparse.ArgumentParser:
         "       dlm run [options] -- -NAME -- CMD [ARGUMENT ...]    (a name that begins with -)",
         description="Run CMD while holding the lock NAME.",
         epilog=EPILOG,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
+        # Each add_argument() makes a formatter. Without a width, that imports shutil to ask the terminal.
+        formatter_class=partial(argparse.RawDescriptionHelpFormatter, width=80),
         allow_abbrev=False,
     )
     add = parser.add_argument
@@ -277,6 +278,7 @@ def command_line() -> argparse.ArgumentParser:
         action="store_true",
         help="Print how long it took to acquire the lock, and the reason if the command is skipped.",
     )
+    parser.formatter_class = argparse.RawDescriptionHelpFormatter
     return parser
 
 

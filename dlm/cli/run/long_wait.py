@@ -6,6 +6,7 @@ import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
+from dlm import records
 from dlm.cli.node_names import node_names
 from dlm.cli.run.job import say
 from dlm.client.client import Client
@@ -13,7 +14,6 @@ from dlm.session import replies
 from dlm.session.deadline import GRACE_S
 from dlm.types.locks import Mode
 from dlm.types.names import name_text
-from dlm.types.why import Why, Withheld
 from vsync.ipc.reply import wait_until
 
 __all__ = ["explaining"]
@@ -48,14 +48,14 @@ def _reason(locks: Client, name: bytes) -> str:
     wait_until(lambda: of_node.settled and of_name.settled, GRACE_S, of_node, of_name)
     if not of_node.settled:
         return replies.SILENT
-    why = Why.from_answer(of_name.result) if of_name.result else None
-    for each in why.withheld if why else map(Withheld.from_row, of_node.result or ()):
+    why = records.Why.from_answer(of_name.result) if of_name.result else None
+    for each in why.withheld if why else map(records.Withheld.from_row, of_node.result or ()):
         if each.reason != "stable":
             return f"{each.text}; {each.remedy}"
     return _holders(why, node_names(session.channel)) if why and why.waits else ""
 
 
-def _holders(why: Why, nodes: Mapping[int, str]) -> str:
+def _holders(why: records.Why, nodes: Mapping[int, str]) -> str:
     held = [f"{one.who_with(nodes)} holds {one.mode.name}" for one in why.held if one.mode not in (None, Mode.NL)]
     if not held:
         return ""

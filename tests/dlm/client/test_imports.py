@@ -1,0 +1,57 @@
+"""Short programs pay for every module that they import. ``python -m dlm.bench.compare`` measures the time."""
+
+import json
+import pickle
+import subprocess
+import sys
+
+import pytest
+
+import dlm
+from vsync.testing.local_cluster import LocalCluster
+
+#: Each of these takes a millisecond or more, and a program that only takes a lock needs none of them.
+COSTLY = {
+    "asyncio", "click", "cryptography", "difflib", "hashlib", "pathlib", "rich", "shutil", "ssl", "structlog",
+    "zmq", "dlm.aio", "dlm.libdlm", "dlm.node", "dlm.table", "dlm.recipes.barrier", "dlm.recipes.counter",
+    "dlm.recipes.election", "dlm.recipes.semaphore", "dlm.types.failures", "dlm.types.history",
+    "dlm.types.lockspaces", "dlm.types.why", "vsync.node_list", "vsync.service", "vsync.settings", "vsync.types",
+}  # fmt: skip
+FIRST_LOCK = "import dlm\nwith dlm.connect(sys.argv[1]) as locks, locks.lock('name', timeout=60): pass"
+RUN = "from dlm.cli import main\nassert main(['--url', sys.argv[1], 'run', '--once-per', '1h', 'x', 'true']) == 0"
+
+
+def output_of(program, *arguments):
+    return subprocess.check_output([sys.executable, "-c", program, *arguments])
+
+
+def imported_by(program, *arguments):
+    report = "loaded = set(sys.modules) - before\nimport json\nprint(json.dumps(sorted(loaded)))"
+    return set(json.loads(output_of(f"import sys\nbefore = set(sys.modules)\n{program}\n{report}", *arguments)))
+
+
+def test_import_dlm_loads_no_costly_module():
+    assert not imported_by("import dlm") & COSTLY
+
+
+@pytest.mark.live
+def test_the_cost_is_not_moved_to_the_first_lock():
+    with LocalCluster(1) as cluster:
+        assert not imported_by(FIRST_LOCK, cluster["a"].url) & COSTLY
+        assert not imported_by(RUN, cluster["a"].url) & COSTLY
+
+
+def test_names_that_are_imported_late_behave_like_the_others():
+    program = """if True:
+        import pickle, sys, typing
+        import dlm
+
+        assert set(dlm.__all__) <= set(dir(dlm))
+        assert not hasattr(dlm, "Wherefore") and not hasattr(dlm.recipes, "Wherefore")
+        assert pickle.loads(bytes.fromhex(sys.argv[1])) is dlm.SpaceInfo
+        assert typing.get_type_hints(dlm.Client.counter)["return"] is dlm.Counter
+        from dlm import *
+        from dlm.recipes import *
+        from dlm.records import *
+    """
+    output_of(program, pickle.dumps(dlm.SpaceInfo).hex())
