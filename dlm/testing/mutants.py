@@ -272,7 +272,7 @@ MUTANTS = (
             self.changed_names[key] = None
     return"""), stress=LEAVES, plugins=flagged),
     _mutant("an owner overtakes its own messages", "K12, A1",
-        (PrivateNames.local, " or key in replica.outbox.under_way", ""),
+        (PrivateNames._decides_alone, " or key in replica.outbox.under_way", ""),
         stress=PAUSES, plugins=sharing),
     _mutant("a publication is composed when the name is yielded", "K13, A3",
         (Replica.send, FIRST, """
@@ -285,7 +285,7 @@ MUTANTS = (
         (Table.operate, "HANDOVER:\n        entry", "HANDOVER:\n        op.kind == Kind.END or entry"),
         stress=PAUSES, plugins=ending),
     _mutant("a name is given back whoever owns it by then", "A2",
-        (Table._on_give_back, "self._private_since(sender, key, epoch) is not None", "key in self.names"),
+        (Table._on_give_back, "_is_private_since(self.peek(key), sender, epoch)", "key in self.names"),
         stress=PAUSES, plugins=claiming),
     _mutant("a name has its own fence counter", "K14",
         (Table.refill_fences, FIRST, "self.last_fence = 0"), stress=CALM, plugins=visiting),

@@ -43,7 +43,11 @@ class Timeouts:
         if request is None or not request.deadline:
             return
         self.watching = True
-        heapq.heappush(self._heap, (request.deadline, next(self._order), handle, request))
+        heap, entry = self._heap, (request.deadline, next(self._order), handle, request)
+        if heap and not self._older and heap[0][2].request is not heap[0][3]:
+            heapq.heapreplace(heap, entry)  # the first request has its reply, as is usual
+            return
+        heapq.heappush(heap, entry)
         if self._older:
             self._clean()
         elif len(self._heap) > self._clean_at:

@@ -11,11 +11,12 @@ from enum import IntEnum
 from typing import Any
 
 from dlm.table import protocol
+from dlm.table.grants.lock import Key
 from dlm.table.grants.resource import Context, Resource
 from dlm.table.messages import Op
 from vsync.types import RingId
 
-__all__ = ["HANDOVER", "PRIVATE", "SHARED", "DirectoryEntry", "FenceReserve", "Placement"]
+__all__ = ["HANDOVER", "PRIVATE", "SHARED", "DirectoryEntry", "FenceReserve", "Placement", "Thin"]
 
 
 class Placement(IntEnum):
@@ -28,6 +29,10 @@ class Placement(IntEnum):
 
 _PLACEMENTS = tuple(Placement)  # by number, which is faster than a call of the class
 PRIVATE, SHARED, HANDOVER = _PLACEMENTS  # Python 3.11 is slow to look up a member of an enum
+
+#: A thin name (``dlm.table.names.thin``): the first fencing token of its block, the size of the block, how many
+#: tokens were taken, and the arguments of ``Lock`` if it has a lock.
+Thin = tuple[int, int, int, tuple[Key, int, int, None, int, str, int, int, int] | None]
 
 GROWTH = 8  #: a master asks for a block of so many times the size of its last one
 
@@ -126,8 +131,15 @@ class DirectoryEntry:
         self.resource: Resource | None = None  #: the locks; of a private name the master alone has them
         # ---- master only
         self.fences: FenceReserve | None = None
-        #: The locks and ``fences`` as bytes, instead of both (``dlm.table.names.packing``).
-        self.packed: bytes | None = None
+        #: The locks and ``fences`` in a compact form, instead of both (``dlm.table.names.packing``).
+        self.packed: bytes | Thin | None = None
+
+    @property
+    def is_unused(self) -> bool:
+        """True if this node has the contents of the name, and there is no lock in them."""
+        if type(self.packed) is tuple:
+            return self.packed[-1] is None
+        return self.resource is not None and not self.resource.locks  # only names with locks are packed into bytes
 
     def postpone(self, op: Op) -> None:
         """During a handover: keep an ordered operation until its end."""

@@ -171,7 +171,7 @@ def test_p4_a_living_process_is_left_alone_and_may_drop_its_own() -> None:
     assert bus[1].pushes == [(1, "lost", {"h": h, "reason": "purged"})]
     bus.run()
     assert bus.result(purge) == {"purged": 1}
-    assert not bus[1].table.names[b"\0R"].resource.locks
+    assert not bus[1].table.find(b"\0R").resource.locks
 
 
 def test_p2_orphans_go_with_their_node() -> None:

@@ -11,11 +11,16 @@ import msgpack
 import pytest
 
 from dlm.modes import EX, NL
-from dlm.node.requests import lock_requests
+from dlm.node.locks.operations import Operations
+from dlm.node.locks.unused_names import UnusedNames
+from dlm.node.requests import lock_requests, plain_requests
 from dlm.table import messages
 from dlm.table.messages import Kind, decode
+from dlm.table.names.packing import contents
+from dlm.testing.rules import check_deadline
 from tests.dlm import random_steps
-from tests.dlm.bus import Bus, Node
+from tests.dlm.bus import MS, Bus, Node
+from tests.mutation import fails_with, reverted
 from vsync.helpers.shapes import either, fits
 
 ODD: tuple[Any, ...] = (
@@ -25,10 +30,12 @@ ODD: tuple[Any, ...] = (
 
 
 def general_ways(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dlm.node.requests.lock_requests._plain_lock", lambda *_: None)
+    monkeypatch.setattr("dlm.node.service.PLAIN_VERBS", {})
+    monkeypatch.setattr("dlm.node.service.DlmService.is_quiet", lambda _: False)
     monkeypatch.setattr("dlm.replication.outbox.Outbox.as_sent", lambda *_: None)
-    monkeypatch.setattr("dlm.table.table.Table._short_way", lambda *_: False)
+    monkeypatch.setattr("dlm.table.table._FAST_PATHS", {})
     monkeypatch.setattr("dlm.table.grants.resource.PLAIN_FLAGS", ())
+    monkeypatch.setattr("dlm.node.locks.private_names.PrivateNames.unlock_thin", lambda *_: False)
 
 
 def often_plain(bus: Bus, rng: random.Random, node: Node) -> None:
@@ -67,19 +74,128 @@ def test_tables_replies_and_history_are_the_same(seed: int, monkeypatch: pytest.
     assert list(random_run(seed)) == short
 
 
+class Callers:
+    """Mostly plain requests with timeouts, on names that are seldom contended, in two lockspaces."""
+
+    def __init__(self, seed: int) -> None:
+        self.bus, self.rng = Bus(), random.Random(seed)
+        self.thin_names = self.quiet_inputs = 0
+        answer = "stable" if seed % 3 else "delivery"
+        self.bus.call(1, "space_set", space="default", answer=answer)
+        for node in self.bus.alive():
+            node.service.private.unused.give_back_after = 300 * MS
+            self.bus.call(node.id, "space_create", space="other", answer=answer)
+            self.bus.run()
+
+    def after_input(self, node: Node) -> None:
+        """Ask for the deadline as the event loop does. Fire by the exact one, so that both runs fire alike."""
+        service = node.service
+        check_deadline(node.id, service)
+        self.quiet_inputs += bool(service.replica.quiet_until)
+        if (due := service.first_deadline()) is not None and due <= self.bus.now:
+            service.fire(self.bus.now)
+        service.next_deadline()
+
+    def request(self, node: Node) -> None:
+        bus, rng = self.bus, self.rng
+        mine = [h for member, session, h in bus.handles if (member, session) == (node.me, 1)]
+        choice = rng.random()
+        if choice < 0.5:
+            name = rng.choice([b"hot", b"own %d" % node.id, b"own %d" % node.id, b"%d" % rng.randrange(40)])
+            args = {"space": rng.choice(["default", "default", "other"]), "valblk": rng.random() < 0.8}
+            args |= {"timeout_us": rng.choice([5 * MS, 500 * MS]), "owner": rng.choice([1, bus.h + 2, bus.h + 2])}
+            args |= rng.choice([{}] * 9 + [{"noqueue": True}, {"blocking": True}, {"cache": "private"}])
+            bus.lock(node.id, name, rng.choice([0, 1, 2, 3, 4, 5, 5, 5]), **args)
+        elif mine and choice < 0.97:
+            more = rng.choice([{}] * 8 + [{"ivvalblk": True}, {"valblk": True, "value": b"v"}])
+            bus.call(node.id, "unlock", h=rng.choice(mine), **more)
+        elif mine:
+            bus.call(node.id, "convert", h=rng.choice(mine), mode=rng.randrange(6), timeout_us=5 * MS)
+
+    def step(self) -> None:
+        bus, rng = self.bus, self.rng
+        bus.now += rng.choice([10, 10, MS, 10 * MS])
+        self.request(caller := rng.choice(bus.alive()))
+        self.after_input(caller)
+        bus.sequence()
+        for node in bus.alive():
+            while node.delivered < len(node.ring.log) and rng.random() < 0.9:
+                node.deliver_next()
+                self.after_input(node)
+        rotates = rng.random() < 0.1
+        if rotates:
+            bus.tokens()
+        for node in bus.alive():
+            node.service.received(1 + min(each.delivered for each in bus.alive()), bus.now)
+            self.after_input(node)
+            self.thin_names += any(type(entry.packed) is tuple for entry in node.table.names.values())
+
+    def run(self) -> Iterator[object]:
+        """Yield the tables with their private locks, and at last all that clients and people can see."""
+        for step in range(500):
+            self.step()
+            for table in [node.table for node in self.bus.alive() if step % 10 == 0]:
+                known = {key: contents(key, entry) for key, entry in table.names.items()}
+                yield table.encode(), {key: locks.encode() for key, locks in known.items() if locks is not None}
+                table.invariants()
+        for node in self.bus.alive():
+            yield list(node.answers.items()), node.pushes, node.table.history.shared, node.table.history.own
+            yield node.ring.log, node.service.private.fast
+
+
+@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.long
+def test_thin_names_and_stored_deadlines_change_nothing(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    if seed % 2:
+        monkeypatch.setattr("dlm.table.names.packing.MAX_UNPACKED", 2)
+    callers = Callers(seed)
+    short = list(callers.run())
+    assert callers.thin_names > 300
+    assert callers.quiet_inputs > 1000
+    general_ways(monkeypatch)
+    callers = Callers(seed)
+    assert list(callers.run()) == short
+    assert callers.thin_names == callers.quiet_inputs == 0
+
+
+def quiet_bus() -> Bus:
+    bus = Bus()
+    assert bus[1].service.next_deadline() is None
+    assert bus[1].service.replica.quiet_until
+    return bus
+
+
+@fails_with(reverted(Operations._watch, "request.deadline < self._replica.quiet_until", "False"))
+def test_a_timeout_lowers_the_stored_deadline() -> None:
+    bus = quiet_bus()
+    for timeout in (9 * MS, 5 * MS):
+        bus.lock(1, b"%d" % timeout, timeout_us=timeout)
+        assert bus[1].service.next_deadline() == bus.now + timeout
+
+
+@fails_with(reverted(UnusedNames.add, " or not self._oldest", ""))
+def test_the_first_unused_name_discards_the_stored_deadline() -> None:
+    bus = quiet_bus()
+    _, h = bus.lock(1)
+    bus.run()
+    bus.call(1, "unlock", h=h)
+    assert bus[1].service.next_deadline() == bus.now + bus[1].service.private.unused.give_back_after
+
+
 @pytest.mark.parametrize("more", [{}, {"valblk": True, "owner": 7, "cache": "private", "fences": 16}])
 def test_a_plain_request_is_read_alike(more: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
     bus, made = Bus(1), list[Any]()
     bus.call(1, "lock", h=2, name=b"other", mode=EX)
     service = bus[1].service
     monkeypatch.setattr(service.operations, "lock", made.append)
-    for word in (*lock_requests._PLAIN, "noqueue", "parent"):
+    monkeypatch.setattr(service.operations, "lock_one", lambda _, handle: made.append(handle))
+    for word in (*plain_requests._DEFAULTS, "noqueue", "parent"):
         for value in ODD:
             args = {"h": 1, "name": b"n", "mode": EX, **more, word: value}
-            if (plain := lock_requests._plain_lock(service, 1, 9, args)) is not None:
-                lock_requests._any_lock(service, 1, 9, args)
-                assert astuple(plain) == astuple(made[-1]), args
-    assert len(made) > 30
+            if plain_requests._lock(service, 1, 9, args):
+                lock_requests._lock(service, 1, 9, args)
+                assert astuple(made[-2]) == astuple(made[-1]), args
+    assert len(made) > 60
 
 
 def decodes(row: tuple[Any, ...]) -> bool:

@@ -231,7 +231,7 @@ def test_s54_a_node_goes_while_a_name_moves_to_it(end: str, when: str) -> None:
 
 
 def _locks(bus: Bus, node: int) -> list[tuple[int, int, int]]:
-    name = bus[node].table.names.get(R)
+    name = bus[node].table.find(R)
     return list(name.resource.locks) if name is not None and name.resource is not None else []
 
 

@@ -22,6 +22,7 @@ from dlm.replication.surviving_state import StateSummary, primary_view
 from dlm.table.grants.conversions import convert
 from dlm.table.grants.resource import Effect, Lock
 from dlm.table.messages import TAG, Kind, Message
+from dlm.table.names.packing import contents
 from dlm.table.table import Effects, Membership, SendContents, Table
 from tests.dlm.model import MODES, Model, Who
 from tests.dlm.model_steps import BITS, WORDS, lawful, plain, state
@@ -362,7 +363,7 @@ class World:
             for node in NODES if name.form == "shared" else [name.owner] if name.form == "private" else []:
                 if self.tables[node].names[key].change_number < self.tables[node].change_number:
                     continue
-                resource = self.tables[node].names[key].resource
+                resource = contents(key, self.tables[node].names[key])
                 assert resource is not None
                 assert _unnumbered(state(resource)) == _unnumbered(name.model.state())
 

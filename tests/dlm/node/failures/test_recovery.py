@@ -209,7 +209,7 @@ class TestFencing:
         bus.advance(10 * LEASE)
         assert granted(bus, asked) == {b"free"}
         assert bus[1].service.table.failures.unfenced() == [Member(3, 1)]
-        assert bus[2].service.table.names[b"\0A"].resource is not None, "decided all the same"
+        assert bus[2].service.table.local(b"\0A").locks, "decided all the same"
         clear(bus, FENCING)
         assert granted(bus, asked) == {b"A", b"B", b"free"}
         bus.check_at_rest()

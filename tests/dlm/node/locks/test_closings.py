@@ -10,6 +10,7 @@ from dlm.modes import EX, NL, PR
 from dlm.table import budget
 from dlm.table.budget import ITEM_COST, UNLIMITED, BackgroundJobs
 from dlm.table.messages import Kind
+from dlm.table.names.packing import contents
 from dlm.table.table import Table
 from tests.dlm.bus import LEASE, Bus
 
@@ -24,7 +25,7 @@ def short_turns(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def locks_of(table: Table, node: int) -> int:
     """How many a node has, in all names that are visible here."""
-    found = (name.resource for name in table.names.values())
+    found = (contents(key, name) for key, name in table.names.items())
     return sum(lock.key[0] == node for resource in found if resource for lock in resource.locks.values())
 
 

@@ -107,7 +107,7 @@ def test_ordered_on_own_names_reserves_numbers() -> None:
     """K14: whatever an ordered operation grants in a private name, its owner must have a number for it."""
     bus = Bus()
     own(bus, 1, A, B)
-    left = [bus[1].table.names[key_of("default", name)].fences.left for name in (A, B)]
+    left = [bus[1].table.find(key_of("default", name)).fences.left for name in (A, B)]
     bus.now += 2 * LEASE  # no lease: not alone
     rid, _ = bus.lock_all(1, A, B)
     bus.run()

@@ -11,6 +11,7 @@ from dlm.modes import CW, EX, NL, PR
 from dlm.table.messages import key_of, prefix_of
 from dlm.table.names.history import PLACEMENTS, Past
 from dlm.table.names.history import _holders as holders_of
+from dlm.table.names.packing import contents
 from dlm.table.names.past import held_at
 from dlm.table.table import Table
 from tests.dlm.bus import MS, Bus
@@ -190,9 +191,8 @@ class Witness:
 
 def now(table: Table, key: bytes) -> Past:
     name = table.names[key]
-    return Past(
-        PLACEMENTS[name.placement], name.owner, None if name.resource is None else holders_of(name.resource)
-    )
+    resource = contents(key, name)
+    return Past(PLACEMENTS[name.placement], name.owner, None if resource is None else holders_of(resource))
 
 
 def test_the_checksum_does_not_depend_on_how_a_table_was_got() -> None:
