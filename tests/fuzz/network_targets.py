@@ -240,7 +240,7 @@ class UdpFrames(Target):
         self.key = ClusterKey(bytes(32))
         self.udp = _Udp(config(1), TransportConfig("udp", self.key), 1)
         self.udp._routes = Mock(answered=lambda *args: None)
-        self.endpoint = udp._Endpoint(SimpleNamespace(recvfrom_into=self._receive), 0, 0, "peer", 2)
+        self.endpoint = udp._Endpoint(SimpleNamespace(recvfrom=self._receive), 0, 0, "peer", 2)
         links = LinkFrames(self.folder)
         links.links._put_link_frame(2, 0, redundant._PONG, self.udp._challenge)
         self.answer = links.links.sent
@@ -259,12 +259,10 @@ class UdpFrames(Target):
         self.udp._wrap(2, self.answer)  # it can still send
         return not self.udp.counters["link_frames_bad"] + self.udp.counters["frames_unproven"]
 
-    def _receive(self, buffer):
+    def _receive(self, size):
         if not self.datagrams:
             raise BlockingIOError
-        datagram = self.datagrams.pop()
-        buffer[: len(datagram)] = datagram
-        return len(datagram), None
+        return self.datagrams.pop(), None
 
 
 class Announcements(Target):

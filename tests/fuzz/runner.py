@@ -30,7 +30,7 @@ GUIDES = (
     "vsync.transport.redundant.RedundantLinks._link_frame", "vsync.runtime.record_file",
     "vsync.runtime.state_directory", "dlm.arguments", "dlm.table", "dlm.replication", "dlm.node",
     "vsync.config", "vsync.timing", "vsync.transport.config", "vsync.transport.bundles",
-    "vsync.transport.key_change.decode_notice", "vsync.transport.udp.UdpTransport._drain",
+    "vsync.transport.key_change.decode_notice", "vsync.transport.udp.UdpTransport._take",
     "vsync.transport.datagrams.pieces",
     "vsync.ipc.socket_channel.welcomed", "vsync.ipc.lease_page", "vsync.client.events", "dlm.idle_page",
     "dlm.recipes", "dlm.tooz_driver.layout", "vsync.transport.facts.decode_facts",
