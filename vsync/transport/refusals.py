@@ -1,7 +1,7 @@
 """Whom a transport has refused, for the log and the status; and how nodes with different transports find that out.
 
-TCP and UDP never meet. So a ``zmq`` node sends a datagram to a peer that it cannot reach, and a ``udp`` node
-answers it. These two datagrams are not authenticated; they cause nothing but a warning.
+The two transports ignore each other's frames. So a ``zmq`` node sends a datagram to a peer that it cannot reach,
+and a ``udp`` node answers it. These two datagrams are not authenticated; they cause nothing but a warning.
 """
 
 from __future__ import annotations

@@ -1,19 +1,24 @@
 """A busy node reads the events of libzmq late, and several of them together."""
 
+import collections
 import contextlib
 import errno
 import select
 import socket
+import subprocess
+import sys
+from unittest import mock
 
 import pytest
 import zmq
 
 from tests.mutation import fails_with, reverted
-from tests.vsync.transport.connections import closing, configuration, until
+from tests.vsync.transport.connections import closing, configuration, connected, until
 from tests.vsync.transport.ports import free_ports
 from tests.vsync.transport.seals import KEY as OLD
 from tests.vsync.transport.seals import OTHER as NEW
 from vsync.helpers.clock import boot_us
+from vsync.testing.relay import TcpRelay
 from vsync.transport import zmq_connection
 from vsync.transport.config import TransportConfig, open_transport
 from vsync.transport.key_change import Keys
@@ -65,8 +70,9 @@ def test_a_second_break_during_a_probe_does_not_crash_the_node(nodes, monkeypatc
 @fails_with(reverted(Connection._connect_again, "self._renew(self)", "self.push.disconnect(self.url)"))
 def test_a_late_failure_with_the_old_key_does_not_end_the_attempt_with_the_new_key(nodes):
     node, peer, connection = *nodes[:2], nodes[0]._connections[2, 0]
+    failed = connection.failed = mock.Mock(wraps=connection.failed)
     peer.change_keys(Keys(NEW, previous_key=OLD), force=True)
-    until(lambda: (node.receive(), connection._reconnect_at)[1], peer)
+    until(lambda: (node.receive(), failed.called)[1], peer)
     failures = peer.counters["auth_failures"]
     until(lambda: peer.counters["auth_failures"] > failures + 5, peer)  # libzmq tries again, and the node is busy
     for _ in range(2):
@@ -99,6 +105,76 @@ def test_a_refusal_that_is_read_late_does_not_accuse_a_restarted_peer(nodes, mon
     monkeypatch.setattr(zmq_connection, "STALE_US", 0)
     node._handlers[connection.probing]()
     assert node.take_gone(), "a node that is always late must still notice the death"
+
+
+@pytest.mark.long
+@fails_with(reverted(Connection.broke, "self._reconnect_at = now + RECONNECT_US", "pass"))
+def test_a_connection_is_made_again_after_a_corrupt_frame():
+    one, two = free_ports(2)
+    relay, options = TcpRelay(two), TransportConfig("zmq", OLD)
+    a = open_transport(configuration(1, (one,), (relay.port,)), options, 1)
+    b = open_transport(configuration(2, (one,), (two,)), options, 1)
+    with closing(a, b), contextlib.closing(relay):
+        until(lambda: connected(a), a, b)
+        connection = a._connections[2, 0]
+        (towards_a,) = (end for end in relay._pairs if end.getsockname()[1] == relay.port)
+        towards_a.sendall(b"\x02" + b"\x7f" * 8)  # the header of a frame that is far too large
+        until(lambda: not connection.connected, a, b)
+        assert connection._reconnect_at is not None
+        until(lambda: connection.connected and connected(a), a, b)
+
+
+STALLED_NODE = """
+import resource, time
+from tests.vsync.transport.connections import connected, turn, until
+from tests.vsync.transport.networks import network
+from tests.vsync.transport.ports import free_ports
+from vsync.transport import zmq
+
+resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+zmq._RECEIVE_QUEUE = 10
+ports = free_ports(2)
+stalled, peer = (network("zmq key", node, ports) for node in (1, 2))
+until(lambda: connected(stalled) and connected(peer), stalled, peer)
+for _ in range(40):
+    peer.send((1,), b"VS-frame")
+    turn(peer)
+peer.close()
+time.sleep(1.5 * zmq._LINK_MS / 1000)  # several intervals of the heartbeat
+until(lambda: b"VS-frame" in stalled.receive())
+stalled.close()
+"""
+
+
+@pytest.mark.long
+def test_a_stalled_node_survives_a_peer_that_fills_its_queue_and_closes(pytestconfig):
+    """libzmq would abort the process, so the node has its own."""
+    command = [sys.executable, "-c", STALLED_NODE]
+    done = subprocess.run(
+        command, cwd=pytestconfig.rootpath, capture_output=True, text=True, timeout=60, check=False
+    )
+    assert done.returncode == 0, done.stderr
+
+
+@fails_with(reverted(Connection.made, "self.push.getsockopt(zmq.EVENTS)", "pass"))
+def test_a_new_connection_repeats_its_frames_although_a_send_has_just_failed(nodes):
+    def send_and_look():
+        nodes[1].receive()
+        with contextlib.suppress(zmq.Again):
+            connection.push.send(b"VS-meanwhile", zmq.DONTWAIT)
+        node.receive()
+        return connection.connected
+
+    node, connection = nodes[0], nodes[0]._connections[2, 0]
+    for _ in range(40):
+        connection.connected = False
+        connection._connect_again()
+        connection.stuck_frames = collections.deque([b"VS-stuck"])
+        until(send_and_look)
+        connection.push.send(b"VS-last")
+        frames = []
+        until(lambda frames=frames: frames.extend(nodes[1].receive()) or b"VS-last" in frames)
+        assert b"VS-stuck" in frames
 
 
 @pytest.mark.long

@@ -140,12 +140,12 @@ class DirectPaths:
         now = boot_us()
         self._yields_until = min(max(self._yields_until, now + _YIELD_US) + size, now + _MAX_YIELD_US)
 
-    def receive(self, ready: Container[object], frames: list[bytes]) -> None:
+    def receive(self, ready: Container[object], frames: list[bytes], until_empty: bool) -> None:
         """Append the ring's frames from the sockets in ``ready``."""
         for descriptor, reader in self.ports.readers.items():
             if descriptor not in ready or len(frames) >= BATCH:
                 continue
-            for datagram, _ in reader.read(BATCH - len(frames)):
+            for datagram, _ in reader.read(BATCH - len(frames), until_empty):
                 decryptor = self._sessions.decryptors.get(datagram[SESSION_AT])
                 if decryptor is None:
                     self._offer(int.from_bytes(datagram[SENDER_AT]))
