@@ -21,6 +21,7 @@ __all__ = ["NetnsCluster", "Network", "missing"]
 
 NOBODY = "02:00:00:00:00:ee"  #: a link-layer address that no interface has
 _IFF_UP = 1
+_UDP_TABLE = "7"  # a routing table whose only route leads to ``NOBODY``
 
 
 def missing() -> str:
@@ -113,6 +114,17 @@ class Network:
         """The reverse of ``deafen``."""
         ip("-n", self._space(sender), "neigh", "del", self.address(receiver), "dev", "e0")
 
+    def block_udp(self, sender: str, receiver: str) -> None:
+        """The datagrams from ``sender`` to ``receiver`` go nowhere; no program notices, and TCP passes."""
+        inside, gateway = ("-n", self._space(sender)), f"{self._net}.0.254"
+        ip(*inside, "neigh", "replace", gateway, "lladdr", NOBODY, "dev", "e0", "nud", "permanent")
+        ip(*inside, "route", "replace", "default", "via", gateway, "table", _UDP_TABLE)
+        ip(*inside, "rule", "add", *self._udp_rule(receiver))
+
+    def unblock_udp(self, sender: str, receiver: str) -> None:
+        """The reverse of ``block_udp``."""
+        ip("-n", self._space(sender), "rule", "del", *self._udp_rule(receiver))
+
     def lose(self, node: str, share: float) -> None:
         """The node drops this share of the packets that reach it, at random. Needs ``nft``."""
         rule = f'iifname "e0" numgen random mod 10000 < {round(share * 10000)} drop'
@@ -179,6 +191,9 @@ class Network:
     def _remove_islands(self) -> None:
         for number in range(1, len(self._nodes)):
             ip("link", "del", self._island(number), check=False)
+
+    def _udp_rule(self, receiver: str) -> tuple[str, ...]:
+        return "to", self.address(receiver), "ipproto", "udp", "lookup", _UDP_TABLE
 
     def _space(self, node: str) -> str:
         return f"{self._prefix}{self._nodes[node]}"

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 import re
 import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -22,7 +23,7 @@ from vsync.testing.network_namespaces import NetnsCluster, Network
 if TYPE_CHECKING:
     from dlm.testing.storm.run import Storm
 
-__all__ = ["COROSYNC_FAULTS", "FAULTS", "Fault", "Faults", "possible_faults"]
+__all__ = ["COROSYNC_FAULTS", "FAULTS", "UDP_BLOCKED", "Fault", "Faults", "possible_faults"]
 
 END_S = 20.0
 HEIR_S = 2.0
@@ -30,6 +31,7 @@ VIEW_S = 30.0
 STILL_S = 7.0  #: after such a stop, corosync has hidden from a program that it missed messages
 LEASE = "timing.lease_ms"
 LEASES = (0.8, 1.0, 2.0, 3.0)  #: times that of the plan
+UDP_BLOCKED = "udp blocked"  #: only the transport zmq can do without UDP
 ROUGH_RESTARTS = 8  #: weight of "restart all" in a rough storm
 
 
@@ -107,6 +109,16 @@ class Faults:
     def black_hole(self) -> None:
         """Take away one node's route to another one; the other direction works."""
         self._one_way(self.net.blackhole, self.net.unblackhole)
+
+    def udp_blocked(self) -> None:
+        """Lose the datagrams on some paths between nodes, without an error. With ``zmq``, TCP takes over."""
+        paths = list(itertools.permutations(self.cluster.names, 2))
+        with ExitStack() as blocked:
+            for sender, receiver in self.chance.sample(paths, self.chance.randint(1, len(paths))):
+                self.net.block_udp(sender, receiver)
+                blocked.callback(self.net.unblock_udp, sender, receiver)
+            self.pause(0.7)
+            self.storm.wait_progress(self.cluster.names, "without the direct path")
 
     def _one_way(self, cut: Callable[[str, str], None], mend: Callable[[str, str], None]) -> None:
         sender, receiver = self.chance.sample(self.cluster.names, 2)
@@ -367,6 +379,7 @@ FAULTS: dict[str, Fault] = {
         Fault("alone", 2, 2, True, Faults.alone),
         Fault("one way", 3, 2, True, Faults.one_way),
         Fault("black hole", 3, 2, True, Faults.black_hole),
+        Fault(UDP_BLOCKED, 2, 2, True, Faults.udp_blocked),
         Fault("stopped client cut off", 2, 3, True, Faults.stopped_client_cut_off),
         Fault("stop", 3, 3, False, Faults.stop),
         Fault("blink", 3, 1, False, Faults.blink),

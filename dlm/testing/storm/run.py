@@ -25,7 +25,7 @@ import dlm
 from dlm.testing.calls import Note, Notebook, Problem, Result, Verb, What, read
 from dlm.testing.linear import Verdict, judge
 from dlm.testing.register import judge_registers
-from dlm.testing.storm.faults import COROSYNC_FAULTS, FAULTS, Faults, possible_faults
+from dlm.testing.storm.faults import COROSYNC_FAULTS, FAULTS, UDP_BLOCKED, Faults, possible_faults
 from dlm.testing.storm.notes import Notes
 from dlm.testing.storm.registers import SPACES, Registers, all_names, from_data, in_space, split_name
 from dlm.testing.storm.space_faults import SPACE_FAULTS
@@ -197,6 +197,8 @@ class Storm:
     def blow(self, seconds: float = math.inf, rounds: float = math.inf) -> None:
         """Cause random faults until ``seconds`` have passed, or ``rounds`` locks were granted: at least one."""
         weights = possible_faults(self.plan.nodes, self.plan.namespaces, self.plan.rough)
+        if self.plan.transport != "zmq":
+            weights.pop(UDP_BLOCKED, None)
         if self.plan.on_corosync:
             weights |= {f.name: f.weight for f in COROSYNC_FAULTS.values() if f.nodes <= self.plan.nodes}
         if self.plan.spaces:
