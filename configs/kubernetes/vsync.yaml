@@ -50,6 +50,7 @@ spec:
   selector: {app.kubernetes.io/name: vsync}
   ports:
     - {name: ring, port: 7410, targetPort: ring}
+    - {name: ring-direct, port: 7410, protocol: UDP, targetPort: ring-direct}
     - {name: clients, port: 7412, targetPort: clients}
     - {name: metrics, port: 9405}
 ---
@@ -119,6 +120,7 @@ spec:
           image: vsync:0.4.0.dev0
           ports:
             - {name: ring, containerPort: 7410}
+            - {name: ring-direct, containerPort: 7410, protocol: UDP}
             - {name: clients, containerPort: 7412}
           lifecycle:
             preStop:  # waits only for locks that cannot be kept

@@ -102,6 +102,8 @@ def report_node(place: Place, status: Mapping[str, Any], as_json: bool, **more: 
     kinds = "TCP and UDP" if status["transport"]["name"] == "udp" else "TCP"
     for first in dict.fromkeys(parse_address(address)[1] for address in own["address"].split(", ")):
         tell(f"Other hosts must be able to reach its {kinds} ports {first} to {first + ports.COUNT - 1}.")
+        if status["transport"]["name"] == "zmq":
+            tell(f"Locks are faster if they can also reach its UDP port {first}.")
     if not place.is_system:
         tell(f"For programs and commands: export VSYNC_URL={shlex.quote(str(place.socket))}")
         tell(f"To stop the node: vsync stop{place.option}. To start it again: vsync start{place.option}")
