@@ -31,6 +31,7 @@ class Reply(Signal):
     """A result or an error that comes once."""
 
     settled = False
+    is_overdue = False  #: ``SocketChannel.exchange`` has waited for its whole timeout
     result: Any = None
     error: Exception | None = None
 
@@ -42,7 +43,8 @@ class Reply(Signal):
         """Store what has come, and wake those who wait."""
         self.result, self.error = result, error
         self.settled = True
-        self.notify()
+        if self.listeners:
+            self.notify()
 
     def then(self, listener: Callable[[], object]) -> None:
         """Call ``listener`` when the reply has come, now or later. It may be called twice."""

@@ -28,6 +28,7 @@ class Room:
         self.requests = Shares(limits.REQUESTS, self._owner)
         self.silent: dict[SocketSession, int] = {}  #: connections without a greeting, oldest first, and since when
         self.lagging: dict[SocketSession, int] = {}  #: those with unread replies or half a request, and since when
+        self.with_reply_socket: dict[SocketSession, None] = {}  #: oldest first
 
     def enter(self, session: SocketSession, now: int) -> str:
         """Count a new connection. Return why it must go; nothing if there is room for it."""
@@ -60,6 +61,15 @@ class Room:
         if in_use >= resource.getrlimit(resource.RLIMIT_NOFILE)[0] - kept:
             return NO_DESCRIPTORS
         return ""
+
+    def spare_reply_sockets(self) -> int:
+        """Return how many more reply sockets there is room for; less than 0 if some must be closed.
+
+        They only save time, so they must never keep a client out. They may exist only while the sessions use less
+        than half of the descriptors.
+        """
+        available = resource.getrlimit(resource.RLIMIT_NOFILE)[0] - OWN_DESCRIPTORS - 2 * KEPT_DESCRIPTORS
+        return available // 2 - 2 * self._all - len(self.with_reply_socket)
 
     def count_requests(self, session: SocketSession) -> None:
         """Bring the user's count of waiting requests up to date with this session's."""
