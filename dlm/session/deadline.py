@@ -43,10 +43,11 @@ def checked_timeout(timeout: Timeout) -> float | None:
 class Deadline:
     """``timeout`` seconds from now; ``None``: never. With 0 a call is a *try*: it waits for no other holder."""
 
-    def __init__(self, timeout: Timeout) -> None:
+    def __init__(self, timeout: Timeout, began: float | None = None) -> None:
+        """``began`` replaces the current time, on the same clock."""
         self.timeout = checked_timeout(timeout)
         self._clock = CLOCK.get() or time.monotonic
-        self.at = None if self.timeout is None else self._clock() + self.timeout  #: on that clock
+        self.at = None if self.timeout is None else (began or self._clock()) + self.timeout  #: on that clock
 
     def rest(self) -> float | None:
         """Return the seconds that are left, at least 0; ``None`` if there is no limit."""

@@ -7,13 +7,13 @@ from os import getpid
 from typing import TYPE_CHECKING, Any
 
 from dlm.errors import InvalidRequest
-from dlm.session.cache.cache_policy import MODES, CachedLocks
+from dlm.session.cache.cache_policy import MODES, CachedLocks, Key
 from dlm.session.transaction import in_transaction
 from dlm.types.locks import Flag, Mode
 from vsync.helpers.shared_words import SharedMemory
 
 if TYPE_CHECKING:
-    from dlm.session.flows import Claims
+    from dlm.session.flows import Claims, Owner
     from dlm.session.handle import H, LockHandle
     from dlm.session.session import Session
 
@@ -29,10 +29,11 @@ class LockCache:
         self._users = itertools.count(1)
         self._pid = getpid()  # a child that was forked without Python's hooks must not use its parent's locks
 
-    def reuse(self, claims: Claims, kind: type[H], session: Session, name: bytes, mode: Mode) -> H | None:
+    def reuse(
+        self, claims: Claims, kind: type[H], session: Session, key: Key, mode: Mode, owner: Owner
+    ) -> H | None:
         """Return a handle for a cached lock of this thread or task, or ``None`` if there is none that is valid."""
-        owner = session.driver.owner()
-        entry = self.locks.find((session.space, name, mode._value_, owner.number))
+        entry = self.locks.find(key)
         if entry is None or in_transaction() or session.connection.former or getpid() != self._pid:
             return None
         held = kind.again(session, entry, mode, next(self._users))

@@ -11,6 +11,7 @@ second holder in.
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol, TypeVar
@@ -48,7 +49,7 @@ class Caller:
     __slots__ = ("generator", "greenlet", "job", "owner", "task", "thread")
 
     def __init__(self, owner: Owner | None = None) -> None:
-        greenlet, task = spawned_greenlet(), running_task()
+        greenlet, task = spawned_greenlet() if "greenlet" in sys.modules else None, running_task()
         self.owner = None if owner is None else ref(owner)
         self.thread = _thread.identity
         self.greenlet = None if greenlet is None else ref(greenlet)

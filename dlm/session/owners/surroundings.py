@@ -53,7 +53,8 @@ def in_event_loop() -> bool:
 
 def running_task() -> Any:
     """Return the running task of asyncio or Trio, if any. In a callback of asyncio, return the event loop."""
-    if (loop := running_loop()) is not None:
+    find_loop = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)
+    if find_loop and (loop := find_loop()) is not None:
         return sys.modules["asyncio"].current_task(loop) or loop
     trio = sys.modules.get("trio.lowlevel")
     try:
@@ -97,7 +98,10 @@ def running_generator() -> FrameType | None:
     stops at the first frame of a task, because a generator below it runs the event loop for all tasks.
     """
     frame: FrameType | None = sys._getframe(1)
-    while frame is not None and is_of_dlm(frame) and not frame.f_code.co_flags & CO_GENERATOR:
+    # This is ``is_of_dlm`` without a call for each frame.
+    while frame is not None and (frame.f_globals.get("__name__") or "")[:4] == "dlm.":
+        if frame.f_code.co_flags & CO_GENERATOR:
+            break
         frame = frame.f_back
     in_task = False
     for _ in range(_WRAPPERS):

@@ -26,8 +26,8 @@ class Traffic:
         self.verbs, self.reply_sizes, self.group_events = [], [], []
         request, on_push = Session.request, Membership.on_push
 
-        def counted_request(session, verb, args, reply=None):
-            reply = request(session, verb, args, reply)
+        def counted_request(session, verb, args, *more):
+            reply = request(session, verb, args, *more)
             if session.connection not in self.ignored:
                 self.verbs.append(verb)
                 reply.then(lambda: self.reply_sizes.append(len(msgpack.packb(reply.result))))
