@@ -37,7 +37,7 @@ OTHERS = {
     "vsync.ring.membership.connectivity:EXACT": (20, "all nodes must choose the same nodes for a ring"),
     "vsync.ring.membership.interrupted:MAX_NOT_RECOVERED": (16, "the quorum relies on what others remember"),
     "vsync.ring.membership.interrupted:MAX_PENDING": (16, "the quorum relies on what others remember"),
-    "vsync.ring.ordering.token_visit:MAX_OUTSTANDING": (2048, "a node drops packets that are much further ahead"),
+    "vsync.ring.ordering.window:MAX_OUTSTANDING": (2048, "a node drops packets that are much further ahead"),
     "vsync.replication.copy:EPOCHS_KEPT": (256, "a replica judges by it whether another has forgotten epochs"),
     "vsync.services.groups.epochs:VOIDS": (16, "all members must remember the same void rings"),
     "vsync.services.groups.messages:ASIDE": (0x102, TOKEN_KEY),

@@ -3,6 +3,10 @@
 The order of one ring is the sequence of positions, and rings are ordered by their ids, which grow at every process.
 So there is one order of all messages, if a message has the same place everywhere and every process delivers in
 growing order. All other rules are about which messages of that order a process may leave out.
+
+A forwarded message is the exception: its author sends it again unless it has delivered it, so after a view change
+it can have a second place. Within a ring, each process still delivers it once, and in its sender's order without a
+hole. Its author delivers it exactly once.
 """
 
 from __future__ import annotations
@@ -31,6 +35,7 @@ class _Walk:
     next_ring: RingId | None = None  #: the ring that it went to
     next_index: int = 0  #: in the regular part: index of the next position in the ring's order
     authors: dict[Member, tuple[int, int]] = field(default_factory=dict)  #: by author: how many, the last position
+    last_number: dict[Member, int] = field(default_factory=dict)  #: by author
 
 
 @dataclass(slots=True)
@@ -41,7 +46,7 @@ class _Ring:
     at: dict[int, _Key] = field(default_factory=dict)
     walks: dict[Member, _Walk] = field(default_factory=dict)
     left: bool = False  #: a process has gone on to another ring
-    authors: dict[Member, list[int]] = field(default_factory=dict)  #: positions by author, ascending
+    authors: dict[Member, list[int]] = field(default_factory=dict)  #: by author: ordinary positions, ascending
     #: SAFE messages: the processes that must deliver them, too
     owed: dict[int, set[Member]] = field(default_factory=dict)
 
@@ -61,6 +66,7 @@ class MessageRules:
         self.processes: dict[Member, _Process] = {}
         self._sent: dict[_Key, tuple[int, RingId | None, int]] = {}  # digest; sender's ring and last position
         self._safe: set[_Key] = set()
+        self._forwarded: set[_Key] = set()
         self._place: dict[_Key, tuple[RingId, int]] = {}
         self._rings: dict[RingId, _Ring] = {}
         self._together: dict[tuple[RingId, RingId], _Walk] = {}
@@ -86,6 +92,8 @@ class MessageRules:
         process.own_unseen[event.number] = None
         if event.safe:
             self._safe.add((event.who, event.number))
+        if event.forwarded:
+            self._forwarded.add((event.who, event.number))
 
     def on_withdrawn(self, event: Withdrawn) -> None:
         """The send queue was full: this message is never delivered."""
@@ -101,7 +109,8 @@ class MessageRules:
             raise _wrong("EVS-E3", event, " outside any configuration")
         key = (event.author, event.number)
         self._check_integrity(event, key)
-        self._check_sender_order(event, process)
+        is_forwarded = key in self._forwarded
+        self._check_sender_order(event, process, process.walk)
         self._check_place(event, key, process.ring)
         walk, ring = process.walk, self._rings[process.ring]
         if walk.delivered and event.position <= walk.delivered[-1]:
@@ -113,15 +122,17 @@ class MessageRules:
         if event.position not in ring.at:
             ring.at[event.position] = key
             ring.positions.insert(index, event.position)
-            insort(ring.authors.setdefault(event.author, []), event.position)
+            if not is_forwarded:
+                insort(ring.authors.setdefault(event.author, []), event.position)
             if ring.left or index < len(ring.positions) - 1:
                 self._check_latecomer(event, key, process.ring, ring)
         if walk.together is None:
             self._check_gapless(event, walk, ring, index)
-        count, _ = walk.authors.get(event.author, (0, -1))
-        if walk.together is not None and bisect_left(ring.authors[event.author], event.position) != count:
-            self._orphan(event.who, event.author, event.position)
-        walk.authors[event.author] = (count + 1, event.position)
+        if not is_forwarded:
+            count, _ = walk.authors.get(event.author, (0, -1))
+            if walk.together is not None and bisect_left(ring.authors[event.author], event.position) != count:
+                self._orphan(event.who, event.author, event.position)
+            walk.authors[event.author] = (count + 1, event.position)
         walk.delivered.append(event.position)
         if key in self._safe:
             self._check_safe(event, walk, ring)
@@ -136,15 +147,19 @@ class MessageRules:
         if known[0] != event.digest:
             raise _wrong("EVS-E1", event, " with other bytes than were sent")
 
-    @staticmethod
-    def _check_sender_order(event: Delivered, process: _Process) -> None:
+    def _check_sender_order(self, event: Delivered, process: _Process, walk: _Walk) -> None:
         """E2 and E17: at most once, and in the order in which the sender sent; E14 for the sender itself."""
-        last = process.last_number.get(event.author, 0)
+        may_be_repeated = (event.author, event.number) in self._forwarded and event.author != event.who
+        last = (walk if may_be_repeated else process).last_number.get(event.author, 0)
         if event.number == last:
             raise _wrong("EVS-E2", event, " twice")
         if event.number < last:
             raise _wrong("EVS-E17", event, f" after message {last} of that sender")
-        process.last_number[event.author] = event.number
+        for skipped in range(walk.last_number.get(event.author, event.number) + 1, event.number):
+            if (event.author, skipped) in self._sent:
+                raise _wrong("EVS-E15", event, f", but not message {skipped} of that sender")
+        walk.last_number[event.author] = event.number
+        process.last_number[event.author] = max(event.number, process.last_number.get(event.author, 0))
         if event.author == event.who:
             first = next(iter(process.own_unseen))
             if first != event.number:
@@ -154,7 +169,7 @@ class MessageRules:
     def _check_place(self, event: Delivered, key: _Key, ring_id: RingId) -> None:
         """E4 and E19: a message has one place in one ring, and a place holds one message."""
         place = (ring_id, event.position)
-        known = self._place.setdefault(key, place)
+        known = place if key in self._forwarded else self._place.setdefault(key, place)
         if known[0] != ring_id:
             raise _wrong("EVS-E4", event, f" in ring {ring_id}, others delivered it in {known[0]}")
         if known != place:
@@ -176,20 +191,19 @@ class MessageRules:
         walk.next_index += 1
 
     def _check_latecomer(self, event: Delivered, key: _Key, ring_id: RingId, ring: _Ring) -> None:
-        """A message appears late, at a place that others have passed: they must have been allowed to leave it out.
-        """
+        """A message appears at a place that others have passed: they must have been allowed to leave it out."""
         for walk in ring.walks.values():
             if walk.who == event.who:
                 continue
             last = walk.authors.get(key[0], (0, -1))[1]
-            if walk.together and last > event.position:
+            if walk.together and last > event.position and key not in self._forwarded:
                 self._orphan(walk.who, key[0], last)
             regular = walk.delivered[: walk.before_transitional] if walk.together else walk.delivered
             if regular and regular[-1] > event.position:
                 rule = "EVS-E24" if key in self._safe else "EVS-E20"
                 past = f"; {node(walk.who)} went past it to {at(regular[-1])} in regular {ring_id}"
                 raise _wrong(rule, event, past)
-            if walk.next_ring and walk.together and key[0] in walk.together:
+            if walk.next_ring and walk.together and key[0] in walk.together and key not in self._forwarded:
                 left = f"; {node(walk.who)} left {ring_id} without it, though together with its sender"
                 raise _wrong("EVS-E14", event, left)
 
@@ -260,15 +274,15 @@ class MessageRules:
             raise Violation("EVS-E13", f"from {ring_id} to {next_ring}: the transitional view comes {places}")
 
     def _check_companions(self, ring_id: RingId, walk: _Walk) -> None:
-        """E14: members that leave a ring together with a sender have all its messages that any process delivered.
-        """
+        """E14: members that leave a ring together with a sender have all its messages that anyone delivered."""
         ring = self._rings[ring_id]
         if len(walk.delivered) == len(ring.positions):
             return
         mine = set(walk.delivered)
         for position in ring.positions:
             sender, number = ring.at[position]
-            if position not in mine and walk.together is not None and sender in walk.together:
+            is_owed = walk.together is not None and sender in walk.together
+            if position not in mine and is_owed and (sender, number) not in self._forwarded:
                 what = f"{node(sender)} but without its message {number} at {at(position)}"
                 raise Violation("EVS-E14", f"{node(walk.who)} leaves {ring_id} together with {what}")
 

@@ -65,9 +65,10 @@ class Sent(Event):
     number: int
     digest: int
     safe: bool = False
+    forwarded: bool = False
 
     def text(self) -> str:
-        return f"send {self.number}" + (" (safe)" if self.safe else "")
+        return f"{'forward' if self.forwarded else 'send'} {self.number}" + (" (safe)" if self.safe else "")
 
     def row(self) -> tuple[Any, ...]:
         return self.number, self.digest, self.safe

@@ -12,7 +12,7 @@ from typing import cast
 
 from dlm.node.service import DlmService
 from dlm.replication.lease import Lease
-from vsync.ring.states import OPERATIONAL
+from vsync.ring.states import FORWARD_TIMER, OPERATIONAL
 from vsync.testing import SimCluster
 from vsync.testing.simulator.host import SimNode
 
@@ -61,7 +61,9 @@ class IdleTime:
         engine = host.core.engine
         side = [each for each in awake if each is host or self._sim.network.connected(host.id, each.id)]
         is_complete = engine.state is OPERATIONAL and engine.ring.member_set == {each.me for each in side}
-        has_work = host.leaving or engine.queue or engine.pieces
+        has_work = (
+            host.leaving or engine.queue or engine.pieces or engine.flush_due or FORWARD_TIMER in engine.timers
+        )
         return is_complete and not has_work and any(each.core.engine.ring.held is not None for each in side)
 
 

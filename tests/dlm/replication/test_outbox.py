@@ -19,7 +19,7 @@ class Queue:
         self.room = room
         self.taken: list[int] = []
 
-    def submit(self, payload: bytes) -> None:
+    def forward(self, payload: bytes, wants_receipts: bool) -> None:
         if len(self.taken) == self.room:
             raise Backpressure("full")
         self.taken.append(decode(payload).serial)
@@ -35,23 +35,23 @@ def filled(count: int) -> Outbox:
 
 def test_what_a_full_queue_refuses_goes_later_in_order() -> None:
     outbox, queue = filled(5), Queue(2)
-    outbox.flush(queue.submit)
+    outbox.flush(queue)
     assert queue.taken == [1, 2]
     outbox.applied(1)
     queue.room = 4
-    outbox.flush(queue.submit)
+    outbox.flush(queue)
     queue.room = 100
-    outbox.flush(queue.submit)
-    outbox.flush(queue.submit)
+    outbox.flush(queue)
+    outbox.flush(queue)
     assert queue.taken == [1, 2, 3, 4, 5]
 
 
 def test_a_view_sends_again_what_was_not_applied() -> None:
     outbox, queue = filled(4), Queue(100)
-    outbox.flush(queue.submit)
+    outbox.flush(queue)
     outbox.applied(1)
     outbox.rewind()
-    outbox.flush(queue.submit)
+    outbox.flush(queue)
     assert queue.taken == [1, 2, 3, 4, 2, 3, 4]
 
 
@@ -60,7 +60,7 @@ def test_an_old_copy_may_be_applied_before_the_new_one_leaves() -> None:
     outbox.rewind()
     outbox.applied(1)
     queue.room = 100
-    outbox.flush(queue.submit)
+    outbox.flush(queue)
     assert queue.taken == [2, 3]
 
 

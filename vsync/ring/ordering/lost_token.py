@@ -16,12 +16,13 @@ from vsync.ring.ordering.window import RingWindow
 from vsync.ring.states import RETRANSMIT_TIMER
 from vsync.wire.frames import FrameType, encode_hold_cancel
 
-__all__ = ["ask_all", "expect", "repeat", "seen_elsewhere"]
+__all__ = ["ask_all", "expect", "patience", "repeat", "seen_elsewhere"]
 
 SLACK = 32  #: this part of ``Timing.hold`` is added to the time that the token should take
 
 
-def _patience(e: EngineState) -> int:
+def patience(e: EngineState) -> int:
+    """Return the µs after which a frame that takes at most a rotation is probably lost."""
     return e.timing.hold // SLACK + e.timing.linger + 2 * e.usual_wait
 
 
@@ -29,7 +30,7 @@ def expect(e: EngineState, now: int) -> None:
     """This member has passed the token on, and begins to wait for it."""
     if RETRANSMIT_TIMER in e.timers and not e.late_since:
         e.waits_since = now
-        e.timers[RETRANSMIT_TIMER] = min(e.timers[RETRANSMIT_TIMER], now + _patience(e))
+        e.timers[RETRANSMIT_TIMER] = min(e.timers[RETRANSMIT_TIMER], now + patience(e))
 
 
 def seen_elsewhere(e: EngineState, ring: RingWindow) -> None:
@@ -47,7 +48,7 @@ def ask_all(e: EngineState, ring: RingWindow, now: int) -> None:
     e.late_since = e.late_since or now
     e.multicast(ring, encode_hold_cancel(e.headers[FrameType.HOLD_CANCEL], ring.id))
     repeat(e, ring, now)
-    pause = max(_patience(e), (now - e.late_since) // 2)
+    pause = max(patience(e), (now - e.late_since) // 2)
     e.timers[RETRANSMIT_TIMER] = now + min(pause, e.timing.token_retransmit)
 
 
@@ -55,7 +56,7 @@ def repeat(e: EngineState, ring: RingWindow, now: int) -> None:
     """A member waits for the token. Send the last one again, unless it has only just left."""
     if ring.held is not None or ring.sent_token is None or ring.sent_at is None:
         return
-    if now - max(ring.sent_at, e.repeated_at) >= min(_patience(e), e.timing.token_retransmit) // 2:
+    if now - max(ring.sent_at, e.repeated_at) >= min(patience(e), e.timing.token_retransmit) // 2:
         e.repeated_at = now
         e.counters["token_retransmit"] += 1
         e.send(ring.successor.node, ring.sent_token)

@@ -309,6 +309,7 @@ class Traffic:
         self.cluster = cluster
         self._rng = Random(f"traffic/{cluster.options.seed}")
         self._chats = Random(f"traffic/chat/{cluster.options.seed}")
+        self._forwards = Random(f"traffic/forward/{cluster.options.seed}")
         self._active = True
 
     def begin(self) -> None:
@@ -339,5 +340,6 @@ class Traffic:
             size = int(options.packet_bytes * rng.choice(PIECES)) if big else rng.randrange(0, 64)
             size = min(size, MAX_MESSAGE - 100)
             chat = self._chats.randint(5, 60) if self._chats.random() < options.chat else 0
-            node.send(size=size, safe=safe, chat=chat)
+            forward = self._forwards.random() < options.forwarded
+            node.send(size=size, safe=safe and not forward, chat=chat, forward=forward)
         self.add(node)

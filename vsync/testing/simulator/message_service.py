@@ -26,6 +26,7 @@ _HEADER = struct.Struct(">BIQQ")  # tag, node, incarnation, number
 class MessageService(Service):
     """The service of the simulator. Its verb ``send`` (``{"size": n}`` or ``{"data": bytes}``, ``{"safe": True}``)
     multicasts a message; with ``{"chat": n}`` it sends n more, each when the last one has been delivered here.
+    With ``{"forward": True}`` these messages are forwarded, and the sender waits for receipts of some.
 
     It keeps nothing but its counter. ``delivered`` is for users' tests: (origin node, data) in order.
     """
@@ -38,6 +39,8 @@ class MessageService(Service):
         self.number = 0
         self._chat = 0  #: messages that follow ..
         self._awaited = 0  #: .. each when that one has been delivered
+        self._forwards_chat = False
+        self._unconfirmed: set[int] = set()  #: own forwarded messages, for which it will ask for receipts
         self.delivered: list[tuple[int, bytes]] = []
         self.views: list[View] = []
 
@@ -45,18 +48,23 @@ class MessageService(Service):
         data = args.get("data")
         if data is None:
             data = _pattern(self.number + 1, args.get("size", 0))
-        self._send(data, bool(args.get("safe")))
+        self._send(data, bool(args.get("safe")), bool(args.get("forward")))
         if args.get("chat") and not self._chat:
             self._chat, self._awaited = args["chat"], self.number
+            self._forwards_chat = bool(args.get("forward"))
         self.host.reply(session, rid, {"number": self.number})
 
-    def _send(self, data: bytes, safe: bool) -> None:
+    def _send(self, data: bytes, safe: bool, forward: bool) -> None:
         self.number += 1
         me = self.host.me
         payload = _HEADER.pack(TAG, me.node, me.incarnation, self.number) + data
-        self.host.event(NOTE, event=Sent(me, self.number, zlib.crc32(payload), safe))
+        self.host.event(NOTE, event=Sent(me, self.number, zlib.crc32(payload), safe, forward))
         try:
-            self.host.submit(payload, safe=safe)
+            if forward:
+                self.host.forward(payload, wants_receipts=self.number % 3 == 0)
+                self._unconfirmed.add(self.number)
+            else:
+                self.host.submit(payload, safe=safe)
         except Backpressure:
             self.host.event(NOTE, event=Withdrawn(me, self.number))
             self._chat = 0
@@ -72,10 +80,14 @@ class MessageService(Service):
         me = self.host.me
         self.host.event(NOTE, event=Delivered(me, origin, author, number, digest, position, installing))
         self.delivered.append((origin.node, payload[_HEADER.size :]))
+        if author == me and number in self._unconfirmed:
+            self._unconfirmed.discard(number)
+            if number % 3 != 2:
+                self.host.ask_receipts()
         if self._chat and author == me and number == self._awaited:
             self._chat -= 1
             self._awaited = self.number + 1
-            self._send(b"", False)
+            self._send(b"", False, self._forwards_chat)
 
     def token(self, now: int) -> None:
         self._on_stable(self.host.stable)

@@ -62,6 +62,7 @@ class Options:
     big: float = 0.0  #: share of messages that are cut in pieces
     safe: float = 0.0  #: share of messages that are SAFE
     chat: float = 0.0  #: share of messages after whose delivery their sender sends the next one, again and again
+    forwarded: float = 0.0  #: share of messages that are forwarded to the holder of the token
     packet_bytes: int = 60_000  #: small ones give many packets: recoveries of more than a visit, more pieces
     accelerated: int = 0  #: packets sent behind the token
     send_queue: int = 4_096  #: messages that may wait for the token: small ones give back-pressure
@@ -190,6 +191,7 @@ def _draw(seed: int, nodes: int) -> Options:
         big=sometimes(0.4, rng.choice([0.02, 0.1])),
         safe=sometimes(0.5, rng.choice([0.1, 0.5])),
         chat=chat,
+        forwarded=Random(f"options/forwarded/{seed}/{nodes}").choice([0.0, 0.0, 0.5, 0.95, 1.0]),
         packet_bytes=rng.choice([60_000, 60_000, 1_400, 100]),
         accelerated=rng.choice([0, 0, 4, 20]),
         send_queue=rng.choice([4_096, 4_096, 4_096, 20]),
