@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from random import Random
 
 from vsync.testing.violation import Violation
+from vsync.wire.frames import COMPLETE, DATA, FORWARDED, author_of, decode_data
 from vsync.wire.membership_frames import Join, decode_join
 
 __all__ = [
@@ -27,7 +28,7 @@ __all__ = [
 
 Cell = tuple[str, str, str, str]  #: type, state, side, action
 
-#: As in ``vsync.wire.FrameType``, from 1 on. (NODE_LIST, PATHS, RECEIPT and CALL are no steps of the protocol.)
+#: As in ``vsync.wire.FrameType``, from 1 on. The later types are no steps of the protocol.
 TYPES = ("DATA", "TOKEN", "JOIN", "COMMIT", "MERGE_DETECT", "HOLD_CANCEL")
 STATES = ("gather", "commit", "recovery", "operational")
 SIDES = ("sent", "received")
@@ -84,8 +85,15 @@ def check_sent(frame: bytes, state: str, node: int, to: tuple[int, ...] = ()) ->
     why = _FORBIDDEN.get((kind, state))
     if kind == _JOIN and state != "gather" and not _needs_no_gather(decode_join(frame), state, to):
         why = _GOODBYE
+    if kind == DATA and _may_follow_a_gap(frame):
+        why = "a member numbers the messages of another one only while it has all earlier packets"
     if why is not None:
         raise Violation("STEP", f"node {node} sent {TYPES[kind - 1]} in {state}, but {why}")
+
+
+def _may_follow_a_gap(frame: bytes) -> bool:
+    _, packet = decode_data(frame)
+    return packet.flags & (FORWARDED | COMPLETE) == FORWARDED and author_of(packet.body) != packet.origin
 
 
 def _needs_no_gather(join: Join, state: str, to: tuple[int, ...]) -> bool:

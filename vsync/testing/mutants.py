@@ -28,7 +28,7 @@ from vsync.helpers.option_types import MAX_COUNT, SEED, whole
 from vsync.quorum import counted_node_list, node_changes, policy
 from vsync.ring.engine import Engine
 from vsync.ring.membership import admission, commit, gather, interrupted, recovery
-from vsync.ring.ordering import delivery, token_visit
+from vsync.ring.ordering import delivery, forwarding, token_visit
 from vsync.ring.ordering.window import RingWindow
 from vsync.services.nodes import NodesService
 from vsync.testing.simulator.options import LinkOptions, Options, draw, scaled
@@ -212,6 +212,13 @@ MANAGED = Options(
     nodes=3, timing=scaled(0.1), chaos=2_000_000, crash=1, partition=2, fault_interval=150_000,
     key_store_interval=20_000,
 )  # fmt: skip
+#: The token mostly rests, and the FORWARD frames meet all kinds of faults.
+RESTING = Options(
+    nodes=3, timing=scaled(0.2), chaos=2_000_000, crash=2, partition=1, pause=1, forwarded=0.95,
+    send_interval=10_000, links=LinkOptions(loss=0.05, duplicate=0.05, reorder=0.05, reorder_delay=5_000),
+)  # fmt: skip
+#: So many forwarded messages that the token would never rotate if they could keep it.
+FLOOD = Options(nodes=3, chaos=1_500_000, forwarded=1.0, send_interval=1_000, packet_bytes=1400)
 
 MUTANTS = (
     Mutant("a duplicate token counts as a visit", "corosync 79c60fd0",
@@ -264,6 +271,30 @@ MUTANTS = (
         (recovery.start_ring, "e.queue.appendleft(e.whole)", "pass"), stress=LARGE),
     Mutant("what waits for the token is lost at a view change", "",
         (recovery.start_ring, FIRST, "e.queue.clear()")),
+    Mutant("a forwarded message overtakes an ordinary one", "forwarding rule 1",
+        (forwarding.accept, " or e.queue or e.pieces", ""), stress=RESTING),
+    Mutant("the holder numbers others' messages behind a gap", "forwarding rule 2",
+        (forwarding._number_received, "ring.aru == token.seq", "True"), stress=RESTING),
+    Mutant("a packet is a receipt although its origin lacks one", "CONFIRMED",
+        (forwarding._number, "ring.aru == token.seq", "True"), stress=RESTING),
+    Mutant("an author relies on its FORWARD frame", "forwarding rule 3",
+        (forwarding.at_visit, "if state.under_way", "if state.unsent"), stress=RESTING),
+    Mutant("forwarded messages are lost at a view change", "forwarding rule 3",
+        (recovery._leave_for, "old.forwarding is not None", "False"), stress=RESTING),
+    Mutant("a copy of a forwarded message is delivered", "forwarding rule 4",
+        (delivery._open, "messages[delivered - first :]", "messages"), stress=RESTING),
+    Mutant("a forwarded message behind a lost one is delivered", "forwarding rule 4",
+        (delivery._open, "[] if is_behind_lost_message", "messages if is_behind_lost_message"), stress=RESTING),
+    Mutant("the holder numbers any number of packets", "forwarding rule 5",
+        (forwarding._number_while_holding, FIRST, "return at_visit(e, ring, state, token)"), stress=FLOOD),
+    Mutant("numbering extends the hold", "forwarding rule 5",
+        (forwarding._number_while_holding, FIRST, "e.timers[HOLD_TIMER] = now + e.timing.hold"),
+        stress=replace(FLOOD, chaos=3_000_000, send_interval=100_000)),
+    Mutant("a lost FORWARD frame waits for the next rotation", "forwarding rule 6",
+        (Engine._forwarding_is_late, FIRST, "return"), stress=replace(RESTING, timing=scaled(1.0))),
+    Mutant("messages are forwarded beside a node of the last release", "STEP",
+        (recovery._leave_for, "all(FORWARDING_ASIDE", "any(FORWARDING_ASIDE"),
+        stress=replace(RESTING, upgrade=500_000)),
     Mutant("a restarted node is taken for its former life", "",
         (Engine.__init__, "Member(config.node, incarnation)", "Member(config.node, 1)")),
     Mutant("each member judges a view by its own mark", "QUO-Q2",

@@ -17,12 +17,15 @@ __all__ = ["check_confirmed"]
 
 
 def check_confirmed(reporter: Engine, position: int, engines: Iterable[Engine]) -> None:
-    """Check that at no member a message below ``position`` still waits behind a SAFE packet."""
+    """Check that each member has the messages below ``position``, and that none waits behind a SAFE packet."""
     confirmed = (position >> INDEX_BITS) - 1
     for engine in engines:
         ring = engine.ring
         if ring.id != reporter.ring.id:
             continue
+        if ring.aru < confirmed:
+            what = f"node {reporter.me.node} reports packet {confirmed} of {ring.id} as stable"
+            raise Violation("CONFIRMED", f"{what}, but node {engine.me.node} lacks packet {ring.aru + 1}")
         for seq in range(ring.stable + 1, confirmed):
             if seq in ring.packets and ring.packets[seq].flags & SAFE:
                 raise Violation(

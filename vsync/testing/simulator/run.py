@@ -11,7 +11,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
 
-from vsync.testing.bounds import check_installed, delivery, idle, idle_safe, views
+from vsync.ring.ordering.lost_token import patience
+from vsync.testing.bounds import check_installed, delivery, idle, idle_after_loss, idle_safe, views
 from vsync.testing.faults.key_stores import KeyStores
 from vsync.testing.faults.manual_membership import Words
 from vsync.testing.faults.moves import AddressChanges
@@ -19,7 +20,7 @@ from vsync.testing.faults.nemesis import Nemesis, Traffic
 from vsync.testing.faults.node_changes import NodeChanges
 from vsync.testing.faults.setting_changes import SettingChanges
 from vsync.testing.faults.upgrades import Upgrades
-from vsync.testing.frame_faults import Cell
+from vsync.testing.frame_faults import TYPE_AT, Cell
 from vsync.testing.groups.workload import GroupPlugin
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.deadline import Deadline
@@ -28,6 +29,7 @@ from vsync.testing.simulator.options import Options
 from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.trace import Trace
 from vsync.testing.violation import Violation
+from vsync.wire.frames import FORWARD
 
 __all__ = ["Measured", "Result", "run", "seldom_collected"]
 
@@ -169,6 +171,8 @@ def _calm(cluster: SimCluster, nemesis: Nemesis, traffic: Traffic, measured: Mea
     _say_last(cluster, measured)
     if all(plugin.falls_silent for plugin in cluster.plugins):
         _say_into_silence(cluster, measured)
+        if options.forwarded:
+            _forward_into_silence(cluster, measured)
     for plugin in cluster.plugins:
         plugin.finish(cluster)
     if not cluster.checkers.quorum.chain:  # reading it checks the last views
@@ -228,6 +232,19 @@ def _say_into_silence(cluster: SimCluster, measured: Measured) -> None:
             partial(_all_end_with, nodes, data), within / SECOND, f"a message in an idle ring{name}", "EVS-E25"
         )
         measured[f"E25 µs to deliver in an idle ring{name}"] = (cluster.scheduler.now - began, within)
+
+
+def _forward_into_silence(cluster: SimCluster, measured: Measured) -> None:
+    """EVS-E25 while the token rests: a node forwards a message, but the FORWARD frame is lost."""
+    nodes, timing, rng = cluster.nodes.values(), cluster.options.timing, Random(f"rest/{cluster.options.seed}")
+    cluster.advance((1.5 * timing.hold + timing.token_retransmit) / SECOND)
+    author, data, began = rng.choice(list(nodes)), b"forwarded into silence", cluster.scheduler.now
+    within = idle_after_loss(cluster.options, patience(author.core.engine))
+    cluster.network.drop = lambda src, dst, frame: frame[TYPE_AT] == FORWARD
+    author.send(data, forward=True)
+    cluster.run_until(partial(_all_end_with, nodes, data), within / SECOND, "a forwarded message", "EVS-E25")
+    cluster.network.drop = None
+    measured["E25 µs to deliver if a FORWARD frame is lost"] = (cluster.scheduler.now - began, within)
 
 
 def _all_end_with(nodes: Collection[SimNode], data: bytes) -> bool:
