@@ -76,7 +76,7 @@ class Cores:
     def messages(self, node: int) -> int:
         """Ordered messages that the node has put on the ring so far, with those that wait."""
         engine = self.cores[node].engine
-        return engine.counters["mcast_tx"] + len(engine.queue)
+        return engine.counters["messages_tx"] + len(engine.queue)
 
     def _deadlines(self) -> list[int]:
         times = (core.next_deadline() for core in self.cores.values())
@@ -88,6 +88,8 @@ class Cores:
         while busy:
             busy = False
             for node, core in self.cores.items():
+                if core.engine.flush_due:
+                    core.flush(self.now)
                 for output in core.take_outputs():
                     busy = True
                     self._output(node, output)

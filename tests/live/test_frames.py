@@ -136,7 +136,7 @@ def test_who_hears_of_a_younger_life_of_its_own_says_so() -> None:
 @pytest.mark.live
 def test_counters_of_real_daemons_agree(unharmed: LocalCluster) -> None:
     def sent() -> list[int]:
-        return [counters(unharmed, name)["mcast_tx"] for name in "abc"]
+        return [counters(unharmed, name)["messages_tx"] for name in "abc"]
 
     with dlm.connect(unharmed["a"].url) as one, dlm.connect(unharmed["b"].url) as two:
         with one.lock("mine"):

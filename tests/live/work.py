@@ -67,6 +67,8 @@ class Caller:
     def _turn(self, node: int, event: Callable[..., None], *args: Any) -> None:
         self.node, core = node, self.cores[node]
         event(*args, self.cores.now)
+        if core.engine.flush_due:
+            core.flush(self.cores.now)
         for output in core.take_outputs():
             if isinstance(output, Send):
                 self._frames.extend((to, output.frame) for to in output.to)

@@ -128,6 +128,7 @@ class MessageRules:
                 self._check_latecomer(event, key, process.ring, ring)
         if walk.together is None:
             self._check_gapless(event, walk, ring, index)
+        walk.last_number[event.author] = event.number
         if not is_forwarded:
             count, _ = walk.authors.get(event.author, (0, -1))
             if walk.together is not None and bisect_left(ring.authors[event.author], event.position) != count:
@@ -158,7 +159,6 @@ class MessageRules:
         for skipped in range(walk.last_number.get(event.author, event.number) + 1, event.number):
             if (event.author, skipped) in self._sent:
                 raise _wrong("EVS-E15", event, f", but not message {skipped} of that sender")
-        walk.last_number[event.author] = event.number
         process.last_number[event.author] = max(event.number, process.last_number.get(event.author, 0))
         if event.author == event.who:
             first = next(iter(process.own_unseen))
@@ -183,12 +183,22 @@ class MessageRules:
 
         If the missing message is SAFE, it should have held back all behind it.
         """
+        while walk.next_index < index and self._is_copy(walk, ring.at[ring.positions[walk.next_index]]):
+            walk.next_index += 1
         if index != walk.next_index:
             hole = ring.positions[walk.next_index]
             sender, number = ring.at[hole]
             rule = "EVS-E24" if ring.at[hole] in self._safe else "EVS-E16"
             raise _wrong(rule, event, f" without {node(sender)}:{number} at {at(hole)}")
         walk.next_index += 1
+
+    def _is_copy(self, walk: _Walk, key: _Key) -> bool:
+        """True for a forwarded message that this process has delivered at an earlier place of the ring.
+
+        Only a process that has a gap at that place delivers the copy.
+        """
+        author, number = key
+        return key in self._forwarded and walk.last_number.get(author, 0) >= number
 
     def _check_latecomer(self, event: Delivered, key: _Key, ring_id: RingId, ring: _Ring) -> None:
         """A message appears at a place that others have passed: they must have been allowed to leave it out."""
@@ -199,7 +209,9 @@ class MessageRules:
             if walk.together and last > event.position and key not in self._forwarded:
                 self._orphan(walk.who, key[0], last)
             regular = walk.delivered[: walk.before_transitional] if walk.together else walk.delivered
-            if regular and regular[-1] > event.position:
+            if regular and regular[-1] > event.position and self._is_copy(walk, key):
+                walk.next_index += 1
+            elif regular and regular[-1] > event.position:
                 rule = "EVS-E24" if key in self._safe else "EVS-E20"
                 past = f"; {node(walk.who)} went past it to {at(regular[-1])} in regular {ring_id}"
                 raise _wrong(rule, event, past)

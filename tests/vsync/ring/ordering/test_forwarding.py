@@ -1,0 +1,267 @@
+"""The token rests while its holder numbers forwarded messages, and rotates whenever something needs that."""
+
+from collections import Counter
+from dataclasses import replace
+
+import pytest
+
+from tests.mutation import fails_with, reverted
+from vsync.core.core import Core
+from vsync.ring.engine import Engine
+from vsync.ring.ordering import forwarding, receipts, token_visit
+from vsync.testing import SimCluster, quiet
+from vsync.testing.mutants import RESTING
+from vsync.testing.simulator.host import SimNode
+from vsync.testing.simulator.network import Network
+from vsync.testing.simulator.run import run
+from vsync.wire.frames import FORWARDED, FrameType, Packet, encode_data, encode_forward, pack_forwarded
+
+HOLD_S = 0.18
+PROMPTLY_S = HOLD_S / 3
+
+
+class Ring:
+    """A simulated ring whose token has just come to rest. ``lose`` drops frames by type, sender and receiver."""
+
+    def __init__(self, nodes=3, former=()):
+        self.cluster = SimCluster(options=quiet(1, nodes))
+        self.sent = Counter()
+        self.lose = lambda kind, source, target: False
+        self.cluster.network.drop = self._drop
+        for node in former:
+            self.cluster[node].former = True
+        self.cluster.__enter__()
+        self.cluster.settle()
+        self.cluster.advance(1)
+        self.await_rest()
+
+    def _drop(self, source, target, frame):
+        kind = FrameType(frame[3]).name
+        self.sent[kind] += 1
+        return self.lose(kind, source, target)
+
+    def engine(self, node):
+        return self.cluster[node].core.engine
+
+    def holder(self):
+        running = (node for node in self.cluster.nodes.values() if node.up)
+        return next((node.id for node in running if node.core.engine.ring.held is not None), None)
+
+    def await_rest(self):
+        self.cluster.run_until(lambda: self.holder() is None, 1)
+        self.cluster.run_until(lambda: self.holder() is not None, 1)
+        self.author, self.third, *_ = [node for node in self.cluster.nodes if node != self.holder()] * 2
+        self.sent.clear()
+
+    def forward(self, node, data):
+        self.cluster[node].send(data, forward=True)
+
+    def await_everywhere(self, *messages, within=PROMPTLY_S):
+        def have_all():
+            running = (node for node in self.cluster.nodes.values() if node.up)
+            return all(tuple(data for _, data in node.delivered[-len(messages) :]) == messages for node in running)
+
+        self.cluster.run_until(have_all, within)
+
+    def lose_first(self, *which):
+        left = [which]
+        self.lose = lambda *frame: frame in left and bool(left.pop())
+
+
+@pytest.mark.parametrize("nodes", [2, 3, 9])
+def test_a_forwarded_message_needs_no_token_hop(nodes):
+    ring = Ring(nodes)
+    ring.forward(ring.author, b"x")
+    ring.await_everywhere(b"x")
+    ring.cluster.advance(PROMPTLY_S)
+    assert (ring.sent["FORWARD"], ring.sent["DATA"], ring.sent["TOKEN"]) == (1, nodes - 1, 0)
+    assert {node.delivered[-1][0] for node in ring.cluster} == {ring.author}
+
+
+def test_the_packet_is_the_receipt_of_the_holder_and_the_others_send_theirs_unasked():
+    ring = Ring(5)
+    ring.cluster[ring.author].recorder.number = 2  # the next message wants receipts
+    ring.forward(ring.author, b"x")
+    window = ring.engine(ring.author).ring
+    ring.cluster.run_until(lambda: window.received_by_all > window.stable, PROMPTLY_S)
+    assert (ring.sent["RECEIPT"], ring.sent["TOKEN"]) == (3, 0)
+
+
+def test_a_ring_with_a_node_of_the_last_release_forwards_nothing():
+    ring = Ring(former=[3])
+    ring.forward(ring.author, b"x")
+    ring.await_everywhere(b"x")
+    assert ring.sent["FORWARD"] == 0
+    assert ring.sent["TOKEN"] > 0
+
+
+@fails_with(reverted(Engine._forwarding_is_late, "token_visit.wake(self, now)", "pass"))
+@pytest.mark.parametrize("lost", ["FORWARD", "DATA for the author", "DATA for the third", "RECEIPT"])
+def test_a_lost_frame_makes_the_token_rotate(lost):
+    ring = Ring()
+    holder, author, third = ring.holder(), ring.author, ring.third
+    frames = {
+        "FORWARD": ("FORWARD", author, holder),
+        "DATA for the author": ("DATA", holder, author),
+        "DATA for the third": ("DATA", holder, third),
+        "RECEIPT": ("RECEIPT", third, author),
+    }
+    ring.lose_first(*frames[lost])
+    ring.forward(author, b"x")
+    window = ring.engine(author).ring
+    before = window.aru
+    ring.cluster.run_until(lambda: max(window.stable, window.received_by_all) > before, PROMPTLY_S)
+    ring.await_everywhere(b"x")
+    ring.await_rest()
+
+
+def test_messages_behind_a_lost_frame_keep_their_order():
+    ring = Ring()
+    ring.lose_first("FORWARD", ring.author, ring.holder())
+    for data in (b"1", b"2"):
+        ring.forward(ring.author, data)
+        ring.cluster.advance(0.002)
+    ring.cluster[ring.author].send(b"3")
+    ring.forward(ring.author, b"4")
+    ring.await_everywhere(b"1", b"2", b"3", b"4")
+
+
+@fails_with(reverted(forwarding.accept, " or state.has_failed", ""))
+def test_a_member_that_cannot_reach_the_holder_takes_the_token_over():
+    ring = Ring()
+    ring.lose = lambda kind, source, target: kind == "FORWARD"
+    author = ring.author
+    for data in (b"1", b"2"):
+        ring.forward(author, data)
+        ring.await_everywhere(data)
+    ring.await_rest()
+    assert ring.holder() == author
+
+
+@fails_with(reverted(forwarding.accept, "state.streak >= CLAIM_AFTER or ", ""))
+def test_the_token_moves_to_the_only_author():
+    ring = Ring()
+    author = ring.author
+    ring.cluster[author].send(b"", chat=2 * forwarding.CLAIM_AFTER, forward=True)
+    ring.cluster.advance(1)
+    ring.await_rest()
+    assert ring.holder() == author
+
+
+@fails_with(reverted(token_visit._may_hold, "token.seq - token.forwarded >", "token.seq >"))
+def test_the_token_comes_to_rest_under_load_from_all_members():
+    ring = Ring()
+    for node in ring.cluster:
+        node.send(b"", chat=10_000, forward=True)
+        ring.cluster.advance(0.001)
+    ring.cluster[1].send(b"an ordinary message")
+    ring.cluster.advance(0.2)
+    ring.sent.clear()
+    ring.cluster.advance(0.5)
+    assert ring.sent["TOKEN"] < 0.1 * ring.sent["DATA"] / 2
+
+
+def test_only_rotations_move_the_lease_basis_and_they_go_on_under_load():
+    ring = Ring()
+    core = ring.cluster[ring.holder()].core
+    ages, bases = [], set()
+    for number in range(100):
+        ring.forward(ring.third if number % 2 else ring.author, b"x")
+        ring.cluster.advance(0.01)
+        ages.append(core.now - core.lease_basis)
+        bases.add(core.lease_basis)
+    assert max(ages) < 1.1 * HOLD_S * 1e6
+    assert len(bases) <= 1 / HOLD_S + 2
+
+
+def test_a_service_that_hurries_gets_its_rotations():
+    ring = Ring()
+    ring.forward(ring.author, b"x")
+    ring.await_everywhere(b"x")
+    node = ring.cluster[ring.third]
+    node._do(lambda now: (node.core.hurry(), node.core.fire(now)))
+    window = node.core.engine.ring
+    ring.cluster.run_until(lambda: window.stable == window.aru, PROMPTLY_S)
+
+
+@fails_with(reverted(receipts.ask, "e.outputs.append(Received(ring.received_by_all))", "pass"))
+def test_a_service_that_asks_late_hears_of_the_receipts_again():
+    ring = Ring()
+    node = ring.cluster[ring.author]
+    ring.forward(ring.author, b"x")
+    window = node.core.engine.ring
+    ring.cluster.run_until(lambda: window.received_by_all > window.stable, PROMPTLY_S)
+    reported = []
+    node.recorder._on_stable = reported.append
+    node._do(lambda now: (node.core.ask_receipts(), node.core.flush(now)))
+    assert len(reported) == 1
+
+
+def test_a_message_that_only_the_holder_has_delivered_is_sent_again_in_the_next_ring():
+    ring = Ring()
+    holder = ring.cluster[ring.holder()]
+    ring.lose = lambda kind, source, target: source == holder.id
+    ring.forward(ring.author, b"x")
+    ring.cluster.run_until(lambda: holder.delivered[-1:] == [(ring.author, b"x")], PROMPTLY_S)
+    holder.crash()
+    ring.await_everywhere(b"x", within=5)
+
+
+@pytest.mark.parametrize("body", [b"", b"\0\0\0\x02", pack_forwarded(77, 0, [b"x"]), pack_forwarded(2, 0, [])[:-1]])
+def test_a_body_that_cannot_be_read_is_skipped_and_the_ring_goes_on(body):
+    ring = Ring()
+    holder, sender = ring.engine(ring.holder()), ring.engine(ring.author)
+    frame = encode_forward(sender.headers[FrameType.FORWARD], sender.ring.id, FORWARDED, body)
+    ring.cluster[ring.holder()].receive(ring.author, frame)
+    assert holder.counters["rx_bad_frames"] == 1
+    packet = Packet(sender.ring.aru + 1, holder.me.node, FORWARDED, body)
+    ring.cluster[ring.author].receive(
+        holder.me.node, encode_data(holder.headers[FrameType.DATA], holder.ring.id, packet)
+    )
+    ring.cluster.advance(0.001)
+    assert sender.counters["rx_bad_frames"] == 1
+    assert not any(node.delivered for node in ring.cluster)
+
+
+@pytest.mark.long
+def test_random_seeds_hit_the_holder_of_the_resting_token(monkeypatch):
+    hits = Counter()
+
+    def is_holder(node):
+        ring = node.core.engine.ring if node.up else None
+        return ring is not None and ring.held is not None and ring.forwarding and ring.forwarding.numbered
+
+    def counted(name):
+        real = getattr(SimNode, name)
+
+        def fault(node, *args, **kwargs):
+            hits[name] += bool(is_holder(node))
+            real(node, *args, **kwargs)
+
+        return fault
+
+    def partition(network, *groups, nodes, real=Network.partition):
+        hits["partition"] += any(map(is_holder, nodes.values()))
+        real(network, *groups, nodes=nodes)
+
+    for name in ("crash", "pause", "leave"):
+        monkeypatch.setattr(SimNode, name, counted(name))
+    monkeypatch.setattr(Network, "partition", partition)
+    for seed in range(1, 60):
+        links = replace(RESTING.links, loss=0.005)
+        assert run(replace(RESTING, seed=seed, leave=1, forwarded=1.0, links=links)).violation is None
+        if len(+hits) == 4:
+            return
+    pytest.fail(f"some faults never hit the holder: {hits}")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_flush_does_what_fire_would_do(seed, monkeypatch):
+    """``Core.flush`` is the short way. The same seed must give the same frames and deliveries without it."""
+    options = replace(RESTING, seed=seed, chaos=500_000)
+    short = run(options)
+    monkeypatch.setattr(Core, "flush", lambda core, now: (core.engine.fire(now), core._drain(now)))
+    general = run(options)
+    assert short.violation is None
+    assert short.trace.hash == general.trace.hash
