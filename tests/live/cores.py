@@ -19,9 +19,7 @@ __all__ = ["Cores"]
 class Cores:
     """Cores 1..n of one cluster, joined to one ring. Session 1 is open at each of them."""
 
-    def __init__(
-        self, count: int = 2, cluster: str = "test", addresses: Sequence[str] = (), **more: Any
-    ) -> None:
+    def __init__(self, count: int = 2, cluster: str = "test", addresses: Sequence[str] = (), **more: Any) -> None:
         places = addresses or [f"127.0.0.1:{n}" for n in range(1, count + 1)]
         peers = tuple(Peer(n, chr(96 + n), (place,)) for n, place in enumerate(places, 1))
         configs = {n: ClusterConfig(cluster, n, peers, **more) for n in range(1, count + 1)}
@@ -78,6 +76,10 @@ class Cores:
         engine = self.cores[node].engine
         return engine.counters["messages_tx"] + len(engine.queue)
 
+    def is_lost(self, source: int, target: int, frame: bytes) -> bool:
+        """A subclass may lose frames."""
+        return False
+
     def _deadlines(self) -> list[int]:
         times = (core.next_deadline() for core in self.cores.values())
         return [time for time in times if time is not None]
@@ -100,7 +102,8 @@ class Cores:
             self.frames.append((node, output.frame))
             self.now += 10
             for to in output.to:
-                self.cores[to].receive(output.frame, self.now)
+                if not self.is_lost(node, to, output.frame):
+                    self.cores[to].receive(output.frame, self.now)
         elif isinstance(output, Reply):
             self.answers[node, output.session, output.rid] = output
         elif isinstance(output, Push):

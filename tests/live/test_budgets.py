@@ -173,9 +173,9 @@ def test_steps_of_a_private_pair() -> None:
 
 
 def test_steps_of_a_shared_pair() -> None:
-    """Of all three cores: two messages, and the turns of the token that they need."""
+    """Of all three cores: two messages, which need no turn of the token."""
     cores = shared_or_private(2)
-    assert 500 < steps(partial(pairs, cores, 100)) / 100 <= 820
+    assert 250 < steps(partial(pairs, cores, 100)) / 100 <= 600
 
 
 @pytest.mark.parametrize("keeper", [0, 2])

@@ -44,6 +44,7 @@ def test_a_private_name_costs_one_message_once(count: int) -> None:
     assert cores.sent["DATA"] == sent
     for h in range(12, 102):
         lock_and_unlock(cores, 1, h)
+        cores.run(0)  # a ring of one sends when its timer fires
     assert cores.messages(1) == claimed[0] + 1  # for a larger block of fencing tokens
 
 

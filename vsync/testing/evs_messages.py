@@ -35,6 +35,7 @@ class _Walk:
     next_ring: RingId | None = None  #: the ring that it went to
     next_index: int = 0  #: in the regular part: index of the next position in the ring's order
     authors: dict[Member, tuple[int, int]] = field(default_factory=dict)  #: by author: how many, the last position
+    first_number: dict[Member, int] = field(default_factory=dict)  #: by author
     last_number: dict[Member, int] = field(default_factory=dict)  #: by author
 
 
@@ -45,6 +46,7 @@ class _Ring:
     positions: list[int] = field(default_factory=list)  #: ascending
     at: dict[int, _Key] = field(default_factory=dict)
     walks: dict[Member, _Walk] = field(default_factory=dict)
+    first_number: dict[Member, int] = field(default_factory=dict)  #: by author: the lowest that anyone delivered
     left: bool = False  #: a process has gone on to another ring
     authors: dict[Member, list[int]] = field(default_factory=dict)  #: by author: ordinary positions, ascending
     #: SAFE messages: the processes that must deliver them, too
@@ -56,6 +58,8 @@ class _Process:
     ring: RingId | None = None
     walk: _Walk | None = None
     last_number: dict[Member, int] = field(default_factory=dict)  #: per sender
+    #: per sender: the last number that it delivered in a ring that it left without that sender
+    delivered_apart: dict[Member, int] = field(default_factory=dict)
     own_unseen: dict[int, None] = field(default_factory=dict)  #: own numbers not yet delivered here, in order
 
 
@@ -128,6 +132,7 @@ class MessageRules:
                 self._check_latecomer(event, key, process.ring, ring)
         if walk.together is None:
             self._check_gapless(event, walk, ring, index)
+        self._check_first_of_author(event, walk, ring)
         walk.last_number[event.author] = event.number
         if not is_forwarded:
             count, _ = walk.authors.get(event.author, (0, -1))
@@ -150,7 +155,8 @@ class MessageRules:
 
     def _check_sender_order(self, event: Delivered, process: _Process, walk: _Walk) -> None:
         """E2 and E17: at most once, and in the order in which the sender sent; E14 for the sender itself."""
-        may_be_repeated = (event.author, event.number) in self._forwarded and event.author != event.who
+        is_unknown_to_author = event.number <= process.delivered_apart.get(event.author, 0)
+        may_be_repeated = is_unknown_to_author and (event.author, event.number) in self._forwarded
         last = (walk if may_be_repeated else process).last_number.get(event.author, 0)
         if event.number == last:
             raise _wrong("EVS-E2", event, " twice")
@@ -165,6 +171,13 @@ class MessageRules:
             if first != event.number:
                 raise _wrong("EVS-E14", event, f", but never its own earlier message {first}")
             del process.own_unseen[event.number]
+
+    def _check_first_of_author(self, event: Delivered, walk: _Walk, ring: _Ring) -> None:
+        """E15: in a ring, all processes begin with the same message of a sender."""
+        if event.author not in walk.first_number:
+            walk.first_number[event.author] = event.number
+            if ring.first_number.setdefault(event.author, event.number) != event.number:
+                raise _wrong("EVS-E15", event, f", while others began with {ring.first_number[event.author]}")
 
     def _check_place(self, event: Delivered, key: _Key, ring_id: RingId) -> None:
         """E4 and E19: a message has one place in one ring, and a place holds one message."""
@@ -262,6 +275,7 @@ class MessageRules:
             return
         if walk is not None and process.ring is not None and walk.together is not None:
             walk.next_ring = view.id
+            process.delivered_apart |= {who: n for who, n in walk.last_number.items() if who not in walk.together}
             self._rings[process.ring].left = True
             self._check_same_set(process.ring, walk, view.id)
             self._check_companions(process.ring, walk)

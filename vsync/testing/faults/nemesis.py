@@ -340,6 +340,6 @@ class Traffic:
             size = int(options.packet_bytes * rng.choice(PIECES)) if big else rng.randrange(0, 64)
             size = min(size, MAX_MESSAGE - 100)
             chat = self._chats.randint(5, 60) if self._chats.random() < options.chat else 0
-            forward = self._forwards.random() < options.forwarded
-            node.send(size=size, safe=safe and not forward, chat=chat, forward=forward)
+            forward = self._forwards.random() < options.forwarded and not safe
+            node.send(size=size, safe=safe, chat=chat, forward=forward)
         self.add(node)

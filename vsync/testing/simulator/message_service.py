@@ -58,10 +58,11 @@ class MessageService(Service):
         self.number += 1
         me = self.host.me
         payload = _HEADER.pack(TAG, me.node, me.incarnation, self.number) + data
-        self.host.event(NOTE, event=Sent(me, self.number, zlib.crc32(payload), safe, forward))
+        sent = Sent(me, self.number, zlib.crc32(payload), safe)
+        self.host.event(NOTE, event=sent)
         try:
             if forward:
-                self.host.forward(payload, wants_receipts=self.number % 3 == 0)
+                sent.forwarded = self.host.forward(payload, wants_receipts=self.number % 3 == 0)
                 self._unconfirmed.add(self.number)
             else:
                 self.host.submit(payload, safe=safe)

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
 
-from vsync.ring.ordering.lost_token import patience
+from vsync.ring.ordering.forwarding import patience
 from vsync.testing.bounds import check_installed, delivery, idle, idle_after_loss, idle_safe, views
 from vsync.testing.faults.key_stores import KeyStores
 from vsync.testing.faults.manual_membership import Words
@@ -29,7 +29,7 @@ from vsync.testing.simulator.options import Options
 from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.trace import Trace
 from vsync.testing.violation import Violation
-from vsync.wire.frames import FORWARD
+from vsync.wire.frames import DATA, FORWARD
 
 __all__ = ["Measured", "Result", "run", "seldom_collected"]
 
@@ -235,16 +235,17 @@ def _say_into_silence(cluster: SimCluster, measured: Measured) -> None:
 
 
 def _forward_into_silence(cluster: SimCluster, measured: Measured) -> None:
-    """EVS-E25 while the token rests: a node forwards a message, but the FORWARD frame is lost."""
+    """EVS-E25 while the token rests: a node forwards a message, but its FORWARD frame or a DATA frame is lost."""
     nodes, timing, rng = cluster.nodes.values(), cluster.options.timing, Random(f"rest/{cluster.options.seed}")
     cluster.advance((1.5 * timing.hold + timing.token_retransmit) / SECOND)
     author, data, began = rng.choice(list(nodes)), b"forwarded into silence", cluster.scheduler.now
-    within = idle_after_loss(cluster.options, patience(author.core.engine))
-    cluster.network.drop = lambda src, dst, frame: frame[TYPE_AT] == FORWARD
+    within = idle_after_loss(cluster.options, max(patience(node.core.engine) for node in nodes))
+    to_lose = [rng.choice([FORWARD, DATA])]
+    cluster.network.drop = lambda src, dst, frame: frame[TYPE_AT] in to_lose and bool(to_lose.pop())
     author.send(data, forward=True)
     cluster.run_until(partial(_all_end_with, nodes, data), within / SECOND, "a forwarded message", "EVS-E25")
     cluster.network.drop = None
-    measured["E25 µs to deliver if a FORWARD frame is lost"] = (cluster.scheduler.now - began, within)
+    measured["E25 µs to deliver a forwarded message after a loss"] = (cluster.scheduler.now - began, within)
 
 
 def _all_end_with(nodes: Collection[SimNode], data: bytes) -> bool:

@@ -8,13 +8,22 @@ import pytest
 from tests.mutation import fails_with, reverted
 from vsync.core.core import Core
 from vsync.ring.engine import Engine
-from vsync.ring.ordering import forwarding, receipts, token_visit
+from vsync.ring.ordering import forwarding, receipts, short_way, token_visit
 from vsync.testing import SimCluster, quiet
 from vsync.testing.mutants import RESTING
 from vsync.testing.simulator.host import SimNode
 from vsync.testing.simulator.network import Network
 from vsync.testing.simulator.run import run
-from vsync.wire.frames import FORWARDED, FrameType, Packet, encode_data, encode_forward, pack_forwarded
+from vsync.wire.frames import (
+    FORWARDED,
+    FrameType,
+    Packet,
+    Receipt,
+    encode_data,
+    encode_forward,
+    encode_receipt,
+    pack_forwarded,
+)
 
 HOLD_S = 0.18
 PROMPTLY_S = HOLD_S / 3
@@ -73,7 +82,6 @@ def test_a_forwarded_message_needs_no_token_hop(nodes):
     ring = Ring(nodes)
     ring.forward(ring.author, b"x")
     ring.await_everywhere(b"x")
-    ring.cluster.advance(PROMPTLY_S)
     assert (ring.sent["FORWARD"], ring.sent["DATA"], ring.sent["TOKEN"]) == (1, nodes - 1, 0)
     assert {node.delivered[-1][0] for node in ring.cluster} == {ring.author}
 
@@ -95,7 +103,7 @@ def test_a_ring_with_a_node_of_the_last_release_forwards_nothing():
     assert ring.sent["TOKEN"] > 0
 
 
-@fails_with(reverted(Engine._forwarding_is_late, "token_visit.wake(self, now)", "pass"))
+@fails_with(reverted(Engine._forwarding_is_late, "self._rotate(now)", "pass"))
 @pytest.mark.parametrize("lost", ["FORWARD", "DATA for the author", "DATA for the third", "RECEIPT"])
 def test_a_lost_frame_makes_the_token_rotate(lost):
     ring = Ring()
@@ -107,12 +115,53 @@ def test_a_lost_frame_makes_the_token_rotate(lost):
         "RECEIPT": ("RECEIPT", third, author),
     }
     ring.lose_first(*frames[lost])
+    ring.cluster[author].recorder.number = 2  # the next message wants receipts
     ring.forward(author, b"x")
     window = ring.engine(author).ring
     before = window.aru
     ring.cluster.run_until(lambda: max(window.stable, window.received_by_all) > before, PROMPTLY_S)
     ring.await_everywhere(b"x")
     ring.await_rest()
+
+
+@fails_with(reverted(forwarding.plan_rest, "end if is_watched", "end if True"))
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_a_lost_packet_that_nobody_waits_for_is_noticed_soon(nodes):
+    ring = Ring(nodes)
+    ring.lose_first("DATA", ring.holder(), ring.third)
+    ring.cluster[ring.author].recorder.number = 1  # the next message needs no receipts
+    ring.forward(ring.author, b"x")
+    ring.await_everywhere(b"x")
+
+
+def test_a_packet_with_receipts_causes_no_early_rotation():
+    ring = Ring()
+    ring.cluster[ring.author].recorder.number = 2
+    ring.forward(ring.author, b"x")
+    ring.cluster.advance(PROMPTLY_S)
+    assert ring.sent["TOKEN"] == 0
+
+
+@fails_with(reverted(Engine._rotate, "self.ring.quiet_visits = 0", "pass"))
+def test_a_request_for_the_token_counts_while_it_is_on_its_way_to_rest():
+    ring = Ring(2)
+    node = ring.cluster[ring.holder()]
+    ring.cluster.run_until(lambda: ring.holder() is None, 1)
+    node._do(node.core.engine.request_token)
+    ring.sent.clear()
+    ring.cluster.advance(PROMPTLY_S)
+    assert ring.sent["TOKEN"] > 2
+
+
+def test_an_impossible_receipt_does_not_keep_the_token_rotating():
+    ring = Ring()
+    sender = ring.engine(ring.third)
+    frame = encode_receipt(sender.headers[FrameType.RECEIPT], Receipt(sender.ring.id, 10**9, 0))
+    ring.cluster[ring.author].receive(ring.third, frame)
+    ring.cluster.advance(HOLD_S)
+    ring.sent.clear()
+    ring.cluster.advance(HOLD_S)
+    assert ring.sent["TOKEN"] <= 3
 
 
 def test_messages_behind_a_lost_frame_keep_their_order():
@@ -176,6 +225,7 @@ def test_only_rotations_move_the_lease_basis_and_they_go_on_under_load():
 
 def test_a_service_that_hurries_gets_its_rotations():
     ring = Ring()
+    ring.cluster[ring.author].recorder.number = 2
     ring.forward(ring.author, b"x")
     ring.await_everywhere(b"x")
     node = ring.cluster[ring.third]
@@ -257,11 +307,12 @@ def test_random_seeds_hit_the_holder_of_the_resting_token(monkeypatch):
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_flush_does_what_fire_would_do(seed, monkeypatch):
-    """``Core.flush`` is the short way. The same seed must give the same frames and deliveries without it."""
+def test_the_short_ways_do_what_the_general_ones_do(seed, monkeypatch):
+    """The same seed must give the same frames, deliveries and times without ``Core.flush`` and ``short_way``."""
     options = replace(RESTING, seed=seed, chaos=500_000)
     short = run(options)
     monkeypatch.setattr(Core, "flush", lambda core, now: (core.engine.fire(now), core._drain(now)))
+    monkeypatch.setattr(short_way, "ENABLED", False)
     general = run(options)
     assert short.violation is None
     assert short.trace.hash == general.trace.hash
