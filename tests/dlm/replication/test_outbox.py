@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import pytest
 
 from dlm.replication.outbox import Outbox
@@ -97,7 +99,7 @@ def test_an_own_request_comes_back_as_it_was_made() -> None:
     outbox.add(Kind.LOCK, (key, 1, 1000, 5, 0, None, 7, "program", 0, 0), (key,))
     outbox.add(Kind.LOCK, (key, 1, 1001, 5, 0, None, 7, "program", 0, 0), (key,))
     payloads: list[bytes] = []
-    outbox.flush(payloads.append)
+    outbox.flush(SimpleNamespace(forward=lambda payload, wants_receipts: payloads.append(payload)))
     first = outbox.as_sent(bytes(payloads[0]))
     assert first == decode(payloads[0])
     assert first is not None
@@ -111,5 +113,5 @@ def test_an_own_request_comes_back_as_it_was_made() -> None:
 def test_other_own_messages_are_read() -> None:
     outbox = filled(1)
     payloads: list[bytes] = []
-    outbox.flush(payloads.append)
+    outbox.flush(SimpleNamespace(forward=lambda payload, wants_receipts: payloads.append(payload)))
     assert outbox.as_sent(payloads[0]) is None

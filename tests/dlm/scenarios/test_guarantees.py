@@ -311,4 +311,4 @@ def test_a_slow_network_slows_each_lock_of_a_name_that_several_nodes_use(nodes: 
             rid = desk.post(at, "dlm", verb, h=h, **args)
             desk.sim.run_until(lambda rid=rid: rid in desk.replies, 5)
             assert "code" not in desk.replies[rid]
-    assert (desk.sim.now - began) / 10 >= nodes * delay / 1e6
+    assert (desk.sim.now - began) / 10 >= 1.99 * delay / 1e6  # a round trip

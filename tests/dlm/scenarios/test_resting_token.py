@@ -106,7 +106,7 @@ def test_receipts_that_come_during_a_long_event_are_replaced_by_a_rotation():
 
     def overtake(kind, source, target):
         if kind == "RECEIPT":
-            service.overtaken = 1
+            service.overtaken, service.replica.quiet_until = 1, 0
         elif kind == "HOLD_CANCEL":
             service.overtaken = 0
         return False

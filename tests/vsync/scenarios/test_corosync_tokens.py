@@ -389,4 +389,4 @@ def test_a_packet_that_comes_while_committed_is_not_kept() -> None:
 
 def test_flags_of_packets_are_distinct_bits() -> None:
     """A piece may be SAFE, and recovery tells packets from messages by a bit of its own."""
-    assert sum(PacketFlag) == 15
+    assert sum(PacketFlag) == 2 ** len(PacketFlag) - 1

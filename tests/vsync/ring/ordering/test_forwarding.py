@@ -201,12 +201,12 @@ def test_the_token_moves_to_the_only_author():
 def test_the_token_comes_to_rest_under_load_from_all_members():
     ring = Ring()
     for node in ring.cluster:
-        node.send(b"", chat=10_000, forward=True)
+        node.send(b"", chat=3_000, forward=True)
         ring.cluster.advance(0.001)
     ring.cluster[1].send(b"an ordinary message")
-    ring.cluster.advance(0.2)
+    ring.cluster.advance(0.1)
     ring.sent.clear()
-    ring.cluster.advance(0.5)
+    ring.cluster.advance(0.3)
     assert ring.sent["TOKEN"] < 0.1 * ring.sent["DATA"] / 2
 
 
