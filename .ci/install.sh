@@ -80,6 +80,7 @@ install_programs() {
     corosync libcpg4 redis-server etcd-server zookeeper          # peers
     systemd cron man-db logrotate zsh fish prometheus jq ctdb    # programs that work with ours
     fence-agents chromium chromium-driver haproxy postgresql
+    strace                                                       # counts the system calls of daemons
     build-essential debhelper pybuild-plugin-pyproject lintian   # tests/packages
     buildah dnsmasq-base curl git openssl procps python3-{hatchling,click,cryptography,msgpack,rich,structlog,zmq}
   )
