@@ -169,7 +169,9 @@ def test_a_token_does_not_overtake_large_packets(pair, monkeypatch):
     now = boot_us()
     with monkeypatch.context() as stopped:
         stopped.setattr(paths, "boot_us", lambda: now)
-        a.send((2,), packet := frame_of(size=60_000))
+        before, packet = a.counters["frames_direct"], frame_of(size=60_000)
+        a.send_together([((2,), frame_of("TOKEN")), ((2,), packet)])
+        assert a.counters["frames_direct"] == before
         assert not takes_direct_path(a, frame_of("TOKEN"))
         arrives(b, packet)
         assert not takes_direct_path(b, frame_of("TOKEN")), "the next member may still wait for the packet"
