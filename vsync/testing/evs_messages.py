@@ -275,7 +275,8 @@ class MessageRules:
             return
         if walk is not None and process.ring is not None and walk.together is not None:
             walk.next_ring = view.id
-            process.delivered_apart |= {who: n for who, n in walk.last_number.items() if who not in walk.together}
+            for author in walk.last_number.keys() - walk.together:
+                process.delivered_apart[author] = process.last_number[author]
             self._rings[process.ring].left = True
             self._check_same_set(process.ring, walk, view.id)
             self._check_companions(process.ring, walk)

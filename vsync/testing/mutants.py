@@ -293,7 +293,7 @@ MUTANTS = (
     Mutant("a lost FORWARD frame waits for the next rotation", "forwarding rule 6",
         (Engine._forwarding_is_late, FIRST, "return"), stress=replace(RESTING, timing=scaled(1.0))),
     Mutant("a lost last packet waits for the next rotation", "forwarding rule 7",
-        (forwarding.plan_rest, "end if is_watched", "end if True"), stress=replace(RESTING, timing=scaled(1.0))),
+        (forwarding.plan_rest, "if not is_watched", "if False"), stress=replace(RESTING, timing=scaled(1.0))),
     Mutant("messages are forwarded beside a node of the last release", "STEP",
         (recovery._leave_for, "all(FORWARDING_ASIDE", "any(FORWARDING_ASIDE"),
         stress=replace(RESTING, upgrade=500_000)),

@@ -78,7 +78,7 @@ def test_no_grant_is_confirmed_while_a_member_lacks_the_request(node):
     assert cores.is_granted(request)
 
 
-@fails_with(reverted(forwarding.plan_rest, "end if is_watched", "end if True"))
+@fails_with(reverted(forwarding.plan_rest, "if not is_watched", "if False"))
 def test_a_master_that_misses_a_request_gets_it_soon():
     cores = Resting()
     assert cores.is_granted(cores.lock(3))
@@ -88,7 +88,7 @@ def test_a_master_that_misses_a_request_gets_it_soon():
     assert cores.is_granted(cores.lock(2))
 
 
-@fails_with(reverted(forwarding.plan_rest, "end if is_watched", "end if True"))
+@fails_with(reverted(forwarding.plan_rest, "if not is_watched", "if False"))
 def test_a_waiter_that_misses_the_release_gets_it_soon():
     cores = Resting(2)
     assert cores.is_granted(cores.lock(1))

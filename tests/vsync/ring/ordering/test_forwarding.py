@@ -6,7 +6,6 @@ from dataclasses import replace
 import pytest
 
 from tests.mutation import fails_with, reverted
-from vsync.core.core import Core
 from vsync.ring.engine import Engine
 from vsync.ring.ordering import forwarding, receipts, short_way, token_visit
 from vsync.testing import SimCluster, quiet
@@ -124,7 +123,7 @@ def test_a_lost_frame_makes_the_token_rotate(lost):
     ring.await_rest()
 
 
-@fails_with(reverted(forwarding.plan_rest, "end if is_watched", "end if True"))
+@fails_with(reverted(forwarding.plan_rest, "if not is_watched", "if False"))
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_a_lost_packet_that_nobody_waits_for_is_noticed_soon(nodes):
     ring = Ring(nodes)
@@ -132,6 +131,54 @@ def test_a_lost_packet_that_nobody_waits_for_is_noticed_soon(nodes):
     ring.cluster[ring.author].recorder.number = 1  # the next message needs no receipts
     ring.forward(ring.author, b"x")
     ring.await_everywhere(b"x")
+
+
+def keep_sending(ring, node, until, within):
+    """Forward a message that needs no receipts every 8 ms, which is less than any member's patience."""
+    end = ring.cluster.now + within
+    while not until():
+        assert ring.cluster.now < end
+        ring.cluster[node].recorder.number += (1 - ring.cluster[node].recorder.number) % 3
+        ring.forward(node, b"other")
+        ring.cluster.advance(0.008)
+
+
+@fails_with(reverted(forwarding.watch, "if lacks_receipts else", "if False else"))
+def test_own_traffic_does_not_hide_a_lost_receipt():
+    ring = Ring()
+    ring.lose_first("RECEIPT", ring.third, ring.author)
+    ring.cluster[ring.author].recorder.number = 2
+    ring.forward(ring.author, b"x")
+    window = ring.engine(ring.author).ring
+    before = window.aru
+    keep_sending(ring, ring.author, lambda: window.stable > before, PROMPTLY_S)
+
+
+@fails_with(reverted(forwarding.plan_rest, "if may_have_broken_path", "if False"))
+def test_traffic_does_not_prolong_the_rest_while_a_path_from_the_holder_is_broken():
+    ring = Ring()
+    holder = ring.holder()
+    cut_off = ring.engine(holder).ring.predecessor.node
+    ring.lose = lambda kind, source, target: (source, target) == (holder, cut_off)
+    ring.forward(holder, b"first")
+    ring.await_everywhere(b"first")
+    ring.await_rest()
+    count = len(ring.cluster[cut_off].delivered)
+    keep_sending(ring, holder, lambda: len(ring.cluster[cut_off].delivered) > count, PROMPTLY_S)
+
+
+@fails_with(reverted(token_visit._accept, "wait = min(wait, 2 * lost_token.patience(e))", "pass"))
+def test_one_stall_does_not_make_members_patient_for_long():
+    ring = Ring()
+    holder, engine = ring.cluster[ring.holder()], ring.engine(ring.author)
+    before = forwarding.patience(engine)
+    holder.pause()
+    ring.forward(ring.author, b"x")
+    ring.cluster.advance(0.5)
+    holder.resume()
+    ring.await_everywhere(b"x")
+    ring.await_rest()
+    assert forwarding.patience(engine) < 2 * before
 
 
 def test_a_packet_with_receipts_causes_no_early_rotation():
@@ -308,10 +355,10 @@ def test_random_seeds_hit_the_holder_of_the_resting_token(monkeypatch):
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_the_short_ways_do_what_the_general_ones_do(seed, monkeypatch):
-    """The same seed must give the same frames, deliveries and times without ``Core.flush`` and ``short_way``."""
+    """The same seed must give the same frames, deliveries and times without ``flush`` and ``short_way``."""
     options = replace(RESTING, seed=seed, chaos=500_000)
     short = run(options)
-    monkeypatch.setattr(Core, "flush", lambda core, now: (core.engine.fire(now), core._drain(now)))
+    monkeypatch.setattr(Engine, "flush", Engine.fire)
     monkeypatch.setattr(short_way, "ENABLED", False)
     general = run(options)
     assert short.violation is None
