@@ -12,11 +12,10 @@ from dlm.recipes.lock_object import BlockingLock, LockObject, NamedLock
 from dlm.session import inspection
 from dlm.session.blocks import Entry
 from dlm.session.deadline import Deadline, Timeout, checked_timeout
-from dlm.session.flows import Claims, blocking, run
+from dlm.session.flows import Claims, blocking
 from dlm.session.handle_group import LockHandles, text_of
 from dlm.session.held import Held, HeldAll
 from dlm.session.lock_client import LockClient
-from dlm.session.requests import LockRequest, acquire_plain
 from dlm.session.session import Session
 from dlm.types.locks import Mode
 from dlm.types.names import name_text
@@ -37,16 +36,8 @@ class Lock(NamedLock[Held], BlockingLock[Held]):
     contenders = blocking(NamedLock._contenders)
 
     def _enter(self, claims: Claims) -> Held:
-        """Take the fast path without a flow, if the lock has no special options."""
-        if self._xid is None and self._on_lost is None and self._keep is None and self._no_quorum == "wait":
-            client: LockClient[Held] = self._client
-            timeout = None if self.timeout is None else checked_timeout(self.timeout)  # programs may assign it
-            held = acquire_plain(client, claims, self.name, self.mode, timeout, self._cache)
-            if isinstance(held, LockRequest):
-                return run(client._await_grant(claims, held, self._cache))
-            if held is not None:
-                return held
-        return super()._enter(claims)
+        timeout = None if self.timeout is None else checked_timeout(self.timeout)  # programs may assign it
+        return self._take_in_thread(claims, timeout)
 
     def _exit_entry(self, entry: Entry, error: BaseException | None) -> None:
         entry.value._exit(entry.value, error)

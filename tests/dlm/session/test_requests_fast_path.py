@@ -20,7 +20,7 @@ from vsync.errors import RequestFailed
 from vsync.service import SharedMemory
 from vsync.testing.local_cluster import LocalCluster
 
-CALLERS = ("dlm.session.lock_client", "dlm.client.client", "dlm.client.lock")
+CALLERS = ("dlm.session.lock_client", "dlm.client.client", "dlm.recipes.lock_object")
 FIELDS = ("name", "space", "mode", "fence", "generation", "value", "value_valid", "valid", "lost_reason", "user")
 
 
@@ -67,7 +67,7 @@ class Play:
                 case 1:
                     self.held.append(self.note(client.lock(name, mode, **options).acquire()))
                 case 2:
-                    with client.lock(name, mode, **options) as held:
+                    with client.lock(name, mode, reentrant=chance.random() < 0.3, **options) as held:
                         self.note(held)
                 case _ if self.held:
                     self.held.pop(chance.randrange(len(self.held))).release()
