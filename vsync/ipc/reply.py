@@ -31,7 +31,7 @@ class Reply(Signal):
     """A result or an error that comes once."""
 
     settled = False
-    is_overdue = False  #: ``SocketChannel.exchange`` has waited for its whole timeout
+    is_overdue = False  #: its caller has already waited for as long as a reply normally takes
     result: Any = None
     error: Exception | None = None
 

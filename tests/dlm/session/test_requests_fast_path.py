@@ -103,8 +103,8 @@ def in_new_thread(function):
 
 
 @fails_with(
-    reverted(requests.acquire_plain, " and held._doubt() is None", ""),
-    reverted(requests.acquire_plain, "held.generation <= root.generation and ", ""),
+    reverted(requests._accept_grant, " or held._doubt() is not None", ""),
+    reverted(requests._accept_grant, "held.generation > session.root.generation or ", ""),
     reverted(requests.acquire_plain, " or in_transaction()", ""),
 )
 def test_both_paths_send_and_return_the_same(monkeypatch):
@@ -149,7 +149,7 @@ def test_a_lock_with_a_timeout_takes_few_calls_and_does_not_wake_the_reader(url,
             finally:
                 sys.setprofile(None)
         assert channel._frames_handled - frames < 5
-    assert len(shortest := min(calls, key=len)) <= 56, shortest
+    assert len(shortest := min(calls, key=len)) <= 57, shortest
 
 
 PATCHED_LATE = """
