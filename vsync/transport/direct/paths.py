@@ -58,7 +58,7 @@ class Tcp(Protocol):
 class _Path:
     """The direct path to one peer. While ``proof`` is open, ``encryptor`` and ``socket`` are set."""
 
-    __slots__ = ("address", "encryptor", "last_token", "proof", "remote", "session", "socket", "use")
+    __slots__ = ("address", "encryptor", "has_knocked", "last_token", "proof", "remote", "session", "socket", "use")
 
     encryptor: Encryptor
     socket: socket.socket
@@ -72,6 +72,7 @@ class _Path:
             int, ...
         ] = ()  #: the links that were in use at the last probe; it proves nothing for others
         self.last_token = b""
+        self.has_knocked = False  #: the peer waits for an offer, which needs a TCP connection to it
 
 
 class DirectPaths:
@@ -208,7 +209,10 @@ class DirectPaths:
     def connected(self, node: int, link: int, target: Target) -> None:
         """TCP has connected to the peer at this address."""
         self._targets[node, link] = target
-        if (path := self._paths[node]).remote.links.use == (link,):
+        path = self._paths[node]
+        if path.has_knocked:
+            self._offer(node)
+        if path.remote.links.use == (link,):
             self._prove_again(path, boot_us())
 
     def disconnected(self, node: int, link: int) -> None:
@@ -269,8 +273,10 @@ class DirectPaths:
 
     def _offer(self, node: int) -> None:
         """Send a session to the configured address of a peer, never to the source of the datagram."""
-        links = self._paths[node].remote.links.use if node in self._paths else ()
-        is_connected = any((node, link) in self._targets for link in links)
+        if (path := self._paths.get(node)) is None:
+            return
+        is_connected = any((node, link) in self._targets for link in path.remote.links.use)
+        path.has_knocked = not is_connected
         if is_connected and (offer := self._sessions.offer(node, boot_us())) is not None:
             self._tcp.send_control(node, messages.encode_offer(self._tag, offer))
 

@@ -114,8 +114,7 @@ def test_the_fast_path_delivers_and_counts_what_the_general_path_does(how):
             settle(a, b)
             if how == "zmq key":
                 wait_until_open(a, b)
-                a.send((2,), last := frame_of())
-                arrives(b, last)
+                until(lambda: b.counters["frames_received"] == a.counters["frames_sent"], a, b)
             if not is_fast and how == "zmq key":
                 a._direct.send = lambda to, frames: list(to)
             elif not is_fast:
@@ -187,6 +186,17 @@ def test_a_lossy_path_is_suspended(pair, caplog):
     until(lambda: a.send((2,), frame_of()) or "direct_path_lossy" in caplog.text, a, b)
     assert path_of(a) == "tcp"
     assert not takes_direct_path(a, frame_of())
+
+
+def test_a_knock_that_comes_before_the_connection_back_is_answered_later(ports, monkeypatch):
+    monkeypatch.setattr(DirectPaths, "fire", lambda self, now: None)  # no second knock
+    with closing(b := opened(2, ports)):
+        with socket.socket(type=socket.SOCK_DGRAM) as early:
+            early.sendto(messages.encode_knock(TAG, 1), ("127.0.0.1", ports[1]))
+        until(lambda: b._direct._paths[1].has_knocked, b)
+        with closing(a := opened(1, ports)):
+            Tap(a).drops = lambda datagram: datagram == messages.encode_knock(TAG, 1)
+            until(lambda: path_of(a) == "direct", a, b)
 
 
 def test_a_path_that_drops_large_datagrams_never_opens(ports):
