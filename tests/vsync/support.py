@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from types import SimpleNamespace
 from typing import Any
 
 from vsync.core.core import CoreOutput, Push, Reply
@@ -48,6 +49,11 @@ class FakeCore:
         self.deadline: int | None = None
         self.on_request: Callable[[int, int, str, str, Mapping[str, Any]], None] = self.echo
         self.out: list[CoreOutput] = []
+        self.engine = SimpleNamespace(flush_due=False)
+
+    @property
+    def outputs(self) -> list[CoreOutput]:
+        return self.out
 
     def start(self, now: int) -> None:
         self.out.append(LogEvent("fake_started", {"event": "x"}))
