@@ -35,7 +35,7 @@ def general_ways(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dlm.replication.outbox.Outbox.as_sent", lambda *_: None)
     monkeypatch.setattr("dlm.table.table._FAST_PATHS", {})
     monkeypatch.setattr("dlm.table.grants.resource.PLAIN_FLAGS", ())
-    monkeypatch.setattr("dlm.node.locks.private_names.PrivateNames.unlock_thin", lambda *_: False)
+    monkeypatch.setattr("dlm.table.names.thin.unlock", lambda *_: False)
 
 
 def often_plain(bus: Bus, rng: random.Random, node: Node) -> None:
