@@ -292,6 +292,7 @@ MUTANTS = (
     _mutant("a node has its own range of fences", "K14, B2",
         (Table.make_private, "= FenceReserve()",
             "= vars(self).setdefault('ranges', {}).setdefault(key, FenceReserve())"),
+        (Table._fast_lock, FIRST, "return False"),  # so that new names get their tokens there, too
         stress=PAUSES, plugins=ending),
     _mutant("a block of fences is taken from nobody's counter", "K14",
         (Table._more_fences, FIRST, "return count"), (FenceReserve.take_more, FIRST, "return count"),

@@ -80,10 +80,12 @@ class Callers:
     def __init__(self, seed: int) -> None:
         self.bus, self.rng = Bus(), random.Random(seed)
         self.thin_names = self.quiet_inputs = 0
+        self.offers: list[tuple[int, int]] = []
         answer = "stable" if seed % 3 else "delivery"
         self.bus.call(1, "space_set", space="default", answer=answer)
         for node in self.bus.alive():
             node.service.private.unused.give_back_after = 300 * MS
+            node.host.offer_receipt = lambda to, me=node.id: self.offers.append((me, to))
             self.bus.call(node.id, "space_create", space="other", answer=answer)
             self.bus.run()
 
@@ -140,7 +142,7 @@ class Callers:
                 table.invariants()
         for node in self.bus.alive():
             yield list(node.answers.items()), node.pushes, node.table.history.shared, node.table.history.own
-            yield node.ring.log, node.service.private.fast
+            yield self.offers, node.ring.log, node.service.private.fast
 
 
 @pytest.mark.parametrize("seed", range(6))
