@@ -60,7 +60,7 @@ def test_those_used_last_stay_open(monkeypatch: pytest.MonkeyPatch) -> None:
     bus.call(1, "convert", h=first, mode=PR)
     bus.run()
     held(bus, b"c")
-    assert [name_of(bus, key).packed is None for key in (A, B, C)] == [True, False, True]
+    assert [isinstance(name_of(bus, key).packed, bytes) for key in (A, B, C)] == [False, True, False]
 
 
 def test_nothing_is_lost_between_folding_and_opening(bus: Bus) -> None:
