@@ -49,9 +49,18 @@ RING = RingId(1, 1)
 DATA_BODY = len(frames.encode_data(bytes(HEADER_SIZE), RING, frames.Packet(1, 1, 0, b"")))
 
 
+def _messages(packet):
+    is_forwarded = packet.flags & PacketFlag.FORWARDED
+    return frames.unpack_forwarded(packet.body)[2] if is_forwarded else frames.decode_messages(packet.body)
+
+
+def _forward(frame):
+    return frames.unpack_forwarded(frames.decode_forward(frame, frames.claimed_sender(frame))[2])
+
+
 def _data(frame):
     packet = frames.decode_data(frame)[1]
-    found = frames.decode_messages(packet.body)
+    found = _messages(packet)
     return [frames.decode_packet(each) for each in found] if packet.flags & PacketFlag.ENCAPSULATED else found
 
 
@@ -66,13 +75,15 @@ DECODERS = {
     FrameType.PATHS: membership_frames.decode_paths,
     FrameType.CALL: call_frame.decode_call,
     FrameType.RECEIPT: frames.decode_receipt,
+    FrameType.FORWARD: _forward,
 }
 
 
 def ordered_messages() -> list[bytes]:
     """Return the messages of the story, and some that it has no occasion for."""
     packets = [frames.decode_data(frame)[1] for frame in story().frames if frame[3] == FrameType.DATA]
-    found = [m for p in packets if p.flags in (0, PacketFlag.SAFE) for m in frames.decode_messages(p.body)]
+    partial = PacketFlag.ENCAPSULATED | PacketFlag.MORE | PacketFlag.LAST
+    found = [message for packet in packets if not packet.flags & partial for message in _messages(packet)]
     rare = {
         Kind.CLEARED: (3, SECOND, "*", 1, "root", 5), Kind.FENCE_TRIED: (3, SECOND, 1, 1, "no", False),
         Kind.PIN: (b"\0a", True, 0, 1, 1),
@@ -104,6 +115,8 @@ class Frames(Target):
             self.seeds.append(call_frame.encode_call(engine.headers[FrameType.CALL], call, 0))
         receipt = frames.Receipt(engine.ring.id, 1, 2)
         self.seeds.append(frames.encode_receipt(engine.headers[FrameType.RECEIPT], receipt))
+        body = frames.pack_forwarded(engine.me.node, 3, [b"\x01a", b"\x01b"])
+        self.seeds.append(frames.encode_forward(engine.headers[FrameType.FORWARD], engine.ring.id, 48, body))
 
     def take(self, data):
         frames.claimed_sender(data)
