@@ -11,7 +11,6 @@ from __future__ import annotations
 from typing import cast
 
 from dlm.node.service import DlmService
-from dlm.replication.lease import Lease
 from vsync.ring.states import FORWARD_TIMER, OPERATIONAL
 from vsync.testing import SimCluster
 from vsync.testing.simulator.host import SimNode
@@ -71,10 +70,6 @@ def _rotations_us(hosts: list[SimNode]) -> int:
     return ROTATIONS * max((host.core.engine.timing.hold for host in hosts), default=0)
 
 
-def _lease(host: SimNode) -> Lease:
-    return cast(DlmService, host.core.by_name["dlm"]).replica.lease
-
-
 def _service_deadline(host: SimNode) -> int:
     """Return the true time of the next deadline, apart from the ring's timers and the renewal of the lease."""
     far = 2 * LONGEST_SKIP_US
@@ -86,8 +81,8 @@ def _service_deadline(host: SimNode) -> int:
 
 def _postpone_ring(host: SimNode, interval: int) -> None:
     """Move all times that each rotation of the token would have renewed."""
-    engine, lease = host.core.engine, _lease(host)
-    ring, roll = engine.ring, engine.roll
+    engine, replica = host.core.engine, cast(DlmService, host.core.by_name["dlm"]).replica
+    ring, roll, lease = engine.ring, engine.roll, replica.lease
     for timer in engine.timers:
         engine.timers[timer] += interval
     ring.last_accepted += interval
@@ -99,3 +94,4 @@ def _postpone_ring(host: SimNode, interval: int) -> None:
         engine.lease_basis += interval
     if lease.running:
         lease.deadline += interval
+    replica.quiet_until = 0  # it may be the time at which a single node renews its lease
