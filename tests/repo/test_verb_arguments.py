@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from dlm.modes import EX, NL
-from dlm.node.requests import lock_requests, verbs
+from dlm.node.requests import plain_requests, verbs
 from dlm.node.requests.known_arguments import DLM
 from tests.live.cores import Cores
 from vsync.management import commands
@@ -87,7 +87,7 @@ def test_a_handler_reads_only_what_its_verb_declares(service):
 
 
 def test_what_handlers_read_in_other_ways_is_declared():
-    assert lock_requests._PLAIN.keys() <= DLM["lock"].names
+    assert plain_requests._DEFAULTS.keys() <= DLM["lock"].names
     assert {verb: NODE[verb].names for verb in status.MANAGEMENT_VERBS} == {
         verb: set(shape) for verb, shape in commands._ARGUMENTS.items()
     }
