@@ -19,10 +19,9 @@ from dlm.testing.programs.habits import Habits
 from dlm.testing.programs.program import Program
 from dlm.testing.programs.wire import END
 from tests.dlm.stage import IDLE, Stage
-from vsync.testing.frame_faults import TYPE_AT
+from vsync.testing.frame_faults import MESSAGE_FRAMES, TYPE_AT
 from vsync.testing.simulator.host import SESSION
 from vsync.testing.simulator.options import scaled
-from vsync.wire.frames import FrameType
 
 __all__ = ["FOREVER", "KEEP_S", "LEASE_S", "Actor", "Call", "KeepStage"]
 
@@ -134,7 +133,7 @@ class KeepStage(Stage):
 
     def mute(self, node: int) -> None:
         """The messages of a node are lost while its tokens arrive. So it delivers them to itself alone."""
-        self.cluster.network.drop = lambda src, dst, frame: src == node and frame[TYPE_AT] == FrameType.DATA
+        self.cluster.network.drop = lambda src, dst, frame: src == node and frame[TYPE_AT] in MESSAGE_FRAMES
 
     def crash(self, *nodes: int) -> None:
         self.cluster.network.drop = None
@@ -155,13 +154,14 @@ class KeepStage(Stage):
     def delay_messages(self, node: int) -> Callable[[], None]:
         """Keep back what the lock manager of a node sends, as a long queue does. Return what lets it go."""
         host, late = self.locks.lockers[node].host, []
-        host.submit = lambda *args, **more: late.append((args, more))
+        host.submit = lambda *args, **more: late.append(("submit", args, more))
+        host.forward = lambda *args, **more: late.append(("forward", args, more))
 
         def let_go() -> None:
-            del host.submit
+            del host.submit, host.forward
             assert late, "the node has sent nothing"
-            for args, more in late:
-                host.submit(*args, **more)
+            for method, args, more in late:
+                getattr(host, method)(*args, **more)
 
         return let_go
 

@@ -18,12 +18,12 @@ from dataclasses import dataclass
 from random import Random
 
 from vsync.testing.violation import Violation
-from vsync.wire.frames import COMPLETE, DATA, FORWARDED, author_of, decode_data
+from vsync.wire.frames import COMPLETE, DATA, FORWARD, FORWARDED, author_of, decode_data
 from vsync.wire.membership_frames import Join, decode_join
 
 __all__ = [
-    "ACTIONS", "CELLS", "NEVER_SENT", "POINTLESS", "SIDES", "STATES", "TYPES", "TYPE_AT", "Cell", "Rule",
-    "check_sent", "draw_rule",
+    "ACTIONS", "CELLS", "MESSAGE_FRAMES", "NEVER_SENT", "POINTLESS", "SIDES", "STATES", "TYPES", "TYPE_AT",
+    "Cell", "Rule", "check_sent", "draw_rule",
 ]  # fmt: skip
 
 Cell = tuple[str, str, str, str]  #: type, state, side, action
@@ -34,6 +34,7 @@ STATES = ("gather", "commit", "recovery", "operational")
 SIDES = ("sent", "received")
 ACTIONS = ("crash", "cut", "drop", "duplicate", "pause", "leave")
 TYPE_AT = 3  #: the byte of a frame that holds its type
+MESSAGE_FRAMES = (DATA, FORWARD)  #: the types of the frames that carry a node's messages
 
 _NO_RING = "only a ring's token lets packets and tokens out, and no ring is active (Engine.active_ring)"
 _NO_FORMING = "a commit token belongs to a ring in the making; here there is none (Engine.forming)"

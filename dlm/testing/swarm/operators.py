@@ -13,10 +13,9 @@ from dlm.modes import NL
 from dlm.testing.simulated_clients import split_name
 from dlm.testing.swarm.odd_requests import draw_request
 from vsync.service import Credentials
-from vsync.testing.frame_faults import TYPE_AT
+from vsync.testing.frame_faults import MESSAGE_FRAMES, TYPE_AT
 from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.violation import Violation
-from vsync.wire.frames import FrameType
 
 if TYPE_CHECKING:
     from dlm.testing.swarm.plugin import SwarmPlugin
@@ -24,7 +23,6 @@ if TYPE_CHECKING:
 __all__ = ["Operators"]
 
 FIRST_SESSION = 500_000
-_DATA = FrameType.DATA
 _USERS = (0, 1001, 1002)
 _LOOKS = (
     "ls", "ls_fresh", "find", "show", "show_fresh", "why", "why", "why", "waits", "waits", "history", "held_at",
@@ -160,7 +158,9 @@ class Operators:
             self._troubled_until = now + 3 * self._token
             victim = node if rng.random() < 0.8 else rng.choice(list(self._cluster.nodes.values()))
             self._cluster.disturbed()
-            self._cluster.network.drop = lambda src, dst, frame: src == victim.id and frame[TYPE_AT] == _DATA
+            self._cluster.network.drop = lambda src, dst, frame: (
+                src == victim.id and frame[TYPE_AT] in MESSAGE_FRAMES
+            )
             self._scheduler.after(rng.randint(self._token // 8, self._token // 2), self._fail, victim)
         self._ask(node, verb, args)
 

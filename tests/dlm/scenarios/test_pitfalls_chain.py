@@ -9,11 +9,9 @@ import pytest
 from dlm.modes import EX, NL
 from dlm.testing.simulated_clients import Handle, Operation
 from tests.dlm.stage import Stage
-from vsync.testing.frame_faults import TYPE_AT
+from vsync.testing.frame_faults import MESSAGE_FRAMES, TYPE_AT
 from vsync.testing.simulator.host import SimNode
 from vsync.wire.frames import FrameType
-
-DATA = FrameType.DATA
 
 
 def nodes_of(node: SimNode) -> tuple[int, ...]:
@@ -26,10 +24,10 @@ def until_apart(stage: Stage, *parts: tuple[int, ...]) -> None:
 
 
 def data_only_within(stage: Stage, *groups: set[int]) -> None:
-    """Packets go to nodes of the same group, tokens to all."""
+    """Messages go to nodes of the same group, tokens to all."""
 
     def drop(src: int, dst: int, frame: bytes) -> bool:
-        return frame[TYPE_AT] == DATA and not any({src, dst} <= group for group in groups)
+        return frame[TYPE_AT] in MESSAGE_FRAMES and not any({src, dst} <= group for group in groups)
 
     stage.cluster.network.drop = drop
 
@@ -181,10 +179,15 @@ def test_c5_all_that_knew_of_the_newer_state_restart() -> None:
 def stop_with_a_publication_in_its_queue(stage: Stage) -> tuple[Handle, Operation]:
     """1 owns a name, 2 asks for it, and 1 is stopped right after it has composed its publication."""
     _, held = stage.holding(1)
+    stage.cluster[2].send(b"so that the token rests at node 2, and node 1 cannot number its own publication")
+    stage.cluster.advance(0.05)
+    stage.cluster.network.drop = lambda src, dst, frame: src == 1 and frame[TYPE_AT] == FrameType.FORWARD
     operation = stage.locks.lock(stage.client(2), b"r")
-    outbox = stage.locks.lockers[1].replica.outbox
+    outbox, deadline = stage.locks.lockers[1].replica.outbox, stage.cluster.now + 1_000_000
     while not len(outbox):
+        assert stage.cluster.now < deadline
         stage.cluster.scheduler.step(10**9)
+    stage.cluster.network.drop = None
     assert stage.locks.lockers[1].table.names[b"\0r"].placement.name == "HANDOVER"
     stage.cluster[1].pause()
     return held, operation

@@ -10,8 +10,7 @@ from dlm.modes import EX, NL
 from dlm.table.names.directory import Placement
 from dlm.testing.simulated_clients import Operation
 from tests.dlm.stage import IDLE, Stage
-from vsync.testing.frame_faults import TYPE_AT
-from vsync.wire.frames import FrameType
+from vsync.testing.frame_faults import MESSAGE_FRAMES, TYPE_AT
 
 KEY = b"\0r"
 SOON = 20_000  #: µs until a name is yielded, or given back
@@ -157,7 +156,7 @@ def test_b3_two_claims_in_two_parts_of_a_ring(seed: int) -> None:
     clients = [stage.client(1), stage.client(2)]
 
     def drop(src: int, dst: int, frame: bytes) -> bool:
-        return src == 1 and frame[TYPE_AT] == FrameType.DATA
+        return src == 1 and frame[TYPE_AT] in MESSAGE_FRAMES
 
     stage.cluster.network.drop = drop
     first = stage.granted(stage.locks.lock(clients[0], b"r"))
