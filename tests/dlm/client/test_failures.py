@@ -72,6 +72,17 @@ class TestNextRecovery:
         channel.push("recover", **RECOVERY)
         assert thread.outcome().node == 3
 
+    def test_an_upgrade_during_the_wait_does_not_cost_the_recovery(self, locks, channel, in_thread, monkeypatch):
+        def refuse(module):
+            raise ImportError(f"another release of {module} has been installed")
+
+        monkeypatch.delitem(vars(dlm.records), "Recovery", raising=False)  # as in a program that has just started
+        thread = in_thread(locks.next_recovery)
+        channel.wait_sent("recover_watch")
+        monkeypatch.setattr("vsync.helpers.late_import.check_release", refuse)
+        channel.push("recover", **RECOVERY)
+        assert thread.outcome().node == 3
+
     def test_each_is_given_once(self, locks: dlm.Client, channel: Any) -> None:
         channel.push("recover", **RECOVERY)
         channel.push("recover", **{**RECOVERY, "node": 4})
