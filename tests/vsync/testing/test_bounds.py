@@ -180,5 +180,5 @@ class TestChaos:
 def test_a_hunt_tells_how_close_it_came() -> None:
     total = hunt(range(1, 5), 3, no_plugins)
     lines = bounds(total.measured)
-    assert [line.split()[0] for line in lines] == ["E25", "E25", "E25", "E26", "E27", "E27"]
+    assert [line.split()[0] for line in lines] == ["E25", "E25", "E25", "E25", "E26", "E27", "E27"]
     assert all(0 <= value <= bound and 1 <= seed <= 4 for value, bound, seed in total.measured.values())

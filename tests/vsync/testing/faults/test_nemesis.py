@@ -15,8 +15,8 @@ from vsync.testing import Options, SimCluster, Violation, run
 from vsync.testing.frame_faults import ACTIONS, CELLS, NEVER_SENT, POINTLESS, SIDES, STATES, TYPES, Cell, check_sent
 from vsync.testing.simulator.options import LinkOptions, scaled
 from vsync.testing.tools.seeds import coverage
-from vsync.types import Member
-from vsync.wire.frames import FrameType, encode_header
+from vsync.types import Member, RingId
+from vsync.wire.frames import FrameType, Packet, encode_data, encode_header
 from vsync.wire.membership_frames import Join, encode_join
 
 pytestmark = pytest.mark.long
@@ -85,6 +85,8 @@ def test_the_table_is_whole() -> None:
 def test_what_never_is_sent_is_noticed(kind: str, state: str) -> None:
     """The reasons are checked in every run: a core that sent such a frame would break rule STEP."""
     frame = encode_header(FrameType[kind], 0, Member(1, 1))
+    if kind == "DATA":  # the check also reads its packet
+        frame = encode_data(frame, RingId(1, 1), Packet(1, 1, 0, b""))
     with pytest.raises(Violation, match=f"STEP: node 1 sent {kind} in {state}, but "):
         check_sent(frame, state, 1)
     check_sent(frame, "recovery" if kind in ("DATA", "TOKEN", "COMMIT") else "operational", 1)
