@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.frameworks.pages import PATIENCE_S, ROOT, Page, lines, needs, restart
+from tests.frameworks.pages import PATIENCE_S, ROOT, Page, needs, restart
 from tests.waiting import until
 
 pytestmark = [pytest.mark.long, pytest.mark.live]
@@ -62,8 +62,9 @@ def test_one_container_is_active_across_its_end_and_a_restart(container, cluster
     until(lambda: fences(second), "the takeover")
     restart(cluster)
     until(lambda: len(fences(second)) > 1, "a new session")
-    printed = [line for line in lines(second.log) if " was lost: " not in line]  # another thread logs the loss
-    assert printed[1].startswith("standing by")
+    # Another thread logs the loss, and its line can land in the middle of the program's.
+    _, between, _ = re.split(r"active \d+\n", second.log.read_text())
+    assert "standing by" in between
     assert fences(first)[0] < fences(second)[0] < fences(second)[1]
 
     (process_one,) = Path(f"/proc/{second.pid}/task/{second.pid}/children").read_text().split()

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.waiting import until
 from vsync.bench import worker_processes as workers
 from vsync.bench.worker_processes import Handler, Workers, cpu_s
 from vsync.errors import VsyncError
@@ -82,7 +83,7 @@ def test_nothing_stays_open() -> None:
     before = open_files()
     with Workers([(counting, (0,)), (counting, (0,))]):
         assert open_files() > before
-    assert open_files() == before
+    until(lambda: open_files() <= before, "closed files")  # a thread of an earlier test may have one for a moment
 
 
 def test_what_fails_there_is_told_here() -> None:

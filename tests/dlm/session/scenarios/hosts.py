@@ -3,6 +3,7 @@
 import contextlib
 import os
 import threading
+from functools import partial
 
 import dlm
 import vsync
@@ -32,8 +33,13 @@ class Hosts:
         for name in self.names:
             self.start(name)
         for name in self.names:
+            until(partial(self.is_ready, name), f"{name} in a primary view")
+        for name in self.names:
             with dlm.Client(self.address(name), patience=LONG_S) as locks:
                 locks.acquire(f"ready/{name}", timeout=LONG_S).abandon()
+
+    def is_ready(self, name):
+        return True
 
     def wait_for_waiters(self, name, count=1):
         locks = self.client()
@@ -59,6 +65,14 @@ class Daemons(Hosts):
     def start(self, name="a"):
         if not self.cluster[name].running:
             self.cluster.restart(name)
+
+    def is_ready(self, name):
+        """The tests kill one node again and again, so its probation would soon outlast ``LONG_S``."""
+        for other in self.names.replace(name, ""):
+            with contextlib.suppress(vsync.VsyncError), vsync.connect(self.address(other)) as client:
+                client.end_probation(name)
+        view = (self.cluster.status(name) or {}).get("view")
+        return bool(view and view["primary"])
 
     def kill(self, name="a"):
         self.cluster.kill(name)
