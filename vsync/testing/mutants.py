@@ -282,7 +282,7 @@ MUTANTS = (
     Mutant("forwarded messages are lost at a view change", "forwarding rule 3",
         (recovery._leave_for, "old.forwarding is not None", "False"), stress=RESTING),
     Mutant("a copy of a forwarded message is delivered", "forwarding rule 4",
-        (delivery._open, "messages[delivered - first :]", "messages"), stress=RESTING),
+        (delivery._open, "messages[copies:]", "messages"), stress=RESTING),
     Mutant("a forwarded message behind a lost one is delivered", "forwarding rule 4",
         (delivery._open, "[] if is_behind_lost_message", "messages if is_behind_lost_message"), stress=RESTING),
     Mutant("the holder numbers any number of packets", "forwarding rule 5",

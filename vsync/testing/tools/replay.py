@@ -155,7 +155,7 @@ class _Runner:
         self.result.events.append(Viewed(self.result.me, view, time=self.now))
 
     def _deliver(self, packet: Deliver) -> None:
-        for index, message in enumerate(packet.messages):
+        for index, message in enumerate(packet.messages, packet.skipped):
             me, origin, place = self.result.me, packet.origin, position(packet.seq, index)
             event = Delivered(me, origin, origin, place, crc32(message), place, packet.installing, time=self.now)
             self.result.events.append(event)

@@ -7,7 +7,7 @@ import pytest
 
 from tests.mutation import fails_with, reverted
 from vsync.ring.engine import Engine
-from vsync.ring.ordering import forwarding, receipts, short_way, token_visit
+from vsync.ring.ordering import delivery, forwarding, receipts, short_way, token_visit
 from vsync.testing import SimCluster, quiet
 from vsync.testing.mutants import RESTING
 from vsync.testing.simulator.host import SimNode
@@ -363,3 +363,18 @@ def test_the_short_ways_do_what_the_general_ones_do(seed, monkeypatch):
     general = run(options)
     assert short.violation is None
     assert short.trace.hash == general.trace.hash
+
+
+@fails_with(reverted(delivery._open, "messages, copies", "messages, 0"))
+def test_a_message_keeps_its_position_when_the_copies_before_it_are_skipped():
+    """A member that lacks the holder's packet skips nothing, and must give the second message the same position."""
+    ring = Ring()
+    holder, author = ring.cluster[ring.holder()], ring.cluster[ring.author]
+    ring.lose = lambda kind, source, target: kind == "DATA" and source == holder.id
+    ring.forward(author.id, b"1")
+    ring.cluster.run_until(lambda: holder.delivered[-1:] == [(author.id, b"1")], PROMPTLY_S)
+    ring.lose = lambda kind, source, target: kind == "FORWARD" or (kind == "DATA" and source == holder.id)
+    ring.forward(author.id, b"2")
+    ring.cluster.run_until(lambda: holder.delivered[-1:] == [(author.id, b"2")], PROMPTLY_S)
+    holder.crash()
+    ring.await_everywhere(b"1", b"2", within=5)
