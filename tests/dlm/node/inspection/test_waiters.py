@@ -132,6 +132,16 @@ def test_of_a_closed_lockspace_only_the_number_is_told(bus):
     assert bus[3].service.status()["longest_wait"].keys() == {"space", "waited_us"}
 
 
+def test_the_status_gives_the_times_of_the_present_and_not_of_the_last_input(bus):
+    lock(bus, 1)
+    lock(bus, 2)
+    before = bus[3].service.status()
+    bus.now += 50 * MS
+    after = bus[3].service.status()
+    assert after["longest_wait"]["waited_us"] - before["longest_wait"]["waited_us"] == 50 * MS
+    assert before["lease_left_ms"] - after["lease_left_ms"] == 50
+
+
 def test_the_status_counts_grants_and_refusals(bus):
     lock(bus, 1, b"\xff")
     for more in ({"noqueue": True}, {"timeout_us": MS}, {}):
