@@ -213,12 +213,13 @@ class QuorumRules:
         """True if a view between the two was primary only because all nodes were there. A member that knew the
         newest node list has forgotten it there.
 
-        That view may have been stored and never installed. It was such a one if all disks of ``one`` were lost.
+        Further views that were never in force may follow it. It may also have been stored and never installed, and
+        was then such a view if all disks of ``one`` were lost.
         """
         if later.knows <= one:
             return False
         if (between := self._checked.get(later.knows)) is not None:
-            return between.anew
+            return between.anew or self._via_new_beginning(one, between)
         return all(self._emptied.get(each.node, 0) > each.incarnation for each in self._in_force[one].view.members)
 
     def _step(self, before: NodeList, after: NodeList, between: str) -> None:

@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
 from tests.mutation import fails_with, reverted
+from vsync.errors import Diverged
 from vsync.node_list import NodeList
+from vsync.replication import messages
 from vsync.ring.state_record import StateRecord
 from vsync.testing import SimCluster
 from vsync.testing.faults.nemesis import Traffic
 from vsync.testing.faults.node_changes import NodeChanges
 from vsync.testing.faults.setting_changes import SettingChanges
+from vsync.testing.groups.planned.ledger import Ledger
+from vsync.testing.groups.planned.program import Request
+from vsync.testing.groups.planned.state import Write
 from vsync.testing.mutants import FIRST
 from vsync.testing.quorum_rules import QuorumRules
 from vsync.testing.simulator.host import SESSION, SimNode
@@ -34,11 +40,14 @@ def entry(node, node_list, last_primary, incarnation=1):
     return Entry(Member(node, incarnation), NO_RING, 1, {}, node_list=node_list, **stored)
 
 
+def view_of(number, entries, primary=True):
+    members, by_node = tuple(each.member for each in entries), {each.member.node: each for each in entries}
+    return View(RingId(number, 1), members, members, (), QuorumResult(primary), False, "test", by_node)
+
+
 def install(rules, number, entries, primary=True):
     """Show a view to the checker. Return the numbers of all primary views so far."""
-    members, by_node = tuple(each.member for each in entries), {each.member.node: each for each in entries}
-    view = View(RingId(number, 1), members, members, (), QuorumResult(primary), False, "test", by_node)
-    rules.on_viewed(Viewed(members[0], view))
+    rules.on_viewed(Viewed(entries[0].member, view_of(number, entries, primary)))
     return [ring.seq for ring in rules.chain]
 
 
@@ -65,6 +74,44 @@ def test_an_older_node_list_counts_after_all_disks_with_the_newer_one_are_lost()
     assert play(lost_disks={1, 2}) == [20, 40]
     with pytest.raises(Violation, match="the node list goes from"):
         play(lost_disks={1})
+
+
+@fails_with(reverted(QuorumRules._via_new_beginning, " or self._via_new_beginning(one, between)", ""))
+def test_a_new_beginning_counts_behind_several_views_that_were_never_in_force():
+    """A node installs views 30 and 31 only to leave them in the same instant."""
+
+    def play(first_entries):
+        rules = QuorumRules(PEERS)
+        install(rules, 20, [entry(node, NEW, 10) for node in (1, 2)])
+        for number, entries in ((30, first_entries), (31, [entry(node, OLD, 30) for node in (1, 2)])):
+            rules.on_viewed(Viewed(entries[0].member, view_of(number, entries)))
+            rules.on_viewed(Viewed(entries[0].member, replace(view_of(number + 1, entries), transitional=True)))
+        return install(rules, 40, [entry(node, OLD, 31) for node in (1, 2, 3)])
+
+    empty_disks = [Entry(Member(node, 1), NO_RING, 1, {}, node_list=OLD) for node in (1, 2, 3)]
+    assert play(empty_disks) == [20, 40]
+    with pytest.raises(Violation, match="the node list goes from"):
+        play([entry(node, OLD, 20) for node in (1, 2, 3)])
+
+
+@fails_with(reverted(Ledger.diverged, "if self._sent.get(program, set())", "if set()"))
+def test_no_copy_is_complete_while_a_diverged_replica_may_have_left_a_write():
+    """The nodes cannot tell that write from a confirmed one, so they refuse the copy that has missed it."""
+    risky, left = Write(1, "risky"), Write(2)
+    healthy, diverged = (
+        Mock(generation="1.1:1", log=Mock(entries=[outcome], numbers=lambda: [1]), calls={}, ended=outcome < 0)
+        for outcome in (1, -1)
+    )
+    ledger = Ledger([healthy, diverged], planned=True)
+    for program in (healthy, diverged):
+        ledger.applied(risky, program.log.entries[0])
+    ledger.answered(healthy, Request(None, {}), None, None)
+    ledger.sent(diverged, messages.encode(messages.WRITES, (1, 1, 1), b"writer", 1, 0, (left.encode(),)))
+    ledger.diverged(diverged, Diverged("two outcomes"))
+    ledger.check_loss("the state is lost")
+    ledger.answered(healthy, Request(None, {}), None, None)
+    with pytest.raises(Violation, match="has all writes"):
+        ledger.check_loss("the state is lost")
 
 
 @fails_with(reverted(QuorumRules.found_on_disk, FIRST, "return"))

@@ -50,6 +50,10 @@ class Ledger:
         self._beside: dict[Program, set[Program]] = {}  # for an undisturbed close: who was there when it began
         self._interrupted: set[Program] = set()  # at any time
         self._heirs: set[Program] = set()  # they stayed at the last close, so they must get the state
+        self._sent: dict[Program, set[int]] = {}  # the numbers of its writes
+        # A diverged replica may leave a write that is ordered, but in no copy. The nodes cannot tell it from a
+        # confirmed one, so no copy is complete for them. That ends when a call that began later is confirmed.
+        self._calls_before_abandoned_write: set[Request] | None = None
 
     # -- copies
 
@@ -97,6 +101,8 @@ class Ledger:
         self.interrupted(program)
         if not self._disputed.intersection(program.log.numbers()):
             raise Violation("DICT-DIVERGED", f"{program} has no risky write with two outcomes, but: {error}")
+        if self._sent.get(program, set()) - set(map(abs, self._outcomes)) - self._refused:
+            self._calls_before_abandoned_write = {call for each in self._programs for call in each.calls}
 
     # -- calls
 
@@ -111,8 +117,12 @@ class Ledger:
 
     def sent(self, program: Program, message: bytes) -> None:
         """A member sends a message."""
-        if messages.is_batch(message) and (late := sorted(data for data in self._given_up if data in message)):
+        if not messages.is_batch(message) or (decoded := messages.decode(message)) is None:
+            return
+        writes = decoded[1][-1]
+        if late := sorted(self._given_up.intersection(writes)):
             raise Violation("DICT-ONCE", f"{program} sends {late} after the caller has given up")
+        self._sent.setdefault(program, set()).update(Write.decode(data).number for data in writes)
 
     def answered(self, program: Program, request: Request, result: Any, error: Exception | None) -> None:
         """A call has returned or raised."""
@@ -146,6 +156,8 @@ class Ledger:
             raise Violation("DICT-KEPT", f"the copy of {program} has lost writes, and it gets no StateLost")
         if name == self._newest:
             self._witnesses.discard(program)
+            if request not in (self._calls_before_abandoned_write or ()):
+                self._calls_before_abandoned_write = None
         place = _place_of(write, program, result, error) if write else len(entries)
         if place < (least := request.confirmed.get(name, 0)):
             text = f"{write or 'a read'} of {program} follows {place} writes, but {least} were confirmed before"
@@ -168,7 +180,7 @@ class Ledger:
     def _has_everything(self, program: Program) -> bool:
         is_open = not program.ended and (program.habits.reconnects or program.group is not None)
         name, entries = self._seen.get(program, ("", []))
-        if not is_open or not name or name != self._newest:
+        if not is_open or not name or name != self._newest or self._calls_before_abandoned_write is not None:
             return False
         generation = self._generations[name]
         may_be_overruled = self._disputed.intersection(map(abs, set(entries) - set(generation.confirmed)))
