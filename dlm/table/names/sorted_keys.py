@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Iterator
 from itertools import takewhile
 
@@ -13,17 +13,32 @@ RUN = 1024  #: keys in one list, at most
 
 
 class SortedKeys:
-    """A set of keys, kept in short sorted lists: *runs*."""
+    """A set of keys, kept in short sorted lists: *runs*.
 
-    __slots__ = ("_bounds", "_lent", "_runs")
+    Many names are removed soon after they were added, before anything reads the order. So a new key enters its
+    run only when half a run of newer keys is waiting, too, or when the order is read.
+    """
+
+    __slots__ = ("_bounds", "_lent", "_new", "_runs")
 
     def __init__(self) -> None:
         self._runs: list[list[bytes]] = [[]]
         self._bounds = [b""]  #: of each run: its keys are not lower, and those of earlier runs are
         self._lent = [False]  #: of each run: a walk may have it, so it is copied before a change
+        self._new: OrderedDict[bytes, None] = OrderedDict()  #: keys that are in no run yet, oldest first
 
     def add(self, key: bytes) -> None:
         """Add a key that is not there."""
+        self._new[key] = None
+        if len(self._new) > RUN // 2:
+            self._insert(self._new.popitem(last=False)[0])
+
+    def _sort_new(self) -> None:
+        for key in self._new:
+            self._insert(key)
+        self._new.clear()
+
+    def _insert(self, key: bytes) -> None:
         at = bisect_right(self._bounds, key) - 1
         run = self._copied(at) if self._lent[at] else self._runs[at]
         insort(run, key)
@@ -34,6 +49,9 @@ class SortedKeys:
 
     def remove(self, key: bytes) -> None:
         """Remove a key that is there."""
+        if key in self._new:
+            del self._new[key]
+            return
         at = bisect_right(self._bounds, key) - 1
         run = self._copied(at) if self._lent[at] else self._runs[at]
         del run[bisect_left(run, key)]
@@ -42,6 +60,7 @@ class SortedKeys:
 
     def page(self, prefix: bytes, after: bytes, count: int) -> list[bytes]:
         """Return the first ``count`` keys after ``after`` that begin with ``prefix``."""
+        self._sort_new()
         first = max(prefix, after + b"\0")
         found: list[bytes] = []
         for at in range(bisect_right(self._bounds, first) - 1, len(self._runs)):
@@ -53,6 +72,7 @@ class SortedKeys:
 
     def walk(self) -> Iterator[bytes]:
         """Return the keys that there are now, one by one, whatever is added or removed meanwhile."""
+        self._sort_new()
         self._lent = [True] * len(self._runs)
         runs = deque(self._runs)
         return (key for _ in range(len(runs)) for key in runs.popleft())
