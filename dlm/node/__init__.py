@@ -36,6 +36,7 @@ Each part imports only those above it:
 ``node``            owns all these parts, and gives them the effects of the table
 ``transitions``     takes the table into the next view: continuing, catching up, joining or freezing
 ``ordered_inputs``  views and messages that wait while the table is busy
+``goodbye``         ends all handles of a node that leaves, then tells the other members
 ``requests/``       a function for each verb
 ``service``         what the ring calls
 ==================  ===========================================================================================

@@ -24,6 +24,7 @@ from typing import Any
 from dlm import idle_page
 from dlm.modes import EX, MODES
 from dlm.node.failures.node_fencing import Fencing
+from dlm.node.goodbye import Goodbye
 from dlm.node.locks import deferred_replies
 from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.locks.private_names import PrivateNames
@@ -262,7 +263,7 @@ MUTANTS = (
     _mutant("a new life has the old generation", "D9",
         (Lease.new_generation, "self.generation += 1", "pass"), stress=AWAY, plugins=reading_late),
     _mutant("the goodbye comes before the handles end", "K11",
-        (DlmService.leaving, "self.fencing.leaving()", "self._goodbye_due = True; return"), stress=LEAVES),
+        (Goodbye.begin, "node.fencing.leaving()", "self.due = True; return"), stress=LEAVES),
     _mutant("a purge takes what is held, at its delivery", "K11, D7",
         (Table._on_purge, FIRST, """
     node, _ = body
