@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from collections import OrderedDict, deque
 from collections.abc import Iterator
+from heapq import merge
 from itertools import takewhile
 
 __all__ = ["SortedKeys"]
@@ -16,7 +17,7 @@ class SortedKeys:
     """A set of keys, kept in short sorted lists: *runs*.
 
     Many names are removed soon after they were added, before anything reads the order. So a new key enters its
-    run only when half a run of newer keys is waiting, too, or when the order is read.
+    run only when half a run of newer keys is waiting, too. Readers merge the waiting keys with the runs.
     """
 
     __slots__ = ("_bounds", "_lent", "_new", "_runs")
@@ -32,11 +33,6 @@ class SortedKeys:
         self._new[key] = None
         if len(self._new) > RUN // 2:
             self._insert(self._new.popitem(last=False)[0])
-
-    def _sort_new(self) -> None:
-        for key in self._new:
-            self._insert(key)
-        self._new.clear()
 
     def _insert(self, key: bytes) -> None:
         at = bisect_right(self._bounds, key) - 1
@@ -60,7 +56,6 @@ class SortedKeys:
 
     def page(self, prefix: bytes, after: bytes, count: int) -> list[bytes]:
         """Return the first ``count`` keys after ``after`` that begin with ``prefix``."""
-        self._sort_new()
         first = max(prefix, after + b"\0")
         found: list[bytes] = []
         for at in range(bisect_right(self._bounds, first) - 1, len(self._runs)):
@@ -68,14 +63,14 @@ class SortedKeys:
             found += self._runs[at][start : start + count - len(found)]
             if len(found) == count or (found and not found[-1].startswith(prefix)):
                 break
-        return list(takewhile(lambda key: key.startswith(prefix), found))
+        found += sorted([key for key in self._new if key >= first])[:count]
+        return list(takewhile(lambda key: key.startswith(prefix), sorted(found)[:count]))
 
     def walk(self) -> Iterator[bytes]:
         """Return the keys that there are now, one by one, whatever is added or removed meanwhile."""
-        self._sort_new()
         self._lent = [True] * len(self._runs)
         runs = deque(self._runs)
-        return (key for _ in range(len(runs)) for key in runs.popleft())
+        return merge(sorted(self._new), (key for _ in range(len(runs)) for key in runs.popleft()))
 
     def _copied(self, at: int) -> list[bytes]:
         self._runs[at], self._lent[at] = self._runs[at].copy(), False

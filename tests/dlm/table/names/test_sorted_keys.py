@@ -10,9 +10,9 @@ from tests.mutation import fails_with, reverted
 
 
 @fails_with(
-    reverted(SortedKeys.page, "self._sort_new()", "pass"), reverted(SortedKeys.walk, "self._sort_new()", "pass")
+    reverted(SortedKeys.page, "in self._new", "in ()"), reverted(SortedKeys.walk, "sorted(self._new)", "()")
 )
-def test_occasional_reads_show_all_keys_of_their_moment(monkeypatch):
+def test_reads_show_all_keys_of_their_moment(monkeypatch):
     monkeypatch.setattr(sorted_keys, "RUN", 8)
     rng, keys, model, walks = random.Random(1), SortedKeys(), set(), []
     for _ in range(5000):
@@ -23,6 +23,8 @@ def test_occasional_reads_show_all_keys_of_their_moment(monkeypatch):
             walks.append((keys.walk(), sorted(model)))
         if rng.random() < 0.03:
             assert keys.page(b"", b"", len(model) + 1) == sorted(model)
+        prefix, after = rng.choice([b"", b"1", b"4"]), b"%d" % rng.randrange(50)
+        assert keys.page(prefix, after, 3) == sorted(k for k in model if k.startswith(prefix) and k > after)[:3]
     assert len(walks) > 100
     assert all(list(walk) == then for walk, then in walks)
 
@@ -35,7 +37,7 @@ def inserted(monkeypatch):
     return found
 
 
-def test_short_lived_keys_are_never_sorted(inserted):
+def test_short_lived_keys_enter_no_run(inserted):
     keys = SortedKeys()
     for number in range(3 * RUN):
         keys.add(b"%d" % number)
@@ -44,9 +46,10 @@ def test_short_lived_keys_are_never_sorted(inserted):
     assert not inserted
 
 
-def test_an_addition_sorts_one_key_at_most_and_a_read_half_a_run(inserted):
+def test_an_addition_inserts_one_key_at_most_and_a_read_none(inserted):
     keys = SortedKeys()
     for count in range(1, 3 * RUN + 1):
         keys.add(b"%d" % count)
         assert len(inserted) == max(0, count - RUN // 2)
-    assert len(list(keys.walk())) == len(inserted) == 3 * RUN
+    assert len(list(keys.walk())) == len(keys.page(b"", b"", 4 * RUN)) == 3 * RUN
+    assert len(inserted) == 3 * RUN - RUN // 2
