@@ -7,37 +7,39 @@ reader continues until the socket is empty, and it keeps doing that for as long 
 
 from __future__ import annotations
 
-import socket
-from typing import Any
+from collections.abc import Callable
+from typing import Generic, TypeVar
 
 __all__ = ["DatagramReader"]
 
 SINGLE_READS = 16  #: turns with one read, between two turns that look for a backlog
-_BUFFER_BYTES = 1 << 16
+_T = TypeVar("_T")
 
 
-class DatagramReader:
-    """The reading side of one socket that never blocks."""
+class DatagramReader(Generic[_T]):
+    """The reading side of one socket that never blocks.
 
-    __slots__ = ("_receive", "_single_reads", "error")
+    ``receive`` is the socket's ``recv``, or its slower ``recvfrom``. A datagram is cut off after ``max_bytes``.
+    """
 
-    def __init__(self, sock: socket.socket) -> None:
-        self.error: OSError | None = (
-            None  #: the kernel's report about a datagram that was sent; the caller clears it
-        )
-        self._receive = sock.recvfrom
+    __slots__ = ("_max_bytes", "_receive", "_single_reads", "error")
+
+    def __init__(self, receive: Callable[[int], _T], max_bytes: int) -> None:
+        #: The kernel's report about a datagram that was sent. The caller clears it.
+        self.error: OSError | None = None
+        self._receive, self._max_bytes = receive, max_bytes
         self._single_reads = 0
 
-    def read(self, limit: int, until_empty: bool = False) -> list[tuple[bytes, Any]]:
-        """Return at most ``limit`` datagrams, each with its source."""
+    def read(self, limit: int, until_empty: bool = False) -> list[_T]:
+        """Return at most ``limit`` datagrams."""
         datagrams = []
         try:
-            datagrams.append(self._receive(_BUFFER_BYTES))
+            datagrams.append(self._receive(self._max_bytes))
             if self._single_reads and not until_empty:
                 self._single_reads -= 1
                 return datagrams
             while len(datagrams) < limit:
-                datagrams.append(self._receive(_BUFFER_BYTES))
+                datagrams.append(self._receive(self._max_bytes))
         except BlockingIOError:
             pass
         except OSError as e:

@@ -24,7 +24,7 @@ from vsync.helpers.logs import get_logger
 from vsync.transport.address import Target
 from vsync.transport.bundles import BUNDLE_MAGIC, decode_bundle, encode_bundle
 from vsync.transport.direct import messages
-from vsync.transport.direct.ports import Ports
+from vsync.transport.direct.ports import LEAST_MTU, Ports
 from vsync.transport.direct.proof import PathProof
 from vsync.transport.direct.sessions import SENDER_AT, SESSION_AT, Sessions
 from vsync.transport.redundant import BATCH, LINK_MAGIC
@@ -34,7 +34,6 @@ from vsync.wire.frames import TOKEN
 
 __all__ = ["DirectPaths"]
 
-_LEAST_MTU = 1280  # of IPv6; nearly every IPv4 path carries it, too
 _IP_HEADERS = 48
 _CHANNEL = b"\0"
 _YIELD_US = 2_000  # after a large frame, in addition to 1 µs for each of its bytes
@@ -82,7 +81,7 @@ class DirectPaths:
         self, tcp: Tcp, me: int, tag: int, is_encrypted: bool, mtu: int, ports_changed: Callable[[], None]
     ) -> None:
         self.ports = Ports(ports_changed)
-        self.room = min(mtu or _LEAST_MTU, _LEAST_MTU) - _IP_HEADERS - OVERHEAD  #: the largest frame or bundle
+        self.room = min(mtu or LEAST_MTU, LEAST_MTU) - _IP_HEADERS - OVERHEAD  #: the largest frame or bundle
         self._tcp, self._counters = tcp, tcp.counters
         self._me, self._tag = me, tag
         self._sessions = Sessions(me, is_encrypted)
@@ -146,7 +145,7 @@ class DirectPaths:
         for descriptor, reader in self.ports.readers.items():
             if descriptor not in ready or len(frames) >= BATCH:
                 continue
-            for datagram, _ in reader.read(BATCH - len(frames), until_empty):
+            for datagram in reader.read(BATCH - len(frames), until_empty):
                 decryptor = self._sessions.decryptors.get(datagram[SESSION_AT])
                 if decryptor is None:
                     self._offer(int.from_bytes(datagram[SENDER_AT]))

@@ -12,8 +12,9 @@ from vsync.transport.address import Target
 from vsync.transport.datagrams.reader import DatagramReader
 from vsync.transport.datagrams.sockets import open_socket
 
-__all__ = ["Ports"]
+__all__ = ["LEAST_MTU", "Ports"]
 
+LEAST_MTU = 1280  #: of IPv6; nearly every IPv4 path carries it, too. No datagram of a direct path is larger
 RETRY_US = 2_000_000  #: between two attempts to bind a port
 _MAPPED = "::ffff:"  # prefix of an IPv4 address in an IPv6 socket
 
@@ -27,7 +28,7 @@ class Ports:
     """
 
     def __init__(self, changed: Callable[[], None]) -> None:
-        self.readers: dict[int, DatagramReader] = {}  #: by descriptor
+        self.readers: dict[int, DatagramReader[bytes]] = {}  #: by descriptor
         self._changed = changed
         self._bound: dict[tuple[int, str], socket.socket] = {}  # by link and address
         self._unbound: dict[tuple[int, str], Target] = {}
@@ -85,7 +86,7 @@ class Ports:
             return f"cannot bind the UDP port ({e.strerror}); all frames use TCP"
         del self._unbound[key]
         self._bound[key] = sock
-        self.readers[sock.fileno()] = DatagramReader(sock)
+        self.readers[sock.fileno()] = DatagramReader(sock.recv, LEAST_MTU)
         self._changed()
         return ""
 
