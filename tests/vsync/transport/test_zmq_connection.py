@@ -140,7 +140,8 @@ for _ in range(40):
     peer.send((1,), b"VS-frame")
     turn(peer)
 peer.close()
-time.sleep(1.5 * zmq._LINK_MS / 1000)  # several intervals of the heartbeat
+# This is the stall itself, for several intervals of the heartbeat. A correct node has no event to wait for.
+time.sleep(1.5 * zmq._LINK_MS / 1000)
 until(lambda: b"VS-frame" in stalled.receive())
 stalled.close()
 """
