@@ -16,7 +16,6 @@ import gc
 import inspect
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import Future
 from contextlib import _GeneratorContextManagerBase, suppress
 from itertools import islice
 from types import AsyncGeneratorType, CodeType, CoroutineType, FunctionType, GeneratorType, MethodType, ModuleType
@@ -59,7 +58,7 @@ class Bodies:
         if not self._deferred or not _may_run_later(result):
             return None
         contents = _search(
-            result.get_coro() if issubclass(type(result), _of_asyncio("Task")) else result, _contents
+            result.get_coro() if issubclass(type(result), _if_imported("asyncio", "Task")) else result, _contents
         )
         codes = [_unfinished(each) for each in contents]
         if unstarted:  # a wrapper's own coroutine or generator, which is yet to call the function
@@ -84,7 +83,8 @@ def unstarted_body(result: Any) -> CodeType | None:
 
 def is_pending_future(result: Any) -> bool:
     """True for a task or a future, of asyncio or of a pool, that is not done."""
-    return issubclass(type(result), (Future, *_of_asyncio("Future"))) and not result.done()
+    futures = *_if_imported("concurrent.futures", "Future"), *_if_imported("asyncio", "Future")
+    return issubclass(type(result), futures) and not result.done()
 
 
 def discard(result: Any) -> None:
@@ -95,9 +95,9 @@ def discard(result: Any) -> None:
         result.cancel()
 
 
-def _of_asyncio(*names: str) -> tuple[type, ...]:
-    """Return these classes of asyncio, if the program has imported it. ``dlm run`` must not pay for the import."""
-    module = sys.modules.get("asyncio")
+def _if_imported(module_name: str, *names: str) -> tuple[type, ...]:
+    """Return these classes of a module, if the program has imported it. ``dlm run`` must not pay for the import."""
+    module = sys.modules.get(module_name)
     return tuple(getattr(module, name) for name in names if hasattr(module, name))
 
 
@@ -126,7 +126,7 @@ def _search(start: object, neighbours: Callable[[Any], Iterable[object]]) -> lis
 
 def _contents(value: object) -> list[object]:
     """The search stops at objects that lead to the rest of the program, such as other calls of the function."""
-    shared = FunctionType, type, ModuleType, *_of_asyncio("Future", "AbstractEventLoop")
+    shared = FunctionType, type, ModuleType, *_if_imported("asyncio", "Future", "AbstractEventLoop")
     return [] if issubclass(type(value), shared) else gc.get_referents(value)
 
 

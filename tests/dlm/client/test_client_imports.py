@@ -31,7 +31,7 @@ def imported_by(program, *arguments):
 
 
 def test_import_dlm_loads_no_costly_module():
-    assert not imported_by("import dlm") & COSTLY
+    assert not imported_by("import dlm") & (COSTLY | {"concurrent.futures", "random"})
 
 
 @pytest.mark.live
