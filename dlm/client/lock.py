@@ -36,7 +36,9 @@ class Lock(NamedLock[Held], BlockingLock[Held]):
     contenders = blocking(NamedLock._contenders)
 
     def _enter(self, claims: Claims) -> Held:
-        timeout = None if self.timeout is None else checked_timeout(self.timeout)  # programs may assign it
+        timeout = self.timeout
+        if timeout is not self._checked_timeout:
+            timeout = checked_timeout(timeout)
         return self._take_in_thread(claims, timeout)
 
     def _exit_entry(self, entry: Entry, error: BaseException | None) -> None:

@@ -29,7 +29,7 @@ __all__ = ["Block", "Entry", "enclosing_owners", "expect_entry", "pop_entry", "s
 T = TypeVar("T")
 
 #: Since Python 3.15, the exit stacks look methods up through these functions.
-_LOOKUP_HELPERS = frozenset({"_descriptor_get", "_lookup_special"})
+_LOOKUP_HELPERS = frozenset({"_descriptor_get", "_lookup_special"} if sys.version_info >= (3, 15) else ())
 
 
 class Entry(Claims):
@@ -119,7 +119,7 @@ class _Exit:
 
     def __get__(self, block: Block[Any] | None, owner: Any = None) -> Any:
         frame = sys._getframe(1)
-        if block is None or frame.f_code.co_name in _LOOKUP_HELPERS:
+        if block is None or (_LOOKUP_HELPERS and frame.f_code.co_name in _LOOKUP_HELPERS):
             return _exit_for_stack(expect_entry(frame)).__get__(block, owner)
         notes: list[_ExitNote] = []
         sentinel = partial(block._exit_noted, notes)

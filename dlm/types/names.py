@@ -14,7 +14,7 @@ NO_NAMES: Mapping[int, str] = MappingProxyType({})  #: of nodes, by their ids: a
 def name_bytes(name: str | bytes) -> bytes:
     """Return a name in bytes; text becomes UTF-8. Raises ``TypeError`` for anything else."""
     if isinstance(name, str):
-        return name.encode(errors="surrogateescape")  # as in arguments and file names that are not UTF-8
+        return name.encode("utf-8", "surrogateescape")  # as in arguments and file names that are not UTF-8
     if isinstance(name, bytes):
         return name
     raise TypeError(f"a lock name must be str or bytes, not {type(name).__name__}")
