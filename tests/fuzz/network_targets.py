@@ -253,7 +253,7 @@ class UdpFrames(Target):
         self.key = ClusterKey(bytes(32))
         self.udp = _Udp(config(1), TransportConfig("udp", self.key), 1)
         self.udp._routes = Mock(answered=lambda *args: None)
-        self.endpoint = udp._Endpoint(SimpleNamespace(recvfrom=self._receive), 0, 0, "peer", 2)
+        self.endpoint = udp.Endpoint(SimpleNamespace(recvfrom=self._receive), 0, 0, "peer", 2)
         links = LinkFrames(self.folder)
         links.links._put_link_frame(2, 0, redundant._PONG, self.udp._challenge)
         self.answer = links.links.sent
