@@ -129,10 +129,10 @@ import resource, time
 from tests.vsync.transport.connections import connected, turn, until
 from tests.vsync.transport.networks import network
 from tests.vsync.transport.ports import free_ports
-from vsync.transport import zmq
+from vsync.transport import zmq_sockets
 
 resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-zmq._RECEIVE_QUEUE = 10
+zmq_sockets._RECEIVE_QUEUE = 10
 ports = free_ports(2)
 stalled, peer = (network("zmq key", node, ports) for node in (1, 2))
 until(lambda: connected(stalled) and connected(peer), stalled, peer)
@@ -141,7 +141,7 @@ for _ in range(40):
     turn(peer)
 peer.close()
 # This is the stall itself, for several intervals of the heartbeat. A correct node has no event to wait for.
-time.sleep(1.5 * zmq._LINK_MS / 1000)
+time.sleep(1.5 * zmq_sockets._LINK_MS / 1000)
 until(lambda: b"VS-frame" in stalled.receive())
 stalled.close()
 """
