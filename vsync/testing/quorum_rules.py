@@ -199,7 +199,7 @@ class QuorumRules:
             earlier, later = self._in_force[one], self._in_force[other]
             names = f"primary {one} {earlier.view.nodes}", f"primary {other} {later.view.nodes}"
             by_operator = _vouched(later.view) or _overridden(later.view)
-            if not set(earlier.view.nodes) & set(later.view.nodes) and not by_operator:
+            if not self._is_linked(earlier.view, later) and not by_operator:
                 raise Violation("QUO-Q1", f"{names[1]} shares nobody with {names[0]}")
             if later.knows < one and not later.anew:
                 text = f"nobody in {names[1]} knows of {names[0]}: the newest they know is {later.knows}"
@@ -208,6 +208,17 @@ class QuorumRules:
                 self._step(self._node_list(earlier.view), self._node_list(later.view), f"{one} and {other}")
         for tell in self.on_primary:
             tell(primary.view)
+
+    def _is_linked(self, earlier: View, later: _Primary) -> bool:
+        """True if the views share a node, or are the ends of a series of primary views in which neighbours do.
+
+        The views in between were never in force. Yet a node had to leave ``earlier`` to form the first of them, and
+        ``last_man_standing`` counts the votes for each view by the one before it.
+        """
+        if _share_a_node(earlier, later.view):
+            return True
+        between = self._checked.get(later.knows) if later.knows > earlier.id else None
+        return between is not None and _share_a_node(between.view, later.view) and self._is_linked(earlier, between)
 
     def _via_new_beginning(self, one: RingId, later: _Primary) -> bool:
         """True if a view between the two was primary only because all nodes were there. A member that knew the
@@ -242,6 +253,10 @@ class QuorumRules:
                 rest = voting - set(some)
                 if _enough(old, set(some), quorum) and _enough(new, rest, quorum):
                     raise Violation("CHAIN-C8", f"between {between}: {some} of {old} and {rest} of {new}")
+
+
+def _share_a_node(one: View, other: View) -> bool:
+    return not set(one.nodes).isdisjoint(other.nodes)
 
 
 def _check_word(view: View, node_list: NodeList, counted: bool) -> None:
