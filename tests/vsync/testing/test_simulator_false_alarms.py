@@ -22,7 +22,7 @@ from vsync.testing.groups.planned.state import Write
 from vsync.testing.mutants import FIRST
 from vsync.testing.quorum_rules import QuorumRules
 from vsync.testing.simulator.host import SESSION, SimNode
-from vsync.testing.simulator.options import SECOND, scaled
+from vsync.testing.simulator.options import SECOND, quiet, scaled
 from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.trace import Started, Viewed
 from vsync.testing.violation import Violation
@@ -92,6 +92,43 @@ def test_a_new_beginning_counts_behind_several_views_that_were_never_in_force():
     assert play(empty_disks) == [20, 40]
     with pytest.raises(Violation, match="the node list goes from"):
         play([entry(node, OLD, 20) for node in (1, 2, 3)])
+
+
+@fails_with(reverted(QuorumRules._is_linked, "return between is not None", "return False"))
+def test_views_that_were_never_in_force_link_two_primary_views():
+    """Node 2 wakes from a pause, installs two interrupted views, and goes on as the last man standing."""
+
+    def play(*steps):
+        rules = QuorumRules(PEERS, QuorumConfig("last_man_standing", auto_tie_breaker=True))
+        for number, nodes, last_primary, voters, is_in_force in steps:
+            voter_sets = ((RingId(last_primary, 1), tuple((node, 1) for node in voters)),)
+            entries = [replace(entry(node, OLD, last_primary), voter_sets=voter_sets) for node in nodes]
+            rules.on_viewed(Viewed(entries[0].member, view_of(number, entries)))
+            if is_in_force:
+                assert rules.chain[-1].seq == number
+            else:
+                rules.on_viewed(Viewed(entries[0].member, replace(view_of(number + 1, entries), transitional=True)))
+
+    first, last = (20, (1, 3), 10, (1, 2, 3), True), (40, (2,), 31, (2, 3), True)
+    play(first, (30, (1, 2, 3), 20, (1, 3), False), (31, (2, 3), 30, (1, 2, 3), False), last)
+    with pytest.raises(Violation, match="shares nobody"):
+        play(first, (31, (2,), 10, (2, 3), False), last)
+    with pytest.raises(Violation, match="shares nobody"):
+        play(first, (31, (1, 3), 20, (1, 3), False), last)
+
+
+@fails_with(reverted(Traffic._is_overloaded, FIRST, "return False"))
+def test_the_traffic_leaves_no_more_messages_than_flow_control_can_deliver_in_time():
+    """With three messages per visit, a healthy ring needed longer for its backlog than EVS-E26 allows."""
+    options = replace(quiet(1, 3, scaled(0.1)), messages_per_visit=3, send_interval=100)
+    with SimCluster(options=options) as cluster:
+        cluster.settle()
+        traffic = Traffic(cluster)
+        traffic.begin()
+        cluster.advance(0.2)
+        traffic.stop()
+        cluster.settle()
+        assert cluster[1].recorder.number > 100
 
 
 @fails_with(reverted(Ledger.diverged, "if self._sent.get(program, set())", "if set()"))

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from random import Random
 
 from vsync.ring.state_record import StateRecord
+from vsync.testing import bounds
 from vsync.testing.faults.lossy_hosts import LossyHosts
 from vsync.testing.faults.sick_hosts import SickHosts
 from vsync.testing.faults.silences import Silences
@@ -341,5 +342,11 @@ class Traffic:
             size = min(size, MAX_MESSAGE - 100)
             chat = self._chats.randint(5, 60) if self._chats.random() < options.chat else 0
             forward = self._forwards.random() < options.forwarded and not safe
-            node.send(size=size, safe=safe, chat=chat, forward=forward)
+            if not self._is_overloaded(node):
+                node.send(size=size, safe=safe, chat=chat, forward=forward)
         self.add(node)
+
+    def _is_overloaded(self, node: SimNode) -> bool:
+        """True if the node has as many messages waiting as a healthy ring can deliver in time (EVS-E26)."""
+        process = self.cluster.checkers.messages.processes.get(node.me) if node.up else None
+        return process is not None and len(process.own_unseen) >= bounds.backlog(self.cluster.options)
