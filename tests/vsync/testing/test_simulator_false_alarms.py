@@ -22,8 +22,9 @@ from vsync.testing.groups.planned.state import Write
 from vsync.testing.mutants import FIRST
 from vsync.testing.quorum_rules import QuorumRules
 from vsync.testing.simulator.host import SESSION, SimNode
-from vsync.testing.simulator.options import SECOND, quiet, scaled
+from vsync.testing.simulator.options import SECOND, LinkOptions, Options, quiet, scaled
 from vsync.testing.simulator.plugin import Plugin
+from vsync.testing.simulator.run import _converge, _may_give_up_ring, _say_last
 from vsync.testing.trace import Started, Viewed
 from vsync.testing.violation import Violation
 from vsync.types import NO_RING, Entry, Member, Peer, QuorumConfig, QuorumResult, RingId, View
@@ -225,3 +226,63 @@ def test_the_operator_makes_the_files_equal_while_no_settings_are_agreed():
         operator.settle(cluster)
         cluster.settle()
         assert cluster[1].view.primary
+
+
+def cut_off_again(earlier_cuts, policy):
+    """Return a cluster whose node 3 has just been cut off, after some cuts that were too short to exclude it."""
+    cluster = SimCluster(
+        options=Options(
+            nodes=4, links=LinkOptions(2_500, 10_000), quorum=QuorumConfig(policy, unsafe=policy == "none")
+        )
+    )
+    for node in cluster:
+        node.start()
+    cluster.settle()
+    cluster.advance(1)
+    for seconds in earlier_cuts:
+        cluster.partition({1, 2, 4}, {3})
+        cluster.advance(seconds)
+        cluster.heal()
+        cluster.advance(0.5)
+    cluster.partition({1, 2, 4}, {3})
+    return cluster
+
+
+def heal_just_before_the_view_change(earlier_cuts=(), policy="majority"):
+    """A first run finds out when the view change begins. The second one is healed 15 ms before that."""
+    first, cluster = cut_off_again(earlier_cuts, policy), cut_off_again(earlier_cuts, policy)
+    first.run_until(lambda: any(node.state != "operational" for node in first), 2)
+    cluster.advance((first.scheduler.now - cluster.scheduler.now) / SECOND - 0.015)
+    cluster.heal()
+    assert not cluster.unsettled()
+    return cluster
+
+
+def check_that_the_last_messages_follow_the_view_change(cluster):
+    stalled = cluster[1].view.id
+    _converge(cluster, {})
+    assert cluster[1].view.id > stalled
+    _say_last(cluster, {})
+
+
+@fails_with(reverted(_converge, "any(map(_may_give_up_ring, nodes))", "False"))
+def test_a_ring_whose_token_timeout_is_about_to_expire_is_not_calm():
+    check_that_the_last_messages_follow_the_view_change(heal_just_before_the_view_change())
+
+
+@fails_with(reverted(_may_give_up_ring, " or may_time_out", ""))
+def test_the_token_timeout_also_counts_in_a_ring_without_a_roll_call():
+    check_that_the_last_messages_follow_the_view_change(heal_just_before_the_view_change(policy="none"))
+
+
+@fails_with(reverted(_may_give_up_ring, "has_silent_member or ", ""))
+def test_a_ring_is_not_calm_while_the_stalls_of_a_member_are_about_to_add_up():
+    check_that_the_last_messages_follow_the_view_change(heal_just_before_the_view_change((0.4, 0.4, 0.4)))
+
+
+def test_a_stalled_ring_that_neither_moves_nor_is_given_up_is_noticed():
+    cluster = heal_just_before_the_view_change()
+    for node in cluster:
+        node.pause()
+    with pytest.raises(Violation, match="EVS-E25"):
+        _converge(cluster, {})

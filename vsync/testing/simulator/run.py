@@ -194,6 +194,9 @@ def _converge(cluster: SimCluster, measured: Measured) -> None:
     before = {node.me: len(node.recorder.views) for node in nodes}
     deadline = Deadline(cluster, cluster.patience)
     cluster.settle_by(deadline)
+    if any(map(_may_give_up_ring, nodes)):
+        _await_end_of_stall(cluster)
+        cluster.settle_by(deadline)
     measured["E26 µs until all is calm"] = (cluster.scheduler.now - healed, deadline.span)
     measured["E27 views in a token timeout"] = cluster.checkers.liveness.closest
     most = views(cluster.options)
@@ -203,6 +206,34 @@ def _converge(cluster: SimCluster, measured: Measured) -> None:
         measured["E27 views until calm"] = max(measured.get("E27 views until calm", (0, most)), (regular, most))
         if regular > most:
             raise Violation("EVS-E27", f"node {node.id} went through {regular} views after the last fault")
+
+
+def _may_give_up_ring(node: SimNode) -> bool:
+    """True if a stall that the last fault has caused can still end in a view change, although all links work.
+
+    The token timeout may expire before the token has been sent again and has reached this node. Or a member has
+    missed calls, and is failed before its next answer arrives, because its stalls add up.
+    """
+    engine = getattr(node.core, "engine", None)
+    if engine is None or engine.ring.alone:
+        return False
+    timing, waited = engine.timing, node.clock() - engine.ring.last_accepted
+    is_token_late = waited >= timing.token_retransmit or bool(engine.late_since)
+    has_silent_member = any(grade.silence for grade in engine.roll.grades.values())
+    may_time_out = waited >= timing.token - 2 * timing.token_retransmit
+    return is_token_late and (has_silent_member or may_time_out)
+
+
+def _await_end_of_stall(cluster: SimCluster) -> None:
+    """EVS-E25: within the time for a delivery, the token reaches all members, or one of them gives up the ring."""
+    rings = {node: node.core.engine.ring for node in cluster.nodes.values()}
+    accepted = {node: ring.last_accepted for node, ring in rings.items()}
+
+    def has_ended() -> bool:
+        is_given_up = any(node.state != "operational" or node.core.engine.ring is not rings[node] for node in rings)
+        return is_given_up or all(ring.last_accepted > accepted[node] for node, ring in rings.items())
+
+    cluster.run_until(has_ended, delivery(cluster.options) / SECOND, "the token of a stalled ring", "EVS-E25")
 
 
 def _say_last(cluster: SimCluster, measured: Measured) -> None:
