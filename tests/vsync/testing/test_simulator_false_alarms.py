@@ -132,24 +132,61 @@ def test_the_traffic_leaves_no_more_messages_than_flow_control_can_deliver_in_ti
         assert cluster[1].recorder.number > 100
 
 
-@fails_with(reverted(Ledger.diverged, "if self._sent.get(program, set())", "if set()"))
-def test_no_copy_is_complete_while_a_diverged_replica_may_have_left_a_write():
-    """The nodes cannot tell that write from a confirmed one, so they refuse the copy that has missed it."""
-    risky, left = Write(1, "risky"), Write(2)
+LAST_WRITE = Write(2)
+LAST_BATCH = messages.encode(messages.WRITES, (1, 1, 1), b"writer", 1, 0, (LAST_WRITE.encode(),))
+
+
+def ledger_after_a_divergence():
+    """Return a ledger and its healthy program. The other program has sent ``LAST_BATCH`` before it diverged."""
     healthy, diverged = (
         Mock(generation="1.1:1", log=Mock(entries=[outcome], numbers=lambda: [1]), calls={}, ended=outcome < 0)
         for outcome in (1, -1)
     )
     ledger = Ledger([healthy, diverged], planned=True)
     for program in (healthy, diverged):
-        ledger.applied(risky, program.log.entries[0])
+        ledger.applied(Write(1, "risky"), program.log.entries[0])
     ledger.answered(healthy, Request(None, {}), None, None)
-    ledger.sent(diverged, messages.encode(messages.WRITES, (1, 1, 1), b"writer", 1, 0, (left.encode(),)))
+    ledger.sent(diverged, LAST_BATCH)
     ledger.diverged(diverged, Diverged("two outcomes"))
-    ledger.check_loss("the state is lost")
-    ledger.answered(healthy, Request(None, {}), None, None)
-    with pytest.raises(Violation, match="has all writes"):
+    return ledger, healthy
+
+
+def is_loss_excused(ledger):
+    try:
         ledger.check_loss("the state is lost")
+    except Violation as violation:
+        return violation.rule != "DICT-PLANNED"
+    return True
+
+
+@fails_with(reverted(Ledger._has_everything, " or self._has_abandoned_write()", ""))
+def test_no_copy_is_complete_while_a_diverged_replica_may_have_left_a_write():
+    """The nodes cannot tell that write from a confirmed one, so they refuse the copy that has missed it."""
+    ledger, healthy = ledger_after_a_divergence()
+    ledger.ordered(LAST_BATCH, RingId(1, 1))
+    assert is_loss_excused(ledger)
+    ledger.answered(healthy, Request(None, {}), None, None)
+    ledger.ordered(LAST_BATCH, RingId(1, 1))  # at a slower node
+    assert not is_loss_excused(ledger)
+
+
+@fails_with(
+    reverted(Ledger._has_abandoned_write, "self._unapplied.keys()", "self._writers.keys()"),
+    reverted(Ledger.ordered, "epoch[:2] != ring", "False"),
+    reverted(Ledger.applied, "self._unapplied.pop(write.number, None)", "pass"),
+)
+def test_only_an_ordered_write_that_no_replica_has_applied_excuses_a_loss():
+    ledger, healthy = ledger_after_a_divergence()
+    assert not is_loss_excused(ledger)
+    ledger.ordered(LAST_BATCH, RingId(2, 1))  # after the end of its epoch
+    assert not is_loss_excused(ledger)
+
+    ledger, healthy = ledger_after_a_divergence()
+    ledger.ordered(LAST_BATCH, RingId(1, 1))
+    healthy.log = Mock(entries=[1, 2], numbers=lambda: [1, 2])
+    ledger.applied(LAST_WRITE, 2)
+    ledger.look_at(healthy)
+    assert not is_loss_excused(ledger)
 
 
 @fails_with(reverted(QuorumRules.found_on_disk, FIRST, "return"))

@@ -19,6 +19,7 @@ from vsync.replication import messages
 from vsync.testing.groups.histories import generation_order
 from vsync.testing.groups.planned.state import Rejected, Write
 from vsync.testing.violation import Violation
+from vsync.types import RingId
 
 if TYPE_CHECKING:
     from vsync.testing.groups.planned.program import Program, Request
@@ -50,16 +51,19 @@ class Ledger:
         self._beside: dict[Program, set[Program]] = {}  # for an undisturbed close: who was there when it began
         self._interrupted: set[Program] = set()  # at any time
         self._heirs: set[Program] = set()  # they stayed at the last close, so they must get the state
-        self._sent: dict[Program, set[int]] = {}  # the numbers of its writes
-        # A diverged replica may leave a write that is ordered, but in no copy. The nodes cannot tell it from a
-        # confirmed one, so no copy is complete for them. That ends when a call that began later is confirmed.
-        self._calls_before_abandoned_write: set[Request] | None = None
+        self._writers: dict[int, Program] = {}  # by the number of a write that was sent
+        self._diverged: set[Program] = set()
+        self._ordered: set[bytes] = set()  # the batches that a node has delivered in the ring of their epoch
+        # The writes of those batches that no replica has applied, each with the calls that had begun before it was
+        # ordered. A write is forgotten when a later call is confirmed, because that call's replica has passed it.
+        self._unapplied: dict[int, set[Request]] = {}
 
     # -- copies
 
     def applied(self, write: Write, entry: int) -> None:
         """``apply`` has made this entry. The member would swallow a ``Violation`` here."""
         self._outcomes.add(entry)
+        self._unapplied.pop(write.number, None)
         if write.kind == "risky" and -entry in self._outcomes:
             self._disputed.add(write.number)
 
@@ -101,8 +105,7 @@ class Ledger:
         self.interrupted(program)
         if not self._disputed.intersection(program.log.numbers()):
             raise Violation("DICT-DIVERGED", f"{program} has no risky write with two outcomes, but: {error}")
-        if self._sent.get(program, set()) - set(map(abs, self._outcomes)) - self._refused:
-            self._calls_before_abandoned_write = {call for each in self._programs for call in each.calls}
+        self._diverged.add(program)
 
     # -- calls
 
@@ -122,7 +125,22 @@ class Ledger:
         writes = decoded[1][-1]
         if late := sorted(self._given_up.intersection(writes)):
             raise Violation("DICT-ONCE", f"{program} sends {late} after the caller has given up")
-        self._sent.setdefault(program, set()).update(Write.decode(data).number for data in writes)
+        self._writers |= {Write.decode(data).number: program for data in writes}
+
+    def ordered(self, message: bytes, ring: RingId) -> None:
+        """A node delivers the message of a member in this ring, perhaps to no replica."""
+        if message in self._ordered or not messages.is_batch(message):
+            return
+        if (decoded := messages.decode(message)) is None:
+            return
+        epoch, *_, writes = decoded[1]
+        if epoch[:2] != ring:
+            return  # the batch does not count, and its writer sends it again
+        self._ordered.add(message)
+        earlier_calls = {call for each in self._programs for call in each.calls}
+        for number in (Write.decode(data).number for data in writes):
+            if not self._outcomes & {number, -number}:
+                self._unapplied[number] = earlier_calls
 
     def answered(self, program: Program, request: Request, result: Any, error: Exception | None) -> None:
         """A call has returned or raised."""
@@ -156,8 +174,7 @@ class Ledger:
             raise Violation("DICT-KEPT", f"the copy of {program} has lost writes, and it gets no StateLost")
         if name == self._newest:
             self._witnesses.discard(program)
-            if request not in (self._calls_before_abandoned_write or ()):
-                self._calls_before_abandoned_write = None
+            self._unapplied = {number: calls for number, calls in self._unapplied.items() if request in calls}
         place = _place_of(write, program, result, error) if write else len(entries)
         if place < (least := request.confirmed.get(name, 0)):
             text = f"{write or 'a read'} of {program} follows {place} writes, but {least} were confirmed before"
@@ -180,11 +197,18 @@ class Ledger:
     def _has_everything(self, program: Program) -> bool:
         is_open = not program.ended and (program.habits.reconnects or program.group is not None)
         name, entries = self._seen.get(program, ("", []))
-        if not is_open or not name or name != self._newest or self._calls_before_abandoned_write is not None:
+        if not is_open or not name or name != self._newest or self._has_abandoned_write():
             return False
         generation = self._generations[name]
         may_be_overruled = self._disputed.intersection(map(abs, set(entries) - set(generation.confirmed)))
         return len(entries) == len(generation.applied) and not may_be_overruled
+
+    def _has_abandoned_write(self) -> bool:
+        """True if a diverged replica has left a write that is ordered, but in no copy.
+
+        The nodes cannot tell that write from a confirmed one, so no copy is complete for them.
+        """
+        return any(self._writers.get(number) in self._diverged for number in self._unapplied.keys() - self._refused)
 
     def closing(self, program: Program) -> None:
         """A program calls ``close``."""

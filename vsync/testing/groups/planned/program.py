@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from vsync.testing.groups.sessions import SimSession
     from vsync.testing.simulator.host import SimNode
 
-__all__ = ["SECOND", "Habits", "Program", "Request"]
+__all__ = ["GROUP", "SECOND", "Habits", "Program", "Request"]
 
 SECOND = 1_000_000
 GROUP = "log"

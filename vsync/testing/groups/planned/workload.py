@@ -6,17 +6,22 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack
 from random import Random
+from typing import Any
 from unittest.mock import patch
+
+import msgpack
 
 from vsync.client.events import Claim, Message, Process, View
 from vsync.replication import messages, outbox, transfer
+from vsync.services.groups.epochs import Epochs
 from vsync.testing.groups.planned.ledger import Ledger
-from vsync.testing.groups.planned.program import SECOND, Habits, Program
+from vsync.testing.groups.planned.program import GROUP, SECOND, Habits, Program
 from vsync.testing.groups.planned.state import Log, Write
 from vsync.testing.groups.sessions import SessionsPlugin, SimSession
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SimNode
 from vsync.testing.violation import Violation
+from vsync.types import RingId
 
 __all__ = ["PlannedPlugin"]
 
@@ -59,7 +64,19 @@ class PlannedPlugin(SessionsPlugin):
             (outbox, "UNDER_WAY", (1, 4)),
         ):
             self._patches.enter_context(patch.object(module, name, self._rng.choice(values)))
+        self._watch_ordered_batches()
         self._keep_calling()
+
+    def _watch_ordered_batches(self) -> None:
+        """No program sees a batch that is ordered while all replicas are away, so watch what the nodes get."""
+        record_batch = Epochs.sent
+
+        def sent(epochs: Epochs, group: str, batch: bytes, ring: RingId, *more: Any) -> None:
+            for message in msgpack.unpackb(batch) if group == GROUP else ():
+                self.ledger.ordered(message, ring)
+            record_batch(epochs, group, batch, ring, *more)
+
+        self._patches.enter_context(patch.object(Epochs, "sent", sent))
 
     def close(self) -> None:
         self._patches.close()
