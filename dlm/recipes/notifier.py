@@ -8,7 +8,6 @@ view reports its death, in the same order as the messages. So no change is misse
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
@@ -17,6 +16,7 @@ from dlm.session.deadline import Deadline
 from dlm.session.flows import Claims
 from dlm.session.session import Session
 from dlm.types.names import name_text
+from vsync.helpers.digests import sha256
 from vsync.ipc.reply import Reply
 
 __all__ = ["Notifier", "group_of"]
@@ -187,4 +187,4 @@ class _Groups:
 def group_of(space: str, kind: str, key: bytes) -> str:
     """Return the group of the recipe ``kind`` with the name ``key``. A long name is replaced by its digest."""
     text = f"dlm:{space}:{kind}:{name_text(key)}"
-    return text if len(text.encode()) <= MAX_GROUP else f"dlm:{hashlib.sha256(text.encode()).hexdigest()}"
+    return text if len(text.encode()) <= MAX_GROUP else f"dlm:{sha256(text.encode()).hexdigest()}"
