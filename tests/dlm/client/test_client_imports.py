@@ -27,7 +27,8 @@ def output_of(program, *arguments):
 
 def imported_by(program, *arguments):
     report = "loaded = set(sys.modules) - before\nimport json\nprint(json.dumps(sorted(loaded)))"
-    return set(json.loads(output_of(f"import sys\nbefore = set(sys.modules)\n{program}\n{report}", *arguments)))
+    start = "import logging, sys\nbefore = set(sys.modules)"  # in Python 3.15, logging itself imports pathlib
+    return set(json.loads(output_of(f"{start}\n{program}\n{report}", *arguments)))
 
 
 def test_import_dlm_loads_no_costly_module():
