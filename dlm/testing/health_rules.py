@@ -1,7 +1,8 @@
 """The rules for healthy nodes beside sick ones. ``vsync.testing.faults.health`` says which are healthy.
 
 HEALTHY    While a majority is healthy, the leases of its nodes neither run out nor end.
-OUTAGE     If all nodes are healthy, a short outage of the whole network evicts none of them.
+OUTAGE     If all nodes are healthy, a short outage of the whole network evicts none of them. If one node has a
+           quorum by itself, this holds only for that node.
 PROBATION  A node of a healthy majority is not put on probation. Planned restarts alone put no node on probation.
 
 A healthy node is *covered* from its first fresh lease on, which shows that it is a member of the primary ring.
@@ -105,6 +106,10 @@ class HealthRules(Plugin):
         if self._has_outage and not had_outage:
             self._outage_began = cluster.scheduler.now
             self._before_outage = dict(self._covers) if self._covers.keys() == cluster.nodes.keys() else {}
+            if alone := {
+                node: cover for node, cover in self._before_outage.items() if health.has_quorum_alone(node)
+            }:
+                self._before_outage = alone  # it cannot tell an outage from the failure of all other nodes
             self._counted[OUTAGES] += bool(self._before_outage)
         if self._before_outage and self._outage_began is not None:
             has_other_fault = max(health.last_fault or 0, health.outside_limits_at) >= self._outage_began

@@ -9,9 +9,10 @@ from dlm.testing.mutants import NO_ROLL_CALL
 from dlm.testing.swarm.plan import draw_plan
 from dlm.testing.swarm.run import run_plan
 from dlm.testing.workload import LockOptions, LockPlugin, lock_plugins
-from tests.mutation import fails_with
+from tests.mutation import fails_with, reverted
 from vsync.ring.roll_call import probation, roster
 from vsync.testing import SimCluster, draw, run
+from vsync.testing.faults.health import Health
 from vsync.testing.mutants import FIRST, Mutant
 from vsync.testing.simulator.options import LinkOptions, Options
 from vsync.testing.simulator.sick_ports import PortFault
@@ -127,10 +128,39 @@ def test_a_short_outage_evicts_no_node(resend_after):
     assert cluster.covered() == {1, 2, 3, 4, 5}
 
 
-def test_an_eviction_during_an_outage_is_noticed():
-    cluster = Watched(nodes=3)
+TIE_BREAKER = QuorumConfig(auto_tie_breaker=True)
+
+
+@fails_with(reverted(Health.has_quorum_alone, FIRST, "return False"), raises=Violation)
+@pytest.mark.parametrize(
+    "options", [{"nodes": 3, "votes": (3, 1, 1)}, {"nodes": 2, "quorum": TIE_BREAKER}], ids=["votes", "tie breaker"]
+)
+def test_a_node_with_a_quorum_by_itself_keeps_its_locks_in_an_outage_and_excludes_the_others(options):
+    cluster = Watched(**options)
     cluster.outage(True)
-    cluster.locks.lockers[2].replica.lease.generation += 1
+    for _ in range(15):
+        cluster.advance(0.1)
+        assert cluster.locks.lockers[1].lease(0)[1] > cluster[1].clock()
+    assert cluster[1].view.nodes == (1,)
+    cluster.outage(False)
+    cluster.advance(3)
+    assert cluster.covered() == cluster.nodes.keys()
+
+
+@pytest.mark.parametrize(
+    ("options", "node"),
+    [
+        ({}, 2),
+        ({"votes": (3, 1, 1)}, 1),
+        ({"votes": (2, 1, 1)}, 2),
+        ({"votes": (1, 1, 2), "quorum": TIE_BREAKER}, 2),
+    ],
+    ids=["equal votes", "a quorum by itself", "half of the votes", "half of the votes, but not the tie breaker"],
+)
+def test_an_eviction_during_an_outage_is_noticed(options, node):
+    cluster = Watched(nodes=3, **options)
+    cluster.outage(True)
+    cluster.locks.lockers[node].replica.lease.generation += 1
     with pytest.raises(Violation, match="OUTAGE"):
         cluster.advance(0.3)
 
