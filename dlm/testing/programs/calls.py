@@ -19,6 +19,7 @@ from dlm.session.flows import Flow
 from dlm.session.handle import WRITERS, LockHandle
 from dlm.testing.programs.beliefs import Belief
 from dlm.testing.programs.channels import RemoteChannel
+from dlm.testing.programs.names import has_recipes_value
 from dlm.testing.programs.process import SECOND, Interrupted
 from dlm.testing.programs.program import Program
 from dlm.testing.simulated_clients import join_name
@@ -323,7 +324,7 @@ class RandomCalls:
         belief = self.program.got(held)
         if held.fences > 1:
             self._world.fences.reserved(belief, held.fences)
-        if held.value_valid:
+        if held.value_valid and not has_recipes_value(belief.name):  # a rival may ask for the lock of a recipe
             self._world.values.reads(belief, held.value)
 
     async def _convert(self, held: AsyncHeld) -> None:

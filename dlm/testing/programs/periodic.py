@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from dlm.aio.held import AsyncHeld
 from dlm.testing.programs.calls import RandomCalls
+from dlm.testing.programs.names import JOB, SPARE_JOB
 from dlm.testing.programs.program import Program
 from dlm.testing.table_watch import Entered
 from vsync.testing.violation import Violation
 
-__all__ = ["JOB", "SPARE_JOB", "ConfirmedRuns", "Periodic"]
+__all__ = ["ConfirmedRuns", "Periodic"]
 
-JOB, SPARE_JOB = b"job", b"spare job"  #: the second one is also reset, so ONCE does not apply to it
 PAUSES_PER_PERIOD = 20
 
 

@@ -9,7 +9,7 @@ from dlm.modes import EX
 from dlm.table import protocol
 from dlm.table.messages import key_of, split_key
 from dlm.table.table import Table
-from dlm.testing.programs.periodic import JOB, SPARE_JOB
+from dlm.testing.programs.names import has_recipes_value
 from dlm.testing.random_clients import RandomClients
 from dlm.testing.rules import Believed
 from dlm.testing.simulated_clients import Client, join_name, split_name
@@ -83,7 +83,7 @@ class SwarmClients(RandomClients):
             mine = ((key, entry) for key, entry in table.names.items() if entry.owner == client.node.id)
             behind = sorted(key for key, entry in mine if entry.change_number != table.change_number)
             names += [join_name(*split_key(key)) for key in behind if split_key(key)[1].isalnum()]
-        names = [name for name in names if split_name(name)[0] in client.spaces and not _has_recipes_value(name)]
+        names = [name for name in names if split_name(name)[0] in client.spaces and not has_recipes_value(name)]
         if names and self._rng.random() < 0.7:
             self._swarm.lock(client, self._rng.choice(names), EX, self._rng.random() < 0.3, valblk=True)
         else:
@@ -143,12 +143,6 @@ class SwarmClients(RandomClients):
         if space in client.spaces and len(client.handles) < 8:
             for index in range(self._rng.randint(3, 8)):
                 self._swarm.lock(client, join_name(space, b"many%d" % index), self._rng.choice(self._options.modes))
-
-
-def _has_recipes_value(name: bytes) -> bool:
-    """True if a recipe keeps its own data in this value block. The rule VALUE expects a writer's fence there."""
-    own = split_name(name)[1]
-    return own in (JOB, SPARE_JOB) or own.endswith((b"/leader", b"/counter"))
 
 
 def _dropped(table: Table, handle: Believed) -> bool:

@@ -15,11 +15,15 @@ from dlm.modes import MODES
 from dlm.session.flows import Flow
 from dlm.testing.mutants import CALM, DEATHS
 from dlm.testing.programs.beliefs import Belief, would_be_valid
+from dlm.testing.programs.calls import RandomCalls
 from dlm.testing.programs.habits import Habits
+from dlm.testing.programs.lasting import Rival
+from dlm.testing.programs.names import JOB, SPARE_JOB
 from dlm.testing.programs.program import Program
 from dlm.testing.workload import LockPlugin
 from dlm.types.locks import LOW_LEVEL, Flag
 from tests.dlm.stage import IDLE, Stage
+from tests.mutation import fails_with, reverted
 from vsync.testing import run
 from vsync.testing.violation import Violation
 
@@ -63,6 +67,28 @@ class Programmed(Stage):
 
     def acquire(self, program: Program, **more: Any) -> Any:
         return self.call(program, lambda: program.client.acquire("r", **more))
+
+
+def read_by_a_rival(name: bytes, value: bytes) -> bytes:
+    stage = Programmed()
+    writer = stage.program(1)
+    held = stage.call(writer, lambda: writer.client.acquire(name))
+    stage.call(writer, lambda: held.convert(dlm.Mode.NL, value=value))
+    rival = Rival(stage.program(2), name, breaks=False)
+    stage.call(rival.program, rival._take)
+    return rival.held[0].value
+
+
+@fails_with(reverted(RandomCalls._got, " and not has_recipes_value(belief.name)", ""))
+def test_a_rival_may_read_what_a_recipe_has_written() -> None:
+    for name in (JOB, SPARE_JOB, b"k0/leader", b"c0/counter"):
+        assert read_by_a_rival(name, b"no fence") == b"no fence"
+
+
+def test_a_rival_must_read_a_fence_from_any_other_name() -> None:
+    with pytest.raises(Violation) as raised:
+        read_by_a_rival(b"k1", b"no fence")
+    assert raised.value.rule == "VALUE"
 
 
 def test_a_time_out_counts_virtual_time_also_if_the_daemon_hangs() -> None:

@@ -1,0 +1,14 @@
+"""The names whose value blocks belong to recipes."""
+
+from __future__ import annotations
+
+from dlm.testing.simulated_clients import split_name
+
+__all__ = ["JOB", "SPARE_JOB", "has_recipes_value"]
+
+JOB, SPARE_JOB = b"job", b"spare job"  #: the second one is also reset, so ONCE does not apply to it
+
+
+def has_recipes_value(name: bytes) -> bool:
+    """True if a recipe keeps its own data in this value block. The rule VALUE expects a writer's fence there."""
+    return split_name(name)[1] in (JOB, SPARE_JOB) or name.endswith((b"/leader", b"/counter"))
