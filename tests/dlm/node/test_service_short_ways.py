@@ -184,6 +184,34 @@ def test_the_first_unused_name_discards_the_stored_deadline() -> None:
     assert bus[1].service.next_deadline() == bus.now + bus[1].service.private.unused.give_back_after
 
 
+@fails_with(
+    reverted(
+        UnusedNames.next_deadline,
+        "if not self._replica.outbox",
+        "if len(self.since) > UNUSED_KEPT and not self._replica.outbox",
+    )
+)
+def test_unused_names_have_no_deadline_while_a_large_give_back_is_in_flight(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    bus = quiet_bus()
+    service = bus[1].service
+    for name in (b"a", b"b", b"c"):
+        _, h = bus.lock(1, name)
+        bus.run()
+        bus.call(1, "unlock", h=h)
+    for constant in ("UNUSED_KEPT", "GIVE_BACK_BATCH", "LARGE"):
+        monkeypatch.setattr(f"dlm.node.locks.unused_names.{constant}", 1)
+    service.fire(bus.now)  # it gives back "a", and still has too many names
+    assert service.next_deadline() is None
+    bus.lock(2, b"c")
+    bus.sequence(2)
+    bus.deliver(1)  # now it has few enough
+    check_deadline(1, service)
+    bus.run()
+    assert service.next_deadline() == bus.now + service.private.unused.give_back_after
+
+
 @pytest.mark.parametrize("more", [{}, {"valblk": True, "owner": 7, "cache": "private", "fences": 16}])
 def test_a_plain_request_is_read_alike(more: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
     bus, made = Bus(1), list[Any]()
