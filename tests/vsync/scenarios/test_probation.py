@@ -85,6 +85,55 @@ def test_a_crash_loop_leads_to_probation():
     until_primary(cluster, ALL, 8)
 
 
+def restart_in_recovery(cluster, victim, witness):
+    """The victim crashes just before a view would be installed. No connection tells the others."""
+    cluster.run_until(lambda: cluster[witness].state == "recovery", 1)
+    cluster[victim].crash()
+    cluster[victim].start()
+    cluster.run_until(lambda: cluster[witness].state == "gather", 1)
+
+
+@fails_with(reverted(probation.in_restart_loop, "if newcomers and", "if False and"))
+def test_a_node_that_restarts_faster_than_the_view_changes_is_left_out():
+    for nodes, victim, former in ((3, 1, ()), (3, 3, ()), (5, 2, ()), (3, 3, (1, 3))):
+        cluster = running(nodes, former=former)
+        healthy = [node.id for node in cluster if node.id != victim]
+        cluster[victim].crash()
+        cluster[victim].start()
+        restart_in_recovery(cluster, victim, healthy[-1])
+        until_primary(cluster, healthy, 0.1)
+        assert sick(cluster[healthy[-1]])[victim]["symptom"] == "crashes"
+        until_primary(cluster, sorted([*healthy, victim]), 2)
+        assert stayed_together(cluster, healthy)
+
+
+@fails_with(reverted(probation._keeps_restarting, "e.gathering.failed", "e.gathering.failed - e.departed"))
+def test_rapid_planned_restarts_neither_stall_the_ring_nor_lead_to_probation():
+    cluster = running(3, links=LinkOptions(delay_low=2500, delay_high=5000))
+    for _ in range(60):
+        cluster[3].leave()
+        cluster.run_until(lambda: not cluster[3].up, 5)
+        cluster.advance(0.002)
+        cluster[3].start()
+        cluster.advance(0.02)
+        engine = cluster[1].core.engine
+        assert cluster[1].clock() - engine.roll.renewed_at < engine.timing.token
+    assert total(cluster, "probations") == 0
+    until_primary(cluster, ALL, 2)
+
+
+@fails_with(reverted(probation.in_restart_loop, " and budget.majority(e)", ""))
+def test_a_node_that_keeps_restarting_is_admitted_if_the_majority_needs_it():
+    cluster = running(3)
+    kill(cluster, 2)
+    until_primary(cluster, [1, 3], 1)
+    cluster[3].crash()
+    cluster[3].start()
+    restart_in_recovery(cluster, 3, 1)
+    until_primary(cluster, [1, 3], 0.1)
+    assert all(view.primary for view in cluster[1].recorder.views)
+
+
 @fails_with(reverted(roster.said_goodbye, "if standing :=", "if standing := None and"))
 def test_planned_restarts_lead_to_no_probation_even_if_the_goodbyes_are_late():
     cluster = running(3)

@@ -16,14 +16,15 @@ from vsync.wire.call_frame import Objection, Symptom
 from vsync.wire.membership_frames import Join
 
 __all__ = [
-    "brought_along", "count_failures", "decides", "end", "forgive", "has_to_wait", "keeps_out", "needed",
-    "objections", "on_interval", "sick_nodes", "waiting",
+    "brought_along", "count_failures", "decides", "end", "forgive", "has_to_wait", "in_restart_loop", "keeps_out",
+    "needed", "objections", "on_interval", "sick_nodes", "waiting",
 ]  # fmt: skip
 
 STALL_POINTS = 2  #: for a failure that has stalled the ring
 VIEW_CHANGE_POINTS = 1  #: for one that has only cost a view change
 POINTS = (4, 6)  #: for the short and the long probation
 ENTRY_CALLS, ENTRY_ANSWERS = 8, 6  #: a node must answer so many of so many calls in time
+LOOP_RESTARTS = 2  #: after so many restarts of a node in one view change, the ring is formed without it
 
 
 def count_failures(e: EngineState, old_members: frozenset[Member]) -> None:
@@ -45,6 +46,8 @@ def count_failures(e: EngineState, old_members: frozenset[Member]) -> None:
             continue
         if standing.suspected_at > roll.progress_at - pace.window:
             _note_failure(e, member.node, STALL_POINTS, standing.symptom)
+        elif _keeps_restarting(e, member):
+            _note_failure(e, member.node, VIEW_CHANGE_POINTS, Symptom.CRASHES)
         elif member in g.heard or member in g.rows:
             _note_failure(e, member.node, VIEW_CHANGE_POINTS, Symptom.PATH)
         elif member in old_members and e.now - standing.joined_at < pace.short_probation:
@@ -140,6 +143,21 @@ def brought_along(e: EngineState, sender: Member, join: Join) -> set[Member]:
     on_probation = {node for node, standing in _kept_out(e).items() if e.now < standing.probation_ends}
     is_plain_merge = sender not in members and not members & (g.failed | join.failed) and not budget.is_stalled(e)
     return {member for member in join.proc - g.proc if member.node in on_probation} if is_plain_merge else set()
+
+
+def in_restart_loop(e: EngineState) -> set[Member]:
+    """Return the newcomers whose nodes keep restarting during this view change, if the members can do without them.
+
+    Each new process makes the view change start again, and none is silent for long enough to become a suspect.
+    """
+    newcomers = {member for member in e.gathering.candidates() - e.ring.member_set if _keeps_restarting(e, member)}
+    return newcomers if newcomers and budget.majority(e) else set()
+
+
+def _keeps_restarting(e: EngineState, member: Member) -> bool:
+    """Planned restarts count too. They lead to no probation, because each goodbye clears the points."""
+    processes = [each for each in e.gathering.failed if each.node == member.node]
+    return sum(each.incarnation < member.incarnation for each in processes) >= LOOP_RESTARTS
 
 
 def decides(e: EngineState, node: int) -> bool:
