@@ -9,6 +9,7 @@ from dlm.aio.client import AsyncClient
 from dlm.aio.connections import LoopConnection
 from dlm.client.base import ClientBase
 from dlm.errors import NotConnected
+from dlm.keep_secrets import SECRET_BYTES
 from dlm.session.connection import USUAL_PATIENCE
 from dlm.session.handle import LockHandle
 from dlm.testing.programs.beliefs import Belief
@@ -63,6 +64,8 @@ class Program:
             lambda: self.process, self._connect, USUAL_PATIENCE if usual else patience, True, "keep"
         )
         connection.clock_us, connection.jitter = self.clock, Random(self.pid).random
+        connection.random_bytes = Random(f"secrets/{self.pid}").randbytes
+        connection.keeper.seed = connection.random_bytes(SECRET_BYTES)
         connection.moves = bool(timing.keep)
         connection.keeper.keeps.batches.size = connection.keeper.moves.batches.size = world.habits.batch
         self.client = AsyncClient.__new__(AsyncClient)  # its own constructor would choose asyncio and a socket

@@ -16,13 +16,14 @@ from dlm.session.janitor import do
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.testing.failure_rules import FailureRules
 from dlm.testing.programs.plugin import Programs
+from dlm.testing.programs.program import Program
 from dlm.testing.swarm import coverage
 from dlm.testing.swarm.budgets import TINY, shrunk
 from dlm.testing.swarm.command import PROG, main
 from dlm.testing.swarm.mutants import MUTANTS, broken_rule
 from dlm.testing.swarm.run import Outcome, run_seed
 from tests.effort import effort, source_seed
-from tests.mutation import case_id
+from tests.mutation import case_id, fails_with, reverted
 from tests.seeds import SEEDS
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.tools.spread import spread
@@ -94,6 +95,21 @@ def test_a_node_that_has_not_heard_of_its_failure_may_convert_its_own_lock() -> 
 
 def test_a_seed_repeats_itself(first_seeds: list[Outcome]) -> None:
     assert run_seed(3).trace == first_seeds[2].trace
+
+
+@pytest.mark.long
+@fails_with(
+    reverted(Program.__init__, 'Random(f"secrets/{self.pid}")', "Random()"),
+    reverted(Program.__init__, "connection.keeper.seed =", "_ ="),
+)
+def test_seeds_with_kept_locks_repeat_themselves() -> None:
+    """Secrets are in the frames, and so in the trace. Some come from the session's seed, some from the keeper's."""
+    met = Counter[str]()
+    for seed in (8, 15):
+        first, second = run_seed(seed, kept=True), run_seed(seed, kept=True)
+        assert first.trace == second.trace
+        met += first.met
+    assert 0 < met["kept by the node"] < met["kept"]
 
 
 def test_an_exception_that_the_library_only_logs_ends_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
