@@ -122,7 +122,7 @@ def test_rapid_planned_restarts_neither_stall_the_ring_nor_lead_to_probation():
     until_primary(cluster, ALL, 2)
 
 
-@fails_with(reverted(probation.in_restart_loop, " and budget.majority(e)", ""))
+@fails_with(reverted(probation.in_restart_loop, " and _has_heard_majority(e)", ""))
 def test_a_node_that_keeps_restarting_is_admitted_if_the_majority_needs_it():
     cluster = running(3)
     kill(cluster, 2)
@@ -132,6 +132,31 @@ def test_a_node_that_keeps_restarting_is_admitted_if_the_majority_needs_it():
     restart_in_recovery(cluster, 3, 1)
     until_primary(cluster, [1, 3], 0.1)
     assert all(view.primary for view in cluster[1].recorder.views)
+
+
+@fails_with(reverted(probation._has_heard_majority, " & (e.gathering.heard | {e.me})", ""))
+def test_a_node_that_keeps_restarting_is_admitted_if_a_member_has_died_unnoticed():
+    cluster = running(3)
+    cluster[2].crash()
+    for _ in range(2):
+        cluster[3].crash()
+        cluster[3].start()
+        cluster.advance(0.1)
+    until_primary(cluster, [1, 3], 3)
+    assert all(view.primary for view in cluster[1].recorder.views if not view.transitional)
+
+
+@fails_with(reverted(probation.count_failures, "standing.is_kept_out and _keeps_restarting(e, member)", "False"))
+def test_a_process_that_was_left_out_gets_no_points_for_the_planned_restarts_of_another_node():
+    cluster = running(3, votes=(3, 1, 1), links=LinkOptions(delay_low=1000, delay_high=4000))
+    for node in (2, 2, 3, 2, 3, 2, 3, 3, *[2] * 10):
+        cluster[node].leave()
+        cluster.run_until(lambda: not any(each.up and each.leaving for each in cluster), 5)
+        cluster.advance(0.002)
+        cluster[node].start()
+        cluster.advance(0.01)
+    assert total(cluster, "probations") == 0
+    until_primary(cluster, ALL, 3)
 
 
 @fails_with(reverted(roster.said_goodbye, "if standing :=", "if standing := None and"))

@@ -44,6 +44,8 @@ def count_failures(e: EngineState, old_members: frozenset[Member]) -> None:
             continue
         if e.now < standing.probation_ends:  # it was refused, and has not failed again
             continue
+        if standing.is_kept_out and _keeps_restarting(e, member):
+            continue  # this process is counted already; the JOINs of other newcomers still name its predecessors
         if standing.suspected_at > roll.progress_at - pace.window:
             _note_failure(e, member.node, STALL_POINTS, standing.symptom)
         elif _keeps_restarting(e, member):
@@ -151,7 +153,13 @@ def in_restart_loop(e: EngineState) -> set[Member]:
     Each new process makes the view change start again, and none is silent for long enough to become a suspect.
     """
     newcomers = {member for member in e.gathering.candidates() - e.ring.member_set if _keeps_restarting(e, member)}
-    return newcomers if newcomers and budget.majority(e) else set()
+    return newcomers if newcomers and _has_heard_majority(e) else set()
+
+
+def _has_heard_majority(e: EngineState) -> bool:
+    """A member that has sent no JOIN may be dead, and then the ring may need the node that keeps restarting."""
+    present = budget.majority(e) & (e.gathering.heard | {e.me})
+    return bool(present) and e.roll.is_majority({member.node for member in present})
 
 
 def _keeps_restarting(e: EngineState, member: Member) -> bool:
