@@ -23,9 +23,8 @@ class Ground(Enum):
     STALLED = auto()  #: it passes the token on, but permanently misses a packet
     EXITED = auto()  #: its host refuses connections
     JOIN = auto()  #: a JOIN has failed it, or has failed this node in its favor
-    INELIGIBLE = (
-        auto()
-    )  #: it has said goodbye, has restarted or keeps restarting, was removed, is too old or is on probation
+    #: It has said goodbye, has restarted or keeps restarting, was removed, is too old or is on probation.
+    INELIGIBLE = auto()
 
 
 def fail(e: EngineState, members: Set[Member], ground: Ground) -> set[Member]:
