@@ -24,7 +24,7 @@ from vsync.testing.quorum_rules import QuorumRules
 from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.simulator.options import SECOND, LinkOptions, Options, quiet, scaled
 from vsync.testing.simulator.plugin import Plugin
-from vsync.testing.simulator.run import _converge, _may_give_up_ring, _say_last
+from vsync.testing.simulator.run import _await_end_of_stall, _converge, _may_give_up_ring, _say_last
 from vsync.testing.trace import Started, Viewed
 from vsync.testing.violation import Violation
 from vsync.types import NO_RING, Entry, Member, Peer, QuorumConfig, QuorumResult, RingId, View
@@ -315,6 +315,36 @@ def test_the_token_timeout_also_counts_in_a_ring_without_a_roll_call():
 @fails_with(reverted(_may_give_up_ring, "has_silent_member or ", ""))
 def test_a_ring_is_not_calm_while_the_stalls_of_a_member_are_about_to_add_up():
     check_that_the_last_messages_follow_the_view_change(heal_just_before_the_view_change((0.4, 0.4, 0.4)))
+
+
+@fails_with(
+    reverted(_may_give_up_ring, "0 if is_token_late else 1", "0 if is_token_late else 1_000"),
+    reverted(_await_end_of_stall, "while any(", "while False and any("),
+)
+def test_a_ring_is_not_calm_while_old_grades_can_exclude_a_member():
+    """The token moves again, but the next short delay would fail the member that has missed the calls."""
+
+    def longest_silence():
+        return max(
+            (grade.silence for node in cluster for grade in node.core.engine.roll.grades.values()), default=0
+        )
+
+    def has_token_reached_all():
+        return all(node.clock() - node.core.engine.ring.last_accepted < SECOND // 10 for node in cluster)
+
+    cases = 0
+    for cut_ms in range(460, 500, 4):
+        with SimCluster(n=3) as cluster:
+            cluster.settle()
+            cluster.partition({1, 2}, {3})
+            cluster.advance(cut_ms / 1000)
+            cluster[1].send(chat=1000)  # so that the token does not rest
+            cluster.heal()
+            cluster.run_until(has_token_reached_all, 1)
+            cases += longest_silence() > 1
+            _await_end_of_stall(cluster)
+            assert longest_silence() <= 1
+    assert cases
 
 
 def test_a_stalled_ring_that_neither_moves_nor_is_given_up_is_noticed():

@@ -212,16 +212,18 @@ def _may_give_up_ring(node: SimNode) -> bool:
     """True if a stall that the last fault has caused can still end in a view change, although all links work.
 
     The token timeout may expire before the token has been sent again and has reached this node. Or a member has
-    missed calls, and is failed before its next answer arrives, because its stalls add up.
+    missed calls, and is failed before its next answer counts, because its stalls add up. That can happen even if
+    the token moves again.
     """
     engine = getattr(node.core, "engine", None)
     if engine is None or engine.ring.alone:
         return False
     timing, waited = engine.timing, node.clock() - engine.ring.last_accepted
     is_token_late = waited >= timing.token_retransmit or bool(engine.late_since)
-    has_silent_member = any(grade.silence for grade in engine.roll.grades.values())
-    may_time_out = waited >= timing.token - 2 * timing.token_retransmit
-    return is_token_late and (has_silent_member or may_time_out)
+    excused = 0 if is_token_late else 1  # the answer to the last call may still be in flight
+    has_silent_member = any(grade.silence > excused for grade in engine.roll.grades.values())
+    may_time_out = is_token_late and waited >= timing.token - 2 * timing.token_retransmit
+    return has_silent_member or may_time_out
 
 
 def _await_end_of_stall(cluster: SimCluster) -> None:
@@ -233,7 +235,11 @@ def _await_end_of_stall(cluster: SimCluster) -> None:
         is_given_up = any(node.state != "operational" or node.core.engine.ring is not rings[node] for node in rings)
         return is_given_up or all(ring.last_accepted > accepted[node] for node, ring in rings.items())
 
+    end = cluster.scheduler.now + delivery(cluster.options)
     cluster.run_until(has_ended, delivery(cluster.options) / SECOND, "the token of a stalled ring", "EVS-E25")
+    # The roll call gets the rest of that time. It may need all of it, because very slow links delay every answer.
+    while any(map(_may_give_up_ring, rings)) and cluster.scheduler.step(end):
+        pass
 
 
 def _say_last(cluster: SimCluster, measured: Measured) -> None:
