@@ -146,8 +146,9 @@ def test_a_node_that_keeps_restarting_is_admitted_if_a_member_has_died_unnoticed
     assert all(view.primary for view in cluster[1].recorder.views if not view.transitional)
 
 
-@fails_with(reverted(probation.count_failures, "standing.is_kept_out and _keeps_restarting(e, member)", "False"))
+@fails_with(reverted(probation.in_restart_loop, " - e.backoff.keys()", ""))
 def test_a_process_that_was_left_out_gets_no_points_for_the_planned_restarts_of_another_node():
+    """JOINs go on naming its predecessors. It was left out for each of them, at the cost of a view and a point."""
     cluster = running(3, votes=(3, 1, 1), links=LinkOptions(delay_low=1000, delay_high=4000))
     for node in (2, 2, 3, 2, 3, 2, 3, 3, *[2] * 10):
         cluster[node].leave()

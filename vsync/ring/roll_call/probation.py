@@ -44,8 +44,6 @@ def count_failures(e: EngineState, old_members: frozenset[Member]) -> None:
             continue
         if e.now < standing.probation_ends:  # it was refused, and has not failed again
             continue
-        if standing.is_kept_out and _keeps_restarting(e, member):
-            continue  # this process is counted already; the JOINs of other newcomers still name its predecessors
         if standing.suspected_at > roll.progress_at - pace.window:
             _note_failure(e, member.node, STALL_POINTS, standing.symptom)
         elif _keeps_restarting(e, member):
@@ -151,8 +149,10 @@ def in_restart_loop(e: EngineState) -> set[Member]:
     """Return the newcomers whose nodes keep restarting during this view change, if the members can do without them.
 
     Each new process makes the view change start again, and none is silent for long enough to become a suspect.
+    A process is left out only once. Its JOINs go on naming its predecessors, so each would cost another view.
     """
-    newcomers = {member for member in e.gathering.candidates() - e.ring.member_set if _keeps_restarting(e, member)}
+    first_attempts = e.gathering.candidates() - e.ring.member_set - e.backoff.keys()
+    newcomers = {member for member in first_attempts if _keeps_restarting(e, member)}
     return newcomers if newcomers and _has_heard_majority(e) else set()
 
 
