@@ -17,7 +17,7 @@ from vsync.bench.worker_processes import cpu_s
 from vsync.settings import INIT_SETTINGS
 from vsync.testing.local_cluster import LocalCluster, LocalNode
 
-__all__ = ["Bench", "Daemons", "Spent"]
+__all__ = ["Bench", "Daemons", "Spent", "wakeups"]
 
 
 class Spent(NamedTuple):
@@ -55,14 +55,14 @@ class Daemons(NamedTuple):
     def spent(self) -> Spent:
         """Return their work so far."""
         messages, token_hops = self._ring_counters()
-        cpu, wakeups = self._kernel_counters()
-        return Spent(cpu, messages, token_hops, wakeups)
+        cpu, woken = self._kernel_counters()
+        return Spent(cpu, messages, token_hops, woken)
 
     def spent_since(self, before: Spent) -> Spent:
         """Return their work since a call of ``spent``."""
-        cpu, wakeups = self._kernel_counters()  # first, so that the cost of a status is not included
+        cpu, woken = self._kernel_counters()  # first, so that the cost of a status is not included
         messages, token_hops = self._ring_counters()
-        return Spent(cpu, messages, token_hops, wakeups).since(before)
+        return Spent(cpu, messages, token_hops, woken).since(before)
 
     def _ring_counters(self) -> tuple[int, int]:
         statuses = self.statuses()
@@ -70,10 +70,10 @@ class Daemons(NamedTuple):
         return sum(map(sent_by, statuses)), token_hops
 
     def _kernel_counters(self) -> tuple[float, int]:
-        return sum(cpu_s(node.pid) for node in self.nodes), sum(_wakeups(node.pid) for node in self.nodes)
+        return sum(cpu_s(node.pid) for node in self.nodes), sum(wakeups(node.pid) for node in self.nodes)
 
 
-def _wakeups(pid: int) -> int:
+def wakeups(pid: int) -> int:
     """Return how often the present threads of a process have slept."""
     count = 0
     for thread in Path(f"/proc/{pid}/task").iterdir():

@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from multiprocessing.connection import Connection
-from multiprocessing.context import SpawnProcess
+from multiprocessing.process import BaseProcess
 from typing import Any
 
 from vsync.bench.opened import Opened
@@ -36,8 +36,8 @@ class Workers(Opened):
     Not thread-safe. Every failure, also one in such a process, is a ``VsyncError`` here.
     """
 
-    def __init__(self, jobs: Iterable[Job]) -> None:
-        self._jobs = list(jobs)
+    def __init__(self, jobs: Iterable[Job], start_method: str = "spawn") -> None:
+        self._jobs, self._start_method = list(jobs), start_method
         self._pipes: list[Connection] = []
         self.pids: list[int] = []
 
@@ -59,7 +59,7 @@ class Workers(Opened):
         return sum(map(cpu_s, self.pids))
 
     def _open(self, stack: contextlib.ExitStack) -> None:
-        context = multiprocessing.get_context("spawn")
+        context: Any = multiprocessing.get_context(self._start_method)
         stack.callback(self._pipes.clear)
         stack.callback(self.pids.clear)
         for body, arguments in self._jobs:
@@ -108,7 +108,7 @@ def _answer(pipe: Connection) -> Any:
     return answer
 
 
-def _end(process: SpawnProcess) -> None:
+def _end(process: BaseProcess) -> None:
     process.terminate()
     process.join(END_S)
     if process.is_alive():

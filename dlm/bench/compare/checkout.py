@@ -12,7 +12,7 @@ from pathlib import Path
 from vsync.bench.worker_processes import cpu_s
 from vsync.testing.local_cluster import LocalCluster, LocalNode
 
-__all__ = ["CheckoutCluster", "library_of", "source_tree"]
+__all__ = ["OWN_TREE", "CheckoutCluster", "library_of", "source_tree"]
 
 PACKAGES = ("vsync", "dlm")
 OWN_TREE = Path(__file__).parents[3]

@@ -1,0 +1,161 @@
+"""Programs that hold locks or wait for them, one process each.
+
+They use the real library with its defaults, because only their handles show whether a lock was lost. Starting
+hundreds of interpreters would take minutes, so one worker imports the library and forks the programs.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import multiprocessing
+import resource
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import dlm
+from dlm.bench.lockers import WAIT_S, until
+from vsync.bench.opened import Opened
+from vsync.bench.worker_processes import Handler, Workers
+from vsync.errors import VsyncError
+from vsync.testing.local_cluster import LocalCluster, die_with_parent
+
+__all__ = ["Programs", "lock_name"]
+
+FILES_PER_PROGRAM, SPARE_FILES = 4, 200
+POLL_S = 0.1
+AT_ONCE = 2  #: programs that connect together. A client skips a node that is slow to accept it
+
+
+def lock_name(number: int) -> str:
+    """Return the name of the lock with this number."""
+    return f"held/{number}"
+
+
+class Programs(Opened):
+    """A program for each of ``urls``. They share the ``locks`` names equally. Raises ``VsyncError``.
+
+    Create this before the cluster starts, so that the daemons inherit a sufficient limit on open files.
+    """
+
+    def __init__(self, urls: Sequence[str], locks: int) -> None:
+        self._urls, self._locks = urls, locks
+        self.pids: list[int] = []
+        _allow_files(FILES_PER_PROGRAM * len(urls) + SPARE_FILES)
+
+    def acquire(self) -> None:
+        """Connect, and acquire all locks."""
+        self._in_turn("acquire")
+
+    def wait(self) -> None:
+        """Connect, and begin to wait for the first lock of each program. Another client must hold these locks."""
+        self._in_turn("wait")
+
+    def wait_until_moved_from(self, node: str) -> None:
+        """Return when each lock that was acquired at this node has been resumed, or is no longer valid."""
+        until(lambda: self._parent.ask(0, "have_moved_from", node), "locks are still parked", POLL_S)
+
+    def restart(self, cluster: LocalCluster, node: str) -> tuple[float, float]:
+        """Restart a node gracefully. Return the seconds until it has stopped, and until its locks have moved."""
+        began = time.monotonic()
+        cluster.leave(node)
+        stop_s = time.monotonic() - began
+        cluster.restart(node)
+        self.wait_until_moved_from(node)
+        return stop_s, time.monotonic() - began
+
+    def count_lost(self) -> int:
+        """Return the number of locks that are not valid, or for which ``on_lost`` has been called."""
+        return sum(self._parent.ask(0, "each", "count_lost", range(len(self._urls))))
+
+    def _in_turn(self, verb: str) -> None:
+        everyone = range(len(self._urls))
+        for first in everyone[::AT_ONCE]:
+            self._parent.ask(0, "each", verb, everyone[first : first + AT_ONCE])
+
+    def _open(self, stack: contextlib.ExitStack) -> None:
+        self._parent = stack.enter_context(Workers([(_fork_programs, (self._urls, self._locks))]))
+        self.pids = self._parent.ask(0, "pids")
+
+
+def _allow_files(count: int) -> None:
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if hard < count:
+        raise VsyncError(f"so many programs need {count} file descriptors (ulimit -Hn)")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, count), hard))
+
+
+class _Parent:
+    """Passes commands on to the programs."""
+
+    def __init__(self, programs: Workers) -> None:
+        self._programs = programs
+        self._unmoved = list(range(len(programs.pids)))
+
+    def pids(self) -> list[int]:
+        return self._programs.pids
+
+    def each(self, verb: str, which: Sequence[int]) -> list[Any]:
+        return self._programs.each(verb, which=which)
+
+    def have_moved_from(self, node: str) -> bool:
+        """Ask only until one program says no, because waking all of them would disturb the measurement."""
+        while self._unmoved and self._programs.ask(self._unmoved[-1], "has_moved_from", node):
+            self._unmoved.pop()
+        return not self._unmoved
+
+
+@contextlib.contextmanager
+def _fork_programs(urls: Sequence[str], locks: int) -> Iterator[Handler]:
+    """The body of the programs' parent."""
+    import vsync.ipc.remote.channel  # noqa: F401 - once for all programs
+
+    multiprocessing.current_process().daemon = False  # otherwise it may have no children
+    gc.freeze()  # the children then copy few pages
+    guard = die_with_parent()
+    jobs = [(_run_program, (url, range(index, locks, len(urls)), guard)) for index, url in enumerate(urls)]
+    with Workers(jobs, start_method="fork") as programs:
+        parent = _Parent(programs)
+        yield lambda verb, *arguments: getattr(parent, verb)(*arguments)
+
+
+class _Program:
+    def __init__(self, url: str, numbers: range) -> None:
+        self._url, self._numbers = url, numbers
+        self._handles: list[dlm.Held] = []
+        self._unmoved: list[dlm.Held] = []
+        self._reported: set[int] = set()  #: the ids of the handles for which ``on_lost`` was called
+
+    def acquire(self) -> None:
+        locks = dlm.connect(self._url, name="holder")
+        # A suspension ends a real job too. With many locks, the callbacks would only add to the cost.
+        on_lost = self._note_loss if len(self._numbers) == 1 else None
+        self._handles = [locks.acquire(lock_name(n), timeout=WAIT_S, on_lost=on_lost) for n in self._numbers]
+        self._unmoved, self._first_session = list(self._handles), self._handles[0]._session
+
+    def wait(self) -> None:
+        locks = dlm.connect(self._url, name="waiter")
+        threading.Thread(target=locks.acquire, args=(lock_name(self._numbers[0]),), daemon=True).start()
+
+    def has_moved_from(self, node: str) -> bool:
+        if self._first_session.channel.welcome["node"]["name"] != node:
+            return True
+        while self._unmoved and not (self._unmoved[-1]._session is self._first_session and self._unmoved[-1].valid):
+            self._unmoved.pop()
+        return not self._unmoved
+
+    def count_lost(self) -> int:
+        return sum(not held.valid or id(held) in self._reported for held in self._handles)
+
+    def _note_loss(self, held: dlm.Held, *_: object) -> None:
+        self._reported.add(id(held))
+
+
+@contextlib.contextmanager
+def _run_program(url: str, numbers: range, guard: Handler) -> Iterator[Handler]:
+    """The body of a program's process."""
+    guard()
+    program = _Program(url, numbers)
+    yield lambda verb, *arguments: getattr(program, verb)(*arguments)
