@@ -14,6 +14,7 @@ from dlm.modes import PR
 from vsync.errors import VsyncError
 from vsync.helpers.clock import boot_us
 from vsync.ipc.framing import Decoder, encode
+from vsync.ipc.remote.key_exchange import ClientContexts
 from vsync.ipc.remote.lease import Answer
 from vsync.ipc.remote.tls import client_context
 from vsync.ipc.socket_channel import CONNECT_S, RECEIVE, hello
@@ -26,8 +27,7 @@ AT_ONCE = 32  #: connections that are read between two looks at the clock
 
 
 class _Member:
-    """One attempt of a client. It sends what the library does: a greeting, a lock, its release, and lease requests.
-    """
+    """One attempt of a client. Like the library, it sends a greeting, a lock, its release and lease requests."""
 
     def __init__(self, context: ssl.SSLContext, port: int) -> None:
         plain = socket.create_connection(("127.0.0.1", port), CONNECT_S)
@@ -77,7 +77,8 @@ class RemoteCrowd:
             raise VsyncError(f"{count} clients need {count + SPARE} file descriptors (ulimit -Hn)")
         resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, count + SPARE), hard))
         self.attempts = self._tick_at = 0
-        self._context, self._port, self._count = client_context(str(key)), port, count
+        self._context = ClientContexts(lambda: client_context(str(key))).for_node(port)
+        self._port, self._count = port, count
         self._members: dict[int, _Member] = {}  #: by descriptor
         self._epoll = select.epoll()
 

@@ -13,7 +13,7 @@ import dlm
 import vsync
 from tests.waiting import until
 from vsync import cli, health
-from vsync.ipc.remote.door import STRANGERS
+from vsync.ipc.remote.admission import MAX_PENDING
 from vsync.ipc.remote.key_changes import add_key
 from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.remote_access import RemoteAccess
@@ -141,10 +141,10 @@ def test_half_a_key_list_changes_nothing_and_is_reported(site):
 def test_strangers_are_limited_and_keep_nobody_out(site):
     before = site.status()["refused"]
     address = "127.0.0.1", site.ports["a"]
-    strangers = [site.stack.enter_context(socket.create_connection(address, 30)) for _ in range(STRANGERS + 20)]
+    strangers = [site.stack.enter_context(socket.create_connection(address, 30)) for _ in range(MAX_PENDING + 20)]
     strangers[-1].sendall(b"GET / HTTP/1.0\r\n\r\n")
     until(lambda: site.status()["refused"] > before + 20)
-    assert site.status()["strangers"] <= STRANGERS
+    assert site.status()["strangers"] <= MAX_PENDING
     site.connect(site.url("a")).acquire("s", timeout=30).release()
     assert strangers[-2].recv(1) == b""
 
