@@ -1,7 +1,9 @@
 """The first part of a graceful stop: clients have their locks kept, and remote clients move to other nodes.
 
-The node waits until every client is ready or gone. It gives up when there has been no progress for one lease, so a
-stalled client cannot delay the stop for long.
+The node waits until every client is ready or gone. It gives up when the clients have been silent for one lease, so a
+stalled client cannot delay the stop for long. A client that has begun to have its locks kept is known to be alive,
+so it may pause for the keep time. Only time in which the next step is the clients' counts as silence: not a view
+change, a slow ring, or a stall of this node.
 
 Remote clients move a few at a time. Each one opens its next session before it closes this one, so it has a lease
 while it waits for its turn, and the other nodes are not flooded with TLS handshakes.
@@ -11,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from dlm.node.jobs import WINDOW
 from dlm.node.locks.handles import Sessions
 from dlm.node.locks.replies import Replies
 from dlm.replication.replica import Replica, State
@@ -19,6 +20,8 @@ from dlm.replication.replica import Replica, State
 __all__ = ["GracefulStop"]
 
 MOVING_TOGETHER = 8  #: How many remote clients look for another node simultaneously.
+#: As a share of the lease. A running node has inputs more often, so a longer gap is a stall of the node itself.
+LONGEST_GAP = 1 / 2
 
 
 class GracefulStop:
@@ -30,25 +33,35 @@ class GracefulStop:
         self._replies = replies
         self.deadline = 0  #: When the node stops waiting even if there is progress; 0 if it is not stopping.
         self.moving_together = MOVING_TOGETHER  #: The simulator draws other values.
-        self._progress_at = 0
-        self._keeps_seen = 0
+        self._silence = 0  #: For how long the clients could have made progress, and have not.
+        self._counted_until = 0
+        self._had_quorum = False  #: When the stop began.
         self._unready: set[int] = set()
+        self._keeping: set[int] = set()  #: Those of the unready sessions that are having their locks kept.
         self._queued: dict[int, int] = {}  #: By session, the request that waits for its turn to move.
         self._moving: set[int] = set()
 
     def begin(self, deadline: int) -> None:
         """The node has been asked to stop."""
-        self.deadline, self._progress_at = deadline, self._replica.now
+        self.deadline, self._had_quorum = deadline, self._replica.state is not State.NO_QUORUM
+        self._note_progress()
 
     def wait_for(self, sessions: Iterable[int]) -> None:
         """Wait for those of these sessions that have locks."""
         self._unready = {session for session in sessions if self._sessions[session].handles}
 
+    def heard_from(self, session: int) -> None:
+        """A client has asked for a lock to be kept. That is progress even if the request is refused."""
+        if session in self._unready:
+            self._keeping.add(session)
+            self._note_progress()
+
     def queue_move(self, session: int, rid: int) -> None:
         """A client has had its locks kept. Reply when it is its turn to move to another node."""
         if session in self._unready and session not in self._queued and session not in self._moving:
             self._queued[session] = rid
-            self._progress_at = self._replica.now
+            self._keeping.discard(session)
+            self._note_progress()
             self.run()
         else:
             self._replica.host.reply(session, rid, {})
@@ -65,18 +78,16 @@ class GracefulStop:
         if session not in self._unready:
             return
         if is_progress:
-            self._progress_at = self._replica.now
+            self._note_progress()
         self._unready.remove(session)
+        self._keeping.discard(session)
         self._moving.discard(session)
         if rid := self._queued.pop(session, 0):
             self._replica.host.reply(session, rid, {})
         self.run()
 
     def run(self) -> None:
-        """Note the locks that were kept since the last call, and let the next clients move."""
-        is_busy = len(self._replica.outbox) >= WINDOW  # KEEPs may be queued behind other messages
-        if self._keeps_seen != self._replies.keeps or is_busy:
-            self._keeps_seen, self._progress_at = self._replies.keeps, self._replica.now
+        """Let the next clients move."""
         while self._queued and len(self._moving) < self.moving_together:
             session = next(iter(self._queued))
             if self._awaits_confirmation(session):
@@ -91,11 +102,38 @@ class GracefulStop:
 
     def is_prepared(self) -> bool:
         """True if the clients are ready and have their replies, or if waiting for that is pointless."""
-        replica, deferred = self._replica, self._replies.deferred
-        can_keep = replica.state in (State.RUNNING, State.CATCHING_UP)
-        is_stuck = replica.now >= self._progress_at + replica.host.config.timing.lease
-        if not self.deadline or not can_keep or is_stuck:
+        if not self.deadline or not self._may_keep_locks():
             return True
-        if self._unready or len(replica.outbox) or replica.backlog.busy or deferred.writes or deferred.unstable:
+        self._count_silence()
+        if self._silence >= self._patience():
+            return True
+        if self._unready or self._has_work_in_flight():
             return False
         return not any(handle.ending for handle in self._sessions.busy())
+
+    def _may_keep_locks(self) -> bool:
+        """False if the node has no locks in the table. A quorum that is lost during the stop may soon return."""
+        if self._replica.state is State.NO_QUORUM:
+            return self._had_quorum and bool(self._unready)
+        return self._replica.state is not State.JOINING
+
+    def _has_work_in_flight(self) -> bool:
+        """True if clients may be waiting for this node, or for the ring."""
+        replica, deferred = self._replica, self._replies.deferred
+        return bool(len(replica.outbox) or replica.backlog.busy or deferred.writes or deferred.unstable)
+
+    def _note_progress(self) -> None:
+        self._silence, self._counted_until = 0, self._replica.now
+
+    def _count_silence(self) -> None:
+        """Add the time since the last call. Time without a quorum always counts, because that may never end."""
+        replica = self._replica
+        gap, self._counted_until = replica.now - self._counted_until, replica.now
+        if replica.state is State.NO_QUORUM:
+            self._silence += gap
+        elif not self._has_work_in_flight():
+            self._silence += min(gap, int(LONGEST_GAP * replica.host.config.timing.lease))
+
+    def _patience(self) -> int:
+        lease = self._replica.host.config.timing.lease
+        return max(lease, self._replica.keep.setting) if self._keeping else lease

@@ -5,35 +5,38 @@ from pathlib import Path
 
 from dlm.node.jobs import WINDOW
 from dlm.node.restarts.graceful_stop import GracefulStop
-from tests.dlm.keeping import FOREVER, LEASE_S, KeepStage
+from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 from vsync.runtime.thread import STOP_S, leave_limit_s
 from vsync.settings import INIT_SETTINGS
 
 ROOT = Path(__file__).parents[4]
 
+ALL_TIME_COUNTS = reverted(GracefulStop._count_silence, "not self._has_work_in_flight()", "True")
+
 
 def acquire(stage, program, name):
     return stage.call(program, lambda: program.client.acquire(name))
 
 
-@fails_with(reverted(GracefulStop.run, "self._keeps_seen != self._replies.keeps", "False"))
+@fails_with(reverted(GracefulStop.heard_from, "self._note_progress()", "pass"))
 def test_a_stop_that_needs_several_leases_loses_no_lock():
-    stage = KeepStage()
+    stage = KeepStage(keep_s=3 * LEASE_S)
     program = stage.program(1)
-    handles = [acquire(stage, program, f"r{number}") for number in range(30)]
+    handles = [acquire(stage, program, f"r{number}") for number in range(60)]
     program.client.connection.keeper.keeps.batches.size = 1
     program.lag, began = int(LEASE_S / 4 * 1e6), stage.cluster.now
     stage.stop(1)
     assert stage.cluster.now - began > 3 * LEASE_S
+    program.lag = 0
     stage.start(1)
     stage.until(lambda: not stage.kept())
     assert all(held.valid for held in handles)
 
 
-@fails_with(reverted(GracefulStop.run, " or is_busy", ""))
+@fails_with(ALL_TIME_COUNTS)
 def test_a_stop_right_after_an_undone_drain_waits_for_the_queued_messages():
-    stage = KeepStage()
+    stage = KeepStage(keep_s=3 * LEASE_S)
     program = stage.program(1)
     handles = stage.call(program, program.client.all(*map(str, range(WINDOW))).acquire)
     program.client.connection.keeper._stepping_back.size = WINDOW
@@ -45,11 +48,86 @@ def test_a_stop_right_after_an_undone_drain_waits_for_the_queued_messages():
     stage.until(lambda: not handles.kept)
     assert more.kept, "one batch at a time"
     stage.cluster[1].leave()
-    stage.cluster.advance(2 * LEASE_S)
+    stage.cluster.advance(4 * LEASE_S)
     let_go()
     stage.until(lambda: not stage.cluster[1].up)
     assert handles.valid
     assert more.valid
+
+
+def half_way_through_a_stop(stage):
+    """A program has had some of its locks kept, one at a time, by its stopping node."""
+    program = stage.program(1)
+    handles = [acquire(stage, program, f"r{number}") for number in range(20)]
+    program.client.connection.keeper.keeps.batches.size = 1
+    program.lag = int(LEASE_S / 50 * 1e6)
+    stage.cluster[1].leave()
+    stage.until(lambda: handles[4].kept)
+    assert not handles[-1].kept
+    return program, handles
+
+
+def finish_restart(stage, handles):
+    stage.until(lambda: not stage.cluster[1].up, 2 * KEEP_S)
+    stage.start(1)
+    stage.until(lambda: not stage.kept())
+    assert all(held.valid for held in handles)
+
+
+@fails_with(reverted(GracefulStop._patience, "if self._keeping", "if False"))
+def test_a_stop_waits_for_a_program_that_pauses_after_it_has_begun_to_answer():
+    stage = KeepStage()
+    program, handles = half_way_through_a_stop(stage)
+    program.stop(int(2.5 * LEASE_S * 1e6))
+    finish_restart(stage, handles)
+
+
+def test_a_program_that_stalls_half_way_delays_the_stop_by_the_keep_time_at_most():
+    stage = KeepStage()
+    program, _ = half_way_through_a_stop(stage)
+    program.stop(FOREVER)
+    stage.until(lambda: not stage.cluster[1].up, KEEP_S + 2 * LEASE_S)
+
+
+@fails_with(ALL_TIME_COUNTS)
+def test_a_stop_does_not_count_a_slow_ring_against_a_program():
+    stage = KeepStage(keep_s=3 * LEASE_S)
+    _, handles = half_way_through_a_stop(stage)
+    let_go = stage.delay_messages(1)
+    stage.cluster.advance(4 * LEASE_S)
+    let_go()
+    finish_restart(stage, handles)
+
+
+@fails_with(reverted(GracefulStop._may_keep_locks, "self._had_quorum and", "False and"))
+def test_a_stop_outlasts_a_short_loss_of_the_quorum():
+    stage = KeepStage()
+    _, handles = half_way_through_a_stop(stage)
+    stage.cluster.network.drop = lambda src, dst, frame: True
+    stage.until(lambda: all(each.replica.frozen for each in stage.locks.lockers.values()))
+    stage.cluster.network.drop = None
+    finish_restart(stage, handles)
+
+
+def test_a_node_without_a_quorum_does_not_wait_for_its_programs_to_keep_their_locks():
+    stage = KeepStage()
+    stage.holder(remote=False, keep=None)
+    stage.crash(2, 3)
+    stage.until(lambda: stage.locks.lockers[1].replica.frozen)
+    stage.cluster[1].leave()
+    stage.until(lambda: not stage.cluster[1].up, LEASE_S / 2)
+
+
+@fails_with(reverted(GracefulStop._count_silence, "min(gap,", "max(gap, 0 *"))
+def test_a_stop_does_not_count_a_stall_of_the_node_against_a_program():
+    stage = KeepStage()
+    program, _ = stage.holder(remote=False, keep=None)
+    program.stop(FOREVER)
+    stage.cluster[1].leave()
+    stage.cluster.advance(LEASE_S / 10)
+    locker = stage.locks.lockers[1]
+    locker.replica.now += int(3 * LEASE_S * 1e6)  # the first input after the stall, before the requests are read
+    assert not locker.is_prepared()
 
 
 def test_a_stalled_program_delays_the_stop_by_two_leases_at_most():
