@@ -1,9 +1,9 @@
 """The first part of a graceful stop: clients have their locks kept, and remote clients move to other nodes.
 
-The node waits until every client is ready or gone. It gives up when the clients have been silent for one lease, so a
-stalled client cannot delay the stop for long. A client that has begun to have its locks kept is known to be alive,
-so it may pause for the keep time. Only time in which the next step is the clients' counts as silence: not a view
-change, a slow ring, or a stall of this node.
+The node waits until every client is ready or gone. It gives up when the clients have been silent for one lease, so
+a stalled client cannot delay the stop for long. A client that has begun to have its locks kept is known to be
+alive, so it may pause for the keep time. Only time in which the node waits for the clients counts as silence: not a
+view change, a slow ring, or a stall of this node.
 
 Remote clients move a few at a time. Each one opens its next session before it closes this one, so it has a lease
 while it waits for its turn, and the other nodes are not flooded with TLS handshakes.
