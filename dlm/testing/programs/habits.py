@@ -59,6 +59,7 @@ class Habits:
     end: float = 0.0  #: chance to be killed or to close the client
     remote: float = 0.0  #: share of programs on hosts without a node
     cut: float = 0.0  #: chance that the cable of such a program is cut or reset
+    handshake: int = 0  #: a node's time for each of the two steps of such a program's handshake
     other_users: float = 0.0  #: share of programs that are not root
     other_clocks: float = 0.0  #: share of local programs whose clock is not their daemon's
     holders: int = 0  #: tasks that hold one lock for long, per program of the busiest node; others have one

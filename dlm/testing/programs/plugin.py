@@ -14,6 +14,7 @@ from dlm.testing.programs.beliefs import Belief
 from dlm.testing.programs.calls import RandomCalls
 from dlm.testing.programs.door import Door
 from dlm.testing.programs.habits import Habits
+from dlm.testing.programs.handshakes import ClientPort
 from dlm.testing.programs.lasting import Counting, Holding
 from dlm.testing.programs.periodic import ConfirmedRuns, Periodic
 from dlm.testing.programs.program import Program
@@ -54,6 +55,7 @@ class Programs(Plugin):
         self.runs = ConfirmedRuns()
         self.over = False  #: the faults have ended
         self.doors: dict[int, Door] = {}  #: by node: that of its latest process
+        self.ports: dict[int, ClientPort] = {}  #: the same, if handshakes take time
         self.running: dict[Program, list[RandomCalls]] = {}
         self.persistent: list[LockHandle] = []
         self.orphans: list[tuple[SimNode, str, bytes, Mode]] = []  #: what programs may have left
@@ -145,6 +147,8 @@ class Programs(Plugin):
         """Let the daemon accept sessions. Programs start with the first daemon of their host, and outlive it."""
         (locker,) = (service for service in node.services if isinstance(service, DlmService))
         self.doors[node.id] = Door(node, locker)
+        if self.habits.handshake:
+            self.ports[node.id] = ClientPort(self.doors[node.id], self.habits.handshake, self.met)
         watch_table(node.id, locker, self.runs.entered)
         locker.graceful_stop.moving_together = self.habits.moving_together
         if node not in self._peopled:
@@ -156,6 +160,8 @@ class Programs(Plugin):
         """The programs of this daemon will read the end of their connections."""
         if door := self.doors.pop(node.id, None):
             door.close()
+        if port := self.ports.pop(node.id, None):
+            port.close()
 
     def lets_leave(self, node: SimNode) -> bool:
         """A daemon leaves when its remote sessions are over."""

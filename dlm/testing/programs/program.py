@@ -79,6 +79,13 @@ class Program:
         host = self.node.clock()
         return host + self._ahead + (host - self._since) * self._ppm // MILLION
 
+    async def _reach(self, node: SimNode) -> None:
+        """Make this node the program's home. A remote program first needs a handshake, which may fail."""
+        port = self.world.ports.get(node.id) if self.node is None else None
+        if port is not None and not await port.shake_hands(self.process, str(self.pid), self._way, self.roams):
+            raise NotConnected("the handshake has failed", url=URL)
+        self.home = node
+
     def _best_nodes(self) -> list[SimNode]:
         """A real client tries all addresses, and prefers a node that grants locks. Only kept locks need that."""
         doors = self.world.doors.values() if self._timing.keep else ()
@@ -88,8 +95,8 @@ class Program:
 
     async def _connect(self) -> SimChannel:
         rng, world = self.rng, self.world
-        if self.roams and (self.channel is not None or not self.home.up):
-            self.home = rng.choice(self._best_nodes())
+        has_to_choose = self.roams and (self.channel is not None or not self.home.up)
+        await self._reach(rng.choice(self._best_nodes()) if has_to_choose else self.home)
         door = world.doors.get(self.home.id)
         if door is None or not door.open or door.node is not self.home or (self.node is None and self.home.leaving):
             raise NotConnected("no daemon listens", url=URL)

@@ -170,6 +170,7 @@ def _with_kept_locks(plan: Plan, rng: Random) -> Plan:
         tasks=1, holders=1, counting=rng.choice([0.0, 0.5]), periodic=plan.seed % 4 == 0,
         keeping_clients=rng.choice([0.0, 0.5]), one_address=rng.choice([0.0, 0.5, 1.0]),
         batch=rng.choice([1, 2, 128, 128]), moving_together=rng.choice([1, 1, 8]),
+        handshake=Random(f"swarm/handshake/{plan.seed}").choice([0, LEASE // 500, LEASE // 50]),
     )  # fmt: skip
     locks = replace(plan.locks, programs=programs, interval=3 * plan.locks.interval)
     if rng.random() < 0.7:  # with fencing or recovery no lock is kept

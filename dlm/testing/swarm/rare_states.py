@@ -22,6 +22,7 @@ RARE_STATES = (
     "KEEP waits for its batch",
     "RESUME waits for its batch",
     "client waits for its turn to move",
+    "handshake waits for another",
     "graceful restart",
     "restart as long as promised",
     "keep time raised",
