@@ -6,7 +6,9 @@ alive, so it may pause for the keep time. Only time in which the node waits for 
 view change, a slow ring, or a stall of this node.
 
 Remote clients move a few at a time. Each one opens its next session before it closes this one, so it has a lease
-while it waits for its turn, and the other nodes are not flooded with TLS handshakes.
+while it waits for its turn, and the other nodes are not flooded with TLS handshakes. A move to a busy node can
+take longer than a lease, and giving up would cause that flood. So while clients wait for their turn, the node also
+tolerates silence for the keep time.
 """
 
 from __future__ import annotations
@@ -136,4 +138,4 @@ class GracefulStop:
 
     def _patience(self) -> int:
         lease = self._replica.host.config.timing.lease
-        return max(lease, self._replica.keep.setting) if self._keeping else lease
+        return max(lease, self._replica.keep.setting) if self._keeping or self._queued else lease

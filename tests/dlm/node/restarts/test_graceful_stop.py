@@ -170,6 +170,29 @@ def test_remote_holders_move_in_turns_even_if_that_takes_longer_than_the_keep_ti
     assert {lock.key[0] for lock in stage.kept()} == {2}
 
 
+@fails_with(reverted(GracefulStop._patience, " or self._queued", ""))
+def test_slow_moves_do_not_make_the_node_dismiss_the_clients_that_wait():
+    stage = KeepStage(keep_s=3 * LEASE_S)
+    programs, handles = remote_holders(stage, goes_to=2)
+
+    def slow_down(program, connect):
+        async def slowly():
+            await program.process.sleep(int(1.5 * LEASE_S * 1e6))
+            return await connect()
+
+        program.client.connection.new_channel = slowly
+
+    for program in programs:
+        slow_down(program, program.client.connection.new_channel)
+    stopping = stage.locks.lockers[1].graceful_stop
+    stage.cluster[1].leave()
+    stage.until(lambda: stopping._queued)
+    stage.until(lambda: not stopping._queued or not stage.cluster[1].up, 12 * LEASE_S)
+    assert sum(program.home.id == 2 for program in programs) >= len(programs) - stopping.moving_together
+    stage.until(lambda: {lock.key[0] for lock in stage.kept()} == {2})
+    assert all(held.valid for held in handles)
+
+
 def test_remote_holders_that_know_no_other_node_wait_for_the_restart():
     stage = KeepStage()
     _, handles = remote_holders(stage, goes_to=1)

@@ -12,8 +12,10 @@ import dlm
 import vsync
 from tests.dlm.client.fakes import InThread
 from tests.dlm.session.restarts.site import LONG_S, Watch
+from tests.mutation import fails_with, reverted
 from tests.waiting import until
 from vsync.ipc.remote import dial
+from vsync.ipc.remote.channel import RemoteBase
 from vsync.testing.local_cluster import free_ports
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(240)]
@@ -60,6 +62,15 @@ def test_threads_of_one_client_leave_a_node_together(site):
         held.release()
         assert all(call.outcome().valid for call in calls)
     assert locks.connection._attempts <= 1 + len(calls)
+
+
+@fails_with(reverted(RemoteBase.avoid_node, "try_last(self._address)", "pass"))
+def test_a_client_does_not_connect_again_to_the_stopping_node_that_it_leaves(site, monkeypatch):
+    held, ports, connect = site.remote().acquire("moves", keep=True), [], dial._connect
+    monkeypatch.setattr(dial, "_connect", lambda address: ports.append(address[1]) or connect(address))
+    with Watch([held]):
+        site.restart("a")
+    assert ports == [site.ports["b"]]
 
 
 def test_a_name_with_several_addresses_stands_for_several_nodes(monkeypatch):
