@@ -110,7 +110,7 @@ def test_a_short_pause_during_the_exclusion_of_another_host_is_waited_for():
 
 
 @fails_with(
-    reverted(budget.protected, "waited < patience or paths_are_resuming", "False"),
+    reverted(budget.protected, "if is_patient", "if False"),
     reverted(budget.charge, "pace.max_excused", "1"),
 )
 def test_an_outage_of_the_network_fails_nobody_although_one_node_resumes_later():

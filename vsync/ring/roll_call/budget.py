@@ -2,7 +2,7 @@
 
 A ring may make no progress for ``Timing.token``, in whatever states. Then the suspects are failed. Shorter stalls
 add up to a *debt*, with the same limit. For about a lease the timeouts of Gather fail no member, because JOINs do
-not show who is at fault.
+not show who is at fault. A node that was paused itself allows the other members a whole budget again.
 """
 
 from __future__ import annotations
@@ -16,10 +16,12 @@ from vsync.ring.states import OPERATIONAL
 from vsync.types import Member
 from vsync.wire.call_frame import Call, Grade, Symptom
 from vsync.wire.membership_frames import Join
+from vsync.wire.versions import ROLL_CALL
 
 __all__ = [
-    "awaits_stragglers", "awaits_verdict", "charge", "distrusts", "fresh_since", "is_outvoted", "is_stalled",
-    "leave_ring", "majority", "note_failures", "overdue", "postponed_to", "protected", "speaks_for_majority",
+    "awaited", "awaits_stragglers", "awaits_verdict", "charge", "distrusts", "fresh_since", "is_outvoted",
+    "is_stalled", "leave_ring", "majority", "note_failures", "note_pause", "overdue", "postponed_to",
+    "predates_return", "protected", "speaks_for_majority",
 ]  # fmt: skip
 
 FORGIVENESS = 20  #: a debt shrinks by this part of the time that passes
@@ -53,12 +55,36 @@ def protected(e: EngineState) -> set[Member]:
     if not roll.weights or roll.futile_calls >= pace_of(e.timing).allowed:
         return set()
     waited, patience = e.now - roll.progress_at, pace_of(e.timing).patience
-    paths_are_resuming = roll.excused and _hears_majority(e) and waited < patience + e.timing.token
-    members = majority(e) if waited < patience or paths_are_resuming else set()
+    is_patient = waited < patience or (waited < patience + e.timing.token and _majority_is_returning(e))
+    members = majority(e) if is_patient else set()
     present = _nodes(members) - _silent(e)
     newcomers = _answering(e) & _nodes(e.gathering.candidates() - e.ring.member_set)
     depends_on_newcomers = not roll.is_majority(present) and roll.is_majority(present | newcomers)
     return set() if depends_on_newcomers else members
+
+
+def awaited(e: EngineState) -> set[Member]:
+    """Return the members that this node waits for because it has just returned from a pause.
+
+    If a majority was paused, the other members have reported it as silent, and may have formed a ring without it.
+    That makes them look like the faulty ones, although only the pause has stalled the ring. So neither a timeout
+    nor a verdict fails them, unless the primary ring has been replaced or has lost its majority.
+    """
+    if e.now >= e.roll.waits_until or any(report.is_primary for report in _moved_on(e).values()):
+        return set()
+    members = e.gathering.candidates() & e.ring.member_set
+    return members if e.roll.is_majority(_nodes(members)) else set()
+
+
+def predates_return(e: EngineState, join: Join) -> bool:
+    """True if the sender of this JOIN has given up on a majority that is now returning.
+
+    The sender forms a ring without a quorum, and then merges. Believing its JOIN would fail it instead.
+    """
+    if not join.failed or is_outvoted(e, join):
+        return False
+    is_failed_with_majority = e.me in join.failed and _majority_is_returning(e) and protected(e)
+    return bool(join.failed & awaited(e) or is_failed_with_majority)
 
 
 def distrusts(e: EngineState, sender: Member, join: Join) -> bool:
@@ -119,6 +145,13 @@ def note_failures(e: EngineState) -> None:
         roll.failed = len(e.gathering.failed)
         left = roll.renewed_at + timing.lease - e.now
         roll.extended_to = e.now + (min(left // LEASE_PARTS, timing.token) if left > 0 else timing.token)
+
+
+def note_pause(e: EngineState, now: int) -> None:
+    """This node has just returned from a pause. It waits for the members of a primary ring for one budget."""
+    is_last_release = e.info.wire_min < ROLL_CALL  # such a node, in the simulator or in a replay, does not wait
+    if e.roll.weights and not is_last_release:
+        e.roll.waits_until = now + e.timing.token
 
 
 def charge(e: EngineState, own_pause: int) -> None:
@@ -264,6 +297,19 @@ def _hears_majority(e: EngineState) -> bool:
     """True unless so many nodes fail to answer in time that the others are no majority."""
     members = _nodes(e.ring.member_set - e.gathering.failed)
     return e.roll.is_majority((members - _silent(e)) | (_answering(e) - e.ring.by_node.keys()))
+
+
+def _majority_is_returning(e: EngineState) -> bool:
+    """True if no majority was answering, and now one is heard again.
+
+    Its frames count before the next call shows them in the grades. Otherwise a timeout could fail some of the
+    returning nodes and keep the others, and the nodes that are failed would be a majority against this one.
+    """
+    roll, since = e.roll, e.now - pace_of(e.timing).join_gap
+    heard = {
+        node for node in e.ring.by_node.keys() & roll.standings.keys() if roll.standings[node].heard_at > since
+    }
+    return bool(roll.excused) and (_hears_majority(e) or roll.is_majority(heard | {e.me.node}))
 
 
 def _exchanges_joins_with_majority(e: EngineState) -> bool:
