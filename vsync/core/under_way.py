@@ -22,23 +22,23 @@ class UnderWay:
 
     def __init__(self) -> None:
         self.held: dict[int, int] = {}  #: sessions, each with the place that it waits for, lowest first
-        self._messages: deque[tuple[int, int, int]] = deque()  #: place, user, bytes
+        self._messages: deque[tuple[int, int, int, int]] = deque()  #: place, user, bytes, weight
         self._used: dict[int, tuple[int, int]] = {}  #: by user: messages, bytes
         self.postponed: dict[int, int] = {}  #: by user: requests since the services last had none postponed
         self._behind: set[int] = set()  #: sessions that are held for these
 
-    def add(self, session: int, uid: int, size: int, place: int, sent: int) -> None:
-        """Count a message of ``size`` bytes. ``sent`` messages have left the queue so far."""
+    def add(self, session: int, uid: int, size: int, place: int, sent: int, weight: int = 1) -> None:
+        """Count a message of ``size`` bytes ``weight`` times. ``sent`` messages have left the queue so far."""
         while self._messages and self._messages[0][0] <= sent:
-            _, user, left = self._messages.popleft()
+            _, user, left, counted = self._messages.popleft()
             count, total = self._used[user]
-            self._used[user] = count - 1, total - left
+            self._used[user] = count - counted, total - left
         if not self._messages:
             self._used.clear()
-        self._messages.append((place, uid, size))
+        self._messages.append((place, uid, size, weight))
         count, total = self._used.get(uid, (0, 0))
-        self._used[uid] = count + 1, total + size
-        if count + 1 >= limits.MESSAGES or total + size >= limits.MESSAGE_BYTES:
+        self._used[uid] = count + weight, total + size
+        if count + weight >= limits.MESSAGES or total + size >= limits.MESSAGE_BYTES:
             self.held.setdefault(session, place)
 
     def postpone(self, session: int, uid: int, place: int) -> None:

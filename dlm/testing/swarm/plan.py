@@ -33,6 +33,7 @@ _DISASTERS = ("break_kept", "break_kept", "lose_all_disks", "lose_quorum", "stal
 _PROGRAMS_ALONE = 0.06  #: the share of seeds that have only programs
 _KEPT = 0.15  #: the share of seeds that have a keep time
 _OPTS_IN = 7  #: ``locks.answer`` changes in one of so many seeds
+_MIXED = 5  #: one of so many seeds with a keep time has a node of the last release
 _SICK = 0.08  #: the share of seeds without episodes that have sick hosts
 _RANDOM_FAULTS, _PLANNED = 0.2, 0.35  #: shares of those seeds; the others have disasters
 _TAKE_OVER = 0.6  #: the share of seeds with the focus "force" that get the act "take_over" instead
@@ -75,6 +76,7 @@ class Plan:
     episodes: tuple[str, ...] = ()  #: they replace the random faults and acts
     planned: bool = False  #: nothing fails, so no lock may be lost
     opts_in: bool = False  #: operators change the setting ``locks.answer``, and lockspace ``default`` follows it
+    mixed: bool = False  #: the last node runs the last release, so batches depend on whether it is in the view
 
     @property
     def names(self) -> int:
@@ -176,6 +178,7 @@ def _with_kept_locks(plan: Plan, rng: Random) -> Plan:
     if rng.random() < 0.7:  # with fencing or recovery no lock is kept
         plan = replace(plan, habit="", created=plan.created._replace(fencing=False, recovery=False))
         locks = replace(locks, space=locks.space._replace(fencing=False, recovery=False))
+    plan = replace(plan, mixed=plan.seed % _MIXED == 2)
     return replace(
         plan, ring=ring, locks=locks, acting=3 * plan.acting, remote=plan.remote or bool(programs.remote)
     )

@@ -58,6 +58,7 @@ class SwarmPlugin(LockPlugin):
     def begin(self, cluster: SimCluster) -> None:
         """Start clients and operators."""
         super().begin(cluster)
+        cluster[max(cluster.nodes)].former = self.plan.mixed
         self._operators = Operators(self, Random(f"swarm/operators/{self.plan.seed}"))
         self.recordings = Recordings(cluster, self._tables)
         cluster.trace.subscribe(Noted, self._noted)

@@ -6,6 +6,7 @@ import pytest
 
 from tests.live.cores import Cores
 from vsync import limits
+from vsync.core.under_way import UnderWay
 from vsync.service import Credentials
 
 
@@ -54,3 +55,12 @@ def test_requests_behind_a_long_event_have_a_share(uid, rid, verb):
         assert (one.release_sessions(), list(one.under_way.held)) == ([], held)
         cores.run(100_000)
         assert one.release_sessions() == held
+
+
+def test_a_message_that_combines_several_counts_for_all_of_them():
+    under_way, half = UnderWay(), limits.MESSAGES // 2
+    under_way.add(7, 1000, size=1, place=1, sent=0, weight=half)
+    under_way.add(7, 1000, size=1, place=2, sent=1, weight=half)
+    assert not under_way.held, "the first has left"
+    under_way.add(7, 1000, size=1, place=3, sent=1, weight=half)
+    assert list(under_way.held) == [7]
