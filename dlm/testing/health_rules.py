@@ -4,6 +4,7 @@ HEALTHY    While a majority is healthy, the leases of its nodes neither run out 
 OUTAGE     If all nodes are healthy, a short outage of the whole network evicts none of them. If one node has a
            quorum by itself, this holds only for that node.
 PROBATION  A node of a healthy majority is not put on probation. Planned restarts alone put no node on probation.
+STALL      If all nodes are healthy, a stall of a majority evicts none of the nodes that keep running.
 
 A healthy node is *covered* from its first fresh lease on, which shows that it is a member of the primary ring.
 After that only an injected fault or an operator ends the cover, whatever the nodes think of each other.
@@ -23,12 +24,12 @@ from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.trace import Noted
 from vsync.testing.violation import Violation
 
-__all__ = ["BESIDE_SICK", "COVERED", "OUTAGES", "HealthRules"]
+__all__ = ["BESIDE_SICK", "COVERED", "OUTAGES", "STALLS", "HealthRules"]
 
 SAMPLES_PER_TOKEN = 5
 #: What is counted until the faults end. The first three are in ms; each also has a count of seeds.
 WATCHED, COVERED, BESIDE_SICK = "HEALTHY, watched", "HEALTHY, applied", "HEALTHY, applied beside an unhealthy node"
-OUTAGES = "OUTAGE, applied"
+OUTAGES, STALLS = "OUTAGE, applied", "STALL, applied"
 
 
 @dataclass(slots=True)
@@ -39,7 +40,7 @@ class _Cover:
 
 
 class HealthRules(Plugin):
-    """Checks the three rules. They end when ``is_damaged()`` says that a fault has changed a lock table."""
+    """Checks the four rules. They end when ``is_damaged()`` says that a fault has changed a lock table."""
 
     def __init__(self, lockers: Mapping[int, DlmService], is_damaged: Callable[[], bool] = bool) -> None:
         self._lockers, self._is_damaged = lockers, is_damaged
@@ -47,6 +48,9 @@ class HealthRules(Plugin):
         self._before_outage: dict[int, _Cover] = {}
         self._outage_began: int | None = None
         self._has_outage = False
+        self._beside_stall: dict[int, _Cover] = {}  #: the nodes that have kept running during the latest stall
+        self._stall_began = 0
+        self._has_stall = False
         self._counted: Counter[str] = Counter()
 
     def begin(self, cluster: SimCluster) -> None:
@@ -67,7 +71,7 @@ class HealthRules(Plugin):
 
     def carried_out(self, node: SimNode) -> None:
         """Check the lease of a node. The previous deadline shows a lapse that a renewal has just ended."""
-        cover = self._covers.get(node.id) or self._before_outage.get(node.id)
+        cover = self._covers.get(node.id) or self._before_outage.get(node.id) or self._beside_stall.get(node.id)
         if cover is None:
             return
         generation, deadline = self._lockers[node.id].lease(0)
@@ -79,6 +83,8 @@ class HealthRules(Plugin):
             raise Violation("HEALTHY", f"{what}, although nodes {sorted(self._covers)} are a healthy majority")
         if is_evicted and node.id in self._before_outage:
             raise Violation("OUTAGE", f"node {node.id} has lost its locks in a short outage of the whole network")
+        if is_evicted and node.id in self._beside_stall:
+            raise Violation("STALL", f"node {node.id} has lost its locks because other nodes have stalled")
 
     def _noted(self, event: Noted) -> None:
         if event.name != "probation_started":
@@ -96,12 +102,13 @@ class HealthRules(Plugin):
         health = self._health
         health.observe()
         self._follow_outage()
+        self._follow_stall()
         staying = health.healthy() & self._covers.keys()
         applies = health.is_majority(staying) and not self._is_damaged()
         self._covers = {node: self._covers[node] for node in staying} if applies else {}
 
     def _follow_outage(self) -> None:
-        cluster, health = self._cluster, self._health
+        cluster = self._cluster
         had_outage, self._has_outage = self._has_outage, cluster.network.ports.has_outage
         if self._has_outage and not had_outage:
             self._outage_began = cluster.scheduler.now
@@ -111,11 +118,27 @@ class HealthRules(Plugin):
             }:
                 self._before_outage = alone  # it cannot tell an outage from the failure of all other nodes
             self._counted[OUTAGES] += bool(self._before_outage)
-        if self._before_outage and self._outage_began is not None:
-            has_other_fault = max(health.last_fault or 0, health.outside_limits_at) >= self._outage_began
-            all_run = all(node.up and not node.leaving for node in cluster.nodes.values())
-            if has_other_fault or not all_run or self._is_damaged():
-                self._before_outage = {}
+        if self._before_outage and (self._has_stall or self._has_other_fault(self._outage_began or 0)):
+            self._before_outage = {}
+
+    def _follow_stall(self) -> None:
+        cluster = self._cluster
+        stalled = {node.id for node in cluster.nodes.values() if node.stalled}
+        had_stall, self._has_stall = self._has_stall, bool(stalled)
+        if stalled and not had_stall:
+            self._stall_began = cluster.scheduler.now
+            self._beside_stall = dict(self._covers) if self._covers.keys() == cluster.nodes.keys() else {}
+            self._counted[STALLS] += bool(self._beside_stall)
+        if self._beside_stall and (self._has_outage or self._has_other_fault(self._stall_began)):
+            self._beside_stall = {}
+        for node in stalled:
+            self._beside_stall.pop(node, None)
+
+    def _has_other_fault(self, since: int) -> bool:
+        """True if anything but an outage or a stall has happened since this time."""
+        health = self._health
+        all_run = all(node.up and not node.leaving for node in self._cluster.nodes.values())
+        return max(health.last_fault or 0, health.outside_limits_at) >= since or not all_run or self._is_damaged()
 
     def _sample(self) -> None:
         cluster = self._cluster

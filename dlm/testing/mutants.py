@@ -54,8 +54,9 @@ from dlm.testing.programs.habits import Habits
 from dlm.testing.workload import LockOptions, LockPlugin
 from vsync.ipc import lease_page
 from vsync.ipc.remote.lease import Promise
+from vsync.ring.membership import failure
 from vsync.ring.ordering import receipts
-from vsync.ring.roll_call import roster
+from vsync.ring.roll_call import budget, roster
 from vsync.testing import mutants
 from vsync.testing.mutants import FIRST, Mutant
 from vsync.testing.simulator.options import LinkOptions, Options, scaled
@@ -95,6 +96,8 @@ SICK = _stress(
     nodes=5, chaos=2_000_000, sick_interval=400_000, fault_interval=10**9, send_interval=500_000,
     links=LinkOptions(250, 500),
 )  # fmt: skip
+#: A majority stalls again and again, and nothing else fails.
+STALLS = replace(SICK, sick_interval=0, stall_interval=350_000)
 #: Nodes leave cleanly.
 LEAVES = _stress(leave=1, fault_interval=100_000)
 #: A token that takes longer to the next node than the difference of grace period and lease.
@@ -326,6 +329,10 @@ MUTANTS = (
     _mutant("losses are not told", "reported losses",
         (Replies.lose, "self._host.push(", "False and self._host.push("), stress=AWAY, plugins=holding),
     NO_ROLL_CALL,
+    Mutant("a node that returns from a stall believes the JOINs that have waited", "STALL",
+        (budget.predates_return, FIRST, "return False"), stress=STALLS, plugins=_watched),
+    Mutant("a node that returns from a stall believes the grades that have waited", "STALL",
+        (failure.fail, "failed -= budget.awaited(e)", "pass"), stress=STALLS, plugins=_watched),
 )  # fmt: skip
 
 KEPT = (

@@ -4,7 +4,7 @@ from itertools import count, islice
 
 import pytest
 
-from dlm.testing.health_rules import BESIDE_SICK, OUTAGES
+from dlm.testing.health_rules import BESIDE_SICK, OUTAGES, STALLS
 from dlm.testing.mutants import NO_ROLL_CALL
 from dlm.testing.swarm.plan import draw_plan
 from dlm.testing.swarm.run import run_plan
@@ -163,6 +163,52 @@ def test_an_eviction_during_an_outage_is_noticed(options, node):
     cluster.locks.lockers[node].replica.lease.generation += 1
     with pytest.raises(Violation, match="OUTAGE"):
         cluster.advance(0.3)
+
+
+def stalled(**options):
+    cluster = Watched(nodes=3, **options)
+    cluster[2].stall()
+    cluster[3].stall()
+    cluster.advance(0.1)
+    return cluster
+
+
+def test_a_stall_of_a_majority_evicts_no_other_node():
+    cluster = stalled()
+    cluster.advance(5)
+    cluster[2].resume()
+    cluster[3].resume()
+    cluster.advance(3)
+    assert cluster.counted[STALLS] == 1
+    assert cluster.covered() == {1, 2, 3}
+
+
+def test_an_eviction_during_a_stall_is_noticed():
+    cluster = stalled()
+    cluster.locks.lockers[1].replica.lease.generation += 1
+    with pytest.raises(Violation, match="STALL"):
+        cluster.advance(0.3)
+
+
+def test_another_fault_during_a_stall_may_evict_the_node():
+    cluster = stalled()
+    generation = cluster.locks.lockers[1].lease(0)[0]
+    cluster.partition({2, 3})
+    cluster[2].resume()
+    cluster[3].resume()
+    cluster.advance(2)
+    cluster.heal()
+    cluster.run_until(lambda: cluster.locks.lockers[1].lease(0)[0] > generation, 3)
+
+
+def test_a_stall_is_not_judged_during_a_rolling_upgrade():
+    assert not stalled(former=[3]).counted[STALLS]
+
+
+@pytest.mark.long
+def test_the_lock_simulator_judges_stalls_of_a_majority():
+    drawn = islice((options for seed in count(1) if (options := draw(seed, 5)).stall_interval), 10)
+    assert any(run(options, lock_plugins(options.seed)).counted[STALLS] for options in drawn)
 
 
 GOODBYE_COUNTS = Mutant(

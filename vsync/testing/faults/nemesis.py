@@ -11,6 +11,7 @@ from vsync.testing import bounds
 from vsync.testing.faults.lossy_hosts import LossyHosts
 from vsync.testing.faults.sick_hosts import SickHosts
 from vsync.testing.faults.silences import Silences
+from vsync.testing.faults.stalls import Stalls
 from vsync.testing.frame_faults import Cell, Rule, draw_rule
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SimNode
@@ -52,6 +53,7 @@ class Nemesis:
         self.silences.begin()
         self._lossy_hosts.begin()
         SickHosts(self.cluster).begin()
+        Stalls(self.cluster).begin()
         self._act_later()
 
     def _act_later(self) -> None:

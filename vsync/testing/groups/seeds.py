@@ -52,7 +52,8 @@ def options(seed: int) -> Options:
     if kind_of(seed) == "faults":
         return _with_faults(seed // len(KINDS) + 1)
     if kind_of(seed) == "mixed":  # the operator restarts nodes, so nothing else may replace or reconfigure them
-        drawn = replace(_with_faults(seed), upgrade=0, nodes_interval=0, settings_interval=0, sick_interval=0)
+        drawn = replace(_with_faults(seed), upgrade=0, nodes_interval=0, settings_interval=0)
+        drawn = replace(drawn, sick_interval=0, stall_interval=0)
         return replace(drawn, fault_interval=NEVER) if seed % 3 else drawn
     rng, timing = Random(f"groups/options/{seed}"), Timing()
     hop, chaos = timing.token // rng.choice((100, 200)), 8 * timing.token

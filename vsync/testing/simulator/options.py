@@ -77,6 +77,7 @@ class Options:
     key_store_interval: int = 0  #: mean time between two changes of the key store; 0: none. See ``managed``
     lossy_interval: int = 0  #: mean time for which one host loses packets, then another; 0: none does
     sick_interval: int = 0  #: mean time for which a minority of the hosts is sick, again and again; 0: none is
+    stall_interval: int = 0  #: mean time between two stalls of a majority; 0: there are none
     silence: int = 0  #: the network stands still for up to so many µs, again and again; 0: never
 
     @property
@@ -116,7 +117,7 @@ def draw(seed: int, nodes: int, chaos: int | None = None, silence: int = 0) -> O
 
     ``silence`` adds silences of up to so many µs with the default timers. Shorter timers shorten them alike.
     """
-    options = _with_sick_hosts(_draw(seed, nodes))
+    options = _with_stalls(_with_sick_hosts(_draw(seed, nodes)))
     if silence:
         options = _with_silences(options, silence * options.timing.token // Timing().token)
     return options if chaos is None else replace(options, chaos=chaos)
@@ -128,8 +129,22 @@ def _with_sick_hosts(options: Options) -> Options:
     if options.nodes < 3 or rng.random() >= 0.2:
         return options
     options = replace(options, sick_interval=token * rng.choice([2, 4, 8]))
-    if rng.random() < 0.25:
+    return options if rng.random() < 0.25 else _with_few_faults(options, rng)
+
+
+def _with_stalls(options: Options) -> Options:
+    """In some other runs a majority stalls. Most of those have little else, so that all nodes are healthy."""
+    rng = Random(f"options/stall/{options.seed}/{options.nodes}")
+    if options.nodes < 3 or options.sick_interval or rng.random() >= 0.06:
         return options
+    if rng.random() < 0.25:
+        return replace(options, stall_interval=options.timing.token)
+    return replace(_with_few_faults(options, rng), stall_interval=7 * options.timing.token // 2)
+
+
+def _with_few_faults(options: Options, rng: Random) -> Options:
+    """Return a run within the limits of the guarantees for healthy nodes."""
+    token = options.timing.token
     hop, chaos = token // (options.nodes * rng.choice([40, 40, 100])), 14 * token
     return replace(
         options, chaos=chaos, send_interval=chaos // rng.choice([5, 15, 60]), chat=0.0, leases=(), upgrade=0,
