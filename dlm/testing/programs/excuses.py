@@ -101,7 +101,8 @@ class Loss:
         incidents, program = self._incidents, self._program
         has_run_out = self._belief.is_kept() and program.clock() >= self._belief.kept_until
         hindered = max(incidents.hindered(program), incidents.unserved[program])
-        return has_run_out and self._is_recent(hindered, program.time_to_resume())
+        had_no_time = self._is_recent(hindered, program.time_to_resume()) and not incidents.is_short_stall
+        return has_run_out and had_no_time
 
 
 @dataclass(frozen=True, slots=True)

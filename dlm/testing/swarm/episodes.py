@@ -12,10 +12,12 @@ from typing import Any
 
 from dlm.modes import NL
 from dlm.testing.programs.beliefs import Belief
+from dlm.testing.programs.incidents import Incidents
 from dlm.testing.programs.lasting import Rival
 from dlm.testing.programs.losses import RETURN_LEASES
 from dlm.testing.programs.plugin import FIRST_NUMBER, Programs
 from dlm.testing.swarm.plan import KEEP_TIMES, LEASE, TOKEN, Plan
+from vsync.testing.faults.stalls import stall_majority
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.simulator.plugin import Plugin
@@ -32,9 +34,10 @@ _CONFIRMED = frozenset({"keep", "resume", "convert", "unlock"})
 class Episodes(Plugin):
     """Plays the episodes of a plan. Each has the name of a method: ``"crash"`` is ``_crash``."""
 
-    def __init__(self, plan: Plan, world: Programs) -> None:
+    def __init__(self, plan: Plan, world: Programs, incidents: Incidents) -> None:
         self.running = bool(plan.episodes)
         self._plan, self._world, self._cluster = plan, world, world.cluster
+        self._incidents = incidents
         self._rng = Random(f"swarm/episodes/{plan.seed}")
         self._nodes = list(world.cluster.nodes.values())
         self._keep = plan.ring.timing.keep  #: The current setting.
@@ -231,6 +234,19 @@ class Episodes(Plugin):
             other.crash()
         yield self._world.longest_keep + (RETURN_LEASES + 2) * LEASE
         self._world.met["lasting loss of quorum"] += 1
+
+    def _stall_majority(self, node: SimNode) -> Steps:
+        """A majority stalls for at most half of the time that a kept lock outlasts. That must not cost one."""
+        longest = min((LEASE + self._keep) // 2, self._downtime(self._keep))
+        length = self._rng.choice([longest, self._rng.randint(longest // 5, longest)])
+        yield from self._at_most(2 * LEASE, lambda: any(belief.is_kept() for belief in self._held()))
+        self._world.met["remote lock kept through a stall of a majority"] += any(
+            belief.is_kept() and belief.program.node is None for belief in self._held()
+        )
+        self._incidents.is_short_stall = True
+        stall_majority(self._cluster, self._rng, length)
+        yield LEASE + self._keep  # by then, a lock that was neither renewed nor resumed has expired
+        self._incidents.is_short_stall = False
 
     def _break_kept(self, node: SimNode) -> Steps:
         """Break the locks of stalled holders, preferably those that have moved."""

@@ -24,6 +24,7 @@ from dlm.replication.former_holders import FormerHolders
 from dlm.session import conversion
 from dlm.session.keeping.keeper import Keeper
 from dlm.session.keeping.keeps import Keeps
+from dlm.session.keeping.kept import Kept
 from dlm.table.state import TableState
 from dlm.table.table import Table
 from dlm.testing.swarm.run import run_seed
@@ -45,6 +46,9 @@ _OF_KEPT_LOCKS = (
     Mutant("kept: a drain promises a raised keep time that the locks do not have", "HELD",
         (Keeps.queue_if_longer, FIRST, "return"),
         (Drain._shortest_keep_time, "min(shortest, 1000 * lock.kept.keep_ms)", "shortest")),
+    Mutant("kept: a remote lock outlasts a stall for only a fifth of its keep time", "HELD",
+        (Kept.refresh_validity, "last_lease + self.keep_us",
+            "last_lease + self.keep_us // (5 if session.channel.remote else 1)")),
     Mutant("kept: a release waits until the quorum returns", "RETURN",
         (Keeper._advance_release, "has_expired and now >= place.session.lease()[1]", "False")),
     Mutant("kept: a node does not help a stalled remote program", "HELD",

@@ -35,6 +35,7 @@ _KEPT = 0.15  #: the share of seeds that have a keep time
 _OPTS_IN = 7  #: ``locks.answer`` changes in one of so many seeds
 _MIXED = 5  #: one of so many seeds with a keep time has a node of the last release
 _SICK = 0.08  #: the share of seeds without episodes that have sick hosts
+_STALLS = 0.1  #: the share of seeds with a keep time in which a majority stalls, and nothing else fails
 _RANDOM_FAULTS, _PLANNED = 0.2, 0.35  #: shares of those seeds; the others have disasters
 _TAKE_OVER = 0.6  #: the share of seeds with the focus "force" that get the act "take_over" instead
 #: The share of seeds that have an act, if it is not the usual one.
@@ -94,6 +95,8 @@ def draw_plan(seed: int, kept: bool = False) -> Plan:
     if rng.random() >= _KEPT and not kept:
         return _with_sick_hosts(_draw(seed))
     plan, kind = _with_kept_locks(_draw(seed), rng), rng.random()
+    if (stalls := Random(f"swarm/stall/{seed}")).random() < _STALLS:
+        return _with_stalls(plan, stalls)
     if kind < _RANDOM_FAULTS:
         return _with_sick_hosts(plan)
     return _with_episodes(plan, rng, planned=kind < _RANDOM_FAULTS + _PLANNED)
@@ -137,6 +140,17 @@ def _with_episodes(plan: Plan, rng: Random, planned: bool) -> Plan:
         budgets={name: value for name, value in plan.budgets.items() if not name.startswith(_TOO_TIGHT)},
         turn=TOKEN // 1000, walk=0, created=space, habit="", acts=(), focus=(), agents=False,
         episodes=tuple(episodes), planned=planned,
+    )  # fmt: skip
+
+
+def _with_stalls(plan: Plan, rng: Random) -> Plan:
+    """Return a run with healthy programs, most of them remote, and a keep time of five leases, as by default."""
+    plan = _with_episodes(plan, rng, planned=True)
+    assert plan.locks.programs is not None
+    programs = replace(plan.locks.programs, remote=rng.choice([0.5, 1.0]))
+    return replace(
+        plan, ring=replace(plan.ring, timing=replace(plan.ring.timing, keep=5 * LEASE)), remote=True,
+        locks=replace(plan.locks, programs=programs), episodes=("stall_majority",) * 2, planned=False,
     )  # fmt: skip
 
 

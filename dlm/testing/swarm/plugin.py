@@ -63,10 +63,8 @@ class SwarmPlugin(LockPlugin):
         self.recordings = Recordings(cluster, self._tables)
         cluster.trace.subscribe(Noted, self._noted)
         assert self.programs is not None
-        self._losses, self.episodes = (
-            LossRules(self.programs, self.plan.planned, self.health_rules),
-            Episodes(self.plan, self.programs),
-        )
+        self._losses = LossRules(self.programs, self.plan.planned, self.health_rules)
+        self.episodes = Episodes(self.plan, self.programs, self._losses.incidents)
         cluster.add(self.health_rules)
         cluster.add(self._losses)
         if self.plan.episodes:

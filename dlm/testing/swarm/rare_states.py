@@ -32,6 +32,7 @@ RARE_STATES = (
     "keep time lowered",
     "one disk lost",
     "all disks lost",
+    "remote lock kept through a stall of a majority",
     "lasting loss of quorum",
     "crash after a confirmation",
     "stall after a grant",

@@ -116,6 +116,15 @@ def test_the_crash_of_another_node_excuses_no_loss(keep):
         stage.excuses()
 
 
+def test_a_short_stall_is_no_excuse_for_the_loss_of_a_kept_lock():
+    stage = JudgedStage()
+    stage.holder(remote=False)
+    stage.rules.incidents.is_short_stall = True
+    stage.crash(1)
+    with pytest.raises(Violation, match="HELD"):
+        stage.excuses()
+
+
 def test_a_healthy_majority_has_no_excuse_for_a_suspension():
     stage = JudgedStage()
     stage.holder(remote=False, keep=None)
