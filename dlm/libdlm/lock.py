@@ -86,6 +86,10 @@ class CallbackLock(LockHandle):
         """True if the lock has ended and no operation on it is in progress."""
         return self._released and self.operation is None and (self.unlocking is None or self.unlocking.done)
 
+    def _needs_lease(self) -> bool:
+        """Also while it waits: the completion of a grant is not delayed until the session has renewed its lease."""
+        return not self._released
+
     # -- operations
 
     def begin(self, lksb: Lksb, flags: Flag) -> None:

@@ -75,6 +75,7 @@ PURE = (
     "vsync.ipc.remote.admission",
     "dlm.idle_page", "dlm.restart_limits", "dlm.keep_secrets", "vsync.ipc.remote.lease", "vsync.helpers.arguments",
     "dlm.modes", "dlm.types", "dlm.errors", "dlm.arguments", "dlm.table", "dlm.replication", "dlm.node",
+    "vsync.ipc.remote.pace",
 )  # fmt: skip
 FORBIDDEN = {
     "asyncio", "io", "multiprocessing", "os", "pathlib", "random", "secrets", "select", "selectors", "signal",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from random import Random
 from typing import Any
 
 from dlm.node.service import DlmService
@@ -14,11 +15,10 @@ from vsync.errors import ProtocolError
 from vsync.ipc.channel import Channel
 from vsync.ipc.lease_page import clock_changed, clock_shift
 from vsync.ipc.remote.lease import Answer
+from vsync.ipc.remote.pace import Pace, Step
 from vsync.service import SharedMemory
 
 __all__ = ["LocalChannel", "RemoteChannel", "Seat", "SimChannel"]
-
-ASKS_PER_LEASE = 4  #: the real client asks twice as often, which costs time here and hides lapses
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +51,7 @@ class SimChannel(Channel):
         self._up = Wire(process.scheduler, end.take, seat.way, lambda: not (self.cut or node.paused))
         self._down = Wire(process.scheduler, self._read, seat.lag, lambda: not (self.cut or process.stopped))
         end.send, end.go_on = self._down.send, self._up.go_on
-        process.resumed.listeners = {self._down.go_on}
+        process.on_resume[self._resume] = None
 
     @property
     def is_open(self) -> bool:
@@ -73,7 +73,11 @@ class SimChannel(Channel):
         if self._sending:
             self._up.send([rid, service, verb, args])
 
+    def _resume(self) -> None:
+        self._down.go_on()
+
     def _release(self) -> None:
+        self._seat.process.on_resume.pop(self._resume, None)
         self.hang_up()
 
     def _read(self, frame: Frame) -> None:
@@ -124,56 +128,124 @@ class LocalChannel(SimChannel):
 
 
 class RemoteChannel(SimChannel):
-    """A session from another host. It asks for its lease, and gives up a node that is silent."""
+    """A session from another host. The real ``Pace`` decides when it asks for its lease and when it leaves.
+
+    As with the real tunnel, ``Pace`` learns of a frame when it arrives, even if the program reads it much later.
+    ``count`` is called with the name of each decision that a run should meet.
+    """
 
     remote = True
+    pace: Pace
 
-    def __init__(self, seat: Seat, door: Door, number: int) -> None:
-        super().__init__(seat, RemoteEnd(door, number))
+    def __init__(
+        self, seat: Seat, door: Door, number: int, has_choice: bool, rng: Random, count: Callable[[str], object]
+    ) -> None:
+        end, process, now = RemoteEnd(door, number), seat.process, seat.clock()
+        super().__init__(seat, end)
         lease = door.node.core.config.timing.lease
-        self._answer = Answer(0, 0, 0, lease, SILENT_LEASES * lease)
         self.welcome = {**self.welcome, "features": sorted(DlmService.remote_features)}
-        self._heard = self._had_lease = seat.clock()
-        self._ask()
+        self.pace = Pace(self, Answer(now - 2 * seat.way(), 0, 0, lease, SILENT_LEASES * lease), now, rng.random)
+        self.is_answered = False  #: the first answer has been read; the real ``dial`` returns only then
+        self._has_choice, self._count = has_choice, count
+        self._arrivals = Wire(process.scheduler, self._arrived, seat.way, lambda: not (self.cut or process.stopped))
+        self._unread = 0  #: replies and pushes that have arrived
+        self._has_request = False
+        self._step_at: int | None = None  #: by the scheduler
+        end.send, end.has_unread = self._from_node, lambda: bool(self._up.frames) and not self.cut
+        self._up.send(["lease", now])
+        self._step_after(self.pace.interval)
 
     def lease_deadline(self) -> tuple[int, int]:
         """Return what the last answer allows."""
-        return (0, 0) if self._closed is not None else (self._answer.generation, self._answer.deadline)
+        return (0, 0) if self._closed is not None else (self.pace.answer.generation, self.pace.answer.deadline)
 
     def mend(self) -> None:
         """The cable carries frames again, first those that have waited."""
         self.cut = False
         self._up.go_on()
-        self._down.go_on()
+        self._resume()
 
     def reset(self) -> None:
         """Somebody on the way ends the connection for the node alone. The program notices only the silence."""
         self.hang_up()
 
-    def _ask(self) -> None:
-        process, now = self._seat.process, self._seat.clock()
-        if self._closed is not None or not process.alive:
+    def give_up(self) -> None:
+        """A silent node gets no ``bye``."""
+        self._count("left a node without a lease")
+        if self.pace.is_silent(self._seat.clock()):
+            self.hang_up()
+        self._end("the daemon gives no lease")
+
+    def _resume(self) -> None:
+        self._arrivals.go_on()
+        super()._resume()
+        self._step_after(1)
+
+    # -- what the tunnel does
+
+    def _transmit(self, rid: int, service: str, verb: str, args: Mapping[str, Any]) -> None:
+        super()._transmit(rid, service, verb, args)
+        self._has_request = True
+        self._step_after(0)
+
+    def _from_node(self, frame: Frame) -> None:
+        if frame:
+            self._arrivals.send(frame[:1])
+        self._down.send(frame)
+
+    def _arrived(self, frame: Frame) -> None:
+        self.pace.heard, is_news = self._seat.clock(), frame != ["lease"]
+        self._step(is_news)
+        self._unread += is_news
+
+    def _step(self, has_news: bool) -> None:
+        pace, process, now = self.pace, self._seat.process, self._seat.clock()
+        if self._closed is not None or not process.alive or process.stopped:
             return
-        if not process.stopped and now - self._heard > self._answer.timeout:
+        step = pace.step(now)
+        if step is Step.CLOSE:
             self._read(END)
             return
-        if not process.stopped and self._sending:
+        if step is Step.SEARCH:
+            self._count("searched for a better node")
+            process.signal(self.on_unserved)
+        has_request, self._has_request = self._has_request, False
+        if pace.should_ask(now, has_request, has_news, self._unread > 0) and self._sending:
             self._up.send(["lease", now])
-        process.scheduler.after(self._answer.lease // ASKS_PER_LEASE, self._ask)
+            if pace.rests:
+                self._count("woken from a rest" if pace.is_waking() else "renewed at rest")
+        self._step_after(pace.next_deadline(now) - now)
+
+    def _step_after(self, micros: int) -> None:
+        scheduler = self._seat.process.scheduler
+        at = scheduler.now + max(micros, 0)
+        if self._step_at is None or at < self._step_at:
+            self._step_at = at
+            scheduler.at(at, self._step_if_due, at)
+
+    def _step_if_due(self, at: int) -> None:
+        if at == self._step_at:
+            self._step_at = None
+            self._step(False)
+
+    # -- what the reader does
 
     def _handle(self, frame: Frame) -> None:
-        self._heard = self._seat.clock()
-        if frame[0] == "lease":
-            self._answer = answer = Answer.of(frame)
-            self.note_lease(answer.generation, answer.deadline)
-            if answer.span or not answer.generation:
-                self._had_lease = answer.asked
-            elif answer.asked - self._had_lease > answer.timeout and self.may_leave():
-                self._end("the daemon gives no lease")
-        else:
+        if frame[0] != "lease":
+            self._unread -= 1
             super()._handle(frame)
+            return
+        answer, now = Answer.of(frame), self._seat.clock()
+        self.note_lease(answer.generation, answer.deadline)
+        self.pace.answered(answer, now)
+        self.is_answered = True
+        self.renewed.notify()
+        if self.pace.leaves_refusing_node(self._has_choice):
+            self.give_up()
+        self._step_after(self.pace.next_deadline(now) - now)  # the lease may have become shorter
 
     def _release(self) -> None:
         if self._sending and self.confirms_end:
             self._up.send(["bye"])
-        self.hang_up()
+        super()._release()
+        self.renewed.notify()

@@ -153,7 +153,9 @@ class LocalEnd(NodeEnd):
 
 
 class RemoteEnd(NodeEnd):
-    """A session over the network."""
+    """A session over the network. The channel also sets ``has_unread``."""
+
+    has_unread: Callable[[], bool] = staticmethod(lambda: False)
 
     def __init__(self, door: Door, number: int) -> None:
         super().__init__(door, number)
@@ -212,7 +214,8 @@ class RemoteEnd(NodeEnd):
     def _review(self) -> None:
         node = self.door.node
         lease = node.core.config.timing.lease
-        if not node.paused and node.clock() - self._heard >= SILENT_LEASES * lease:
+        is_silent = node.clock() - self._heard >= SILENT_LEASES * lease and not self.has_unread()
+        if not node.paused and is_silent:
             self.dismiss("silent", "nothing was received from this client")
         if not node.paused and self._ending and node.clock() >= self._promise.until:
             self._finish()

@@ -59,7 +59,7 @@ class Process:
         self.scheduler = scheduler
         self.alive = True
         self.stopped = False  #: as by SIGSTOP
-        self.resumed = Signal()  #: it has one listener at most, so the order is certain
+        self.on_resume: dict[Callable[[], None], None] = {}  #: not a ``Signal``, whose order is not certain
         self.tasks: list[Task] = []
         self.current: Task | None = None
         self._chores: list[Any] = []
@@ -75,7 +75,8 @@ class Process:
     def resume(self) -> None:
         """Continue after a stop."""
         self.stopped = False
-        self.resumed.notify()
+        for callback in self.on_resume:
+            callback()
         self._run_soon()
 
     def signal(self, handler: Callable[[], object]) -> None:

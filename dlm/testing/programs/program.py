@@ -26,6 +26,7 @@ __all__ = ["Program"]
 HOUR = 3_600_000_000
 MILLION = 1_000_000
 SOCKET_US = 20  #: a frame's way through a Unix socket
+CONNECT_LEASES = 2.5  #: an attempt to connect times out after so long, as with the default timers
 URL = "/run/vsync/sim.sock"
 
 
@@ -94,18 +95,40 @@ class Program:
         return [door.node for door in granting or listening] or list(self.world.cluster.nodes.values())
 
     async def _connect(self) -> SimChannel:
+        """Open a channel. While it only competes with an open session, that session stays the program's own."""
+        session = self.client.connection.session
+        if session is None or not isinstance(previous := session.channel, RemoteChannel) or not previous.is_open:
+            return await self._open_channel()
+
+        def return_to_previous(_: str = "") -> None:
+            if self.client.connection.session is session:
+                self.channel, self.home = previous, previous.end.door.node
+
+        try:
+            channel = await self._open_channel()
+        finally:
+            return_to_previous()
+        assert isinstance(channel, RemoteChannel)
+        channel.on_close(return_to_previous)
+        limit_s = CONNECT_LEASES * self._timing.lease / MILLION
+        await self.process.wait(lambda: channel.is_answered or not channel.is_open, limit_s, channel.renewed)
+        if not (channel.is_answered and channel.is_open):
+            channel.close()
+            raise NotConnected("the node does not answer", url=URL)
+        self.channel, self.home = channel, channel.end.door.node
+        return channel
+
+    async def _open_channel(self) -> SimChannel:
         rng, world = self.rng, self.world
         has_to_choose = self.roams and (self.channel is not None or not self.home.up)
         await self._reach(rng.choice(self._best_nodes()) if has_to_choose else self.home)
         door = world.doors.get(self.home.id)
         if door is None or not door.open or door.node is not self.home or (self.node is None and self.home.leaving):
             raise NotConnected("no daemon listens", url=URL)
-        if self.client.connection.state()[0] in ("open", "suspended") and not door.wants_clients():
-            raise NotConnected("this node is no better than the present one", url=URL)
         lag = lambda: self._way + int(rng.random() * self.lag)  # noqa: E731
         seat, number = Seat(self.process, self.clock, lambda: self._way, lag, self.judge), world.new_number()
         if self.node is None:
-            self.channel = RemoteChannel(seat, door, number)
+            self.channel = RemoteChannel(seat, door, number, self.roams, Random(number), self._count)
         else:
             slack = rng.randint(0, self._timing.lease // 4) if self._other_clock else 0
             around = self.clock() - slack, self.clock() + slack
@@ -116,6 +139,9 @@ class Program:
         self.process.scheduler.after(0, door.admit, self.channel.end, who)
         world.met["remote session" if self.node is None else "local session"] += 1
         return self.channel
+
+    def _count(self, what: str) -> None:
+        self.world.met[what] += 1
 
     # -- what it believes
 

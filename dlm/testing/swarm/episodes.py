@@ -28,6 +28,7 @@ __all__ = ["Episodes"]
 Steps = Iterator[int]
 POLL = TOKEN // 10
 LONGEST_WAIT = 40 * LEASE
+_KEEP_TO_MOVE = 3 * LEASE  #: A client waits two leases for its node, and needs one to move.
 _CONFIRMED = frozenset({"keep", "resume", "convert", "unlock"})
 
 
@@ -258,20 +259,60 @@ class Episodes(Plugin):
         yield 2 * LEASE
 
     def _stall_after_grant(self, node: SimNode) -> Steps:
-        """A remote program stalls before it can ask to keep its new lock. That must not cost it the lock (M12)."""
+        """A remote program stalls before it can ask to keep its new lock. That must not cost it the lock (M12).
+
+        It may first have waited for the lock for so long that its session rests.
+        """
         if not (self._keep and self._world.serves_remote):
             return
         program = self._world.start(node, remote=True)
         program.must_not_lose, stall = True, self._rng.randint(LEASE, self._keep)
+        name, wait = b"stall%d" % program.pid, self._rng.choice([0, self._rng.randint(LEASE, 2 * LEASE)])
+        first_holder = self._world.start(node)
+
+        async def hold_first() -> None:
+            held = await first_holder.client.acquire(name)
+            program.process.spawn(work)
+            await first_holder.process.sleep(wait)
+            await held.release(wait=True)
+            await first_holder.client.close()
 
         async def work() -> None:
-            held = await program.client.acquire(b"stall%d" % program.pid)
+            held = await program.client.acquire(name)
             program.got(held)
             program.stop(stall)
             await program.process.sleep(stall + LEASE)
             await held.release(wait=True)
             await program.client.close()
 
-        program.process.spawn(work)
+        first_holder.process.spawn(hold_first)
         yield from self._until(lambda: program.client.connection.closed, "the end of the stalled program")
         self._world.met["stall after a grant"] += 1
+
+    def _strand_holder(self, node: SimNode) -> Steps:
+        """A node hangs, or is partitioned from the others. A remote holder that rests there must move in time."""
+        if not (self._keep >= _KEEP_TO_MOVE and self._world.serves_remote):
+            return
+        program = self._world.start(node, remote=True)
+        program.must_not_lose, rest = True, self._rng.randint(2 * LEASE, 3 * LEASE)
+        outage = self._keep + 2 * LEASE
+
+        async def work() -> None:
+            held = await program.client.acquire(b"stranded%d" % program.pid)
+            program.got(held)
+            await program.process.sleep(rest + outage)
+            await held.release(wait=True)
+            await program.client.close()
+
+        program.process.spawn(work)
+        yield from self._until(lambda: program.beliefs, "the lock of the remote holder")
+        yield rest
+        if self._rng.random() < 0.5:
+            node.pause()
+        else:
+            self._cluster.network.drop = lambda src, dst, frame: (src == node.id) != (dst == node.id)
+        yield outage
+        node.resume()
+        self._cluster.network.drop = None
+        yield from self._until(lambda: program.client.connection.closed, "the end of the remote holder")
+        self._world.met["resting holder stranded"] += 1

@@ -29,6 +29,7 @@ from dlm.table.state import TableState
 from dlm.table.table import Table
 from dlm.testing.swarm.run import run_seed
 from vsync.config import new_cluster
+from vsync.ipc.remote.pace import Pace
 from vsync.ring.ordering.window import RingWindow
 from vsync.testing.mutants import FIRST, Mutant
 from vsync.testing.tools.mutant_rates import print_rates
@@ -53,6 +54,8 @@ _OF_KEPT_LOCKS = (
         (Keeper._advance_release, "has_expired and now >= place.session.lease()[1]", "False")),
     Mutant("kept: a node does not help a stalled remote program", "HELD",
         (StalledHolders.granted, FIRST, "return")),
+    Mutant("kept: a remote holder stays at a node that has no lease", "HELD",
+        (Pace.step, "return Step.SEARCH", "return Step.STAY")),
 )  # fmt: skip
 MUTANTS = (
     Mutant("a private name is used without its deferred changes", "GRANT-Q2",

@@ -29,7 +29,7 @@ ACTS = (
 #: Each is a method of ``Episodes``. Those that are listed twice are twice as likely.
 _OPERATIONS = ("restart", "rolling_restart", "drain_and_undo", "drain_and_restart", "change_and_restart")
 _MOVES = ("rolling_restart", "crash", "crash_after_confirmation", "lose_disk", "lose_disk")
-_DISASTERS = ("break_kept", "break_kept", "lose_all_disks", "lose_quorum", "stall_after_grant")
+_DISASTERS = ("break_kept", "break_kept", "lose_all_disks", "lose_quorum", "stall_after_grant", "strand_holder")
 _PROGRAMS_ALONE = 0.06  #: the share of seeds that have only programs
 _KEPT = 0.15  #: the share of seeds that have a keep time
 _OPTS_IN = 7  #: ``locks.answer`` changes in one of so many seeds

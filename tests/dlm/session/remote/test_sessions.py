@@ -175,7 +175,7 @@ def test_another_node_is_tried(site, fault):
     getattr(site.cluster, fault)("a")
     if fault == "stop":
         site.stack.callback(site.cluster.cont, "a")
-    until(lambda: locks.closed)
+    until(lambda: held._session.closed)
     assert not held.valid
     with locks.lock(fault, timeout=30) as again:
         assert again.fence > held.fence
