@@ -65,7 +65,7 @@ def test_a_waiter_rests_until_its_grant(keep_s):
 
 
 @fails_with(reverted(Keeper.renewed, "self.listens and self.locks", "False"))
-def test_the_keeper_of_a_resting_holder_polls_once_for_each_lease_that_arrives():
+def test_a_resting_keeper_reports_each_new_lease():
     """``dlm run`` relies on these polls to tell its guard how long the lock is valid."""
     stage, polls = KeepStage(), []
     holder, _ = stage.holder()
