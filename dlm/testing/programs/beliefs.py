@@ -24,7 +24,12 @@ def would_be_valid(held: LockHandle) -> bool:
 
 
 def _loss_now(held: LockHandle) -> str | None:
-    """Return why a handle is not valid.
+    """Return why a handle is not valid."""
+    return _look_at(held)[0]
+
+
+def _look_at(held: LockHandle) -> tuple[str | None, int]:
+    """Return why a handle is not valid, and the end of its keep time by the latest lease.
 
     A handle remembers a loss that it sees. A program that does not look has no such help, so the rules ask a copy.
     """
@@ -36,7 +41,7 @@ def _loss_now(held: LockHandle) -> str | None:
     connection = held._session.connection
     log, connection.losses = connection.losses, _NO_LOG
     try:
-        return twin.loss_now()
+        return twin.loss_now(), twin.kept_until()
     finally:
         connection.losses = log
 
@@ -75,10 +80,11 @@ class Belief:
         held, program = self.held, self.program
         if self._loss not in (None, "lease") or program.is_catching_up():
             return None
-        until = held.kept_until()
+        loss, until = held.lost_reason, held.kept_until()
+        if program.clock() >= (until or held._session.lease()[1]):  # a resting keeper has not counted all leases
+            loss, until = _look_at(held)
         self.kept_until = until or self.kept_until
-        has_time_left = program.clock() < (until or held._session.lease()[1])
-        before, self._loss = self._loss, held.lost_reason if has_time_left else _loss_now(held)
+        before, self._loss = self._loss, loss
         return self._loss if self._loss != before else None
 
     def news(self) -> list[str]:
