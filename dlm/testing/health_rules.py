@@ -108,7 +108,7 @@ class HealthRules(Plugin):
         self._covers = {node: self._covers[node] for node in staying} if applies else {}
 
     def _follow_outage(self) -> None:
-        cluster = self._cluster
+        cluster, health = self._cluster, self._health
         had_outage, self._has_outage = self._has_outage, cluster.network.ports.has_outage
         if self._has_outage and not had_outage:
             self._outage_began = cluster.scheduler.now
