@@ -31,6 +31,7 @@ from dlm.testing.storm.registers import SPACES, Registers, all_names, from_data,
 from dlm.testing.storm.space_faults import SPACE_FAULTS
 from vsync.errors import VsyncError
 from vsync.helpers.clock import boot_us
+from vsync.ring.roll_call.pace import pace_of
 from vsync.testing.corosync_cluster import CorosyncCluster
 from vsync.testing.local_cluster import KEEP_LEASES, LocalCluster, LocalNode, start_child
 from vsync.testing.network_namespaces import NetnsCluster
@@ -52,7 +53,7 @@ POLL_S = 0.02
 PROGRESS_S = 20.0
 PROOF_S = 20.0
 END_S = 30.0
-WHOLE_S = 40.0
+WHOLE_S = 40.0  #: until all nodes are in one view again, with the lease of the plan
 RECOVERY_SHARE = 0.3  #: of the faults in a rough storm: the cluster recovers before the next one
 WRITTEN_US = 500_000  #: the longest time until a note is in its file
 SMALL_DISK = "256k"
@@ -102,6 +103,14 @@ class Plan:
     def lease_s(self) -> float:
         """The lease of the configuration in seconds."""
         return FAST_MS["lease_ms"] / 1000 if self.fast else Timing().lease / 1e6
+
+    def whole_s(self, lease_s: float) -> float:
+        """How long a repaired cluster may take to form one view. A longer lease makes probations longer too."""
+        return WHOLE_S + self._probation_s(lease_s) - self._probation_s(self.lease_s)
+
+    def _probation_s(self, lease_s: float) -> float:
+        timers = {key.removesuffix("_ms"): 1000 * ms for key, ms in FAST_MS.items()} if self.fast else {}
+        return pace_of(Timing(**timers | {"lease": round(lease_s * 1e6)})).long_probation / 1e6
 
     @property
     def parked_s(self) -> float:
@@ -190,7 +199,7 @@ class Storm:
     def heal(self) -> None:
         """Repair everything and wait until all nodes are in one view and every client gets locks again."""
         self._faults.mend()
-        self.cluster.wait_view(self.cluster.names, timeout_s=WHOLE_S)
+        self.cluster.wait_view(self.cluster.names, timeout_s=self.plan.whole_s(self.lease_s))
         self.wait_progress(None, "after healing")
         self.note(What.CALM)
 
