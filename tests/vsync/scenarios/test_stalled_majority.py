@@ -97,6 +97,31 @@ def test_a_host_that_died_during_the_stall_delays_the_majority_by_one_token_time
     until_primary(cluster, [1, 2], 1.1)
 
 
+@fails_with(reverted(budget.note_pause, "if has_worked_since_last_pause", "if True"))
+def test_a_majority_that_is_paused_again_and_again_excludes_a_dead_host():
+    cluster = running(3)
+    cluster[3].crash()
+    for _ in range(5):
+        pause(cluster, 1, 2)
+        cluster.advance(0.7)
+        resume(cluster, 1, 2)
+        cluster.advance(0.4)
+    until_primary(cluster, [1, 2], 0.1)
+
+
+@fails_with(reverted(budget.note_pause, "+= now - e.now", "+= 0"))
+def test_a_second_pause_does_not_use_up_the_wait():
+    cluster = running(3)
+    cluster.partition({1, 2})
+    for _ in range(2):
+        pause(cluster, 1, 2)
+        cluster.advance(3)
+        resume(cluster, 1, 2)
+        cluster.advance(0.3)
+    cluster.heal()
+    check_that_no_node_is_evicted(cluster)
+
+
 def test_the_majority_does_not_wait_for_a_daemon_whose_port_refuses_connections():
     cluster = running(3)
     pause(cluster, 1, 2)

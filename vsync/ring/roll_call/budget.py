@@ -148,10 +148,20 @@ def note_failures(e: EngineState) -> None:
 
 
 def note_pause(e: EngineState, now: int) -> None:
-    """This node has just returned from a pause. It waits for the members of a primary ring for one budget."""
+    """This node was paused from ``e.now`` until ``now``. It waits for the members of a primary ring for one budget.
+
+    Until the ring has worked again, further pauses only interrupt that wait. If each of them started it again,
+    nodes that are paused frequently would never exclude a dead member.
+    """
+    roll = e.roll
     is_last_release = e.info.wire_min < ROLL_CALL  # such a node, in the simulator or in a replay, does not wait
-    if e.roll.weights and not is_last_release:
-        e.roll.waits_until = now + e.timing.token
+    if not roll.weights or is_last_release:
+        return
+    has_worked_since_last_pause = roll.progress_at >= roll.waits_until - e.timing.token
+    if has_worked_since_last_pause:
+        roll.waits_until = now + e.timing.token
+    elif e.now < roll.waits_until:
+        roll.waits_until += now - e.now
 
 
 def charge(e: EngineState, own_pause: int) -> None:
