@@ -112,12 +112,16 @@ class Drain:
         return shortest
 
     def _withdraw_requests(self) -> Iterator[int]:
-        """Else a waiting request could be granted after the last holder has gone."""
+        """Else a waiting request could be granted after the last holder has gone.
+
+        A stop also withdraws requests for NL locks, because a client with a pending request is never ready.
+        """
         for session in list(self._sessions.values()):
             for each in session.handles.busy():
                 yield ITEM_COST
                 first = each.multilock.first if each.multilock else each
-                if self.by and _wants_new_lock(each) and self._sessions.find(each.session, each.h) is each:
+                is_refused = self.by and _wants_new_lock(each, including_nl=self.by == STOP)
+                if is_refused and self._sessions.find(each.session, each.h) is each:
                     self._replies.refuse(first, "lost", self._refusal)
                     self._operations.unlock(first, 0, 0, None)
 
@@ -151,9 +155,9 @@ class Drain:
         return {"space": space, "name": shown, "mode": held, "pid": pid, "program": program, "orphan": False}
 
 
-def _wants_new_lock(handle: Handle) -> bool:
+def _wants_new_lock(handle: Handle, *, including_nl: bool) -> bool:
     """True if its request would add a holder. An adoption does not."""
     request = handle.request
     if request is None or handle.ending:
         return False
-    return request.kind is LOCK and request.mode != NL and not request.flags & ORPHAN
+    return request.kind is LOCK and (including_nl or request.mode != NL) and not request.flags & ORPHAN

@@ -3,7 +3,8 @@
 The node waits until every client is ready or gone. It gives up when the clients have been silent for one lease, so
 a stalled client cannot delay the stop for long. A client that has begun to have its locks kept is known to be
 alive, so it may pause for the keep time. Only time in which the node waits for the clients counts as silence: not a
-view change, a slow ring, or a stall of this node.
+view change, a slow ring, a long queue, or a stall of this node. Messages that are delivered promptly delay no
+client, so a program that keeps converting its locks does not prolong the stop.
 
 Remote clients move a few at a time. Each one opens its next session before it closes this one, so it has a lease
 while it waits for its turn, and the other nodes are not flooded with TLS handshakes. A move to a busy node can
@@ -15,6 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from dlm.node.jobs import WINDOW
 from dlm.node.locks.handles import Sessions
 from dlm.node.locks.replies import Replies
 from dlm.replication.replica import Replica, State
@@ -24,6 +26,8 @@ __all__ = ["GracefulStop"]
 MOVING_TOGETHER = 8  #: How many remote clients look for another node simultaneously.
 #: As a share of the lease. A running node has inputs more often, so a longer gap is a stall of the node itself.
 LONGEST_GAP = 1 / 2
+#: As a share of the lease. The ring is slow if it has delivered none of this node's pending messages for so long.
+SLOW_RING = 1 / 8
 
 
 class GracefulStop:
@@ -37,6 +41,8 @@ class GracefulStop:
         self.moving_together = MOVING_TOGETHER  #: The simulator draws other values.
         self._silence = 0  #: For how long the clients could have made progress, and have not.
         self._counted_until = 0
+        self._delivered = 0  #: How many of this node's messages had been applied by then.
+        self._waits_since: int | None = None  #: For the ring; ``None`` if nothing is in flight.
         self._had_quorum = False  #: When the stop began.
         self._unready: set[int] = set()
         self._keeping: set[int] = set()  #: Those of the unready sessions that are having their locks kept.
@@ -120,7 +126,7 @@ class GracefulStop:
         return self._replica.state is not State.JOINING
 
     def _has_work_in_flight(self) -> bool:
-        """True if clients may be waiting for this node, or for the ring."""
+        """True if a message or a reply is still to be sent or confirmed."""
         replica, deferred = self._replica, self._replies.deferred
         return bool(len(replica.outbox) or replica.backlog.busy or deferred.writes or deferred.unstable)
 
@@ -131,10 +137,26 @@ class GracefulStop:
         """Add the time since the last call. Time without a quorum always counts, because that may never end."""
         replica = self._replica
         gap, self._counted_until = replica.now - self._counted_until, replica.now
+        self._watch_ring()
         if replica.state is State.NO_QUORUM:
             self._silence += gap
-        elif not self._has_work_in_flight():
+        elif not self._delays_clients():
             self._silence += min(gap, int(LONGEST_GAP * replica.host.config.timing.lease))
+
+    def _watch_ring(self) -> None:
+        """Note since when work has been in flight without the delivery of one of this node's messages."""
+        outbox = self._replica.outbox
+        before, self._delivered = self._delivered, outbox.mark()[1] - len(outbox)
+        if not self._has_work_in_flight():
+            self._waits_since = None
+        elif self._waits_since is None or self._delivered != before:
+            self._waits_since = self._replica.now
+
+    def _delays_clients(self) -> bool:
+        """True if clients may be silent only because they are waiting for this node, or for the ring."""
+        replica, since = self._replica, self._waits_since
+        is_ring_slow = since is not None and replica.now - since > SLOW_RING * replica.host.config.timing.lease
+        return is_ring_slow or replica.backlog.busy or len(replica.outbox) >= WINDOW
 
     def _patience(self) -> int:
         lease = self._replica.host.config.timing.lease

@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 
 from dlm.node.jobs import WINDOW
+from dlm.node.operators.drain import Drain
 from dlm.node.restarts.graceful_stop import GracefulStop
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
@@ -12,7 +13,7 @@ from vsync.settings import INIT_SETTINGS
 
 ROOT = Path(__file__).parents[4]
 
-ALL_TIME_COUNTS = reverted(GracefulStop._count_silence, "not self._has_work_in_flight()", "True")
+ALL_TIME_COUNTS = reverted(GracefulStop._count_silence, "not self._delays_clients()", "True")
 
 
 def acquire(stage, program, name):
@@ -136,6 +137,39 @@ def test_a_stalled_program_delays_the_stop_by_two_leases_at_most():
     program.stop(FOREVER)
     stage.cluster[1].leave()
     stage.until(lambda: not stage.cluster[1].up, 2.5 * LEASE_S)
+
+
+@fails_with(reverted(GracefulStop._count_silence, "self._delays_clients()", "self._has_work_in_flight()"))
+def test_programs_that_keep_converting_their_locks_do_not_prolong_the_stop():
+    stage = KeepStage()
+
+    async def convert_forever(held):
+        while True:
+            await held.convert("CR")
+            await held.convert("PR")
+
+    for _ in range(4):
+        program, held = stage.holder(remote=False, mode="PR")
+        stage.begin(program, lambda held=held: convert_forever(held))
+    stage.cluster.advance(LEASE_S / 20)
+    stage.cluster[1].leave()
+    stage.until(lambda: not stage.cluster[1].up, 1.5 * LEASE_S)
+
+
+@fails_with(reverted(Drain._withdraw_requests, "self.by == STOP", "False"))
+def test_a_waiting_request_for_an_nl_lock_does_not_prolong_the_stop():
+    stage = KeepStage()
+    stage.holder(remote=False, node=2)
+    stage.waiter()
+    waiter = stage.waiter(node=1, mode="NL")
+    held = acquire(stage, waiter.program, "other")
+    assert not waiter.ended()
+    stage.cluster[1].leave()
+    stage.until(lambda: not stage.cluster[1].up, LEASE_S / 2)
+    stage.start(1)
+    stage.until(lambda: not stage.parked())
+    assert held.valid
+    assert not waiter.ended()
 
 
 def remote_holders(stage, goes_to):
