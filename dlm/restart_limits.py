@@ -1,6 +1,11 @@
 """The sizes up to which a graceful restart loses no lock (docs/restarts.md)."""
 
-__all__ = ["MAX_KEPT_PER_NODE", "MAX_KEPT_PER_SESSION", "MAX_REMOTE_HOLDERS", "RESUMED_PER_S", "max_locks_of_node"]
+import math
+
+__all__ = [
+    "MAX_KEPT_PER_NODE", "MAX_KEPT_PER_SESSION", "MAX_REMOTE_HOLDERS", "RESUMED_PER_S", "keep_ms_for",
+    "max_locks_of_node",
+]  # fmt: skip
 
 MAX_KEPT_PER_SESSION = 10_000  #: The node refuses to keep more locks for one session.
 MAX_KEPT_PER_NODE = 50_000  #: More locks may not be kept within the stop timeout.
@@ -11,3 +16,8 @@ RESUMED_PER_S = 2_000  #: Locks per second of keep time, including the start of 
 def max_locks_of_node(keep_us: int) -> int:
     """Return how many locks of its clients a node can take through a restart with this keep time."""
     return min(MAX_KEPT_PER_NODE, RESUMED_PER_S * keep_us // 1_000_000)
+
+
+def keep_ms_for(locks: int) -> int:
+    """Return the keep time that a node needs to take so many locks through a restart, in whole seconds."""
+    return 1000 * math.ceil(locks / RESUMED_PER_S)

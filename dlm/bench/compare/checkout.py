@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -29,8 +29,8 @@ def source_tree(text: str) -> Path:
 class CheckoutCluster(LocalCluster):
     """Three daemons that run the code of a source tree, by default with the default transport."""
 
-    def __init__(self, tree: Path, transport: str | None = None) -> None:
-        super().__init__(settings={"transport": transport} if transport else None)
+    def __init__(self, tree: Path, transport: str | None = None, timing: Mapping[str, int] | None = None) -> None:
+        super().__init__(settings={"transport": transport} if transport else None, timing=timing)
         self.tree = tree.resolve()
 
     def cpu_us(self) -> float:

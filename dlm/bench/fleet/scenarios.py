@@ -17,6 +17,7 @@ from dlm.bench.fleet.cpu_limit import cpu_limit
 from dlm.bench.fleet.programs import Programs, lock_name
 from dlm.bench.lockers import WAIT_S
 from dlm.bench.measuring import wakeups
+from dlm.restart_limits import MAX_KEPT_PER_SESSION, keep_ms_for
 from vsync.settings import INIT_SETTINGS
 from vsync.testing.remote_access import RemoteAccess
 
@@ -111,23 +112,27 @@ def _kill(tree: Path, size: int) -> Result:
         return Result(took, programs.count_lost())
 
 
-def _restart(tree: Path, size: int, orders: Sequence[str]) -> Result:
-    """The cost is the time from SIGTERM until all locks are resumed or lost."""
-    with _holders(CheckoutCluster(tree), orders, size) as (cluster, programs):
+def _restart(tree: Path, size: int, orders: Sequence[str] = (), local: int = LOCAL_PROGRAMS) -> Result:
+    """The cost is the time from SIGTERM until all locks are resumed or lost.
+
+    If there are too many locks for the default keep time, the cluster has the one that ``vsync check`` advises.
+    """
+    keep_ms = max(INIT_SETTINGS.timing.keep // 1000, keep_ms_for(size))
+    with _holders(CheckoutCluster(tree, timing={"keep_ms": keep_ms}), orders, size, local) as (cluster, programs):
         _, took = programs.restart(cluster, "c")
         return Result(took, programs.count_lost())
 
 
 @contextmanager
 def _fleet(
-    cluster: CheckoutCluster, orders: Sequence[str], size: int
+    cluster: CheckoutCluster, orders: Sequence[str], size: int, local: int = 0
 ) -> Iterator[tuple[CheckoutCluster, Programs]]:
-    """Start the cluster and a remote program for each lock. Without ``orders``, a few local ones at node c."""
+    """Start the cluster and a remote program for each lock. Without ``orders``, ``local`` ones at node c."""
     if orders:
         access = RemoteAccess(cluster)
         urls = [access.url(*orders[number % len(orders)]) for number in range(size)]
     else:
-        urls = [cluster["c"].url] * min(LOCAL_PROGRAMS, size)
+        urls = [cluster["c"].url] * min(local, size)
     programs = Programs(urls, size)
     with cluster, library_of(cluster.tree), programs:
         yield cluster, programs
@@ -135,9 +140,9 @@ def _fleet(
 
 @contextmanager
 def _holders(
-    cluster: CheckoutCluster, orders: Sequence[str], size: int
+    cluster: CheckoutCluster, orders: Sequence[str], size: int, local: int = 0
 ) -> Iterator[tuple[CheckoutCluster, Programs]]:
-    with _fleet(cluster, orders, size) as (_, programs):
+    with _fleet(cluster, orders, size, local) as (_, programs):
         programs.acquire()
         time.sleep(SETTLE_S)
         yield cluster, programs
@@ -149,5 +154,6 @@ SCENARIOS: Mapping[str, Scenario] = {
     "stall": Scenario(240, "", _stall),
     "kill": Scenario(300, "s", _kill),
     "restart-remote": Scenario(500, "s", partial(_restart, orders=NODE_C)),
-    "restart-local": Scenario(20_000, "s", partial(_restart, orders=())),
+    "restart-local": Scenario(20_000, "s", _restart),
+    "restart-session": Scenario(MAX_KEPT_PER_SESSION, "s", partial(_restart, local=1)),
 }

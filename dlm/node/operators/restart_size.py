@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import math
-
 from dlm import restart_limits
 from dlm.node.locks.handles import Session, Sessions
 from vsync.helpers.text import as_word
@@ -39,8 +37,7 @@ def _many_locks(sessions: Sessions, keep_us: int) -> ServiceFinding | None:
         return None
     cause = f"the clients of this node hold {count} locks, and the limit is {limit}"
     if count <= restart_limits.MAX_KEPT_PER_NODE:
-        keep_ms = 1000 * math.ceil(count / restart_limits.RESUMED_PER_S)
-        command = f"vsync config set timing.keep_ms={keep_ms}"
+        command = f"vsync config set timing.keep_ms={restart_limits.keep_ms_for(count)}"
         return {**_warning(f"{cause} with this keep time", command), "command": command}
     return _warning(cause, "stop some programs before a restart, or move them to other nodes")
 
