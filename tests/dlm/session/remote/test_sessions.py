@@ -46,6 +46,13 @@ def test_a_remote_session_is_strict(site):
         channel.call("dlm", "lock", {"h": 1, "name": "x", "mode": 5, "lockspace": "bank"}, 30)
 
 
+def test_a_channel_that_has_handled_all_frames_is_not_behind(site):
+    """Otherwise ``close``, and a check of a suspended lock, would wait for an eighth of a lease."""
+    locks = site.connect(site.url("a"))
+    locks.acquire("behind", timeout=30).release(wait=True)
+    until(lambda: not locks.session.channel._is_behind())
+
+
 def test_asyncio(site):
     async def program():
         async with dlm.AsyncClient(site.url("a", "b")) as locks, locks.lock("y", timeout=30) as held:
