@@ -18,8 +18,13 @@ RESTING_KEEP_LEASES = 2
 
 
 def needs_lease(session: Session) -> bool:
-    """True if the session holds a lock that is not kept, or only briefly. A waiting request needs no lease."""
+    """True if the session holds a lock that is not kept, or only briefly. A waiting request needs no lease.
+
+    A brief delay suspends a session that rests, and a program may stop its work when ``on_state`` reports that.
+    """
     assert session.channel.pace is not None
+    if session.connection.on_state and session.registered:
+        return True
     least_keep_us = RESTING_KEEP_LEASES * session.channel.pace.answer.lease
     for serial, note in session.registered.copy().items():
         kept = session.keeper.locks.get(serial)

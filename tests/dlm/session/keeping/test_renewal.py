@@ -33,6 +33,15 @@ def wait_until_late_in_a_rest(stage, program):
     stage.cluster.advance(LEASE_S / 2 - (program.clock() - pace.asked) / 1e6)
 
 
+def interrupt_until_the_lease_expires(stage, program):
+    """Cut the cable of a program that rests, right after a renewal. Its session outlasts that."""
+    stage.cluster.advance(2 * LEASE_S)
+    pace = program.channel.pace
+    stage.until(lambda: program.clock() - pace.answer.asked < pace.interval)
+    program.channel.cut = True
+    stage.until(lambda: program.client.state == "suspended")
+
+
 def pause(stage, nodes, leases):
     for node in nodes:
         stage.cluster[node].pause()
@@ -72,6 +81,32 @@ def test_a_resting_keeper_reports_each_new_lease():
     stage.cluster.advance(2 * LEASE_S)
     holder.client.connection.keeper.after_look = lambda: polls.append(1)
     assert renewals(stage, holder) == len(polls)
+
+
+@fails_with(reverted(Keeper._is_idle, " and kept.note.keep is not False", ""))
+def test_a_resting_keeper_lets_a_lock_become_persistent_when_the_lease_is_back():
+    stage = KeepStage()
+    holder, held = stage.holder(keep=None)
+    interrupt_until_the_lease_expires(stage, holder)
+    call = stage.begin(holder, lambda: held.convert("EX", timeout=2 * LEASE_S, flags=dlm.Flag.PERSISTENT))
+    stage.cluster.advance(LEASE_S / 8)
+    holder.channel.mend()
+    assert stage.result(call) is None
+    assert (held.valid, held.kept) == (True, False)
+
+
+@fails_with(reverted(renewal.needs_lease, "session.connection.on_state and", "False and"))
+def test_a_brief_interruption_is_not_reported_to_a_holder_that_watches_its_state():
+    stage, states = KeepStage(), []
+    holder, _ = stage.holder()
+    holder.client.on_state(lambda state, _: states.append(state))
+    wait_until_late_in_a_rest(stage, holder)
+    holder.channel.cut = True
+    stage.cluster.advance(0.6 * LEASE_S)
+    assert holder.client.state == "open"
+    holder.channel.mend()
+    stage.cluster.advance(LEASE_S)
+    assert states == ["open"]
 
 
 @fails_with(reverted(Session.is_waking, "pace is not None", "False"))
