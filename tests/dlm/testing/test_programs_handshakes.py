@@ -10,7 +10,7 @@ CROWD = 12
 STEP_US = int(LEASE_S * 1e6) // 50
 
 
-@fails_with(reverted(Admission._would_displace_work, "now < answered_at + ANSWER_US", "False"))
+@fails_with(reverted(Admission._displaceable, "now >= each.answered_at + ANSWER_US", "True"))
 def test_the_clients_of_a_killed_node_move_with_one_handshake_each(monkeypatch):
     monkeypatch.setattr(admission, "MAX_PENDING", 2)
     monkeypatch.setattr(admission, "TICK_US", STEP_US)

@@ -60,7 +60,7 @@ class Admission:
             return None
         number = min(self._ready, key=self._rank)
         waited = now - self._ready.pop(number)
-        if number == LISTENER and self._would_displace_work(now):
+        if number == LISTENER and self._is_full_of_work(now):
             self.budget = 0  # the listener stays ready, so the caller would spin
             return None
         if self._has_priority(number):
@@ -69,7 +69,7 @@ class Admission:
 
     def add(self, number: int, source: str, now: int) -> int | None:
         """A connection was accepted. Return the one that must be closed to make room for it, if any."""
-        displaced = self._next_to_displace()
+        displaced = self._next_to_displace(now)
         self._pending[number] = _Pending(source, now + limits.GREETING_S * 1_000_000)
         return displaced
 
@@ -101,17 +101,28 @@ class Admission:
         overdue = [number for number, pending in self._pending.items() if now >= pending.expires_at]
         return [number for number in overdue if not (number in self._ready and self._has_priority(number))]
 
-    def _next_to_displace(self) -> int | None:
+    def _next_to_displace(self, now: int) -> int | None:
         if len(self._pending) < MAX_PENDING:
             return None
-        counts = Counter(each.source for each in self._pending.values())
-        return max(self._pending, key=lambda each: counts[self._pending[each].source])
+        sources = self._displaceable(now)
+        counts = Counter(sources.values())
+        return max(sources, key=lambda number: counts[sources[number]])
 
-    def _would_displace_work(self, now: int) -> bool:
-        """True if another connection would displace a handshake whose client has not had time to finish it."""
-        displaced = self._next_to_displace()
-        answered_at = None if displaced is None else self._pending[displaced].answered_at
-        return answered_at is not None and now < answered_at + ANSWER_US
+    def _is_full_of_work(self, now: int) -> bool:
+        """True if there is no room, and most connections are handshakes whose clients are about to finish them.
+
+        The others would then be displaced before they could send anything. A few such handshakes must not stop the
+        listener, or the silent connections in the backlog would keep clients out.
+        """
+        return len(self._pending) >= MAX_PENDING and 2 * len(self._displaceable(now)) < MAX_PENDING
+
+    def _displaceable(self, now: int) -> dict[int, str]:
+        """Return the addresses of all connections that the node has not just answered, the oldest first."""
+        return {
+            number: each.source
+            for number, each in self._pending.items()
+            if each.answered_at is None or now >= each.answered_at + ANSWER_US
+        }
 
     def _has_priority(self, number: int) -> bool:
         return number != LISTENER and self._pending[number].steps < PRIORITY_STEPS

@@ -67,9 +67,19 @@ def test_the_oldest_connection_of_the_busiest_address_makes_room():
 
 def test_a_peer_that_does_not_finish_its_handshake_delays_the_listener_only_briefly():
     admission = with_steps(*[1] * MAX_PENDING)
-    admission.note_answer(0, 0)
-    admission.note_answer(0, ANSWER_US - 1)
+    for number in range(MAX_PENDING):
+        admission.note_answer(number, 0)
+        admission.note_answer(number, ANSWER_US - 1)
     for now, served in (ANSWER_US - 1, None), (ANSWER_US, LISTENER):
         admission.tick(now)
         admission.note_ready([LISTENER], now)
         assert admission.take_next(now) == served
+
+
+def test_a_few_unfinished_handshakes_do_not_keep_silent_connections_in_the_backlog():
+    """A client behind a thousand of them would wait for longer than its timeout."""
+    admission = with_steps(1, *[0] * (MAX_PENDING - 1))
+    admission.note_answer(0, 0)
+    admission.note_ready([LISTENER], 0)
+    assert admission.take_next(0) == LISTENER
+    assert admission.add(MAX_PENDING, "host", 0) == 1

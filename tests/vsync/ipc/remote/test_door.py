@@ -59,7 +59,7 @@ def test_peers_that_send_byte_by_byte_keep_nobody_out(port, files):
     assert len(port.admitted) == 1
 
 
-@fails_with(reverted(Admission._would_displace_work, "now < answered_at + ANSWER_US", "False"))
+@fails_with(reverted(Admission._displaceable, "now >= each.answered_at + ANSWER_US", "True"))
 def test_new_connections_displace_slow_peers_but_wait_for_answered_handshakes(port, files, monkeypatch):
     monkeypatch.setattr(admission, "MAX_PENDING", 2)
     monkeypatch.setattr(admission, "ANSWER_US", 10**9)
