@@ -20,10 +20,11 @@ RESTING_KEEP_LEASES = 2
 def needs_lease(session: Session) -> bool:
     """True if the session holds a lock that is not kept, or only briefly. A waiting request needs no lease.
 
-    A brief delay suspends a session that rests, and a program may stop its work when ``on_state`` reports that.
+    A shorter delay suffices to suspend or close a session that rests. So one with locks or requests does not rest
+    if the program would notice that: through ``on_state``, or because its client does not reconnect.
     """
     assert session.channel.pace is not None
-    if session.connection.on_state and session.registered:
+    if session.registered and (session.connection.on_state or not session.connection.reconnect):
         return True
     least_keep_us = RESTING_KEEP_LEASES * session.channel.pace.answer.lease
     for serial, note in session.registered.copy().items():

@@ -95,7 +95,7 @@ def test_a_resting_keeper_lets_a_lock_become_persistent_when_the_lease_is_back()
     assert (held.valid, held.kept) == (True, False)
 
 
-@fails_with(reverted(renewal.needs_lease, "session.connection.on_state and", "False and"))
+@fails_with(reverted(renewal.needs_lease, "session.connection.on_state or", "False or"))
 def test_a_brief_interruption_is_not_reported_to_a_holder_that_watches_its_state():
     stage, states = KeepStage(), []
     holder, _ = stage.holder()
@@ -107,6 +107,21 @@ def test_a_brief_interruption_is_not_reported_to_a_holder_that_watches_its_state
     holder.channel.mend()
     stage.cluster.advance(LEASE_S)
     assert states == ["open"]
+
+
+@fails_with(reverted(renewal.needs_lease, " or not session.connection.reconnect", ""))
+def test_a_waiter_that_cannot_reconnect_survives_an_interruption_of_almost_the_timeout():
+    stage = KeepStage()
+    first, held = stage.holder(remote=False, keep=False, node=2)
+    program = stage.program(1, remote=True)
+    program.client.connection.reconnect = program.client.connection.moves = False
+    call = stage.begin(program, lambda: program.client.acquire("r"))
+    wait_until_late_in_a_rest(stage, program)
+    program.channel.cut = True
+    stage.cluster.advance(1.7 * LEASE_S)
+    program.channel.mend()
+    stage.call(first, held.release)
+    assert isinstance(stage.result(call), dlm.AsyncHeld)
 
 
 @fails_with(reverted(Session.is_waking, "pace is not None", "False"))
