@@ -6,7 +6,7 @@ from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.sick_nodes import kill, running, total, until_primary
 from vsync.ring.engine import Engine
 from vsync.ring.membership import failure
-from vsync.ring.roll_call import budget
+from vsync.ring.roll_call import budget, roster
 from vsync.testing.mutants import FIRST
 
 
@@ -119,6 +119,20 @@ def test_a_second_pause_does_not_use_up_the_wait():
         resume(cluster, 1, 2)
         cluster.advance(0.3)
     cluster.heal()
+    check_that_no_node_is_evicted(cluster)
+
+
+@fails_with(reverted(roster.ring_installed, "roll.extended_to =", "roll.extended_to = roll.waits_until ="))
+def test_a_second_stall_at_the_end_of_the_merge_evicts_no_node():
+    """The token that installs the ring is read after the stall, just before the JOINs of the node that gave up."""
+    cluster = running(3)
+    pause(cluster, 2, 3)
+    cluster.advance(3)
+    resume(cluster, 2, 3)
+    cluster.run_until(lambda: len(cluster[1].core.engine.ring.members) == 3, 1)
+    pause(cluster, 2, 3)
+    cluster.advance(3)
+    resume(cluster, 2, 3)
     check_that_no_node_is_evicted(cluster)
 
 
