@@ -1,4 +1,4 @@
-"""The sizes up to which a graceful restart loses no lock (docs/restarts.md)."""
+"""The sizes at which a graceful restart was measured without a lost lock (docs/restarts.md)."""
 
 import math
 
@@ -9,7 +9,7 @@ __all__ = [
 
 MAX_KEPT_PER_SESSION = 10_000  #: The node refuses to keep more locks for one session.
 MAX_KEPT_PER_NODE = 50_000  #: More locks may not be kept within the stop timeout.
-MAX_REMOTE_HOLDERS = 1_000  #: More remote sessions with locks may not move within the stop timeout.
+MAX_REMOTE_HOLDERS = 500  #: More remote sessions with locks may not move in time.
 RESUMED_PER_S = 2_000  #: Locks per second of keep time, including the start of the daemon.
 
 
