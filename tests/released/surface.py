@@ -44,7 +44,7 @@ RUNNABLE = (
     "vsync.testing", "vsync.testing.mutants", "vsync.bench.accelerated", "vsync.bench.costs",
     "dlm.testing", "dlm.testing.mutants", "dlm.testing.soak", "dlm.testing.storm",
     "dlm.bench.checkouts", "dlm.bench.failover", "dlm.bench.scale", "dlm.bench.simulated.sickness_matrix",
-    "dlm.bench.compare", "vsync", "dlm", "vsync.daemon",
+    "dlm.bench.compare", "dlm.bench.fleet", "vsync", "dlm", "vsync.daemon",
 )  # fmt: skip
 #: Classes of which programs make objects; those of all others come from the package.
 CONSTRUCTED = {

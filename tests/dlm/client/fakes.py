@@ -33,6 +33,7 @@ class FakeChannel:
     remote = False
     local = False
     shared: SharedMemory | None = None
+    pace = None
 
     def __init__(self) -> None:
         self.welcome: Mapping[str, Any] = {"session": 7, "node": {"id": 1, "name": "a", "incarnation": 5}}

@@ -183,6 +183,11 @@ class Trial:
             self.may_stay_parked = True
         self._call(self.client.close)
 
+    def review_and_close(self):
+        """The keeper skips a lock that waits for its RESUME, unless something draws its attention to it."""
+        self.client.connection.keeper.attend(self.held._kept)
+        self.close()
+
     # -- other events
 
     def nothing(self):

@@ -244,6 +244,7 @@ def test_a_conversion_continues_if_the_move_overtakes_its_failure():
 @fails_with(reverted(Kept.release, "may_write = ", "self.unlock = args\n    may_write = "))
 def test_closing_waits_for_a_release_that_another_thread_has_begun():
     search(Kept.release, "remote acquire_kept disconnect: release", "close")
+    search(Kept.release, "remote acquire_kept disconnect: release", "review_and_close")
 
 
 @fails_with(reverted(Kept.is_release_delayed, " or place.is_arriving", ""))
