@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
@@ -17,7 +18,7 @@ from vsync.bench.worker_processes import cpu_s
 from vsync.settings import INIT_SETTINGS
 from vsync.testing.local_cluster import LocalCluster, LocalNode
 
-__all__ = ["Bench", "Daemons", "Spent", "wakeups"]
+__all__ = ["Bench", "Daemons", "Spent", "wakeups", "wakeups_by_thread"]
 
 
 class Spent(NamedTuple):
@@ -75,12 +76,19 @@ class Daemons(NamedTuple):
 
 def wakeups(pid: int) -> int:
     """Return how often the present threads of a process have slept."""
-    count = 0
+    return sum(wakeups_by_thread(pid).values())
+
+
+def wakeups_by_thread(pid: int) -> Counter[str]:
+    """Return how often each present thread of a process has slept, by its id."""
+    counts: Counter[str] = Counter()
     for thread in Path(f"/proc/{pid}/task").iterdir():
         with suppress(OSError):  # the thread has ended
             lines = (thread / "status").read_text().splitlines()
-            count += sum(int(line.split()[1]) for line in lines if line.startswith("voluntary_ctxt_switches"))
-    return count
+            counts[thread.name] = sum(
+                int(line.split()[1]) for line in lines if line.startswith("voluntary_ctxt_switches")
+            )
+    return counts
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ from dlm.bench.compare.checkout import CheckoutCluster, library_of
 from dlm.bench.fleet.cpu_limit import cpu_limit
 from dlm.bench.fleet.programs import Programs, lock_name
 from dlm.bench.lockers import WAIT_S
-from dlm.bench.measuring import wakeups
+from dlm.bench.measuring import wakeups_by_thread
 from dlm.restart_limits import MAX_KEPT_PER_SESSION, keep_ms_for
 from vsync.settings import INIT_SETTINGS
 from vsync.testing.remote_access import RemoteAccess
@@ -76,10 +76,12 @@ def _idle(tree: Path, size: int, are_waiting: bool) -> Result:
 
 def _rates(cluster: CheckoutCluster, pids: Sequence[int]) -> tuple[float, float]:
     """Return the daemons' CPU time in µs, and the wake-ups of these processes, both per second."""
-    woken, cpu, began = sum(map(wakeups, pids)), cluster.cpu_us(), time.monotonic()
+    before, cpu, began = {pid: wakeups_by_thread(pid) for pid in pids}, cluster.cpu_us(), time.monotonic()
     time.sleep(IDLE_S)
     cpu, took = cluster.cpu_us() - cpu, time.monotonic() - began
-    return cpu / took, (sum(map(wakeups, pids)) - woken) / took
+    # Subtract per thread, because the count of a thread that has ended meanwhile is gone.
+    woken = sum((wakeups_by_thread(pid) - before[pid]).total() for pid in pids)
+    return cpu / took, woken / took
 
 
 def _stall(tree: Path, size: int) -> Result:
