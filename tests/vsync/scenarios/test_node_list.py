@@ -372,6 +372,18 @@ class TestSet:
         assert c.why(2) == "2 of 3 votes"
 
 
+@fails_with(reverted(NodesService._command, "not _quorum_after(view, after).chained", "False"))
+def test_last_man_standing_does_not_lose_its_locks_by_removing_half_of_its_votes() -> None:
+    c = Cluster(2, quorum=QuorumConfig("last_man_standing"))
+    good, data = c.answer(1, c.ask(1, "remove", 2))
+    assert not good
+    assert data["code"] == "invalid"
+    c.does(1, "set", 2, votes=0)
+    c.does(1, "remove", 2)
+    quorum = c.together(1).quorum
+    assert (quorum.primary, quorum.chained) == (True, True)
+
+
 class TestOneAtATime:
     def test_of_two_commands_one_is_done(self) -> None:
         c = Cluster()
