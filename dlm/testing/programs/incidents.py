@@ -37,9 +37,8 @@ class Incidents:
         self.healthy_since: Callable[[int], int | None] = lambda node: None
         self.table_lost = NEVER
         self.table_damaged = False
-        self.is_short_stall = (
-            False  #: The only recent fault is a stall that leaves ample time to resume kept locks.
-        )
+        #: The only recent fault is a stall that leaves ample time to resume kept locks.
+        self.is_short_stall = False
         self.node_failed = _times()  #: By node: it crashed, or the others installed a primary view without it.
         self.node_stopping = _times()
         self.stalled = _times()  #: By program.
