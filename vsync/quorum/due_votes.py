@@ -4,8 +4,10 @@ A node joins without one. It gets it when it has the state of all services, and 
 cluster survives now would stop it then. So the second node of a cluster waits for the third: of two votes none may
 fail.
 
-The way from one vote to three leads through two, as one change gives one vote. So the first node has a second vote
-meanwhile: 1 0 0, 2 0 0, 2 1 0, 2 1 1, 1 1 1.
+One change gives one vote. If the members have a majority of only one vote, the first new voter would therefore be
+needed for the quorum until the second has its vote. To avoid that, a member that is needed anyway has an extra vote
+in the meantime. A new cluster grows as 1 0 0, 2 0 0, 2 1 0, 2 1 1, 1 1 1. The same happens when two nodes join
+while one of three is down.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import NamedTuple
 
-from vsync.node_list import NodeList
+from vsync.node_list import MAX_VOTES, NodeList
 from vsync.quorum.node_changes import Change, overlap
 from vsync.settings import QuorumConfig
 
@@ -40,20 +42,41 @@ def next_vote(
     node_list: NodeList, due: Iterable[Due], present: Collection[int], ready: Collection[int]
 ) -> tuple[Change, tuple[Due, ...]] | None:
     """Return the change to make now, and what is due after it. ``ready``: the members that have all state."""
-    due, votes = still_due(node_list, due), node_list.votes
+    due = still_due(node_list, due)
     for each in sorted(due, key=lambda each: (each.gets < each.has, each.node)):
         if each.node in ready and _is_harmless(node_list, each, present):
             return Change("set", each.node, votes=each.gets), tuple(other for other in due if other != each)
-    if sum(votes.values()) == 1 and sum(each.node in ready for each in due) >= 2:
-        first = node_list.first_voter
-        return Change("set", first, votes=2), (*due, Due(first, node_list.added_in(first) or 0, 2, 1))
+    if extra := _extra_vote(node_list, due, present, ready):
+        return Change("set", extra.node, votes=extra.gets), (*due, extra._replace(has=extra.gets, gets=extra.has))
     return None
+
+
+def _extra_vote(
+    node_list: NodeList, due: tuple[Due, ...], present: Collection[int], ready: Collection[int]
+) -> Due | None:
+    """Return a temporary vote for a member, if that lets two waiting nodes get theirs.
+
+    With only one waiting node, the extra vote could never be taken back. A node can have only one change due.
+    """
+    waiting = [each for each in due if each.node in ready and each.gets > each.has]
+    votes, changing = node_list.votes, {each.node for each in due}
+    voters = [node for node in present if 0 < votes.get(node, 0) < MAX_VOTES and node not in changing]
+    if len(waiting) < 2 or not voters:
+        return None
+    first = min(voters)
+    extra = Due(first, node_list.added_in(first) or 0, votes[first], votes[first] + 1)
+    helps = _is_harmless(_after(node_list, extra), min(waiting), present)
+    return extra if helps and _is_harmless(node_list, extra, present) else None
+
+
+def _after(before: NodeList, due: Due) -> NodeList:
+    peers = (replace(peer, votes=due.gets) if peer.node == due.node else peer for peer in before.peers)
+    return replace(before, peers=tuple(peers))
 
 
 def _is_harmless(before: NodeList, due: Due, present: Collection[int]) -> bool:
     quorum = before.settings.quorum if before.settings else QuorumConfig()
-    peers = (replace(peer, votes=due.gets) if peer.node == due.node else peer for peer in before.peers)
-    after = replace(before, peers=tuple(peers))
+    after = _after(before, due)
     counted = present if quorum.policy == "last_man_standing" else before.nodes
 
     def goes_on(votes: Mapping[int, int], failed: int) -> bool:

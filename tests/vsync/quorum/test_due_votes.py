@@ -47,10 +47,10 @@ def step(state: State, quorum: QuorumConfig, present: tuple[int, ...] = ()) -> S
     return tuple(after.votes.values()), tuple(sorted(found[1]))
 
 
-def way(state: State, quorum: QuorumConfig) -> list[State]:
-    """Return all states while all nodes are members."""
+def way(state: State, quorum: QuorumConfig, present: tuple[int, ...] = ()) -> list[State]:
+    """Return all states while ``present`` are the members; by default, all nodes."""
     states = [state]
-    while following := step(states[-1], quorum):
+    while following := step(states[-1], quorum, present):
         assert following not in states
         states.append(following)
     return states
@@ -83,6 +83,20 @@ def test_the_way_from_one_node_to_four() -> None:
     three = way(joined(two), QuorumConfig())
     assert [votes for votes, _ in three] == [(1, 0, 0), (2, 0, 0), (2, 1, 0), (2, 1, 1), (1, 1, 1)]
     assert way(joined(three[-1]), QuorumConfig())[1:] == [((1, 1, 1, 1), ())]
+
+
+def test_two_nodes_get_their_votes_while_one_of_three_is_down() -> None:
+    four = joined(((1, 1, 1), ()))
+    assert way(four, QuorumConfig(), (2, 3, 4)) == [four]
+    five = way(joined(four), QuorumConfig(), (2, 3, 4, 5))
+    assert [votes for votes, _ in five[1:]] == [(1, 2, 1, 0, 0), (1, 2, 1, 1, 0), (1, 2, 1, 1, 1), (1, 1, 1, 1, 1)]
+
+
+@pytest.mark.parametrize("quorum", [*POLICIES, *TIES], ids=name)
+def test_votes_come_to_rest_in_every_view(quorum: QuorumConfig) -> None:
+    """``way`` fails if an extra vote is given and taken back over and over."""
+    for state, present, _ in histories(quorum)[1]:
+        assert len(way(state, quorum, present)) <= MOST + 2
 
 
 @pytest.mark.parametrize("quorum", [*POLICIES, *TIES], ids=name)

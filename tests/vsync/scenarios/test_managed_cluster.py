@@ -11,6 +11,7 @@ from tests.effort import effort, source_seed
 from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.managed import Cluster
 from vsync.node_list import DIGEST_BYTES
+from vsync.quorum.due_votes import _extra_vote
 from vsync.quorum.policy import _awaits_primary_view
 from vsync.services.status import MANAGEMENT_VERBS
 from vsync.testing.simulator.host import SESSION
@@ -170,6 +171,20 @@ def test_a_vote_that_comes_too_early_is_noticed(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr("vsync.quorum.due_votes._is_harmless", lambda *args: True)
     with pytest.raises(Violation, match="a primary view after a crash"):
         joiner_fails(2, "majority", "crash", 1000)
+
+
+@fails_with(reverted(_extra_vote, "len(waiting) < 2", "len(waiting) < 2 or sum(votes.values()) > 1"))
+def test_two_hosts_that_join_while_one_of_three_is_down_let_the_cluster_survive_another_failure() -> None:
+    cluster = Cluster(3, first=3)
+    sim = cluster.sim
+    sim.crash(3)
+    sim.run_until(lambda: cluster.acts((1, 2)), 10)
+    cluster.stores.join(sim[1])
+    sim.run_until(lambda: 4 in sim.nodes and cluster.acts((1, 2, 4)), 10)
+    cluster.stores.join(sim[1])
+    sim.run_until(lambda: cluster.votes == (1, 1, 1, 1, 1) and cluster.acts((1, 2, 4, 5)), 10)
+    sim.crash(2)
+    sim.run_until(lambda: cluster.acts((1, 4, 5)), 10)
 
 
 def test_a_host_takes_the_place_of_a_node_that_has_died() -> None:
