@@ -28,7 +28,7 @@ _log = get_logger("vsync.keys")
 
 
 class Follower:
-    """Has a thread, which sleeps until the next view while all is well."""
+    """Has a thread, which sleeps until the next view while all is well, unless the join port follows a name."""
 
     def __init__(
         self, node: OwnNode, members: Members, local: LocalStore, changes: Changes, port: JoinPort, lookout: Lookout
@@ -72,7 +72,7 @@ class Follower:
             if problem and problem != self.problem:
                 _log.error("key_store_trouble", why=problem.text(managed=True))
             self.problem = problem
-            self._woken.wait(pause or (AGAIN_S if problem else None))
+            self._woken.wait(pause or (AGAIN_S if problem else self._port.refresh_s))
 
     def _follow(self) -> float | None:
         """Return when to look again; ``None``: with the next view."""

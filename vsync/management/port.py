@@ -13,11 +13,13 @@ from typing import Any
 
 from vsync.errors import RequestFailed, VsyncError
 from vsync.helpers.forked import close_in_child
-from vsync.helpers.url import host_and_port
+from vsync.helpers.url import host_and_port, host_text
 from vsync.ipc.bounded_server import BoundedServer
 from vsync.ipc.remote.tls import reason
 from vsync.keystore.ports import join_address
 from vsync.management import messages
+from vsync.transport.address import ip_version
+from vsync.transport.host_names import FOLLOW_US, HostNames
 
 __all__ = ["JoinPort"]
 
@@ -32,6 +34,8 @@ class _Listener(BoundedServer):
     def __init__(self, address: str, context: Callable[[], ssl.SSLContext], answer: Answer) -> None:
         self._context, self._answer, self._closed = context, answer, False
         super().__init__(host_and_port(address), BaseRequestHandler)
+        host, port = host_and_port(address)
+        self.bound = host_text(host if ip_version(host) else self.socket.getsockname()[0], port)
         threading.Thread(target=self._run, name="vsync-join-port", daemon=True).start()
 
     def close(self) -> None:
@@ -74,12 +78,14 @@ class _Listener(BoundedServer):
 
 
 class JoinPort:
-    """Listens at each address of the node."""
+    """Listens at each address of the node, and follows host names."""
 
     def __init__(self, context: Callable[[], ssl.SSLContext], answer: Answer) -> None:
         self._context, self._answer = context, answer
         self._listeners: dict[str, _Listener] = {}
         self._lock, self._closed = threading.Lock(), False
+        self._names = HostNames()
+        self.refresh_s: float | None = None  #: when to repeat ``listen``; ``None`` if no address has a host name
         close_in_child(self._drop)
 
     def listen(self, addresses: Iterable[str]) -> str:
@@ -88,6 +94,10 @@ class JoinPort:
         with self._lock:
             for address in self._listeners.keys() - set(wanted):
                 self._listeners.pop(address).close()
+            for address in self._listeners:
+                self._follow_name(address)
+            has_names = not all(ip_version(host_and_port(address)[0]) for address in wanted)
+            self.refresh_s = FOLLOW_US / 1e6 if has_names else None
             for address in [] if self._closed else [each for each in wanted if each not in self._listeners]:
                 try:
                     self._listeners[address] = _Listener(address, self._context, self._answer)
@@ -101,6 +111,14 @@ class JoinPort:
     def close(self) -> None:
         self._closed = True
         self.listen(())
+
+    def _follow_name(self, address: str) -> None:
+        previous = self._listeners[address]
+        for alternative in self._names.alternatives(address, previous.bound):
+            with contextlib.suppress(OSError, ValueError):
+                self._listeners[address] = _Listener(alternative, self._context, self._answer)
+                previous.close()
+                return
 
     def _drop(self) -> None:
         for listener in self._listeners.values():

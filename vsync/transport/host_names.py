@@ -10,13 +10,14 @@ from socket import SOCK_STREAM, getaddrinfo
 
 from vsync.helpers.clock import boot_us
 from vsync.node_list import parse_address
-from vsync.transport.address import ip_version, is_loopback, join_address
+from vsync.transport.address import ip_version, is_loopback, is_lost, join_address
 
-__all__ = ["HostNames"]
+__all__ = ["FOLLOW_US", "HostNames"]
 
 HOSTS = Path("/etc/hosts")
 AGAIN_US = 2_000_000  #: the least time between two lookups of a name
 PATIENCE_US = 1_000_000  #: a name without an answer counts as unknown after this time
+FOLLOW_US = 5_000_000  #: between two checks of a port that was opened by name
 MAX_NAMES = 1024
 
 
@@ -85,6 +86,22 @@ class HostNames:
         """Return the address with each IP address that is known for its host."""
         host, port = parse_address(address)
         return [join_address(number, port) for number in self._numbers(host)]
+
+    def alternatives(self, address: str, bound: str) -> list[str]:
+        """Return where to listen instead, if ``address`` no longer leads to the port that is open at ``bound``.
+
+        A port stays at its IP address when DHCP gives the host another one, so its owner has to ask regularly.
+        Never blocks.
+        """
+        if ip_version(parse_address(address)[0]):
+            return []
+        self.ask(address)
+        known = self.numeric(address)
+        if bound in known and not is_lost(bound):
+            return []
+        return sorted(
+            set(known) - {bound}, key=lambda each: (each.startswith("["), each)
+        )  # IPv4 first, as at the start
 
     def warnings(self, link: Sequence[str]) -> list[tuple[str, str, str]]:
         """Return what is wrong with the names in the addresses of one link: (log event, address, why)."""

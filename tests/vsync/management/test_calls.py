@@ -9,6 +9,8 @@ import time
 import pytest
 
 from tests.vsync.key_stores import KEY
+from tests.vsync.moving_name import open_at, point_names_at
+from tests.waiting import until
 from vsync.errors import RequestFailed
 from vsync.management import messages, port
 from vsync.management.calls import HandshakeFailed, call
@@ -96,3 +98,16 @@ def test_a_failed_handshake_names_the_tls_policy():
     without_usable_key = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     with fake_port(without_usable_key, print) as number, pytest.raises(HandshakeFailed, match=r"Ed25519.*policy"):
         ask(number)
+
+
+def test_the_join_port_follows_its_host_name(monkeypatch):
+    (number,) = free_ports(1)
+    by_name = [f"localhost:{number - 3}"]
+    with contextlib.closing(port.JoinPort(context, lambda request, source: {"store": b"moved"})) as listener:
+        assert not listener.listen(by_name)
+        assert (open_at(number), bool(listener.refresh_s)) == (["127.0.0.1"], True)
+        point_names_at(monkeypatch, "127.0.0.2")
+        until(lambda: not listener.listen(by_name) and open_at(number) == ["127.0.0.2"], "the moved port")
+        assert call(f"127.0.0.2:{number - 3}", {pin_of(KEY): b"secret"}, "get", ARGUMENTS) == {"store": b"moved"}
+        assert not listener.listen([node_address(number)])
+        assert (open_at(number), listener.refresh_s) == (["127.0.0.1"], None)

@@ -1,14 +1,18 @@
 """The client port of a node whose host lacks its address."""
 
 import contextlib
+import itertools
 import socket
 from types import SimpleNamespace
 
 import pytest
 
+from tests.vsync.moving_name import open_at, point_names_at
 from tests.waiting import until
 from vsync.errors import TransportError
 from vsync.ipc.remote.door import Door
+from vsync.testing.local_cluster import free_ports
+from vsync.transport.host_names import FOLLOW_US
 
 
 def door_at(address, managed):
@@ -40,3 +44,15 @@ def test_a_port_in_use_and_a_wrong_hand_written_address_still_end_the_start():
         door_at(f"127.0.0.1:{other.getsockname()[1]}", managed=True)
     with pytest.raises(TransportError, match=r"correct \[remote\] listen"):
         door_at("192.0.2.77:7412", managed=False)
+
+
+@pytest.mark.parametrize("managed", [True, False])
+def test_the_client_port_follows_its_host_name(monkeypatch, managed):
+    (port,), times = free_ports(1), itertools.count(0, FOLLOW_US)
+    with door_at(f"localhost:{port}", managed) as door:
+        assert open_at(port) == ["127.0.0.1"]
+        for number in "127.0.0.2", "127.0.0.1":
+            point_names_at(monkeypatch, number)
+            until(lambda at=number: door.tick(next(times)) or open_at(port) == [at], "the moved port")
+        with socket.create_connection(("127.0.0.1", port)):
+            until(lambda: door.turn() or door.strangers, "an accepted connection")
