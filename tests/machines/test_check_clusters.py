@@ -62,6 +62,18 @@ def test_join_port_closed_at_the_third_joiner(rig):
     healthy([a, b, c])
 
 
+def test_a_container_joins_with_an_inner_address_that_a_member_has_too(rig):
+    (a,), b = rig.cluster("a", "--address 10.0.0.1 --listen 0.0.0.0"), rig.add("b")
+    for machine in a, b:
+        machine.must("ip address add 172.17.0.2/32 dev lo")
+    line = a.invite()
+    assert b.join(line, "--address 172.17.0.2 --wait 1").code
+    assert "--listen" in diagnosed(a, "address_misleads", "warning", "172.17.0.2")["remedy"]
+    assert "second_primary" not in [row["code"] for row in findings(a)]
+    assert not b.join(line, "--address 10.0.0.2 --listen 0.0.0.0").code
+    healthy([a, b])
+
+
 def test_the_tie_breaker_holds_votes_back(rig):
     (a, b, c), d = rig.cluster(), rig.add("d")
     a.must("vsync config set quorum.auto_tie_breaker=true")

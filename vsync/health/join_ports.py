@@ -51,6 +51,9 @@ def _absent(status: Status, row: NodeRow, seen: Sighting) -> Diagnosis | None:
     if seen == "foreign":
         cause = f"a node of another cluster runs at the address of {name}, so both can grant the same lock"
         return critical("refused", "foreign_cluster", cause, name, removable={name: row["votes"]})
+    if seen == "other_node":
+        cause = f"absent: the address of {name}, {row['address']}, leads to a different node of this cluster"
+        return warning("members", "address_misleads", cause, name)
     if seen == "behind":
         return warning("keys", "missed_key", f"{name} is absent: it has missed a change of the cluster key", name)
     if seen in ("removed", "replaced"):

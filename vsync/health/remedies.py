@@ -28,6 +28,12 @@ _BY_HAND = {
         "look",
         "run vsync check on {nodes}; if vsyncd runs there, compare the cluster names",
     ),
+    "address_misleads": (
+        "look",
+        "if {nodes} is joining from a container or behind NAT, repeat its vsync join with --address OUTER_ADDRESS "
+        "--listen 0.0.0.0; if the addresses of nodes have changed, run vsync move; otherwise correct the host name "
+        "or the port forwarding",
+    ),
     "address_taken": ("free_address", "power off that machine, or give it a different address"),
     "address_unusable": ("repair_network", "correct the address, or repair the name server or the route"),
     "bad_frame": ("look", "correct the configuration of the sender, or stop it"),

@@ -74,8 +74,12 @@ class Lookout:
             elif seen.get(peer) == "same":
                 self._due[peer] = now + CALM_S * random.uniform(0.7, 1.3)
         running_apart = [peer for peer in standing.absent if seen.get(peer) == "same"]
-        for peer, state in self._members.ask(running_apart, "state").items():
-            if not isinstance(state, RequestFailed):  # only a node in a primary view tells its state
+        for peer, answer in self._members.ask(running_apart, "standing").items():
+            if isinstance(answer, RequestFailed):
+                continue
+            if answer["node"] != peer.node:  # all nodes show the same certificate, even this one
+                seen[peer] = "other_node"
+            elif answer["primary"]:
                 seen[peer] = "primary"
         this_round = {(standing.view, peer.node, sighting) for peer, sighting in seen.items()}
         self._confirmed, self._last_round = this_round & self._last_round, this_round

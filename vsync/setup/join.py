@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from vsync.config.file import cluster_name, transport_name
+from vsync.config.file import cluster_name, listen_addresses, transport_name
 from vsync.errors import ConfigError, RequestFailed
 from vsync.keystore.folder import StoredNode
 from vsync.keystore.invitation import Invitation
@@ -46,7 +46,8 @@ def join(
     own = host.stored.own if host.stored and host.stored.invitation == invitation.number else None
     tries_other_address = own is not None and _moves(own, given) and host.state is not HostState.CLONED
     action = host.decide(Command.JOIN if own is None or tries_other_address else Command.JOIN_AGAIN)
-    listen = own_listen(place, listen, given)
+    corrects_listen = tries_other_address and _differs_from_file(place, addresses.listening(listen, given))
+    listen = addresses.listening(listen, given) if corrects_listen else own_listen(place, listen, given)
     if action is Action.RUN:
         assert own is not None
         check_unchanged(own, name, given, place.option)
@@ -58,7 +59,8 @@ def join(
         new, transport = _admitted(place, host, action, invitation, name, given, listen, seconds, tell)
         if own is None or own.addresses != new.own.addresses:
             daemon.stop()
-            if action is Action.ENTER and place.config.exists() and not _file_fits(place, new, transport):
+            is_unfit = action is Action.ENTER and place.config.exists() and not _file_fits(place, new, transport)
+            if is_unfit or corrects_listen:
                 place.set_config_aside()
                 tell(f"The previous configuration does not match this node, and was renamed to {place.config}.old.")
             place.write_state(new)
@@ -75,6 +77,10 @@ def _file_fits(place: Place, new: StoredNode, transport: Mapping[str, Any]) -> b
     file = str(place.config)
     is_of_this_cluster = (cluster_name(file), transport_name(file)) == (new.cluster, transport["transport"])
     return is_of_this_cluster and node_of_file(place) is None
+
+
+def _differs_from_file(place: Place, listen: Sequence[str]) -> bool:
+    return bool(listen) and place.config.exists() and listen_addresses(str(place.config)) != listen
 
 
 def _moves(own: Peer, given: Sequence[str]) -> bool:

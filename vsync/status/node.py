@@ -246,6 +246,7 @@ class ClientPort(TypedDict):
 Sighting = Literal[
     "same",  # a node of this cluster
     "primary",  # such a node, which is in a primary view without this one
+    "other_node",  # a different node of this cluster, or this one itself
     "ahead",  # it has a later cluster key
     "behind",  # it has missed a change of the cluster key
     "removed",  # its node list is later, and lacks this node

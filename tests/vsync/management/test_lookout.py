@@ -20,7 +20,8 @@ class Scene:
     def __init__(self):
         self.now, self.view, self.present, self.closed_ports = 0.0, "first", NODES, set()
         self.probed = []
-        members = SimpleNamespace(ask=lambda peers, verb: {})
+        self.answers = {}  # to ``standing``, by the node at whose address they are given
+        members = SimpleNamespace(ask=lambda peers, verb: {peer: self.answers[peer.node] for peer in peers})
         self.lookout = Lookout(self, members, SimpleNamespace(stored=True))
 
     def standing(self):
@@ -79,3 +80,17 @@ def test_the_closed_port_of_a_member_is_reported(scene):
     while scene.now < 2 * CALM_S:
         pause = scene.look(pause)
     assert scene.reported()[7] == "closed"
+
+
+@fails_with(reverted(Lookout._look, 'answer["node"] != peer.node', "False"))
+def test_only_the_absent_node_itself_can_report_a_second_primary_view(scene):
+    """Containers on different hosts have the same inner address, at which each one reaches itself."""
+    scene.view, scene.present = "second", NODES[:-4]
+    scene.answers = {
+        13: {"node": 1, "primary": True},
+        14: {"node": 2, "primary": True},
+        15: {"node": 15, "primary": True},
+        16: {"node": 16, "primary": False},
+    }
+    scene.look(scene.look(CONFIRM_S))
+    assert [scene.reported()[node] for node in scene.answers] == ["other_node", "other_node", "primary", "same"]
