@@ -6,6 +6,7 @@ import os
 from pathlib import Path
 from typing import Unpack
 
+from vsync.config.addresses import is_local, port_in_use
 from vsync.config.file import Settings, load
 from vsync.config.plugins import load_services
 from vsync.config_check import start_obstacles
@@ -14,7 +15,6 @@ from vsync.health.finding import Details, Diagnosis, critical, warning
 from vsync.health.steps import Site
 from vsync.management.sightings import sight_all
 from vsync.runtime.state_directory import StateReader
-from vsync.setup.addresses import is_local, port_in_use
 from vsync.setup.former import node_of_file
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon, last_line

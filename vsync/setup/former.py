@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from vsync.config.addresses import listening
 from vsync.config.file import listed_node, listen_addresses
 from vsync.errors import ConfigError
 from vsync.node_list import Peer, parse_address
-from vsync.setup.addresses import listening
 from vsync.setup.place import Place
 
 __all__ = ["check_unchanged", "node_of_file", "own_listen"]

@@ -7,11 +7,12 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from vsync.client.client import connect
+from vsync.config import addresses
 from vsync.keystore.folder import StoredNode
 from vsync.management.adoption import first_store
 from vsync.node_list import NodeList, Peer, parse_address
 from vsync.settings import INIT_SETTINGS
-from vsync.setup import addresses, readiness
+from vsync.setup import readiness
 from vsync.setup.callers import first_call
 from vsync.setup.former import check_unchanged, own_listen
 from vsync.setup.place import Place

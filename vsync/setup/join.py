@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from vsync.config import addresses
 from vsync.config.file import cluster_name, listen_addresses, transport_name
 from vsync.errors import ConfigError, RequestFailed
 from vsync.keystore.folder import StoredNode
@@ -13,7 +14,7 @@ from vsync.keystore.invitation import Invitation
 from vsync.management.calls import HandshakeFailed, call
 from vsync.management.changes import PASSING
 from vsync.node_list import NAME, Peer, parse_address
-from vsync.setup import addresses, readiness
+from vsync.setup import readiness
 from vsync.setup.former import check_unchanged, node_of_file, own_listen
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon

@@ -11,13 +11,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
+from vsync.config.addresses import check_local, check_ports, is_local, is_loopback, with_port
 from vsync.config.file import listen_addresses, load
 from vsync.errors import ConfigError, RequestFailed, VsyncError
 from vsync.keystore.folder import StoredNode
 from vsync.management.changes import PATIENCE_S, persist
 from vsync.management.inquiry import ask_nodes, call_as_node, runs_elsewhere
 from vsync.node_list import MAX_BYTES, Moves, NodeList, parse_address
-from vsync.setup.addresses import check_local, check_ports, is_local, is_loopback, with_port
 from vsync.setup.former import node_of_file
 from vsync.setup.moved_config import MovedConfig
 from vsync.setup.place import Place

@@ -10,6 +10,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from vsync.config import addresses
 from vsync.config.file import cluster_name
 from vsync.errors import ConfigError
 from vsync.helpers.clock import EPOCH_2024_S, first_ring_seq
@@ -22,7 +23,7 @@ from vsync.ring.membership.admission import HIGHEST_LEAP, RING_MARGIN
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.state_directory import StateDirectory
 from vsync.settings import Settings
-from vsync.setup import addresses, readiness
+from vsync.setup import readiness
 from vsync.setup.former import own_listen
 from vsync.setup.init import Wishes, check_nobody_calls, init
 from vsync.setup.place import Place, writing

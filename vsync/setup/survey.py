@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
+from vsync.config.addresses import is_local
 from vsync.config.file import listen_addresses
 from vsync.errors import StateDirectoryError
 from vsync.keystore.folder import StoredNode
@@ -13,7 +14,6 @@ from vsync.node_list import NodeList, Peer
 from vsync.ring.membership.peers import names_successor
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.state_directory import StateReader
-from vsync.setup.addresses import is_local
 from vsync.setup.former import node_of_file
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon
