@@ -20,8 +20,10 @@ import sys
 import threading
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 if __name__ == "__main__":  # this process is only a daemon, so it may change global state to import faster
     gc.disable()
@@ -31,19 +33,34 @@ if __name__ == "__main__":  # this process is only a daemon, so it may change gl
     del sys.modules["rich"]
 
 import vsync
-from vsync.config.file import DEFAULT_CONFIG, Settings, directory_option, load, with_paths
+from vsync.client.client import Client
+from vsync.config.file import (
+    DEFAULT_CONFIG,
+    DaemonConfig,
+    Settings,
+    directory_option,
+    load,
+    load_daemon,
+    load_site,
+    with_paths,
+)
 from vsync.config_check import print_check
 from vsync.errors import ConfigError, VsyncError
 from vsync.helpers.logs import configure, get_logger, print_error
 from vsync.helpers.text import one_line
 from vsync.ipc.portability import require_linux
 from vsync.keystore.folder import Folder
-from vsync.runtime.node import Node, post_to_ring
+from vsync.keystore.wishes import FILE as WISHES_FILE
+from vsync.keystore.wishes import Wishes
 from vsync.runtime.process_setup import set_up_process
 from vsync.runtime.reload import reload
 from vsync.runtime.systemd import Systemd
+from vsync.runtime.thread import LaunchSettings, NodeThread
 from vsync.status.lifecycle import Command, HostState, Names, decide
 from vsync.transport.address import may_be_elsewhere
+
+if TYPE_CHECKING:
+    from vsync.runtime.seeds.supervisor import Supervisor
 
 __all__ = ["main"]
 
@@ -66,13 +83,12 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         require_linux("the daemon")
         _refuse_new_host(args.config)
-        settings = _settings(args)
         if args.check_config:
-            return print_check(args.config, settings, args.user)
-        _refuse_clone(settings, args.config)
-        _open_log(settings.daemon.log_file)
-        configure(args.log_level or settings.daemon.log_level, settings.daemon.log_format)
-        return _serve(settings, args, systemd)
+            return print_check(args.config, _settings(args), args.user)
+        host = _Host(args)
+        _open_log(host.daemon.log_file)
+        configure(args.log_level or host.daemon.log_level, host.daemon.log_format)
+        return _serve(host, systemd)
     except VsyncError as e:
         print_error(f"vsyncd: {e}")
         if not args.check_config:
@@ -151,23 +167,75 @@ def _refuse_clone(settings: Settings, config: str) -> None:
     decide(Command.DAEMON, state, Names(stored.own.name, option=directory_option(config)))
 
 
-def _serve(settings: Settings, args: argparse.Namespace, systemd: Systemd) -> int:
+class _Host:
+    """Starts the node of a configuration. With seeds, the host may have no node yet, and may get another later."""
+
+    def __init__(self, args: argparse.Namespace) -> None:
+        self._args = args
+        self._started: Settings | None = None  # those of the present node
+        if (daemon := _seeded_daemon(args)) is None:
+            self._started = self._read()
+            daemon = self._started.daemon
+        self.daemon = daemon
+
+    def start(self, systemd: Systemd) -> NodeThread | Supervisor:
+        if self._started is not None:
+            return self._launch(self._started, systemd)
+        from vsync.runtime.seeds.disk import Disk
+        from vsync.runtime.seeds.supervisor import Supervisor
+
+        systemd.notify("READY=1", "STATUS=looking for the cluster")
+        site = load_site(self._args.config)
+        return Supervisor(
+            Disk(self.daemon.state_dir), site, self._wishes, lambda: self._launch(self._read(), systemd)
+        )
+
+    def reload(self, node: NodeThread | Supervisor) -> None:
+        def reload_keys() -> None:
+            with Client(node.channel("node")) as client:
+                client.channel.call("node", "reload_keys", {"force": False})
+
+        if self._started is not None:
+            reload(self._started, partial(_settings, self._args), reload_keys, self._args.log_level)
+
+    def _read(self) -> Settings:
+        settings = _settings(self._args)
+        _refuse_clone(settings, self._args.config)
+        return settings
+
+    def _wishes(self) -> Wishes:
+        if (wishes := Wishes.read(self.daemon.state_dir)) is None:
+            raise ConfigError(f"{self.daemon.state_dir / WISHES_FILE} has been deleted; repeat vsync up")
+        return wishes
+
+    def _launch(self, settings: Settings, systemd: Systemd) -> NodeThread:
+        daemon, cluster = settings.daemon, settings.cluster
+        paths = daemon.socket, daemon.runtime_dir
+        node = NodeThread(
+            LaunchSettings(cluster, settings.transport, daemon.state_dir, None, *paths, daemon.recorder_mb << 20)
+        )
+        self._started, name = settings, cluster.name(cluster.node)
+        _log.info("ready", version=vsync.__version__, node=name, socket=str(daemon.socket), pid=os.getpid())
+        systemd.notify("READY=1", f"STATUS=node {name} of cluster {cluster.cluster}")
+        return node
+
+
+def _seeded_daemon(args: argparse.Namespace) -> DaemonConfig | None:
+    """Return ``[daemon]`` if ``vsync up`` has set this host up. A pipe cannot be read twice."""
+    with contextlib.suppress(ConfigError):  # reading the whole file reports it
+        if os.path.isfile(args.config):
+            daemon = load_daemon(args.config, args.node)
+            daemon = replace(daemon, state_dir=Path(args.state_dir)) if args.state_dir else daemon
+            return daemon if os.path.exists(daemon.state_dir / WISHES_FILE) else None
+    return None
+
+
+def _serve(host: _Host, systemd: Systemd) -> int:
     set_up_process()
     faulthandler.enable(STDERR)  # the watchdog sends SIGABRT: the log then shows where each thread stood
     events = _Events()
-    daemon = settings.daemon
-    node = Node(
-        config=settings.cluster,
-        transport=settings.transport,
-        state_dir=daemon.state_dir,
-        socket=daemon.socket,
-        runtime_dir=daemon.runtime_dir,
-        recorder_bytes=daemon.recorder_mb << 20,
-    )
-    node.start()
-    _log.info("ready", version=vsync.__version__, node=node.name, socket=str(daemon.socket), pid=os.getpid())
-    systemd.notify("READY=1", f"STATUS=node {node.name} of cluster {settings.cluster.cluster}")
-    systemd.feed_watchdog(partial(post_to_ring, node))
+    node = host.start(systemd)
+    systemd.feed_watchdog(node.post)
     _on_end(node, events)
     reloads = not _has_terminal()
     while (cause := events.get()) == RECORD or (cause == RELOAD and reloads):
@@ -175,15 +243,15 @@ def _serve(settings: Settings, args: argparse.Namespace, systemd: Systemd) -> in
             node.record(RECORD)
         else:
             systemd.notify("RELOADING=1", f"MONOTONIC_USEC={time.monotonic_ns() // 1000}")
-            _open_log_again(daemon.log_file)
-            _reload(node, settings, args)
+            _open_log_again(host.daemon.log_file)
+            host.reload(node)
             systemd.notify("READY=1")
     if cause != ENDED:
         _log.info("leaving", signal=cause)
         node.leave()  # first, as the other nodes wait for it
         systemd.notify("STOPPING=1")
         _on_second_signal(events)
-        node.stop()
+        node.stop(graceful=True)
     events.ignore()
     if node.failure is not None:
         print_error(f"vsyncd: {node.failure}")
@@ -222,10 +290,6 @@ def _has_terminal() -> bool:
     return True
 
 
-def _reload(node: Node, started: Settings, args: argparse.Namespace) -> None:
-    reload(started, partial(_settings, args), node.reload_keys, args.log_level)
-
-
 class _Events:
     """Signals and the end of the node, one after the other. Made by the main thread, read by any.
 
@@ -258,9 +322,9 @@ class _Events:
         os.write(self._write, b"\0")
 
 
-def _on_end(node: Node, events: _Events) -> None:
+def _on_end(node: NodeThread | Supervisor, events: _Events) -> None:
     def watch() -> None:
-        node.wait()
+        node.wait(None)
         events.end()
 
     threading.Thread(target=watch, name="vsync-watch", daemon=True).start()

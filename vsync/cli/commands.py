@@ -20,6 +20,7 @@ from vsync.cli.host.backup import backup, restore
 from vsync.cli.host.move import move
 from vsync.cli.host.service import leave, start, stop
 from vsync.cli.host.setup import adopt, init, join
+from vsync.cli.host.up import autopilot, up
 from vsync.cli.install import install
 from vsync.cli.invite import invite
 from vsync.cli.keys import keys
@@ -50,6 +51,8 @@ def cli() -> None:
     """
 
 
+cli.add_command(up)
+cli.add_command(autopilot)
 cli.add_command(init)
 cli.add_command(join)
 cli.add_command(start)

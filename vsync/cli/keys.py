@@ -74,6 +74,9 @@ def rotate(url: str | None, as_json: bool, force: bool) -> int:
         print_json(answer)
         return 0
     say(f"{'Finished the previous key rotation. ' * answer['resumed']}All members have key {answer['key']}.")
+    if answer.get("join_secret"):
+        remedy = "to keep a host out, run vsync autopilot revoke, and rotate the key again"
+        say(f"vsync: any host that knows the join secret can still join; {remedy}", err=True)
     for name in answer["absent"]:
         say(
             f"vsync: node {name} was absent and may be unable to rejoin; if so, run vsync invite --replace {name}",

@@ -29,6 +29,7 @@ __all__ = [
     "is_loopback",
     "listening",
     "port_in_use",
+    "toward",
     "usual_addresses",
     "with_port",
 ]
@@ -57,7 +58,7 @@ def choose(
         return Choice(tuple(with_port(text, ports.FIRST) for text in given), "")
     if given:
         return Choice(tuple(_with_free_ports(*_parse(text), {*members, *taken}) for text in given), "")
-    host, why = _toward(members) if members else _of_first_host()
+    host, why = toward(members) if members else _of_first_host()
     return Choice((_with_free_ports(host, None, {*members, *taken}),), why)
 
 
@@ -147,7 +148,8 @@ def _of_first_host() -> tuple[str, str]:
     return "127.0.0.1", "it has no network, so only nodes on this host can join"
 
 
-def _toward(members: Sequence[str]) -> tuple[str, str]:
+def toward(members: Sequence[str]) -> tuple[str, str]:
+    """Return the own IP address that leads to the first reachable member, and why. Raises ``ConfigError``."""
     for member in members:
         if (host := _source(parse_address(member)[0])) is not None:
             return host, f"the address from which it reaches {member}"

@@ -36,11 +36,12 @@ from vsync.transport.key_change import Keys
 from vsync.types import POLICIES, ClusterConfig, Peer, QuorumConfig
 
 __all__ = [
-    "DEFAULT_CONFIG", "DEFAULT_SOCKET", "MAX_SOCKET_PATH", "DaemonConfig", "Settings", "directory_option",
-    "key_files", "listed_node", "listen_addresses", "load", "load_daemon", "load_keys", "local_daemon",
-    "transport_name", "with_paths",
+    "DEFAULT_CLUSTER", "DEFAULT_CONFIG", "DEFAULT_SOCKET", "MAX_SOCKET_PATH", "DaemonConfig", "Settings", "Site",
+    "directory_option", "key_files", "listed_node", "listen_addresses", "load", "load_daemon", "load_keys",
+    "load_site", "load_without_file", "local_daemon", "transport_name", "with_paths",
 ]  # fmt: skip
 
+DEFAULT_CLUSTER = "vsync"
 DEFAULT_CONFIG = Path("/etc/vsync/vsyncd.toml")
 DEFAULT_SOCKET = Path("/run/vsync/vsyncd.sock")
 
@@ -77,6 +78,14 @@ class Settings:
     managed: bool = False  #: the keys are those of the key store in the state directory
 
 
+@dataclass(frozen=True, slots=True)
+class Site:
+    """What a configuration says before its host is a node."""
+
+    cluster: str
+    transport: TransportConfig  #: without keys
+
+
 def load(
     path: str | os.PathLike[str],
     node: str | int | None = None,
@@ -91,6 +100,30 @@ def load(
     Raises ``ConfigError`` if the file is missing, is no TOML, or is wrong in any key.
     """
     return _settings(_root(os.fspath(path)), node, any_owner, state_dir)
+
+
+def load_site(file: str) -> Site:
+    """Read the file of a host that finds its cluster through seeds. Raises ``ConfigError``."""
+    root = _root(file)
+    cluster = root.table("cluster", required=True)
+    if _kind(cluster) == "corosync":
+        cluster.fail("engine", "corosync has its own node list, so it cannot be combined with seeds")
+    if root.tables("nodes"):
+        root.fail("nodes", "cannot be combined with seeds; run vsync adopt, and then delete these tables")
+    return Site(cluster.name("name"), TransportConfig(_kind(cluster), None, listen_addresses(file), _mtu(cluster)))
+
+
+def load_without_file(site: Site, state_dir: Path) -> Settings:
+    """Return the settings of the managed node in this directory. Raises ``VsyncError``."""
+    transport = site.transport
+    tables: dict[str, dict[str, Any]] = {
+        "cluster": {"name": site.cluster, "transport": transport.kind}
+        | ({"mtu": transport.mtu} if transport.mtu else {}),
+        "node": {"listen": list(transport.listen)} if transport.listen else {},
+        "daemon": {"state_dir": str(state_dir)},
+    }
+    settings = _settings(Section("", "", tables), None, False, None)
+    return replace(settings, transport=replace(settings.transport, file=""))
 
 
 def load_keys(file: str) -> Keys:
@@ -230,10 +263,14 @@ def _own_name(root: Section, node: str | int | None) -> str:
 
 def _transport(table: Section, any_owner: bool, stored: Keys | None = None) -> TransportConfig:
     kind = _kind(table)
-    mtu = table.integer("mtu", 576, 65535, default=0)
+    mtu = _mtu(table)
     files = _key_files(table)
     keys = stored or _read_keys(table, files, any_owner)
     return TransportConfig(kind, mtu=mtu, file=str(Path(table.file).absolute())).with_keys(keys)
+
+
+def _mtu(table: Section) -> int:
+    return table.integer("mtu", 576, 65535, default=0)
 
 
 def _read_keys(table: Section, files: dict[str, Path], any_owner: bool) -> Keys:

@@ -10,14 +10,15 @@ from typing import NamedTuple
 import msgpack
 
 from vsync.helpers.shapes import COUNT, either, unpacked
+from vsync.keystore.autopilot import Autopilot, is_key
 from vsync.node_list import DIGEST_BYTES
 from vsync.quorum.due_votes import Due
-from vsync.transport.cluster_key import KEY_BYTES, ClusterKey
+from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
 
 __all__ = ["MAX_BYTES", "Client", "Invited", "KeyStore"]
 
-VERSION = 1
+VERSION = 2  #: the newest; a key store without autopilot is written in version 1
 MAX_BYTES = 2 << 20
 
 
@@ -44,14 +45,11 @@ class Invited(NamedTuple):
     added: int = 0  #: ``NodeList.added_in`` of that node; until then the version of the list that had ``replaces``
 
 
-def _is_key(value: object) -> bool:
-    return type(value) is bytes and len(value) == KEY_BYTES
-
-
-_KEYS = (_is_key, either(_is_key, None), either(_is_key, None))
+_KEYS = (is_key, either(is_key, None), either(is_key, None))
 _CLIENT = (str, COUNT, COUNT, str, bytes)
 _INVITED = (bytes, range(1 << 36), COUNT, COUNT, bool, bytes, COUNT, COUNT)
-_SHAPE = (range(VERSION, VERSION + 1), COUNT, bytes, _KEYS, str, [_CLIENT], [_INVITED], [(COUNT,) * 4])
+_FIELDS = (COUNT, bytes, _KEYS, str, [_CLIENT], [_INVITED], [(COUNT,) * 4])
+_SHAPE = either((range(1, 2), *_FIELDS), (range(VERSION, VERSION + 1), *_FIELDS, Autopilot.SHAPE))
 
 
 @dataclass(frozen=True)
@@ -65,6 +63,7 @@ class KeyStore:
     clients: tuple[Client, ...] = ()
     invitations: tuple[Invited, ...] = ()
     due: tuple[Due, ...] = ()  #: votes that nodes are still to get
+    autopilot: Autopilot | None = None
 
     @cached_property
     def packed(self) -> bytes:
@@ -72,7 +71,8 @@ class KeyStore:
         three = self.keys.key, self.keys.next_key, self.keys.previous_key
         keys = [key and key.secret for key in three]
         rows = self.clients, self.invitations, self.due
-        packed: bytes = msgpack.packb((VERSION, self.serial, self.cluster, keys, self.node_pem, *rows))
+        version, more = (VERSION, [self.autopilot.row]) if self.autopilot else (1, [])
+        packed: bytes = msgpack.packb((version, self.serial, self.cluster, keys, self.node_pem, *rows, *more))
         return packed
 
     @cached_property
@@ -89,7 +89,7 @@ class KeyStore:
     def unpack(cls, packed: bytes) -> KeyStore:
         """Reverse ``packed``. Raises ``ValueError``, whose text quotes none of the bytes."""
         try:
-            _, serial, cluster, three, pem, clients, invitations, due = unpacked(packed, _SHAPE)
+            _, serial, cluster, three, pem, clients, invitations, due, *more = unpacked(packed, _SHAPE)
         except ValueError:
             raise ValueError("the key store is not in a format that this release can read") from None
         return cls(
@@ -100,4 +100,5 @@ class KeyStore:
             tuple(Client(*row) for row in clients),
             tuple(Invited(*row) for row in invitations),
             tuple(Due(*row) for row in due),
+            *map(Autopilot.of, more),
         )

@@ -12,24 +12,21 @@ begins a second cluster.
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import os
 from pathlib import Path
 from typing import NamedTuple
 
-import msgpack
-
 from vsync.errors import StateDirectoryError
 from vsync.helpers.files import read_file, replace_file
-from vsync.helpers.shapes import COUNT, unpacked
+from vsync.helpers.shapes import COUNT
 from vsync.keystore.contents import KeyStore
+from vsync.keystore.sealed import seal, unseal
 from vsync.node_list import NodeList, Peer
 
 __all__ = ["REJOIN", "Folder", "StoredNode"]
 
 REJOIN = "run vsync invite --replace {node} on a member, then run the printed command on this host"
 _MAGIC = b"vsync-key-store-1\n"
-_SUM_BYTES = 16
 
 
 class StoredNode(NamedTuple):
@@ -51,16 +48,12 @@ class StoredNode(NamedTuple):
     def encode(self) -> bytes:
         """Return the bytes of the file."""
         row = self.cluster, self.node, self.node_list.packed, self.invitation, self.store.packed
-        body: bytes = _MAGIC + msgpack.packb(row)
-        return body + _checksum(body)
+        return seal(_MAGIC, row)
 
     @classmethod
     def decode(cls, data: bytes) -> StoredNode:
         """Reverse ``encode``. Raises ``ValueError``."""
-        body = data[:-_SUM_BYTES]
-        if not body.startswith(_MAGIC) or _checksum(body) != data[-_SUM_BYTES:]:
-            raise ValueError("its beginning or its checksum is wrong")
-        cluster, node, nodes, invitation, store = unpacked(body[len(_MAGIC) :], (str, COUNT, bytes, bytes, bytes))
+        cluster, node, nodes, invitation, store = unseal(data, _MAGIC, (str, COUNT, bytes, bytes, bytes))
         stored = cls(cluster, node, NodeList.unpack(nodes), invitation, KeyStore.unpack(store))
         if stored.node_list.peer(node) is None:
             raise ValueError("its node list lacks the node")
@@ -120,10 +113,6 @@ class Folder:
             replace_file(self.path / name, data, 0o600)
         except OSError as e:
             raise StateDirectoryError(f"{self.path} cannot be written: {e.strerror}") from None
-
-
-def _checksum(body: bytes) -> bytes:
-    return hashlib.sha256(body).digest()[:_SUM_BYTES]
 
 
 def _draft_name(draft: KeyStore) -> str:

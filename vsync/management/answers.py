@@ -13,11 +13,12 @@ from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import StoredNode
 from vsync.management.admission import NOT_VALID, admit, invited
 from vsync.management.adoption import file_key_list
+from vsync.management.autopilot.duties import Duties
 from vsync.management.certificates import invitation_secret, member_secret
 from vsync.management.changes import Changes, Draft
 from vsync.management.local_store import LocalStore
 from vsync.management.members import Members
-from vsync.management.messages import Request
+from vsync.management.messages import SEEKER_VERBS, Request
 from vsync.management.own_node import OwnNode, Standing
 
 __all__ = ["Answers"]
@@ -30,12 +31,17 @@ _log = get_logger("vsync.keys")
 class Answers:
     """Thread-safe."""
 
-    def __init__(self, node: OwnNode, members: Members, local: LocalStore, changes: Changes) -> None:
+    def __init__(
+        self, node: OwnNode, members: Members, local: LocalStore, changes: Changes, duties: Duties
+    ) -> None:
         self._node, self._members, self._local, self._changes = node, members, local, changes
+        self._duties = duties
 
     def answer(self, request: Request, source: str) -> Mapping[str, Any]:
         """Return the result. Raises ``VsyncError``."""
         verb, secret, args = request
+        if verb in SEEKER_VERBS:
+            return self._duties.answer(verb, secret, args, source)
         keys = self._node.keys.accepted
         good = (invitation_secret(key, args["number"]) if verb == "join" else member_secret(key) for key in keys)
         if not any(secrets.compare_digest(secret, each) for each in good):

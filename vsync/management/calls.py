@@ -14,7 +14,7 @@ from vsync.helpers.url import host_and_port
 from vsync.ipc.remote.tls import reason
 from vsync.keystore.ports import join_address
 from vsync.management import messages
-from vsync.management.certificates import caller_context, pin_shown
+from vsync.management.certificates import SEEKER_NAME, caller_context, pin_shown
 
 __all__ = ["HandshakeFailed", "call", "certificate_at"]
 
@@ -34,7 +34,7 @@ def call(
     ``seconds`` limits the whole call.
     """
     deadline = time.monotonic() + seconds
-    with _connection(address, deadline) as connection:
+    with _connection(address, deadline, SEEKER_NAME if verb in messages.SEEKER_VERBS else None) as connection:
         secret = secrets.get(pin_shown(connection.getpeercert(binary_form=True) or b""))
         if secret is None:
             raise RequestFailed("foreign", f"{join_address(address)} has a different cluster key")
@@ -49,22 +49,22 @@ def certificate_at(address: str) -> bytes:
 
 
 @contextmanager
-def _connection(address: str, deadline: float) -> Iterator[ssl.SSLSocket]:
+def _connection(address: str, deadline: float, server_name: str | None = None) -> Iterator[ssl.SSLSocket]:
     port = join_address(address)
     try:
         with socket.create_connection(host_and_port(port), min(CONNECT_S, messages.time_left(deadline))) as plain:
             plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             plain.settimeout(min(CONNECT_S, messages.time_left(deadline)))
-            with _handshake(plain, port) as connection:
+            with _handshake(plain, port, server_name) as connection:
                 yield connection
     except (OSError, ValueError) as e:
         why = "timed out" if isinstance(e, TimeoutError) else reason(e).lower()
         raise RequestFailed("unreachable", f"{port} does not respond ({why})") from None
 
 
-def _handshake(plain: socket.socket, port: str) -> ssl.SSLSocket:
+def _handshake(plain: socket.socket, port: str, server_name: str | None) -> ssl.SSLSocket:
     try:
-        return caller_context().wrap_socket(plain)
+        return caller_context().wrap_socket(plain, server_hostname=server_name)
     except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError):  # the node has closed the connection
         raise
     except ssl.SSLError as e:

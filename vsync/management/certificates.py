@@ -2,6 +2,9 @@
 
 A caller knows the hash of the public key beforehand, its *pin*, and shows its own secret only to a node that has
 proved that key in the handshake.
+
+A *seeker* knows only the join secret. It asks for the server name ``SEEKER_NAME``, and is then shown a certificate
+that is derived from the join secret instead.
 """
 
 from __future__ import annotations
@@ -26,9 +29,11 @@ if TYPE_CHECKING:  # cryptography 38, which Debian 12 has, lacks this name
     from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 
 __all__ = [
-    "Roster", "caller_context", "invitation_secret", "is_ahead", "member_secret", "pin_of", "pin_shown",
-    "port_context", "roster_shown",
+    "SEEKER_NAME", "Roster", "caller_context", "invitation_secret", "is_ahead", "member_secret", "pin_of",
+    "pin_shown", "port_context", "roster_shown", "seeker_context", "seeker_secret",
 ]  # fmt: skip
+
+SEEKER_NAME = "seeds.vsync.invalid"
 
 
 class Roster(NamedTuple):
@@ -72,6 +77,11 @@ def invitation_secret(key: ClusterKey, number: bytes) -> bytes:
     return key.derive("join invitation", number)[:SECRET_BYTES]
 
 
+def seeker_secret(join_secret: ClusterKey) -> bytes:
+    """Return what a seeker shows there. The join secret cannot be calculated from it."""
+    return join_secret.derive("join seeker")
+
+
 def pin_of(key: ClusterKey) -> bytes:
     """Return the pin of the nodes that use this key."""
     return _pin(_private(key).public_key())
@@ -96,13 +106,32 @@ def is_ahead(certificate: bytes, serial: int, key: ClusterKey) -> bool:
 
 
 @lru_cache(maxsize=4)
-def port_context(keys: Keys, serial: int, roster: Roster | None = None) -> ssl.SSLContext:
+def port_context(
+    keys: Keys, serial: int, roster: Roster | None = None, join_secret: ClusterKey | None = None
+) -> ssl.SSLContext:
     """Return the context of a node that has these keys from the key store with this serial."""
     name = f"vsync {serial} {' '.join(key.fingerprint for key in keys.accepted)}"
+    context = _server_context(keys.accepted[0], name, roster.uri if roster else "")
+
+    def choose(connection: ssl.SSLSocket | ssl.SSLObject, server_name: str | None, _: object) -> None:
+        if server_name == SEEKER_NAME and join_secret is not None:
+            connection.context = seeker_context(join_secret)
+
+    context.sni_callback = choose
+    return context
+
+
+@lru_cache(maxsize=2)
+def seeker_context(join_secret: ClusterKey) -> ssl.SSLContext:
+    """Return the context with which a host proves the join secret to a seeker."""
+    return _server_context(join_secret, "vsync seed", "")
+
+
+def _server_context(key: ClusterKey, name: str, uri: str) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.sslsocket_class = TlsSocket
     context.minimum_version, context.num_tickets = ssl.TLSVersion.TLSv1_3, 0
-    load_own(context, "", self_signed(_private(keys.accepted[0]), name, roster.uri if roster else ""))
+    load_own(context, "", self_signed(_private(key), name, uri))
     return context
 
 

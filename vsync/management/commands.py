@@ -14,11 +14,13 @@ from vsync.helpers.logs import get_logger
 from vsync.helpers.shapes import either, fits
 from vsync.ipc.remote.key_changes import certificate_of, check_new_key
 from vsync.ipc.remote.key_list import MAX_ID, ClientKey
+from vsync.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS, is_key
 from vsync.keystore.backup import Backup, FormerNode
 from vsync.keystore.contents import Client, Invited, KeyStore
 from vsync.keystore.invitation import MAX_VALID_S, NUMBER_BYTES, Invitation
 from vsync.management.admission import check_quorum_lasts, invited, time_text
 from vsync.management.adoption import adopt
+from vsync.management.autopilot.duties import Duties, listing
 from vsync.management.certificates import invitation_secret, pin_of
 from vsync.management.changes import Changes, Draft, persist
 from vsync.management.local_store import LocalStore, key_list_of
@@ -44,6 +46,12 @@ _ARGUMENTS: dict[str, dict[str, Any]] = {
     "add_client": {"name": str, "uid": _ID, "gid": _ID, "certificate": bytes, "operator": bool},
     "revoke_client": {"name": str},
     "backup": {},
+    "autopilot": {},
+    "set_autopilot": {
+        "secret": either(is_key, None), "revoke": bool, "expect": either(range(1, MOST_EXPECTED + 1), None),
+        "remove_after_ms": either(REMOVE_AFTER_MS, range(1), None),
+    },
+    "resign": {},
 }  # fmt: skip
 
 _log = get_logger("vsync.keys")
@@ -52,8 +60,11 @@ _log = get_logger("vsync.keys")
 class Commands:
     """Thread-safe. A command blocks until all members have its change."""
 
-    def __init__(self, node: OwnNode, members: Members, local: LocalStore, changes: Changes) -> None:
+    def __init__(
+        self, node: OwnNode, members: Members, local: LocalStore, changes: Changes, duties: Duties
+    ) -> None:
         self._node, self._members, self._local, self._changes = node, members, local, changes
+        self._duties = duties
 
     def run(self, verb: str, args: Mapping[str, Any], uid: int) -> Mapping[str, Any]:
         """Return the reply to the user ``uid``. Raises ``VsyncError``."""
@@ -62,7 +73,7 @@ class Commands:
             raise RequestFailed("invalid", f"{verb} needs these arguments: {', '.join(shape)}")
         result: Mapping[str, Any] = getattr(self, f"_{verb}")(**{name: args[name] for name in shape})
         if shape or verb == "backup":
-            what = {name: args[name] for name in shape if name != "certificate"}
+            what = {name: args[name] for name in shape if name not in ("certificate", "secret")}
             _log.warning("key_store_command", command=verb, by=uid, arguments=what)
         return result
 
@@ -87,7 +98,19 @@ class Commands:
     def _rotate_key(self, force: bool) -> dict[str, Any]:
         rotation = Rotation(force, self._node.let_ring_recover)
         standing, store = self._changes.make(rotation.next_draft)
-        return {"key": store.keys.fingerprints.key, "resumed": rotation.resumed, **_absent(standing)}
+        answer = {"key": store.keys.fingerprints.key, "resumed": rotation.resumed, **_absent(standing)}
+        return {**answer, "join_secret": listing(store)["secret"]}
+
+    # ------------------------------------------------------------ autopilot
+
+    def _autopilot(self) -> dict[str, Any]:
+        return listing(persist(self._changes.present)[1])
+
+    def _set_autopilot(self, **news: Any) -> dict[str, Any]:
+        return self._duties.configure(**news)
+
+    def _resign(self) -> dict[str, Any]:
+        return {"resigned": self._duties.resign()}
 
     # ------------------------------------------------------------ invitations
 

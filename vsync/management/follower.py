@@ -1,4 +1,4 @@
-"""What a managed node does without a command: it follows the key store, and gives due votes."""
+"""What a managed node does without a command: it follows the key store, gives due votes, and runs autopilot."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from vsync.errors import NotConnected, RequestFailed, StateDirectoryError, Vsync
 from vsync.helpers.logs import get_logger
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import REJOIN
+from vsync.management.autopilot.duties import Duties
 from vsync.management.changes import PASSING, Changes, Draft
 from vsync.management.local_store import LocalStore
 from vsync.management.lookout import Lookout
@@ -31,10 +32,17 @@ class Follower:
     """Has a thread, which sleeps until the next view while all is well, unless the join port follows a name."""
 
     def __init__(
-        self, node: OwnNode, members: Members, local: LocalStore, changes: Changes, port: JoinPort, lookout: Lookout
+        self,
+        node: OwnNode,
+        members: Members,
+        local: LocalStore,
+        changes: Changes,
+        port: JoinPort,
+        lookout: Lookout,
+        duties: Duties,
     ) -> None:
         self.problem: Problem | None = None
-        self._lookout = lookout
+        self._lookout, self._duties = lookout, duties
         self._node, self._members, self._local, self._changes, self._port = node, members, local, changes, port
         self._woken, self._closed = threading.Event(), False
 
@@ -77,14 +85,18 @@ class Follower:
     def _follow(self) -> float | None:
         """Return when to look again; ``None``: with the next view."""
         standing = self._node.standing()
+        self._duties.observe(standing)
         if not standing.primary:
             self._check_not_shut_out(standing)
             return AGAIN_S
         standing, store = self._local.follow()
-        if store is None or not store.due or self._node.id != min(standing.present):
-            return None
-        standing, store = self._changes.make(self._next_vote, 0)
-        return VOTE_S if next_vote(standing.node_list, store.due, standing.present, standing.present) else None
+        pause = None
+        if store is not None and store.due and self._node.id == min(standing.present):
+            standing, store = self._changes.make(self._next_vote, 0)
+            pause = VOTE_S if next_vote(standing.node_list, store.due, standing.present, standing.present) else None
+        # Votes come first: a dead node can be removed only when its successor has a vote.
+        again = self._duties.act(standing, store)
+        return pause or again
 
     def _check_not_shut_out(self, standing: Standing) -> None:
         """After a change of the key the ring cannot tell this node anything, but the join ports can."""

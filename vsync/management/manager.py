@@ -7,6 +7,7 @@ import ssl
 from vsync.ipc.remote.stored_lists import StoredLists
 from vsync.keystore.folder import Folder
 from vsync.management.answers import Answers
+from vsync.management.autopilot.duties import Duties
 from vsync.management.certificates import Roster, port_context
 from vsync.management.changes import Changes
 from vsync.management.commands import Commands
@@ -27,11 +28,12 @@ class Management:
         members = Members(node)
         self.local = LocalStore(node, members, folder, lists)
         changes = Changes(node, members, self.local)
-        self.commands = Commands(node, members, self.local, changes)
+        duties = Duties(node, self.local, changes)
+        self.commands = Commands(node, members, self.local, changes, duties)
         self._node = node
-        self._port = JoinPort(self._context, Answers(node, members, self.local, changes).answer)
+        self._port = JoinPort(self._context, Answers(node, members, self.local, changes, duties).answer)
         self.lookout = Lookout(node, members, self.local)
-        self.follower = Follower(node, members, self.local, changes, self._port, self.lookout)
+        self.follower = Follower(node, members, self.local, changes, self._port, self.lookout, duties)
 
     def close(self) -> None:
         self.follower.close()
@@ -41,4 +43,5 @@ class Management:
     def _context(self) -> ssl.SSLContext:
         if (stored := self.local.stored) is None:
             return port_context(self._node.keys, 0)
-        return port_context(self._node.keys, stored.store.serial, Roster.of(stored))
+        join_secret = stored.store.autopilot and stored.store.autopilot.secret
+        return port_context(self._node.keys, stored.store.serial, Roster.of(stored), join_secret)

@@ -10,10 +10,13 @@ from typing import Any, NamedTuple
 import msgpack
 
 from vsync.errors import RequestFailed
-from vsync.helpers.shapes import COUNT, either, fits, unpacked
+from vsync.helpers.shapes import COUNT, PAIR, either, fits, unpacked
 from vsync.keystore import contents
 
-__all__ = ["MAX_REPLY", "MAX_REQUEST", "Request", "decode_reply", "encode_reply", "receive", "send", "time_left"]
+__all__ = [
+    "MAX_REPLY", "MAX_REQUEST", "SEEKER_VERBS", "Request", "decode_reply", "encode_reply", "receive", "send",
+    "time_left",
+]  # fmt: skip
 
 VERSION = 1
 MAX_REQUEST = 8192  #: anybody may send one
@@ -26,6 +29,8 @@ SHAPES: dict[str, tuple[Any, Any]] = {
         {"number": bytes, "host": bytes, "name": str, "addresses": [str], "was": COUNT, "cluster": _ID_OR_NAME},
         {"stored": bytes, "transport": {"transport": str, "mtu": COUNT}},
     ),
+    "hello": ({"host": bytes, "was": PAIR}, dict),  # the result is a greeting
+    "enter": ({"host": bytes, "was": PAIR, "name": str, "addresses": [str], "cluster": bytes}, {"stored": bytes}),
     "state": (
         {},
         {"view": str, "digest": bytes, "has_state": bool, "has_disk": bool, "keys": [str], "key_list": str},
@@ -36,10 +41,11 @@ SHAPES: dict[str, tuple[Any, Any]] = {
     "get": ({"digest": bytes, "node": COUNT}, {"store": bytes}),
     "fetch": ({"digest": bytes, "node": COUNT}, {}),
 }
+SEEKER_VERBS = ("hello", "enter")  #: their callers know the join secret
 
 
 class Request(NamedTuple):
-    """``secret`` is that of an invitation for ``join``, and else that of a member."""
+    """``secret`` is that of an invitation for ``join``, of a seeker for ``SEEKER_VERBS``, and else of a member."""
 
     verb: str
     secret: bytes

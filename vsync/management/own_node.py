@@ -38,6 +38,7 @@ class Standing(NamedTuple):
     changing: bool  #: the ring is being formed again
     ring_seq: int = 0  #: of the view
     overridden: bool = False  #: an operator has made the view primary, which lasts until its members change
+    processes: tuple[tuple[int, int], ...] = ()  #: id and incarnation of each member
 
     @property
     def members(self) -> list[Peer]:
@@ -136,6 +137,7 @@ class OwnNode:
             changing,
             view.id.seq,
             overridden,
+            view.members,
         )
 
     def _on_ring(self, call: Callable[[], _T]) -> _T:

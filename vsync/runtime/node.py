@@ -29,10 +29,13 @@ from vsync.types import ClusterConfig
 
 if TYPE_CHECKING:
     from vsync.ipc.aio import LoopChannel
+    from vsync.runtime.seeds.embedded import Seeded
+    from vsync.runtime.seeds.supervisor import Supervisor
 
 __all__ = ["Node", "post_to_ring"]
 
 RECORDER_BYTES = 16 << 20
+JOIN_S = 120.0
 
 
 class Node:
@@ -42,13 +45,18 @@ class Node:
     ``with vsync.Node(config="cluster.toml", name="a") as node``, or call :meth:`~vsync.Node.start`. A node can be
     started only once. Its methods are thread-safe.
 
+    With ``seeds``, the node finds its cluster by itself, as ``vsync up`` does:
+    ``vsync.Node(seeds="shop.internal", expect=3, state_dir="state")``. See ``docs/autopilot.md``.
+
     The ring runs in a dedicated thread, which never runs user code. CPU-bound threads of this program compete with
     that thread for the GIL, and so delay all nodes of the cluster. ``process=True`` avoids this; see
     ``docs/embedding.md``.
 
     Args:
         name: Which of the configured nodes this is. The default is the node that the configuration specifies.
-        config: A :class:`~vsync.ClusterConfig`, or the path of a configuration file. This argument is required.
+            With ``seeds``, it is the name of a new node, and the default is the host name.
+        config: A :class:`~vsync.ClusterConfig`, or the path of a configuration file. It is required unless you
+            pass ``seeds``. With ``seeds``, it can only be a file without ``[[nodes]]``.
         transport: A :class:`~vsync.TransportConfig`, or an open transport, which the node will close. The default
             comes from the configuration file. With a ``ClusterConfig``, the default is ZeroMQ without a key.
         state_dir: The directory in which ring IDs and incarnation numbers are stored. A node of a managed cluster
@@ -62,6 +70,17 @@ class Node:
             recording requires a state directory.
         process: Run the ring in a child process, which exits when this process does. In that case, you cannot pass
             ``services`` or an open transport.
+        seeds: The addresses of the other hosts, or a DNS name that has them all, as ``HOST[:PORT]``. This requires
+            ``state_dir``. The following arguments apply only together with it.
+        expect: The number of hosts that may found a new cluster, and the fewest voters that automatic changes
+            leave. By default, the node only joins an existing cluster.
+        secret: The join secret that all hosts share. The default is the environment variable ``VSYNC_SECRET``.
+        address: The address at which other nodes reach this one, or one for each network. The default is the
+            address from which this host reaches its seeds.
+        remove_after: After how many seconds of absence the cluster removes a node. It is set when the cluster is
+            founded, and the default is never.
+        leave_on_stop: Leave the cluster for good in :meth:`~vsync.Node.stop`, if ``expect`` voters remain.
+        join_timeout: How many seconds :meth:`~vsync.Node.start` waits for the seeds. ``None`` waits forever.
 
     Raises:
         ConfigError: The configuration is missing or invalid.
@@ -79,12 +98,28 @@ class Node:
         runtime_dir: str | os.PathLike[str] | None = None,
         recorder_bytes: int = RECORDER_BYTES,
         process: bool = False,
+        seeds: str | Sequence[str] | None = None,
+        expect: int | None = None,
+        secret: str | None = None,
+        address: str | Sequence[str] | None = None,
+        remove_after: float | None = None,
+        leave_on_stop: bool = False,
+        join_timeout: float | None = JOIN_S,
     ) -> None:
         require_linux("a node")
+        self._seeded: Seeded | None = None
+        if seeds is not None:
+            from vsync.runtime.seeds.embedded import Seeded, wishes_of
+
+            wishes = wishes_of(seeds, expect, secret, name, address, remove_after, leave_on_stop)
+            self._seeded = Seeded(wishes, config, transport, state_dir, seconds_to_wait(join_timeout))
+            config, transport, state_dir = self._seeded.provisional, None, self._seeded.state_dir
+        elif leave_on_stop or any(each is not None for each in (expect, secret, address, remove_after)):
+            raise ConfigError("expect, secret, address, remove_after and leave_on_stop apply only with seeds=")
         if config is None:
             raise ConfigError("a node needs a configuration: config=ClusterConfig(...) or the path of a file")
         if isinstance(config, ClusterConfig):
-            #: The cluster configuration that this node uses.
+            #: The cluster configuration that this node uses. With ``seeds``, it is provisional until the start.
             self.config, chosen = _named(config, name), TransportConfig()
         else:
             settings = load(config, name, state_dir=state_dir)
@@ -101,7 +136,7 @@ class Node:
             recorder_bytes,
         )
         self._how = NodeProcess if process else NodeThread
-        self._running: NodeThread | NodeProcess | None = None
+        self._running: NodeThread | NodeProcess | Supervisor | None = None
         self._client: dict[None, Client] = {}  #: at most one. No mutex guards it, as a signal handler may use it
         self._joined: dict[Client, None] = {}  #: the open sessions of ``join``
         self._pid = os.getpid()  #: of the process that has started it
@@ -124,7 +159,8 @@ class Node:
     def start(self) -> Self:
         """Open the state directory, the transport and the socket, and start looking for the other nodes.
 
-        The call does not wait for a view. If it fails, nothing is left open.
+        The call does not wait for a view. With ``seeds``, it waits until this host has founded or joined a cluster.
+        If it fails, nothing is left open.
 
         Returns:
             This node.
@@ -133,14 +169,23 @@ class Node:
             ConfigError: The configuration is invalid.
             StateDirectoryError: The state directory cannot be used.
             TransportError: The transport or the socket cannot be opened.
+            TimeoutError: The seeds have not admitted this host within ``join_timeout``. The message says why.
             VsyncError: The node has been started before.
         """
         if self._running is not None:
             raise VsyncError("a Node can be started only once; create a new one")
         self._pid = os.getpid()
-        self._running = self._how(self._settings)
-        self.config = self._running.config
+        if self._seeded is None:
+            self._running = self._launch(self._settings)
+        else:
+            self._running = self._seeded.supervise(self._settings, self._launch)
+            self._seeded.wait_for_node(self._running)
         return self
+
+    def _launch(self, settings: LaunchSettings) -> NodeThread | NodeProcess:
+        running = self._how(settings)
+        self.config = running.config
+        return running
 
     def leave(self) -> None:
         """Start leaving the ring, and return immediately. Calling this method again has no effect.
@@ -260,11 +305,11 @@ class Node:
         self._joined.pop(client, None)
 
     @property
-    def _own(self) -> NodeThread | NodeProcess | None:
+    def _own(self) -> NodeThread | NodeProcess | Supervisor | None:
         """The running node, if this process started it, and not one that has forked this one."""
         return self._running if os.getpid() == self._pid else None
 
-    def _started(self) -> NodeThread | NodeProcess:
+    def _started(self) -> NodeThread | NodeProcess | Supervisor:
         if self._running is None:
             raise NotConnected("the node has not been started")
         if os.getpid() != self._pid:
@@ -277,7 +322,9 @@ class Node:
             new = Client(self.channel("node"))
             if self._client.setdefault(None, new) is not new:
                 new.close()
-        return self._client[None]
+            elif self._seeded is not None:  # the host may join again as a different node
+                new.channel.on_close(lambda _: self._client.clear())
+        return self._client.get(None) or self._own_client()
 
     def __enter__(self) -> Self:
         return self.start()
@@ -288,7 +335,7 @@ class Node:
 
 
 def post_to_ring(node: Node, call: Callable[[], None]) -> None:
-    """For ``vsyncd``: let the ring's thread call ``call``, which must not block. Raises ``NotConnected``."""
+    """Let the ring's thread call ``call``, which must not block. Raises ``NotConnected``."""
     running = node._started()
     assert isinstance(running, NodeThread)
     running.post(call)

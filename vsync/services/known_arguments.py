@@ -17,7 +17,8 @@ NODE = {
     "rotate_key": Arguments(flags="force"),
     "add_client": Arguments("name uid gid certificate", "operator"),
     "revoke_client": Arguments("name"),
-    "backup": Arguments(),
+    **dict.fromkeys(("backup", "autopilot", "resign"), Arguments()),
+    "set_autopilot": Arguments("secret expect remove_after_ms", "revoke"),
 }
 
 NODES = {

@@ -16,12 +16,14 @@ from typing import Any
 
 from vsync.config.file import DEFAULT_CONFIG, DEFAULT_SOCKET, MAX_SOCKET_PATH, directory_option, load_daemon
 from vsync.config.service_user import as_user
-from vsync.errors import ConfigError
+from vsync.errors import ConfigError, StateDirectoryError
 from vsync.helpers.files import read_file, replace_file
+from vsync.keystore import wishes
 from vsync.keystore.folder import Folder, StoredNode
 from vsync.node_list import Moves
 from vsync.ring.state_record import StateRecord
-from vsync.runtime.state_directory import StateDirectory
+from vsync.runtime.seeds import disk
+from vsync.runtime.state_directory import StateDirectory, delete_node
 
 __all__ = ["USER", "Displaced", "Place", "writing"]
 
@@ -29,7 +31,6 @@ USER = "vsync"  #: of the service
 _SYSTEM_STATE = Path("/var/lib/vsync")
 _SECRET_BYTES = 16
 _SECRET_FILE = "host.secret"
-_STATE_FILES = ("incarnation", "leases", "keep", "replicas", "running", "written", "record", "lock")
 _HEAD = "# The cluster manages its nodes, keys and timers: see vsync nodes, keys, clients and config.\n"
 
 
@@ -70,6 +71,11 @@ class Place:
     def option(self) -> str:
         """What a command line needs to name this place, with a leading space."""
         return directory_option(str(self.config))
+
+    @property
+    def has_former_config(self) -> bool:
+        """True if ``set_config_aside`` has left a file, which shows that the host has been a node."""
+        return os.path.exists(self.config.with_name(f"{self.config.name}.old"))
 
     def configured(self) -> Place:
         """Return the place with the paths of its configuration, if it has one."""
@@ -131,9 +137,7 @@ class Place:
         ``prepare`` writes further files. It runs before the key store exists, so no daemon can start without them.
         """
         with writing(self.state_dir):
-            if self.is_system:
-                _SYSTEM_STATE.mkdir(mode=0o700, parents=True, exist_ok=True)
-                shutil.chown(_SYSTEM_STATE, USER, USER)
+            self._create_parent()
             with self._as_owner():
                 if (self.state_dir / "record").exists():
                     self._move_aside(self._former_state_dir)
@@ -141,6 +145,18 @@ class Place:
                     if prepare is not None:
                         prepare(directory)
                     Folder(self.state_dir).write(stored)
+
+    def write_wishes(self, wanted: wishes.Wishes, former: bool) -> bool:
+        """Let the daemon use seeds. Return false if it has these wishes already. ``former``: see ``Disk.begin``."""
+        with writing(self.state_dir):
+            self._create_parent()
+            with self._as_owner():
+                disk.Disk(self.state_dir).begin(former)
+                with contextlib.suppress(StateDirectoryError):  # a damaged file is replaced
+                    if wishes.Wishes.read(self.state_dir) == wanted:
+                        return False
+                wanted.write(self.state_dir)
+        return True
 
     def write_moves(self, stored: StoredNode, moves: Moves) -> None:
         """Change addresses in the state directory of a node whose daemon has ended."""
@@ -153,11 +169,18 @@ class Place:
                 directory.write(StateRecord.decode(directory.record).moved(moves).encode())
             latest = self.stored() or stored  # the daemon may have stored new keys before it ended
             Folder(self.state_dir).write(latest._replace(node_list=latest.node_list.moved(moves)))
+            if (before := wishes.Wishes.read(self.state_dir)) and before.addresses and stored.node in moves:
+                replace(before, addresses=moves[stored.node]).write(self.state_dir)
 
-    def write_config(self, cluster: str, transport: Mapping[str, Any], listen: Sequence[str] = ()) -> None:
-        """Write the file of a new node. ``transport``: further keys of ``[cluster]``."""
+    def write_config(
+        self, cluster: str, transport: Mapping[str, Any], listen: Sequence[str] = (), log_file: bool = True
+    ) -> None:
+        """Write the file of a new node. ``transport``: further keys of ``[cluster]``.
+
+        Without ``log_file``, the daemon logs to its standard error.
+        """
         paths = {} if self.socket == DEFAULT_SOCKET else {"socket": self.socket}
-        paths |= {"log_file": self.log} if self.log else {}
+        paths |= {"log_file": self.log} if self.log and log_file else {}
         tables: dict[str, Mapping[str, Any]] = {
             "cluster": {"name": cluster, **{key: value for key, value in transport.items() if value}},
             "daemon": {key: str(path) for key, path in ({"state_dir": self.state_dir} | paths).items()},
@@ -178,14 +201,13 @@ class Place:
     def clear(self) -> None:
         """Delete the keys and the state of a node whose daemon has ended, and rename its configuration.
 
-        The key store goes first and the configuration last, so an interruption leaves a wiped host. The state
-        directory may be a mount point or hold other files, so only the daemon's files are deleted.
+        The keys go first and the configuration last, so an interruption leaves a wiped host.
         """
         for directory in (self.state_dir, self._former_state_dir):
             with writing(directory):
-                if (keys := Folder(directory).path).exists():
-                    shutil.rmtree(keys)
-                for name in _STATE_FILES:
+                (directory / wishes.FILE).unlink(missing_ok=True)  # with it, a daemon would join again
+                delete_node(directory)
+                for name in (*disk.FILES, "lock"):
                     (directory / name).unlink(missing_ok=True)
             with contextlib.suppress(OSError):
                 directory.rmdir()
@@ -210,6 +232,11 @@ class Place:
             )
         shutil.rmtree(old, ignore_errors=True)
         self.state_dir.rename(old)
+
+    def _create_parent(self) -> None:
+        if self.is_system:
+            _SYSTEM_STATE.mkdir(mode=0o700, parents=True, exist_ok=True)
+            shutil.chown(_SYSTEM_STATE, USER, USER)
 
     def _as_owner(self) -> AbstractContextManager[object]:
         return as_user(USER) if self.is_system else contextlib.nullcontext()

@@ -17,6 +17,7 @@ from typing import Any
 from vsync.client.client import connect
 from vsync.errors import NotConnected, VsyncError
 from vsync.install.system import run
+from vsync.runtime.seeds import disk
 from vsync.setup.place import Place, writing
 
 __all__ = ["Daemon", "NotReady", "Status", "last_line"]
@@ -98,10 +99,17 @@ class Daemon:
                 if not why:
                     return status
             except NotConnected:
-                why = f"vsyncd does not respond; read {self._place.log or 'journalctl -u vsyncd'}"
+                why = disk.Disk(self._place.state_dir).why_waiting()
+                why = why or f"vsyncd does not respond; read {self._place.log or 'journalctl -u vsyncd'}"
                 self._check_child()
             if time.monotonic() >= end:
                 raise NotReady(why)
+            time.sleep(LOOK_S)
+
+    def wait_for_process(self) -> None:
+        """Return when the daemon that ``start`` has started has locked its state directory."""
+        while self._child is not None and self._pid() is None:
+            self._check_child()
             time.sleep(LOOK_S)
 
     def _check_child(self) -> None:
@@ -149,12 +157,13 @@ class Daemon:
 
     def _pid(self) -> int | None:
         """Return that of the process that has the state directory; 0 if it has not written that yet."""
-        with contextlib.suppress(OSError), open(self._place.state_dir / "lock", "rb") as file:
-            try:
-                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-            except BlockingIOError:
-                text = file.read(32).strip()
-                return int(text) if text.isdigit() else 0
+        for name in ("lock", disk.LOCK):
+            with contextlib.suppress(OSError), open(self._place.state_dir / name, "rb") as file:
+                try:
+                    fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                except BlockingIOError:
+                    text = file.read(32).strip()
+                    return int(text) if text.isdigit() else 0
         return None
 
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from vsync.config.addresses import is_local
 from vsync.config.file import listen_addresses
 from vsync.errors import StateDirectoryError
+from vsync.keystore import wishes
 from vsync.keystore.folder import StoredNode
 from vsync.management.inquiry import Answer, ask_nodes, runs_elsewhere
 from vsync.node_list import NodeList, Peer
@@ -44,23 +46,26 @@ class Host:
         return decide(command, self.state, self.names)
 
 
-def survey(place: Place, new_addresses: Sequence[str] = ()) -> Host:
+def survey(place: Place, new_addresses: Sequence[str] = (), ask: bool = True) -> Host:
     """Raises ``VsyncError`` if the configuration or the key store cannot be read.
 
     The state is never ``FOREIGN`` or ``REBUILT``: only a command knows which cluster and which port it is about.
     ``new_addresses`` are those of a move. Nodes may answer there already, and none may be too old to answer.
+    Without ``ask`` nothing is sent, so a removed or cloned host may not be recognised as such.
     """
     names = Names(config=str(place.config), state_dir=str(place.state_dir), option=place.option)
     stored = place.stored()
     if stored is None:
         if listed := node_of_file(place):
             return Host(HostState.HAND_WRITTEN, names._replace(cluster=listed[0], node=listed[1].name))
+        if place.config.exists() and os.path.exists(place.state_dir / wishes.FILE):
+            return Host(HostState.WAITING, names)
         return Host(HostState.WIPED if place.config.exists() else HostState.NEW, names)
     record = _record(place, stored)
     newest = record.node_list or stored.node_list
     own_list = newest if newest.peer(stored.node) else stored.node_list
     others = [address for peer in newest.peers if peer.node != stored.node for address in peer.addresses]
-    answers = ask_nodes(stored, [*others, *new_addresses], refuse_old=bool(new_addresses))
+    answers = ask_nodes(stored, [*others, *new_addresses] if ask else [], refuse_old=bool(new_addresses))
     host = Host(
         HostState.STOPPED,
         names._replace(cluster=stored.cluster, node=stored.own.name, address=stored.own.addresses[0]),
@@ -70,7 +75,7 @@ def survey(place: Place, new_addresses: Sequence[str] = ()) -> Host:
         is_only_node=not others,
     )
     removal = _removal(host, stored.own, record, newest)
-    return replace(host, state=removal or _state_of_node(place, host, stored, record))
+    return replace(host, state=removal or _state_of_node(place, host, stored, record, ask))
 
 
 def _record(place: Place, stored: StoredNode) -> StateRecord:
@@ -95,12 +100,13 @@ def _removal(host: Host, own: Peer, record: StateRecord, known: NodeList) -> Hos
     return None
 
 
-def _state_of_node(place: Place, host: Host, stored: StoredNode, record: StateRecord) -> HostState:
+def _state_of_node(place: Place, host: Host, stored: StoredNode, record: StateRecord, ask: bool) -> HostState:
     listen = listen_addresses(str(place.config)) if place.config.exists() else ()
     has_address = any(map(is_local, (*listen, *stored.own.addresses)))
     is_running = Daemon(place).is_running()
     would_answer_itself = has_address and is_running
-    if not would_answer_itself and may_be_elsewhere(listen, stored.own) and runs_elsewhere(stored, host.answers):
+    may_be_clone = not would_answer_itself and may_be_elsewhere(listen, stored.own)
+    if ask and may_be_clone and runs_elsewhere(stored, host.answers):
         return HostState.CLONED
     if not place.config.exists():
         if stored.invitation:

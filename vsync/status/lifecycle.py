@@ -20,6 +20,7 @@ class HostState(Enum):
     NEW = "new"  #: has no files of a node
     INITIALIZING = "initializing"  #: ``init`` or ``restore`` was interrupted before it wrote the configuration
     JOINING = "joining"  #: the same for ``join``
+    WAITING = "waiting"  #: ``up`` has been run, and the host has not found its cluster yet
     MEMBER = "member"  #: its daemon runs, with or without a quorum
     STOPPED = "stopped"
     REMOVED = "removed"
@@ -39,6 +40,7 @@ class Command(Enum):
     RESTORE = "restore"
     JOIN = "join"
     JOIN_AGAIN = "join again"  #: with the invitation by which this host has joined
+    UP = "up"
     START = "start"
     DAEMON = "vsyncd"
     STOP = "stop"
@@ -52,6 +54,7 @@ class Action(Enum):
     CREATE = "create"  #: a new cluster of one node
     ENTER = "enter"  #: ask the cluster for admission, as a host without a past
     REENTER = "re-enter"  #: the same as the node that it is, which needs an invitation that replaces it
+    SEEK = "seek"  #: run the daemon, which asks the seeds whether to found a cluster, to join one, or to wait
     RUN = "run"  #: finish the set-up if necessary, and run the daemon
     IDLE = "idle"  #: the daemon runs and reports its state, but forms no ring with other nodes
     STOP = "stop"
@@ -74,22 +77,23 @@ class Names(NamedTuple):
 
 
 _S = HostState
-_CREATE, _ENTER, _REENTER, _RUN, _IDLE, _STOP, _MOVE, _LEAVE, _CLEAR, _NOTHING = Action
+_CREATE, _ENTER, _REENTER, _SEEK, _RUN, _IDLE, _STOP, _MOVE, _LEAVE, _CLEAR, _NOTHING = Action
 _ROWS: dict[HostState, tuple[Action | None, ...]] = {
-    #                 init     restore  join      again     start vsyncd stop      move   leave
-    _S.NEW:          (_CREATE, _CREATE, _ENTER,   _ENTER,   None, None,  _STOP,    None,  _NOTHING),
-    _S.INITIALIZING: (_RUN,    _RUN,    _ENTER,   _ENTER,   None, None,  _STOP,    None,  _CLEAR),
-    _S.JOINING:      (None,    None,    _REENTER, _REENTER, None, None,  _STOP,    None,  _LEAVE),
-    _S.MEMBER:       (_RUN,    None,    _REENTER, _RUN,     _RUN, _RUN,  _STOP,    _MOVE, _LEAVE),
-    _S.STOPPED:      (_RUN,    None,    _REENTER, _RUN,     _RUN, _RUN,  _STOP,    _MOVE, _LEAVE),
-    _S.REMOVED:      (None,    None,    _ENTER,   None,     None, _IDLE, _STOP,    None,  _CLEAR),
-    _S.REPLACED:     (None,    None,    _ENTER,   None,     None, _IDLE, _STOP,    None,  _CLEAR),
-    _S.WIPED:        (None,    _CREATE, _ENTER,   _ENTER,   None, None,  _STOP,    None,  _CLEAR),
-    _S.REBUILT:      (None,    None,    _ENTER,   _ENTER,   None, None,  _STOP,    None,  _NOTHING),
-    _S.CLONED:       (None,    None,    _ENTER,   None,     None, None,  _STOP,    None,  _CLEAR),
-    _S.RENUMBERED:   (None,    None,    _REENTER, None,     None, _IDLE, _STOP,    _MOVE, _LEAVE),
-    _S.FOREIGN:      (None,    None,    None,     None,     _RUN, _RUN,  _STOP,    _MOVE, _LEAVE),
-    _S.HAND_WRITTEN: (None,    None,    _REENTER, _REENTER, _RUN, _RUN,  _STOP,    None,  None),
+    #                 init     restore  join      again     up     start  vsyncd stop   move   leave
+    _S.NEW:          (_CREATE, _CREATE, _ENTER,   _ENTER,   _SEEK, None,  None,  _STOP, None,  _NOTHING),
+    _S.INITIALIZING: (_RUN,    _RUN,    _ENTER,   _ENTER,   None,  None,  None,  _STOP, None,  _CLEAR),
+    _S.JOINING:      (None,    None,    _REENTER, _REENTER, None,  None,  None,  _STOP, None,  _LEAVE),
+    _S.WAITING:      (None,    _CREATE, _ENTER,   _ENTER,   _SEEK, _SEEK, _SEEK, _STOP, None,  _CLEAR),
+    _S.MEMBER:       (_RUN,    None,    _REENTER, _RUN,     _RUN,  _RUN,  _RUN,  _STOP, _MOVE, _LEAVE),
+    _S.STOPPED:      (_RUN,    None,    _REENTER, _RUN,     _RUN,  _RUN,  _RUN,  _STOP, _MOVE, _LEAVE),
+    _S.REMOVED:      (None,    None,    _ENTER,   None,     _SEEK, None,  _IDLE, _STOP, None,  _CLEAR),
+    _S.REPLACED:     (None,    None,    _ENTER,   None,     _SEEK, None,  _IDLE, _STOP, None,  _CLEAR),
+    _S.WIPED:        (None,    _CREATE, _ENTER,   _ENTER,   _SEEK, None,  None,  _STOP, None,  _CLEAR),
+    _S.REBUILT:      (None,    None,    _ENTER,   _ENTER,   _SEEK, None,  None,  _STOP, None,  _NOTHING),
+    _S.CLONED:       (None,    None,    _ENTER,   None,     _SEEK, None,  None,  _STOP, None,  _CLEAR),
+    _S.RENUMBERED:   (None,    None,    _REENTER, None,     _SEEK, None,  _IDLE, _STOP, _MOVE, _LEAVE),
+    _S.FOREIGN:      (None,    None,    None,     None,     None,  _RUN,  _RUN,  _STOP, _MOVE, _LEAVE),
+    _S.HAND_WRITTEN: (None,    None,    _REENTER, _REENTER, None,  _RUN,  _RUN,  _STOP, None,  None),
 }  # fmt: skip
 #: ``None`` is a refusal.
 TABLE = {
@@ -108,6 +112,8 @@ _REFUSALS = {
     "vsync restore FILE{option}, whichever you ran before",
     _S.JOINING: "this host has begun to join cluster {cluster}; to finish, run vsync join with the same "
     "invitation, or run vsync leave{option}",
+    _S.WAITING: "this host is waiting for its seeds to form or admit it to a cluster; run vsync check for the "
+    "reason, or vsync leave{option} to give up",
     _S.MEMBER: _IS_A_NODE,
     _S.STOPPED: _IS_A_NODE,
     _S.REMOVED: f"node {{node}} was removed from cluster {{cluster}}; {_JOIN_OR_CLEAR}",

@@ -1,0 +1,190 @@
+"""``vsync up`` and ``vsync autopilot``: a cluster that forms, grows and heals without an operator."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import click
+
+from vsync.cli.host.common import listen_option, node_options, opened_place, report_node, tell
+from vsync.cli.options import EXIT_NOT_PRIMARY, daemon_options, manage, print_json
+from vsync.client.client import connect
+from vsync.helpers.option_types import time_type
+from vsync.helpers.text_table import say
+from vsync.ipc.portability import require_linux
+from vsync.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS
+from vsync.keystore.join_secret import VARIABLE, read_secret
+
+__all__ = ["autopilot", "up"]
+
+_SECRET_FILE = "--secret-file"
+
+
+def _cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    options = (
+        click.option(
+            "--expect",
+            type=click.IntRange(1, MOST_EXPECTED),
+            metavar="N",
+            help="The fewest hosts that may found the cluster, and the fewest voters that automatic changes leave.",
+        ),
+        click.option(
+            "--remove-after",
+            type=time_type(REMOVE_AFTER_MS.start // 1000, REMOVE_AFTER_MS[-1] // 1000, endless=True),
+            help="Remove a node that has been absent for this time. inf means never, which is the initial setting.",
+        ),
+        click.option(_SECRET_FILE, metavar="FILE", help="The file that contains the join secret."),
+    )
+    for option in reversed(options):
+        command = option(command)
+    return command
+
+
+def _milliseconds(remove_after: float) -> int:
+    return 0 if remove_after == math.inf else round(1000 * remove_after)
+
+
+@click.command()
+@click.option(
+    "--seeds",
+    multiple=True,
+    required=True,
+    metavar="HOST[:PORT]",
+    help="The addresses of the hosts, or a DNS name that has them all. Repeat it, or separate them with commas.",
+)
+@_cluster_options
+@click.option("--leave-on-stop", is_flag=True, help="Leave the cluster when the daemon stops, if N voters remain.")
+@click.option("--foreground", is_flag=True, help="Become the daemon, as in a container. This requires --dir.")
+@node_options
+@listen_option
+@click.option("--cluster", default="", metavar="NAME", help="The name of the cluster. Default: vsync.")
+@click.option("--transport", type=click.Choice(["zmq", "udp"]), help="The transport between nodes. Default: zmq.")
+def up(folder: str | None, foreground: bool, wait: float, as_json: bool, **options: Any) -> int:
+    """Start this host's node, and found or join its cluster if necessary.
+
+    The command is safe to run on every host at every boot. A host that is a node starts. Any other host joins the
+    cluster of its seeds. With --expect, the seeds found a cluster if none of them has ever had one.
+
+    All hosts need the same join secret, from --secret-file or $VSYNC_SECRET. Create it with "openssl rand -hex 32".
+
+    If the node is not ready after --wait, the exit code is 3, and the daemon keeps trying. With --wait 0, the
+    command returns at once with exit code 0.
+    """
+    require_linux("a node")
+    if foreground and (folder is None or as_json):
+        raise click.UsageError("--foreground requires --dir, and cannot be combined with --json")
+    from vsync.config.addresses import checked_name
+    from vsync.keystore.wishes import Wishes, split_seeds
+    from vsync.runtime.seeds.lookup import with_ports
+    from vsync.setup import readiness
+    from vsync.setup.service import Daemon, NotReady
+    from vsync.setup.up import Network, become_daemon, prepare
+
+    seeds, addresses = with_ports(split_seeds(options["seeds"]), options["addresses"])
+    wishes = Wishes(
+        seeds,
+        read_secret(options["secret_file"], _SECRET_FILE),
+        options["expect"] or 0,
+        _milliseconds(options["remove_after"] or 0),
+        options["leave_on_stop"],
+        options["name"] and checked_name(options["name"], "--name"),
+        addresses,
+    )
+    network = Network(options["cluster"], options["transport"] or "", options["listen"])
+    with opened_place(folder) as place:
+        changed, daemon = prepare(place, wishes, network, foreground, tell), Daemon(place)
+        if foreground:
+            become_daemon(place)
+        changed |= not daemon.is_running()
+        daemon.start()
+        daemon.wait_for_process()
+    try:
+        status = daemon.wait(readiness.for_work, wait)
+    except NotReady as e:
+        if as_json:
+            print_json(
+                {"changed": changed, "ready": False, "why": e.why, "url": place.socket, "config": place.config}
+            )
+        else:
+            tell(f"The daemon is running and keeps trying, but the node is not ready: {e.why}")
+        return EXIT_NOT_PRIMARY if wait else 0
+    report_node(place, status, as_json, changed=changed, ready=True)
+    return 0
+
+
+@click.group()
+def autopilot() -> None:
+    """Show or change how the cluster admits and removes nodes by itself.
+
+    A cluster that was founded by "vsync up" has autopilot enabled. For any other managed cluster, enable it with
+    "vsync autopilot set".
+    """
+
+
+@autopilot.command()
+@daemon_options
+def show(url: str | None, as_json: bool) -> int:
+    """Show the settings, and the fingerprint of the join secret."""
+    return _ask(url, as_json, "autopilot")
+
+
+@autopilot.command("set")
+@daemon_options
+@_cluster_options
+@click.option("--secret-variable", is_flag=True, help=f"Take the join secret from ${VARIABLE}.")
+def set_(
+    url: str | None,
+    as_json: bool,
+    expect: int | None,
+    remove_after: float | None,
+    secret_file: str | None,
+    secret_variable: bool,
+) -> int:
+    """Change the settings that are specified. A new join secret revokes the previous one.
+
+    To enable autopilot, specify --expect and a join secret. All nodes must then be members, and run this release.
+    """
+    has_secret = secret_file is not None or secret_variable
+    if not has_secret and expect is None and remove_after is None:
+        raise click.UsageError("specify --expect, --remove-after, --secret-file or --secret-variable")
+    secret = read_secret(secret_file, _SECRET_FILE).secret if has_secret else None
+    remove_after_ms = None if remove_after is None else _milliseconds(remove_after)
+    return _ask(
+        url, as_json, "set_autopilot", secret=secret, revoke=False, expect=expect, remove_after_ms=remove_after_ms
+    )
+
+
+@autopilot.command()
+@daemon_options
+def revoke(url: str | None, as_json: bool) -> int:
+    """Revoke the join secret, so that no host can join with it any more.
+
+    The present nodes stay in the cluster. To evict one, also remove it and run "vsync keys rotate".
+    """
+    return _ask(url, as_json, "set_autopilot", secret=None, revoke=True, expect=None, remove_after_ms=None)
+
+
+def _ask(url: str | None, as_json: bool, verb: str, **args: Any) -> int:
+    with connect(url, "vsync") as client:
+        answer = manage(client, verb, **args)
+    if as_json:
+        print_json(answer)
+    else:
+        for line in _lines(answer):
+            say(line)
+    return 0
+
+
+def _lines(answer: Mapping[str, Any]) -> list[str]:
+    if not answer["enabled"]:
+        return ["Autopilot is not enabled."]
+    secret, seconds = answer["secret"], answer["remove_after_ms"] / 1000
+    return [
+        f"Hosts join with the secret {secret}."
+        if secret
+        else "The join secret is revoked, so no host joins by itself.",
+        f"Absent nodes are removed after {seconds:.10g} s." if seconds else "Absent nodes are not removed.",
+        f"Automatic changes leave at least {answer['expect']} {'voters' if answer['expect'] > 1 else 'voter'}.",
+    ]

@@ -1,0 +1,68 @@
+"""The part of the key store that lets a cluster admit and remove nodes without an operator."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from vsync.helpers.shapes import COUNT, PAIR, either
+from vsync.transport.cluster_key import KEY_BYTES, ClusterKey
+
+__all__ = ["MOST_EXPECTED", "REMOVE_AFTER_MS", "Autopilot", "Identity", "Stopping", "is_key"]
+
+MOST_EXPECTED = 32
+#: The shortest time is longer than a graceful restart takes, and the longest is a year.
+REMOVE_AFTER_MS = range(5_000, 366 * 86_400_000 + 1)
+
+
+def is_key(value: object) -> bool:
+    """True for the bytes of a ``ClusterKey``."""
+    return type(value) is bytes and len(value) == KEY_BYTES
+
+
+class Identity(NamedTuple):
+    """A node on one particular disk. The machine that replaces it has the same id, and a later ``added``."""
+
+    node: int
+    added: int  #: ``NodeList.added_in``
+
+
+class Stopping(NamedTuple):
+    """A process that has announced its stop. The announcement does not apply to the node's next process."""
+
+    who: Identity
+    incarnation: int
+    resigned: bool = False  #: it has given up its vote, and is to be removed as soon as it is absent
+
+
+@dataclass(frozen=True, slots=True)
+class Autopilot:
+    """Its ``repr`` does not show the secret."""
+
+    secret: ClusterKey | None  #: derived from the join secret; ``None`` after that was revoked
+    expect: int  #: no automatic change leaves fewer voters
+    remove_after_ms: int = 0  #: how long a node may be absent; 0: for ever
+    revoked: tuple[str, ...] = ()  #: the fingerprints of former secrets
+    retired: tuple[Identity, ...] = ()  #: removed without an operator, so their hosts may join again
+    stopping: tuple[Stopping, ...] = ()
+
+    SHAPE = (either(is_key, None), COUNT, COUNT, [str], [PAIR], [(PAIR, COUNT, bool)])
+
+    @property
+    def row(self) -> tuple[Any, ...]:
+        """The form in which it is stored. It contains the secret."""
+        secret = self.secret and self.secret.secret
+        return secret, self.expect, self.remove_after_ms, self.revoked, self.retired, self.stopping
+
+    @classmethod
+    def of(cls, row: Any) -> Autopilot:
+        """Reverse ``row``, for a value that has ``SHAPE``."""
+        secret, expect, remove_after_ms, revoked, retired, stopping = row
+        return cls(
+            secret and ClusterKey(secret),
+            expect,
+            remove_after_ms,
+            revoked,
+            tuple(Identity(*each) for each in retired),
+            tuple(Stopping(Identity(*who), *rest) for who, *rest in stopping),
+        )

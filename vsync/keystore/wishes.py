@@ -1,0 +1,58 @@
+"""The file ``seeds`` in the state directory: how this host finds its cluster. ``vsync up`` writes it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
+
+from vsync.errors import ConfigError
+from vsync.helpers.shapes import COUNT
+from vsync.keystore import sealed
+from vsync.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS, is_key
+from vsync.transport.cluster_key import ClusterKey
+
+__all__ = ["FILE", "Wishes", "split_seeds"]
+
+FILE = "seeds"
+_MAGIC = b"vsync-seeds-1\n"
+_SHAPE = ([str], is_key, COUNT, COUNT, bool, str, [str])
+
+
+def split_seeds(texts: Iterable[str]) -> tuple[str, ...]:
+    """Return the seeds in these texts, each of which may list several with commas or spaces."""
+    return tuple(dict.fromkeys(seed for text in texts for seed in re.findall(r"[^,\s]+", text)))
+
+
+@dataclass(frozen=True, slots=True)
+class Wishes:
+    """Its ``repr`` does not show the secret. Raises ``ConfigError``."""
+
+    seeds: tuple[str, ...]  #: with ports; a host name may have many addresses
+    secret: ClusterKey  #: derived from the join secret
+    expect: int = 0  #: 0: this host founds no cluster
+    remove_after_ms: int = 0  #: for a cluster that this host founds
+    leave_on_stop: bool = False
+    name: str = ""  #: empty: the host name
+    addresses: tuple[str, ...] = ()  #: with ports; empty: the address from which the host reaches its seeds
+
+    def __post_init__(self) -> None:
+        if not self.seeds:
+            raise ConfigError("no seed is specified; give the addresses of the hosts, or a name that has them all")
+        if type(self.expect) is not int or not 0 <= self.expect <= MOST_EXPECTED:
+            raise ConfigError(f"expect must be a number of hosts from 1 to {MOST_EXPECTED}")
+        if self.remove_after_ms and self.remove_after_ms not in REMOVE_AFTER_MS:
+            shortest = REMOVE_AFTER_MS.start // 1000
+            raise ConfigError(f"the time after which a node is removed must be between {shortest} s and a year")
+
+    @classmethod
+    def read(cls, state_dir: Path) -> Wishes | None:
+        """Return ``None`` if the node does not use seeds. Raises ``StateDirectoryError``."""
+        row = sealed.read(state_dir / FILE, _MAGIC, _SHAPE, "repeat vsync up")
+        return row and cls(row[0], ClusterKey(row[1]), *row[2:])
+
+    def write(self, state_dir: Path) -> None:
+        """Raises ``StateDirectoryError``."""
+        rest = self.expect, self.remove_after_ms, self.leave_on_stop, self.name, self.addresses
+        sealed.write(state_dir / FILE, _MAGIC, (self.seeds, self.secret.secret, *rest))

@@ -1,0 +1,187 @@
+"""Carries out the rules of autopilot on a running node."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from vsync.errors import RequestFailed
+from vsync.helpers.clock import boot_us
+from vsync.helpers.logs import get_logger
+from vsync.keystore.autopilot import Autopilot, Identity
+from vsync.keystore.contents import KeyStore
+from vsync.keystore.folder import StoredNode
+from vsync.management.admission import invited
+from vsync.management.autopilot import greetings, rules
+from vsync.management.autopilot.greetings import Running, Verdict, terms_of
+from vsync.management.certificates import seeker_secret
+from vsync.management.changes import Changes, Draft, persist
+from vsync.management.local_store import LocalStore
+from vsync.management.own_node import OwnNode, Standing
+from vsync.transport.cluster_key import ClusterKey
+
+__all__ = ["RESIGN_S", "Duties", "listing"]
+
+ENTER_S = 4.0  #: then the host tries another member
+LOOK_S = 0.5  #: between two looks at the clock while a node is absent
+#: A stopping node waits until no other node has announced its stop for this time. Nodes that are stopped together
+#: thus know of each other, and all of them stay members.
+SETTLE_S = 1.0
+STEP_S = 8.0  #: for the announcement, and again for giving up the vote
+RESIGN_S = 20.0  #: for the whole; the stop of a service may take 60 s
+
+_log = get_logger("vsync.autopilot")
+
+
+class Duties:
+    """Thread-safe, but only one thread may call ``observe`` and ``act``. The methods raise ``VsyncError``."""
+
+    def __init__(self, node: OwnNode, local: LocalStore, changes: Changes) -> None:
+        self._node, self._local, self._changes = node, local, changes
+        self._absences = rules.Absences()
+
+    # ------------------------------------------------------------ without a request
+
+    def observe(self, standing: Standing) -> None:
+        """Take note of the current view."""
+        self._absences.observe(standing, boot_us() // 1000)
+
+    def act(self, standing: Standing, store: KeyStore | None) -> float | None:
+        """Make the changes that are due. Return when to look again; ``None``: with the next view."""
+        if store is None:
+            self._complete_founding(standing)
+            return None
+        if store.autopilot is None or self._node.id != min(standing.present):
+            return None
+        self._changes.make(self._next_duty, 0)
+        return LOOK_S if standing.absent and store.autopilot.remove_after_ms else None
+
+    def _next_duty(self, standing: Standing, store: KeyStore) -> Draft | None:
+        draft = rules.next_duty(standing, store, self._absences, boot_us() // 1000)
+        if draft is not None and draft.beside is not None:
+            _log.info("removing_absent_node", id=draft.beside.node)
+        return draft
+
+    def _complete_founding(self, standing: Standing) -> None:
+        """All founders have the first key store on their disks, so the node list only has to name it."""
+        first = self._local.present
+        if first is not None and first.autopilot is not None and self._node.id == min(standing.present):
+            self._changes.name_in_list(standing, first.digest)
+
+    # ------------------------------------------------------------ for hosts that know the join secret
+
+    def answer(self, verb: str, secret: bytes, args: Mapping[str, Any], source: str) -> Mapping[str, Any]:
+        """Return the reply to ``hello`` or ``enter``."""
+        stored = self._local.stored
+        _check_secret(stored and stored.store, secret)
+        assert stored is not None
+        return self._hello(stored, secret, args) if verb == "hello" else self._enter(secret, args, source)
+
+    def _hello(self, stored: StoredNode, secret: bytes, args: Mapping[str, Any]) -> Mapping[str, Any]:
+        try:
+            standing, store = self._changes.present()
+        except RequestFailed:
+            verdict = Verdict.NO_QUORUM
+        else:
+            _check_secret(store, secret)
+            verdict = rules.verdict(standing.node_list, store, args["host"], Identity(*args["was"]))
+        who = Identity(stored.node, stored.node_list.added_in(stored.node) or 0)
+        terms = terms_of(stored.cluster, self._node.transport["transport"], self._node.transport["mtu"])
+        return greetings.encode(Running(terms, stored.store.cluster, who, verdict))
+
+    def _enter(self, secret: bytes, host: Mapping[str, Any], source: str) -> Mapping[str, Any]:
+        cluster, number = self._node.cluster, rules.entry_number(host["host"])
+
+        def next_draft(standing: Standing, store: KeyStore) -> Draft | None:
+            _check_secret(store, secret)
+            return rules.enter(standing, store, cluster, host, time.time())
+
+        standing, store = self._changes.make(next_draft, ENTER_S)
+        row = invited(store, number)
+        assert row is not None
+        _log.info("host_admitted", source=source, id=row.node)
+        return {"stored": StoredNode(cluster, row.node, standing.node_list, number, store).encode()}
+
+    # ------------------------------------------------------------ commands
+
+    def resign(self) -> bool:
+        """Prepare this node's stop. Return true if the cluster will remove the node once it has stopped."""
+        me, deadline = self._node.id, time.monotonic() + RESIGN_S - STEP_S
+        standing, store = self._order(partial(rules.announce_stop, node=me))
+        known: set[int] = set()
+        while me in (stopping := rules.stopping_members(standing, store)) and time.monotonic() < deadline:
+            if known.issuperset(stopping):
+                break
+            known.update(stopping)
+            time.sleep(SETTLE_S)
+            standing, store = self._order(lambda standing, store: None)
+        return rules.has_resigned(*self._order(partial(rules.resign, node=me)), me)
+
+    def _order(self, next_draft: Callable[[Standing, KeyStore], Draft | None]) -> tuple[Standing, KeyStore]:
+        """A stopping node does not wait for a quorum, because the other nodes may be stopping too."""
+
+        def attempt() -> tuple[Standing, KeyStore]:
+            if not self._node.standing().primary:
+                raise RequestFailed("refused", "the view is not primary")
+            return self._changes.make(next_draft, 0)
+
+        return persist(attempt, STEP_S)
+
+    def configure(
+        self, secret: bytes | None, revoke: bool, expect: int | None, remove_after_ms: int | None
+    ) -> dict[str, Any]:
+        """Change the values that are given, and return ``listing``. A new secret revokes the previous one."""
+        key, changed = secret and ClusterKey(secret), False
+
+        def next_draft(standing: Standing, store: KeyStore) -> Draft | None:
+            nonlocal changed
+            before = store.autopilot or _first_autopilot(standing, key or None, expect)
+            after = replace(
+                before,
+                expect=before.expect if expect is None else expect,
+                remove_after_ms=before.remove_after_ms if remove_after_ms is None else remove_after_ms,
+            )
+            if key and key.fingerprint in before.revoked:
+                raise RequestFailed("invalid", "this join secret has been revoked; create a new one")
+            if revoke or (key and key != before.secret):
+                former = (before.secret.fingerprint,) if before.secret else ()
+                after = replace(after, secret=key or None, revoked=(*before.revoked, *former))
+            changed |= after != store.autopilot
+            return None if after == store.autopilot else Draft(replace(store, autopilot=after))
+
+        _, store = self._changes.make(next_draft)
+        return {**listing(store), "changed": changed}
+
+
+def listing(store: KeyStore) -> dict[str, Any]:
+    """Return the settings of autopilot for people. The secret appears only as its fingerprint."""
+    autopilot = store.autopilot or Autopilot(None, 0)
+    return {
+        "enabled": store.autopilot is not None,
+        "secret": autopilot.secret and autopilot.secret.fingerprint,
+        "revoked": list(autopilot.revoked),
+        "expect": autopilot.expect,
+        "remove_after_ms": autopilot.remove_after_ms,
+    }
+
+
+def _first_autopilot(standing: Standing, secret: ClusterKey | None, expect: int | None) -> Autopilot:
+    """Release 0.3.0 cannot read a key store with autopilot. A member of that release refuses the draft."""
+    if secret is None or expect is None:
+        raise RequestFailed(
+            "invalid",
+            "autopilot is not enabled; to enable it, run vsync autopilot set with --expect and a join secret",
+        )
+    if names := ", ".join(peer.name for peer in standing.absent):
+        raise RequestFailed("invalid", f"autopilot can be enabled only while all nodes are members; start {names}")
+    return Autopilot(secret, expect)
+
+
+def _check_secret(store: KeyStore | None, shown: bytes) -> None:
+    key = store and store.autopilot and store.autopilot.secret
+    if not key or not secrets.compare_digest(shown, seeker_secret(key)):
+        raise RequestFailed("foreign", "the cluster does not accept this join secret")

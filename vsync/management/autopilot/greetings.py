@@ -1,0 +1,127 @@
+"""What a host says about itself to a caller that knows the join secret: the reply to ``hello``."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum
+from typing import Any, NamedTuple
+
+from vsync.helpers.shapes import COUNT, PAIR, either, fits
+from vsync.keystore.autopilot import Identity
+from vsync.keystore.folder import StoredNode
+
+__all__ = [
+    "Former", "Founder", "Founding", "Greeting", "Newcomer", "Running", "Verdict", "decode", "encode", "terms_of",
+]  # fmt: skip
+
+
+class Founder(NamedTuple):
+    """A host that has never been a node."""
+
+    host: bytes  #: random; it tells two hosts from one host that has two addresses
+    name: str
+    addresses: tuple[str, ...]
+    expect: int  #: it founds no cluster of fewer hosts; 0: it founds none
+
+
+@dataclass(frozen=True, slots=True)
+class Founding:
+    """A proposal for a new cluster. The n-th host becomes node n, and the first one is the *proposer*."""
+
+    hosts: tuple[bytes, ...]  #: ascending
+    first: StoredNode  #: the files of the proposer
+
+    SHAPE = ([bytes], bytes)
+
+    @property
+    def cluster(self) -> bytes:
+        """The id of the cluster. Each proposal has its own."""
+        return self.first.store.cluster
+
+    @property
+    def row(self) -> tuple[Any, ...]:
+        """The form in which it is stored and sent. It contains the keys."""
+        return self.hosts, self.first.encode()
+
+    @classmethod
+    def of(cls, row: Any) -> Founding:
+        """Reverse ``row``, for a value that has ``SHAPE``. Raises ``ValueError``."""
+        founding = cls(row[0], StoredNode.decode(row[1]))
+        if founding.first.node_list.nodes != tuple(range(1, len(founding.hosts) + 1)):
+            raise ValueError("its hosts do not match its nodes")
+        return founding
+
+    def node_of(self, host: bytes) -> StoredNode:
+        """Return the files of one of the hosts."""
+        return self.first._replace(node=self.hosts.index(host) + 1)
+
+
+class Verdict(Enum):
+    """What a view knows about the node that the caller has on its disk."""
+
+    NO_QUORUM = "no_quorum"  #: nothing, because the view is not primary
+    LISTED = "listed"
+    MAY_ENTER = "may_enter"  #: the caller has no node, or autopilot has retired that node
+    REMOVED = "removed"  #: by an operator, or because a copy of it has moved
+
+
+@dataclass(frozen=True, slots=True)
+class Newcomer:
+    """The host has no cluster, and has never had one."""
+
+    terms: str  #: the cluster's name and transport, which must be the same on all hosts
+    founder: Founder
+    #: The hosts that its seeds have named, with itself, if it would found a cluster with them. Otherwise empty.
+    sees: tuple[bytes, ...]
+    founding: Founding | None  #: to which it is committed
+
+
+@dataclass(frozen=True, slots=True)
+class Former:
+    """The host has been a node, but does not run as one now. So there may be a cluster."""
+
+
+@dataclass(frozen=True, slots=True)
+class Running:
+    """The host runs a node."""
+
+    terms: str
+    cluster: bytes
+    who: Identity
+    verdict: Verdict
+
+
+Greeting = Newcomer | Former | Running
+
+_NEWCOMER = (str, (bytes, str, [str], COUNT), [bytes], either(Founding.SHAPE, None))
+_RUNNING = (str, bytes, PAIR, str)
+
+
+def encode(greeting: Greeting) -> dict[str, Any]:
+    """Return the reply."""
+    if isinstance(greeting, Newcomer):
+        founding = greeting.founding and greeting.founding.row
+        return {"newcomer": (greeting.terms, greeting.founder, greeting.sees, founding)}
+    if isinstance(greeting, Running):
+        return {"running": (greeting.terms, greeting.cluster, greeting.who, greeting.verdict.value)}
+    return {"former": True}
+
+
+def decode(reply: dict[str, Any]) -> Greeting:
+    """Reverse ``encode``. Raises ``ValueError``."""
+    if fits(reply, {"newcomer": _NEWCOMER}):
+        terms, founder, sees, founding = reply["newcomer"]
+        if not founder[2]:
+            raise ValueError("the host has no address")
+        return Newcomer(terms, Founder(*founder), sees, founding and Founding.of(founding))
+    if fits(reply, {"running": _RUNNING}):
+        terms, cluster, who, verdict = reply["running"]
+        return Running(terms, cluster, Identity(*who), Verdict(verdict))
+    if fits(reply, {"former": bool}):
+        return Former()
+    raise ValueError("the greeting has an unknown form")
+
+
+def terms_of(cluster: str, transport: str, mtu: int) -> str:
+    """Return what two hosts must have in common to be in one cluster, in words."""
+    return f"the cluster name {cluster} and transport {transport}{f' with mtu {mtu}' if mtu else ''}"

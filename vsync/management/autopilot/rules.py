@@ -1,0 +1,202 @@
+"""What a primary view does without an operator: it admits hosts, and removes dead and stopped nodes. No I/O.
+
+Each function returns the next change, or ``None`` if there is nothing to do. A change takes effect only if the node
+list is still the one from which it was made (``vsync.management.changes``). So whatever a function has checked
+still holds at the change's place in the agreed order.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from itertools import count
+from typing import Any
+
+from vsync.errors import RequestFailed
+from vsync.keystore.autopilot import Autopilot, Identity, Stopping
+from vsync.keystore.contents import Invited, KeyStore
+from vsync.management.admission import admit, invited
+from vsync.management.autopilot.greetings import Verdict
+from vsync.management.changes import Draft
+from vsync.management.own_node import Standing
+from vsync.node_list import NodeList, Peer
+from vsync.quorum.due_votes import Due, still_due
+from vsync.quorum.node_changes import Change
+
+__all__ = [
+    "Absences", "announce_stop", "enter", "entry_number", "free_name", "has_resigned", "next_duty", "resign",
+    "stopping_members", "verdict",
+]  # fmt: skip
+
+MOST_RETIRED = 1000  #: the hosts of earlier ones need an operator, like those that an operator has removed
+ENTRY_VALID_S = 3600  #: for this time, a host that repeats its request gets the same node
+_NUMBER_BYTES = 8  #: the numbers of invitations are shorter
+_LONGEST_STEM = 56  #: of a name, so that a suffix fits
+
+
+def entry_number(host: bytes) -> bytes:
+    """Return the number of the invitation that stands for this host's entry."""
+    return hashlib.sha256(host).digest()[:_NUMBER_BYTES]
+
+
+def free_name(name: str, peers: Iterable[Peer]) -> str:
+    """Return the name, with a suffix if one of these nodes has it already."""
+    taken = {peer.name for peer in peers}
+    names = (f"{name[:_LONGEST_STEM]}-{number}" if number > 1 else name for number in count(1))
+    return next(each for each in names if each not in taken)
+
+
+def _is_listed(node_list: NodeList, who: Identity) -> bool:
+    return node_list.added_in(who.node) == who.added
+
+
+def _identity(node_list: NodeList, node: int) -> Identity:
+    return Identity(node, node_list.added_in(node) or 0)
+
+
+def _with(store: KeyStore, **news: Any) -> KeyStore:
+    assert store.autopilot is not None
+    return replace(store, autopilot=replace(store.autopilot, **news))
+
+
+def _retiring(store: KeyStore, who: Identity) -> KeyStore:
+    assert store.autopilot is not None
+    return _with(store, retired=(*store.autopilot.retired, who)[-MOST_RETIRED:])
+
+
+# ---------------------------------------------------------------- admission
+
+
+def verdict(node_list: NodeList, store: KeyStore, host: bytes, was: Identity) -> Verdict:
+    """Return what a primary view tells a host whose disk has the node ``was``. Its id is 0 if there is none."""
+    if _is_listed(node_list, was):
+        return Verdict.LISTED
+    is_retired = store.autopilot is not None and was in store.autopilot.retired
+    has_entered = invited(store, entry_number(host)) is not None  # but has not written its new node yet
+    return Verdict.MAY_ENTER if not was.node or is_retired or has_entered else Verdict.REMOVED
+
+
+def enter(standing: Standing, store: KeyStore, cluster: str, host: Mapping[str, Any], now: float) -> Draft | None:
+    """Return the change that admits a host which knows the join secret. Raises ``RequestFailed``.
+
+    The host is treated as if it had an invitation. It takes the place of an absent node that has its address, or
+    else of its own former node. A replacement retires the old disk, and has no vote until it is a member.
+    """
+    node_list, number, was = standing.node_list, entry_number(host["host"]), Identity(*host["was"])
+    if host["cluster"] != store.cluster or verdict(node_list, store, host["host"], was) is Verdict.REMOVED:
+        raise RequestFailed("refused", "this host's node was removed or replaced; run vsync leave first")
+    if node_list.word is not None:
+        raise RequestFailed("refused", "under policy manual no host becomes a member automatically")
+    if store.changes_key:
+        raise RequestFailed("busy", "a key rotation is in progress; if it has stopped, run vsync keys rotate")
+    row = invited(store, number)
+    is_repeated = row is not None and now < row.expires and _is_listed(node_list, Identity(row.node, row.added))
+    at_address = next((peer.node for peer in node_list.peers if set(peer.addresses) & set(host["addresses"])), 0)
+    if row is not None and is_repeated and at_address in (0, row.node):
+        replaces = row.node
+    else:
+        replaces = at_address or (was.node if _is_listed(node_list, was) else 0)
+        if replaces and _identity(node_list, replaces) != was:  # its disk may return at another address
+            store = _retiring(store, _identity(node_list, replaces))
+        others = [each for each in store.invitations if each.number != number and not _is_old_entry(each, now)]
+        store = replace(store, invitations=(*others, Invited(number, int(now) + ENTRY_VALID_S, replaces)))
+    name = free_name(host["name"], (peer for peer in node_list.peers if peer.node != replaces))
+    return admit(standing, store, cluster, {**host, "number": number, "name": name, "was": 0}, now)
+
+
+def _is_old_entry(row: Invited, now: float) -> bool:
+    return len(row.number) == _NUMBER_BYTES and now >= row.expires
+
+
+# ---------------------------------------------------------------- leaving with a stop
+
+
+def stopping_members(standing: Standing, store: KeyStore) -> dict[int, Stopping]:
+    """Return by node the announcements of those processes that are still members."""
+    rows = store.autopilot.stopping if store.autopilot else ()
+    return {row.who.node: row for row in rows if (row.who.node, row.incarnation) in standing.processes}
+
+
+def has_resigned(standing: Standing, store: KeyStore, node: int) -> bool:
+    """True if the cluster will remove this member as soon as it has stopped."""
+    row = stopping_members(standing, store).get(node)
+    return row is not None and row.resigned
+
+
+def announce_stop(standing: Standing, store: KeyStore, node: int) -> Draft | None:
+    """Tell the other members that this one is stopping, unless the cluster is too small for anybody to leave."""
+    autopilot, node_list = store.autopilot, standing.node_list
+    if autopilot is None or node_list.word is not None or node in stopping_members(standing, store):
+        return None
+    is_smallest = len(node_list.peers) <= autopilot.expect
+    if is_smallest or any(row.who.node == node for row in autopilot.stopping if row.resigned):
+        return None
+    row = Stopping(_identity(node_list, node), dict(standing.processes)[node])
+    return Draft(_with(store, stopping=(*(each for each in autopilot.stopping if each.who.node != node), row)))
+
+
+def resign(standing: Standing, store: KeyStore, node: int) -> Draft | None:
+    """Take the vote of a member that has announced its stop, if enough voters are members and are not stopping."""
+    stopping, votes = stopping_members(standing, store), standing.node_list.votes
+    if store.autopilot is None or node not in stopping or stopping[node].resigned:
+        return None
+    staying = [peer for peer in standing.members if peer.votes and peer.node not in stopping]
+    needs_several_changes = votes[node] > 1
+    if len(staying) < store.autopilot.expect or needs_several_changes:
+        return None
+    rows = tuple(row._replace(resigned=True) if row == stopping[node] else row for row in store.autopilot.stopping)
+    due = tuple(each for each in still_due(standing.node_list, store.due) if each.node != node)
+    return Draft(
+        replace(_with(store, stopping=rows), due=due), Change("set", node, votes=0) if votes[node] else None
+    )
+
+
+# ---------------------------------------------------------------- removal
+
+
+class Absences:
+    """For how long each node has been absent from this member's primary views. Times are in ms.
+
+    Time without a quorum does not count. After an outage, each node therefore has the full time to return.
+    """
+
+    def __init__(self) -> None:
+        self._since: dict[Identity, int] = {}
+
+    def observe(self, standing: Standing, now: int) -> None:
+        """Call this after each view change."""
+        absent = [_identity(standing.node_list, peer.node) for peer in standing.absent] if standing.primary else []
+        self._since = {who: self._since.get(who, now) for who in absent}
+
+    def longer_than(self, time: int, now: int) -> list[Identity]:
+        """Return the nodes that have been absent for this time, those with the longest absence first."""
+        return [who for since, who in sorted((s, who) for who, s in self._since.items()) if now - since >= time]
+
+
+def next_duty(standing: Standing, store: KeyStore, absences: Absences, now: int) -> Draft | None:
+    """Return the next change that autopilot makes by itself. The member with the lowest id proposes it."""
+    autopilot, node_list = store.autopilot, standing.node_list
+    if autopilot is None or node_list.word is not None:
+        return None
+    resigned = [row for row in autopilot.stopping if row.resigned and _is_listed(node_list, row.who)]
+    for row in resigned:
+        has_restarted = row.who.node in standing.present and row.who.node not in stopping_members(standing, store)
+        if has_restarted:
+            rest = tuple(each for each in autopilot.stopping if each != row)
+            return Draft(replace(_with(store, stopping=rest), due=(*store.due, Due(*row.who, 0, 1))))
+    dead = absences.longer_than(autopilot.remove_after_ms, now) if autopilot.remove_after_ms else []
+    for who in (*(row.who for row in resigned), *dead):
+        if _may_remove(standing, autopilot, who):
+            rest = tuple(row for row in autopilot.stopping if row.who != who and _is_listed(node_list, row.who))
+            return Draft(_retiring(_with(store, stopping=rest), who), Change("remove", who.node))
+    return None
+
+
+def _may_remove(standing: Standing, autopilot: Autopilot, who: Identity) -> bool:
+    """An overridden view may be a minority, so it leaves all removals to the operator."""
+    votes = standing.node_list.votes
+    if not _is_listed(standing.node_list, who) or who.node in standing.present or standing.overridden:
+        return False
+    other_voters = sum(1 for node, count in votes.items() if count and node != who.node)
+    return not votes[who.node] or other_voters >= autopilot.expect

@@ -1,0 +1,315 @@
+"""Decides what a host does next to become a node, from its disk and one round of greetings. No I/O.
+
+A host only reads what the others say about themselves, and changes only its own disk. Each decision is one durable
+step, so the host may crash between any two.
+
+Founding is a two-phase commit:
+
+1. Each newcomer reports the hosts that it *sees*: itself and all its seeds, if all of them are newcomers.
+2. If all these hosts see each other alike, the one with the lowest id proposes a founding, and commits to it.
+3. Each other host commits to the proposal, if it still sees exactly the proposed hosts.
+4. When all have committed, the proposer becomes a node. If anything changes before that, it withdraws instead.
+5. The others become nodes when they meet a node of the proposed cluster.
+
+Invariants:
+
+- A host is committed to at most one founding, and becomes a founding node at most once.
+- The first primary view needs all founding nodes (``vsync.quorum.policy``). So two clusters share no founder, and
+  no founder had a seed outside its own founding.
+- A host that has been a node never again says that it is a newcomer.
+- A host gives up a commitment only if the founding cannot be completed, or if another cluster exists already.
+- A host replaces its node only with one that a primary view has admitted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from typing import Any, NamedTuple
+
+from vsync.keystore.autopilot import Autopilot, Identity
+from vsync.keystore.contents import KeyStore
+from vsync.keystore.folder import StoredNode
+from vsync.management.autopilot.greetings import Former, Founder, Founding, Greeting, Newcomer, Running, Verdict
+from vsync.management.autopilot.rules import entry_number, free_name
+from vsync.node_list import MAX_BYTES, NodeList, Peer
+from vsync.settings import INIT_SETTINGS
+
+__all__ = ["Answers", "Enter", "Found", "Own", "Pledge", "Run", "Seeker", "Step", "Store", "Wait"]
+
+#: By address: the greeting, or the reason why there is none.
+Answers = Mapping[str, Greeting | str]
+
+#: Room in the node list for the digest of the key store, and for nodes that replace the founders.
+_SPARE_BYTES = 1024
+
+
+@dataclass(frozen=True, slots=True)
+class Pledge:
+    """What a host has stored about its search."""
+
+    host: bytes = b""  #: its id, stored before any other host relies on it
+    founding: Founding | None = None  #: to which it is committed
+    former: bool = False  #: it has been a node
+
+
+class Own(NamedTuple):
+    """What the host is now, and what it was told."""
+
+    cluster: str
+    terms: str  #: see ``Newcomer.terms``
+    name: str
+    addresses: tuple[str, ...]  #: at which other hosts reach it now
+    autopilot: Autopilot  #: for a cluster that it proposes; ``expect`` is 0 if it must not found one
+
+
+class Wait(NamedTuple):
+    """Ask again later."""
+
+    why: str
+
+
+class Store(NamedTuple):
+    """Write this pledge durably, before any greeting shows it."""
+
+    pledge: Pledge
+
+
+class Found(NamedTuple):
+    """Write the files of a founding node. It has to wait for lease and keep time before its first grant."""
+
+    node: StoredNode
+
+
+class Enter(NamedTuple):
+    """Make the request ``enter`` at one of these members, and write the node that it returns."""
+
+    members: tuple[str, ...]
+    request: dict[str, Any]
+
+
+class Run(NamedTuple):
+    """Run the node that is on the disk."""
+
+
+Step = Wait | Store | Found | Enter | Run
+
+
+class Seeker:
+    """One process of a host. ``new_id`` returns random bytes, and ``new_store`` a key store with new keys.
+
+    The attributes ``pledge`` and ``stored`` must be kept equal to the disk.
+    """
+
+    def __init__(
+        self,
+        pledge: Pledge,
+        stored: StoredNode | None,
+        new_id: Callable[[], bytes],
+        new_store: Callable[[], KeyStore],
+    ) -> None:
+        self.pledge, self.stored = pledge, stored
+        self._new_id, self._new_store = new_id, new_store
+        # It is not stored until it is needed, so that copies of a machine image do not share it.
+        self._unstored_id = new_id()
+        self._sees: tuple[bytes, ...] = ()
+        self._announced: list[str] = []  # the addresses that the newcomers among the seeds have given as their own
+
+    @property
+    def host(self) -> bytes:
+        """The id by which the other hosts know this one."""
+        return self.pledge.host or self._unstored_id
+
+    @property
+    def question(self) -> dict[str, Any]:
+        """The arguments of ``hello``."""
+        return {"host": self.host, "was": self._identity or Identity(0, 0)}
+
+    def greeting(self, own: Own) -> Greeting:
+        """Return what to answer while no node runs on this host."""
+        if self.pledge.former or self.stored is not None:
+            return Former()
+        return Newcomer(own.terms, self._founder(own), self._sees, self.pledge.founding)
+
+    def also_ask(self) -> list[str]:
+        """Return the addresses that matter besides the seeds: of the other founders, or of all known nodes."""
+        if self.stored is not None:
+            return [peer.addresses[0] for peer in self.stored.node_list.peers]
+        if founding := self.pledge.founding:
+            others = [peer for peer in founding.first.node_list.peers if peer != founding.node_of(self.host).own]
+            return [*self._announced, *(peer.addresses[0] for peer in others)]
+        return self._announced
+
+    def decide(self, own: Own, seeds: Answers, others: Answers) -> Step:
+        """Return the next step. ``others`` are the answers for ``also_ask``.
+
+        All answers must have been asked for after the previous step was carried out.
+        """
+        answers = {**others, **seeds}
+        if self.stored is not None:
+            return self._as_node(own, self.stored, answers)
+        running = {address: each for address, each in answers.items() if isinstance(each, Running)}
+        clusters, founding = {each.cluster for each in running.values()}, self.pledge.founding
+        obstacle = "a cluster exists" if running else self._obstacle(own, seeds, answers)
+        founders = {} if obstacle else self._founders(own, seeds)
+        self._sees = tuple(sorted(founders))
+        self._announced = [each.founder.addresses[0] for each in self._other_newcomers(seeds).values()]
+        if len(clusters) > 1:
+            where = {each.cluster: address for address, each in running.items()}
+            return Wait(f"the hosts at {' and '.join(where.values())} are in different clusters; correct the seeds")
+        if founding is not None and running:
+            return Found(founding.node_of(self.host)) if founding.cluster in clusters else self._withdraw()
+        if running:
+            return self._enter(own, running, None)
+        if founding is not None:
+            return self._as_committed(own, founding, answers)
+        return Wait(obstacle) if obstacle else self._as_uncommitted(own, founders, seeds)
+
+    # ------------------------------------------------------------ founding
+
+    def _obstacle(self, own: Own, seeds: Answers, answers: Answers) -> str:
+        """Return why this host cannot found a cluster with its seeds, or nothing."""
+        if not seeds:
+            return "the seeds name no host"
+        for address, answer in seeds.items():
+            if isinstance(answer, str):
+                return answer
+            if isinstance(answer, Former) and not self.pledge.former:
+                return f"the host at {address} has been a node, so a cluster may exist; start its members"
+        if self.pledge.former:
+            return "this host has been a node, so it founds no cluster, and no seed is a member; start the members"
+        if not own.autopilot.expect:
+            return "no seed is a member of a cluster; to found one, specify the expected number of hosts"
+        newcomers = {address: each for address, each in seeds.items() if isinstance(each, Newcomer)}
+        for address, each in newcomers.items():
+            if each.terms != own.terms:
+                return _other_terms(address, each.terms, own)
+        hosts = {self._founder(own), *(each.founder for each in newcomers.values())}
+        if len({each.host for each in hosts}) < len(hosts):
+            return "two hosts have copies of the same state directory; empty it on one of them"
+        addresses = [address for each in hosts for address in each.addresses]
+        if twice := {address for address in addresses if addresses.count(address) > 1}:
+            return f"two hosts have the address {min(twice)}; give each the address at which the others reach it"
+        if len({len(each.addresses) for each in hosts}) > 1:
+            return "the hosts have different numbers of addresses; give each one address for each network"
+        if len(hosts) < own.autopilot.expect:
+            return f"only {len(hosts)} of the {own.autopilot.expect} expected hosts are among the seeds so far"
+        for each in self._other_newcomers(seeds).values():
+            there = answers.get(address := each.founder.addresses[0])
+            if not isinstance(there, Newcomer) or there.founder != each.founder:  # the first view would never form
+                return f"{each.founder.name} has not answered at {address}, which it gives as its address"
+        return ""
+
+    def _founders(self, own: Own, seeds: Answers) -> dict[bytes, Founder]:
+        others = [each.founder for each in seeds.values() if isinstance(each, Newcomer)]
+        return {each.host: each for each in (*others, self._founder(own))}
+
+    def _as_uncommitted(self, own: Own, founders: Mapping[bytes, Founder], seeds: Answers) -> Step:
+        others = self._other_newcomers(seeds)
+        for address, each in others.items():
+            if each.sees != self._sees:
+                return Wait(f"the host at {address} is not ready, or has different seeds; its log tells which")
+        if self.host == self._sees[0]:
+            return self._propose(own, [founders[host] for host in self._sees])
+        for each in others.values():
+            if each.founder.host == self._sees[0] and each.founding and self._still_fits(own, each.founding):
+                return Store(Pledge(self.host, each.founding))
+        return Wait(f"{founders[self._sees[0]].name} has not proposed the new cluster yet")
+
+    def _propose(self, own: Own, founders: list[Founder]) -> Step:
+        peers: list[Peer] = []
+        for node, each in enumerate(founders, 1):
+            peers.append(Peer(node, free_name(each.name, peers), each.addresses))
+        node_list = replace(NodeList.of_file(peers), settings=INIT_SETTINGS, files=INIT_SETTINGS)
+        if len(node_list.packed) > MAX_BYTES - _SPARE_BYTES:
+            return Wait(f"the seeds name {len(peers)} hosts, which are too many for a cluster; list fewer")
+        autopilot = replace(own.autopilot, expect=max(each.expect for each in founders))
+        first = StoredNode(own.cluster, 1, node_list, b"", replace(self._new_store(), autopilot=autopilot))
+        return Store(Pledge(self.host, Founding(self._sees, first)))
+
+    def _as_committed(self, own: Own, founding: Founding, answers: Answers) -> Step:
+        others = {each.founder.host: each for each in self._other_newcomers(answers).values()}
+        if self.host != founding.hosts[0]:
+            proposer = others.get(founding.hosts[0])
+            if proposer is not None and proposer.founding != founding:
+                return self._withdraw()  # the proposer has withdrawn it, and never makes the same proposal again
+            name = founding.first.own.name
+            return Wait(f"this host has agreed to found a cluster, and {name} has not completed that; start {name}")
+        if not self._still_fits(own, founding):
+            return self._withdraw()
+        for host, peer in zip(founding.hosts[1:], founding.first.node_list.peers[1:], strict=True):
+            other = others[host]
+            if other.sees != founding.hosts or other.founder.addresses != peer.addresses:
+                return self._withdraw()
+        if all(others[host].founding == founding for host in founding.hosts[1:]):
+            return Found(founding.first)
+        return Wait("not all hosts have agreed to found the cluster yet")
+
+    def _still_fits(self, own: Own, founding: Founding) -> bool:
+        return founding.hosts == self._sees and founding.node_of(self.host).own.addresses == own.addresses
+
+    def _withdraw(self) -> Step:
+        """The id stays, because the other founders must be able to recognise a proposer that has withdrawn."""
+        return Store(replace(self.pledge, founding=None))
+
+    def _other_newcomers(self, answers: Answers) -> dict[str, Newcomer]:
+        newcomers = {address: each for address, each in answers.items() if isinstance(each, Newcomer)}
+        return {address: each for address, each in newcomers.items() if each.founder.host != self.host}
+
+    def _founder(self, own: Own) -> Founder:
+        return Founder(self.host, own.name, own.addresses, own.autopilot.expect)
+
+    # ------------------------------------------------------------ joining
+
+    @property
+    def _identity(self) -> Identity | None:
+        stored = self.stored
+        return stored and Identity(stored.node, stored.node_list.added_in(stored.node) or 0)
+
+    def _as_node(self, own: Own, stored: StoredNode, answers: Answers) -> Step:
+        pledge = self.pledge
+        is_id_used_up = not pledge.former or (pledge.host and stored.invitation == entry_number(pledge.host))
+        if is_id_used_up:  # the next entry must not be mistaken for a repetition of the last one
+            self._unstored_id = self._new_id()
+            return Store(Pledge(former=True))
+        running = {
+            address: each
+            for address, each in answers.items()
+            if isinstance(each, Running) and each.cluster == stored.store.cluster
+        }
+        verdicts = {each.verdict for each in running.values()}
+        if Verdict.MAY_ENTER in verdicts:
+            return self._enter(own, running, self._identity)
+        if own.addresses == stored.own.addresses:
+            return Run()
+        if any(each.who == self._identity for each in running.values()):
+            return self._enter(own, running, None)  # this host is a clone, and the original keeps its place
+        if Verdict.REMOVED in verdicts:
+            return Wait(
+                f"node {stored.own.name} was removed or replaced; to join as a new node, run vsync leave first"
+            )
+        if Verdict.LISTED in verdicts:
+            return self._enter(own, running, self._identity)
+        return Wait(
+            f"the address of node {stored.own.name} has changed from {stored.own.addresses[0]} to "
+            f"{own.addresses[0]}, and only a majority of the other nodes can accept that; start them, or, if they "
+            "have new addresses too, run vsync move"
+        )
+
+    def _enter(self, own: Own, running: Mapping[str, Running], was: Identity | None) -> Step:
+        members = {address: each for address, each in running.items() if each.verdict is not Verdict.NO_QUORUM}
+        if not members:
+            return Wait(
+                f"the node at {min(running)} has no quorum, so it cannot admit this host; run vsync check there"
+            )
+        for address, each in members.items():
+            if each.terms != own.terms:
+                return Wait(_other_terms(address, each.terms, own))
+        if not self.pledge.host or not self.pledge.former:  # a request can take effect even if its reply is lost
+            return Store(Pledge(self.host, former=True))
+        request = {"host": self.host, "was": was or Identity(0, 0), "name": own.name, "addresses": own.addresses}
+        return Enter(tuple(members), {**request, "cluster": next(iter(members.values())).cluster})
+
+
+def _other_terms(address: str, terms: str, own: Own) -> str:
+    return f"the host at {address} has {terms}, but this host has {own.terms}; make them the same"

@@ -1,0 +1,4 @@
+"""A node that finds its cluster through seeds: for ``vsync up``, and for ``vsync.Node(seeds=...)``.
+
+``vsync.management.autopilot.seeker`` makes the decisions. This package has the files, the calls and the thread.
+"""

@@ -1,0 +1,119 @@
+"""The arguments of ``vsync.Node(seeds=...)``, and the start of such a node."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import os
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from vsync.config import addresses
+from vsync.config.file import DEFAULT_CLUSTER, Site, load, load_site, load_without_file
+from vsync.errors import ConfigError, NotConnected
+from vsync.keystore import ports
+from vsync.keystore.join_secret import parse_secret, read_secret
+from vsync.keystore.wishes import Wishes, split_seeds
+from vsync.runtime.process import NodeProcess
+from vsync.runtime.seeds.disk import Disk
+from vsync.runtime.seeds.lookup import with_ports
+from vsync.runtime.seeds.supervisor import Supervisor
+from vsync.runtime.thread import LaunchSettings, NodeThread
+from vsync.transport.config import TRANSPORTS, TransportConfig
+from vsync.types import ClusterConfig, Peer
+
+__all__ = ["Seeded", "wishes_of"]
+
+
+def wishes_of(
+    seeds: str | Sequence[str],
+    expect: int | None,
+    secret: str | None,
+    name: str | None,
+    address: str | Sequence[str] | None,
+    remove_after: float | None,
+    leave_on_stop: bool,
+) -> Wishes:
+    """Check the arguments of ``Node``. Raises ``ConfigError``."""
+    if secret is not None and not isinstance(secret, str):
+        raise ConfigError("secret must be the text of the join secret; to use a file, pass its contents")
+    if remove_after is not None and not (isinstance(remove_after, int | float) and 0 < remove_after < math.inf):
+        raise ConfigError("remove_after must be a number of seconds, or None for never")
+    full, own = with_ports(split_seeds(_texts(seeds, "seeds")), _texts(address or (), "address"))
+    return Wishes(
+        full,
+        read_secret(None, "secret=") if secret is None else parse_secret(secret, "secret="),
+        0 if expect is None else expect,
+        math.ceil(1000 * (remove_after or 0)),
+        bool(leave_on_stop),
+        addresses.checked_name(name, "name=") if name is not None else "",
+        own,
+    )
+
+
+def _texts(given: str | Sequence[str], argument: str) -> list[str]:
+    texts = list(given) if isinstance(given, list | tuple | set | frozenset) else [given]
+    if not all(isinstance(text, str) for text in texts):
+        raise ConfigError(f'{argument} must be a string such as "10.0.0.1:7410", or a list of such strings')
+    return [str(text) for text in texts]
+
+
+class Seeded:
+    """What a ``Node`` needs to find its cluster. Raises ``ConfigError``."""
+
+    def __init__(
+        self,
+        wishes: Wishes,
+        config: ClusterConfig | str | os.PathLike[str] | None,
+        transport: object,
+        state_dir: str | os.PathLike[str] | None,
+        timeout: float | None,
+    ) -> None:
+        if state_dir is None:
+            raise ConfigError("seeds= requires state_dir=, in which the node remembers its cluster")
+        if isinstance(config, ClusterConfig):
+            raise ConfigError("seeds= cannot be combined with a ClusterConfig, because the cluster lists the nodes")
+        self.state_dir = Path(state_dir).absolute()
+        self._wishes, self._timeout = wishes, timeout
+        self._file = None if config is None else os.path.abspath(config)
+        self._site = _site(self._file, transport)
+
+    @property
+    def provisional(self) -> ClusterConfig:
+        """A configuration that has only the names."""
+        own = self._wishes.addresses or (f"localhost:{ports.FIRST}",)
+        return ClusterConfig(self._site.cluster, 1, (Peer(1, self._wishes.name or addresses.host_name(), own),))
+
+    def supervise(
+        self, settings: LaunchSettings, launch: Callable[[LaunchSettings], NodeThread | NodeProcess]
+    ) -> Supervisor:
+        """Begin to look for the cluster. ``launch`` gets the ``settings``, completed with the node on the disk."""
+
+        def launch_stored() -> NodeThread | NodeProcess:
+            file, state_dir = self._file, self.state_dir
+            loaded = load(file, state_dir=state_dir) if file else load_without_file(self._site, state_dir)
+            return launch(replace(settings, config=loaded.cluster, transport=loaded.transport))
+
+        return Supervisor(Disk(self.state_dir), self._site, lambda: self._wishes, launch_stored, may_be_new=True)
+
+    def wait_for_node(self, supervisor: Supervisor) -> None:
+        """Return when the node runs. Otherwise end the search, and raise ``VsyncError`` or ``TimeoutError``."""
+        with contextlib.ExitStack() as failed:
+            failed.callback(supervisor.stop, graceful=True)
+            if not supervisor.wait_for_launch(self._timeout):
+                raise TimeoutError(f"the node has not found its cluster in time: {supervisor.why_waiting}")
+            if supervisor.wait(0):
+                raise supervisor.failure or NotConnected("the node was stopped before it had found its cluster")
+            failed.pop_all()
+
+
+def _site(file: str | None, transport: object) -> Site:
+    if transport is None:
+        return load_site(file) if file else Site(DEFAULT_CLUSTER, TransportConfig())
+    if file or not isinstance(transport, TransportConfig) or transport.key or transport.kind not in TRANSPORTS:
+        raise ConfigError(
+            'with seeds=, transport= must be a TransportConfig for "zmq" or "udp" without a key, '
+            "and cannot be combined with config="
+        )
+    return Site(DEFAULT_CLUSTER, transport)

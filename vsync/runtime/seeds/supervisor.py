@@ -1,0 +1,181 @@
+"""Runs the node of a host that uses seeds, and replaces that node if the cluster has retired it."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import threading
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from vsync.config.file import Site
+from vsync.errors import NotConnected, RequestFailed, VsyncError
+from vsync.helpers.logs import get_logger
+from vsync.ipc.channel import Channel
+from vsync.ipc.reply import Reply, wait_until
+from vsync.keystore.wishes import Wishes
+from vsync.management.autopilot.duties import RESIGN_S
+from vsync.runtime.process import NodeProcess
+from vsync.runtime.seeds.disk import LOCK, Disk
+from vsync.runtime.seeds.search import Search
+from vsync.runtime.thread import NodeThread
+
+if TYPE_CHECKING:
+    from vsync.ipc.aio import LoopChannel
+
+__all__ = ["Supervisor"]
+
+LOOK_S = 2.0  #: between two looks whether the node has a quorum
+ANSWER_S = 5.0
+ABANDON_S = 3.0  #: for a search to end, which may be waiting for a lookup
+
+_log = get_logger("vsync.seeds")
+
+
+class Supervisor:
+    """Has the methods of ``NodeThread``. The constructor returns at once, and a thread looks for the cluster.
+
+    ``launch`` starts the node that is on the disk. While no node runs, sessions are refused with ``NotConnected``.
+    ``may_be_new``: an empty state directory means a new host, and not a lost disk.
+    """
+
+    def __init__(
+        self,
+        disk: Disk,
+        site: Site,
+        wishes: Callable[[], Wishes],
+        launch: Callable[[], NodeThread | NodeProcess],
+        may_be_new: bool = False,
+    ) -> None:
+        self._wishes, self._launch = wishes, launch
+        self._node: NodeThread | NodeProcess | None = None
+        self._stopping = threading.Event()  # no further node is launched
+        self._leaving: dict[None, threading.Thread] = {}  # at most one; a signal handler may add it
+        self._graceful = True
+        self._launched, self._ended = Reply(), Reply()
+        with contextlib.ExitStack() as opened:
+            opened.enter_context(disk.locked(LOCK))
+            if may_be_new:
+                disk.begin(former=False)
+            self._search = Search(disk, site, wishes, self._stopping)
+            self._opened = opened.pop_all()
+        threading.Thread(target=self._run, name="vsync-seeds", daemon=True).start()
+
+    @property
+    def pid(self) -> int:
+        node = self._node
+        return node.pid if node else os.getpid()
+
+    @property
+    def failure(self) -> Exception | None:
+        node = self._node
+        return self._ended.error or (node.failure if node else None)
+
+    @property
+    def why_waiting(self) -> str:
+        """Why no node runs yet."""
+        return self._search.why or "the seeds have not answered yet"
+
+    def wait_for_launch(self, timeout: float | None) -> bool:
+        """Wait until the first node runs, or the search has ended. Return false if the time is over."""
+        return wait_until(self._launched.done, timeout, self._launched)
+
+    def leave(self) -> None:
+        self._stopping.set()
+        thread = threading.Thread(target=self._leave, name="vsync-resign", daemon=True)
+        if self._leaving.setdefault(None, thread) is thread:
+            thread.start()
+
+    def stop(self, graceful: bool) -> None:
+        self._graceful &= graceful
+        self._stopping.set()
+        if graceful:
+            self.leave()
+        if graceful and not self.is_calling():
+            with contextlib.suppress(RuntimeError):  # a signal handler has interrupted its start
+                self._leaving[None].join()
+        if (node := self._node) is not None:
+            node.stop(graceful)
+        if not self.is_calling():
+            self.wait(ABANDON_S)
+
+    def is_calling(self) -> bool:
+        node = self._node
+        return node is not None and node.is_calling()
+
+    def record(self, reason: str) -> None:
+        if (node := self._node) is not None:
+            node.record(reason)
+
+    def post(self, call: Callable[[], None]) -> None:
+        """As ``NodeThread.post``. A waiting host is alive too, so it makes the call itself."""
+        if self._ended.settled:
+            raise NotConnected("the node has stopped")
+        if isinstance(node := self._node, NodeThread):
+            with contextlib.suppress(NotConnected):
+                return node.post(call)
+        return call()
+
+    def wait(self, timeout: float | None) -> bool:
+        return wait_until(self._ended.done, timeout, self._ended)
+
+    def channel(self, name: str) -> Channel:
+        return self._running().channel(name)
+
+    async def async_channel(self, name: str) -> LoopChannel:
+        return await self._running().async_channel(name)
+
+    def _running(self) -> NodeThread | NodeProcess:
+        if (node := self._node) is None:
+            raise NotConnected(f"the node has not joined its cluster: {self.why_waiting}")
+        return node
+
+    def _run(self) -> None:
+        failure = None
+        try:
+            while self._search.find_node():
+                self._node = node = self._launch()
+                self._launched.settle(None, None)
+                if self._stopping.is_set():  # ``stop`` may not have seen this node
+                    node.stop(self._graceful)
+                if not self._is_retired(node):
+                    break
+                _log.warning("joining_again", why="the cluster has removed this node, or its address has changed")
+                node.stop(graceful=True)
+                self._node = None
+        except Exception as e:  # noqa: BLE001 - it becomes the failure of the node
+            failure = e
+        self._opened.close()
+        self._ended.settle(None, failure)
+        self._launched.settle(None, None)
+
+    def _is_retired(self, node: NodeThread | NodeProcess) -> bool:
+        """Return false when the node has ended, and true as soon as the host has to join as a different node."""
+        while not node.wait(LOOK_S):
+            try:
+                if not _is_primary(node) and self._search.must_enter_again() and not self._stopping.is_set():
+                    return True
+            except (NotConnected, RequestFailed, TimeoutError):
+                continue  # the node is ending, or is busy
+            except VsyncError as e:
+                _log.warning("seeds_not_asked", why=str(e))
+        return False
+
+    def _leave(self) -> None:
+        if (node := self._node) is None:
+            return
+        try:
+            if self._wishes().leave_on_stop:
+                with contextlib.closing(node.channel("seeds")) as channel:
+                    resigned = channel.call("node", "resign", {}, RESIGN_S)["resigned"]
+                _log.info("leaves_cluster" if resigned else "stays_in_cluster")
+        except (VsyncError, TimeoutError) as e:
+            _log.warning("stays_in_cluster", why=str(e))
+        finally:
+            node.leave()
+
+
+def _is_primary(node: NodeThread | NodeProcess) -> bool:
+    with contextlib.closing(node.channel("seeds")) as channel:
+        view = channel.call("node", "status", {"brief": True}, ANSWER_S)["view"]
+    return view is not None and bool(view["primary"])

@@ -1,0 +1,101 @@
+"""``vsync up``: the one command for every host and every boot.
+
+It only stores what the user has specified, and starts the daemon. The daemon does the rest
+(``vsync.runtime.seeds``), so it also does it at the next boot, and after the cluster has retired its node.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import NamedTuple, NoReturn
+
+from vsync.config import addresses
+from vsync.config.file import DEFAULT_CLUSTER, load_site
+from vsync.errors import ConfigError
+from vsync.keystore.folder import StoredNode
+from vsync.keystore.join_secret import VARIABLE
+from vsync.keystore.wishes import Wishes
+from vsync.setup.former import check_unchanged, own_listen
+from vsync.setup.place import Place
+from vsync.setup.service import Daemon
+from vsync.setup.survey import survey
+from vsync.status.lifecycle import Command, HostState
+from vsync.transport.address import may_be_elsewhere
+
+__all__ = ["Network", "become_daemon", "prepare"]
+
+
+class Network(NamedTuple):
+    """The options that go into the configuration file; empty where the user has not chosen."""
+
+    cluster: str
+    transport: str
+    listen: Sequence[str]
+
+
+def prepare(place: Place, wishes: Wishes, network: Network, foreground: bool, tell: Callable[[str], None]) -> bool:
+    """Write the files for the daemon. Return false if they were up to date. Raises ``VsyncError``."""
+    host = survey(place, ask=False)
+    if host.stored is not None and network.cluster not in ("", host.stored.cluster):
+        host = replace(host, state=HostState.FOREIGN)
+    host.decide(Command.UP)
+    if host.stored is not None and not place.config.exists():
+        raise ConfigError(f"{place.config} is missing; restore it, or run vsync leave --force{place.option}")
+    cluster = addresses.checked_name(network.cluster or DEFAULT_CLUSTER, "--cluster")
+    listen = addresses.listening(network.listen, wishes.addresses) if network.listen else ()
+    is_outdated = place.config.exists() and _differs(place, network, listen)
+    if host.stored is not None:
+        _check_node(place, host.stored, wishes, network, tell)
+    # The pledge is written before the configuration. So a configuration without a pledge shows a lost disk.
+    has_been_node = host.state is not HostState.NEW or place.has_former_config
+    changed = place.write_wishes(wishes, has_been_node)
+    if host.stored is None and is_outdated:
+        Daemon(place).stop()
+        tell(f"The previous configuration does not match the options, and was renamed to {place.config}.old.")
+        place.set_config_aside()
+    if not place.config.exists():
+        place.write_config(cluster, {"transport": network.transport}, listen, log_file=not foreground)
+        changed = True
+    return changed
+
+
+def become_daemon(place: Place) -> NoReturn:
+    """Replace this process with ``vsyncd``. Fence agents must not inherit the secret."""
+    environment = {name: value for name, value in os.environ.items() if name != VARIABLE}
+    sys.stderr.flush()
+    os.execve(
+        sys.executable, [sys.executable, "-P", "-m", "vsync.daemon", "--config", str(place.config)], environment
+    )
+
+
+def _differs(place: Place, network: Network, listen: Sequence[str]) -> bool:
+    site = load_site(str(place.config))
+    pairs = (
+        (network.cluster, site.cluster),
+        (network.transport, site.transport.kind),
+        (listen, site.transport.listen),
+    )
+    return any(given and given != in_file for given, in_file in pairs)
+
+
+def _check_node(
+    place: Place, stored: StoredNode, wishes: Wishes, network: Network, tell: Callable[[str], None]
+) -> None:
+    """The options of a new node must not contradict an existing one. The cluster's own settings take precedence."""
+    listen = own_listen(place, network.listen, wishes.addresses)
+    if not may_be_elsewhere(listen, stored.own):
+        check_unchanged(stored.own, "", wishes.addresses, place.option)
+    if network.transport not in ("", transport := load_site(str(place.config)).transport.kind):
+        tell(f"--transport is ignored: the cluster already exists and uses {transport}.")
+    known = stored.store.autopilot
+    if known is None:
+        tell("This cluster admits no hosts by a join secret. To change that, run vsync autopilot set.")
+    elif known.secret != wishes.secret:
+        tell("This is not the join secret of the cluster. To make it that, run vsync autopilot set.")
+    elif wishes.expect not in (0, known.expect) or wishes.remove_after_ms not in (0, known.remove_after_ms):
+        tell(
+            "--expect or --remove-after differs from the cluster's setting. To change it, run vsync autopilot set."
+        )
