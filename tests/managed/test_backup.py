@@ -4,17 +4,22 @@ import json
 import os
 import shutil
 import signal
+import ssl
 import stat
 import subprocess
 from dataclasses import replace
 
+import msgpack
 import pytest
 
 import dlm
 import vsync
 from tests.managed.hosts import VSYNC, Hosts
 from tests.waiting import until
+from vsync.ipc.framing import MAX_IPC_FRAME
+from vsync.ipc.remote.key_changes import certificate_of, new_pem
 from vsync.keystore.backup import read_backup
+from vsync.keystore.contents import MAX_BYTES, Client
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -209,3 +214,32 @@ def test_the_answer_of_a_cluster_survives_a_restore_and_a_join(hosts, answer):
     hosts("b", "join", restore(hosts, "a")["invitations"][0]["text"])
     with dlm.connect(hosts.url("b"), space="later") as locks:
         assert {space.name: space.answer for space in locks.spaces()} == {"default": answer, "later": answer}
+
+
+def test_restore_reads_standard_input(hosts):
+    hosts.init()
+    hosts("a", "clients", "add", "web", "--user", "54321")
+    hosts("a", "backup", "saved")
+    text = (hosts.folder / "saved").read_text()
+    lose_disk(hosts, "a")
+    assert hosts.attempt("a", "restore", "-", typed=text).returncode == 2
+    hosts("a", "restore", "-", "--yes", typed=text)
+    assert [key["name"] for key in json.loads(hosts("a", "clients", "ls", "--json"))["clients"]] == ["web"]
+
+
+def test_a_key_store_that_is_almost_full_has_a_backup(hosts):
+    hosts.init()
+    hosts("a", "backup", "saved")
+    clients, room = [], MAX_BYTES - 4096
+    while room > 0:
+        certificate = ssl.PEM_cert_to_DER_cert(certificate_of(new_pem()))
+        clients.append(Client(f"key-{len(clients)}", 54321, 54321, "2026-01-01", certificate))
+        room -= len(msgpack.packb(clients[-1]))
+    full = replace(read_backup(hosts.folder / "saved"), clients=tuple(clients))
+    (hosts.folder / "saved").write_text(full.text())
+    lose_disk(hosts, "a")
+    restore(hosts, "a")
+    hosts("a", "backup", "again")
+    assert (hosts.folder / "again").stat().st_size > MAX_IPC_FRAME
+    again = read_backup(hosts.folder / "again")
+    assert (again.clients, again.node_pem) == (full.clients, full.node_pem)

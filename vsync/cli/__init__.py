@@ -17,9 +17,12 @@ from vsync.cli.commands import cli
 from vsync.cli.options import EXIT_ERROR, EXIT_UNREACHABLE
 from vsync.errors import NotConnected, VsyncError
 from vsync.helpers.habits import with_habits
+from vsync.helpers.pasted_keys import PASTED_KEY, quotes_secret
 from vsync.helpers.text_table import any_text, say
 
 __all__ = ["main", "run"]
+
+_SECRET_ARGUMENT = f"vsync: an argument {PASTED_KEY}"
 
 with_habits(cli)
 
@@ -45,20 +48,27 @@ def run(argv: Sequence[str] | None = None) -> int:
             result = cli.main(arguments, prog_name="vsync", standalone_mode=False)
         return result if isinstance(result, int) else 0
     except click.ClickException as e:
-        e.show()
+        if quotes_secret(e.format_message(), arguments):
+            say(_SECRET_ARGUMENT, err=True)
+        else:
+            e.show()
         return e.exit_code
     except (click.Abort, KeyboardInterrupt):
         return 130
     except NotConnected as e:
-        say(f"vsync: {e}", err=True)
+        _complain(e, arguments)
         return EXIT_UNREACHABLE
     except TimeoutError:
         click.echo("vsync: the daemon does not respond; it may be paused or overloaded", err=True)
         return EXIT_UNREACHABLE
     except VsyncError as e:
-        say(f"vsync: {e}", err=True)
+        _complain(e, arguments)
         return EXIT_ERROR
     except BrokenPipeError:
         # The reader (head, less) has seen enough. Keep Python from flushing into it once more at exit.
         sys.stdout = None
         return 0
+
+
+def _complain(error: VsyncError, arguments: Sequence[str]) -> None:
+    say(_SECRET_ARGUMENT if quotes_secret(str(error), arguments) else f"vsync: {error}", err=True)

@@ -7,11 +7,12 @@ import errno
 import os
 import select
 import stat
+import sys
 from pathlib import Path
 
 from vsync.helpers.polling import new_poll
 
-__all__ = ["MAX_RECORDING_MIB", "as_text", "read_file", "replace_file"]
+__all__ = ["MAX_RECORDING_MIB", "as_text", "read_file", "read_standard_input", "replace_file"]
 
 MAX_RECORDING_MIB = 8192  #: twice the largest flight recorder
 SILENT_S = 60  #: a pipe may be silent for this time
@@ -20,7 +21,7 @@ _PIECE = 1 << 20
 
 def read_file(path: str | os.PathLike[str], limit_mib: int) -> bytes:
     """Return the contents of a file or pipe. Raises ``OSError``, whose ``strerror`` tells people why not."""
-    too_large = OSError(errno.EFBIG, f"it is larger than the limit of {limit_mib} MiB")
+    too_large = _too_large(limit_mib)
     fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY)
     try:
         state = os.fstat(fd)
@@ -39,6 +40,16 @@ def read_file(path: str | os.PathLike[str], limit_mib: int) -> bytes:
         raise OSError(errno.ENOMEM, "it does not fit into memory") from None
     finally:
         os.close(fd)
+
+
+def read_standard_input(limit_mib: int) -> bytes:
+    """Like ``read_file``, but without a timeout, because a person may be pasting the text or unlocking a vault."""
+    if sys.stdin is None:
+        raise OSError(errno.EBADF, "it is closed")
+    data = sys.stdin.buffer.read((limit_mib << 20) + 1)
+    if len(data) > limit_mib << 20:
+        raise _too_large(limit_mib)
+    return data
 
 
 def as_text(raw: bytes) -> str:
@@ -74,6 +85,10 @@ def replace_file(path: Path, data: bytes, mode: int) -> None:
         os.fsync(folder)
     finally:
         os.close(folder)
+
+
+def _too_large(limit_mib: int) -> OSError:
+    return OSError(errno.EFBIG, f"it is larger than the limit of {limit_mib} MiB")
 
 
 def _read(fd: int, size: int) -> bytes:

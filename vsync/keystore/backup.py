@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import hashlib
+import os
 import re
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -15,12 +16,13 @@ from typing import NamedTuple
 import msgpack
 
 from vsync.errors import ConfigError
-from vsync.helpers.files import as_text, read_file
+from vsync.helpers.files import as_text, read_file, read_standard_input
+from vsync.helpers.pasted_keys import may_be_secret, unescaped
 from vsync.helpers.shapes import COUNT, unpacked
 from vsync.keystore.contents import Client
 from vsync.settings import Settings
 
-__all__ = ["Backup", "FormerNode", "read_backup"]
+__all__ = ["Backup", "FormerNode", "is_standard_input", "read_backup"]
 
 VERSION = 1
 _MAX_MIB = 8
@@ -52,17 +54,21 @@ class Backup:
     node_pem: str = field(repr=False)  #: the secret and the certificate by which remote clients recognise a node
     clients: tuple[Client, ...]
 
+    def pack(self) -> bytes:
+        """Return the bytes that the file has in base64. They contain the secret."""
+        cluster = self.cluster, self.transport, self.mtu, self.ring_seq, self.settings.encode()
+        body: bytes = msgpack.packb((self.made, *cluster, self.nodes, self.node_pem, self.clients))
+        return body + _checksum(body)
+
     def text(self) -> str:
         """Return the file. It contains the secret."""
-        cluster = self.cluster, self.transport, self.mtu, self.ring_seq, self.settings.encode()
-        body = msgpack.packb((self.made, *cluster, self.nodes, self.node_pem, self.clients))
-        lines = base64.encodebytes(body + _checksum(body)).decode()
+        lines = base64.encodebytes(self.pack()).decode()
         return f"{_COMMENT}\n-----BEGIN VSYNC BACKUP {VERSION}-----\n{lines}-----END VSYNC BACKUP {VERSION}-----\n"
 
     @classmethod
     def parse(cls, text: str) -> Backup:
         """Reverse ``text``. Raises ``ValueError`` with a cause and a remedy, which quote nothing of the text."""
-        blocks = _BEGIN.findall(text)
+        blocks = _BEGIN.findall(unescaped(text))
         if not blocks:
             raise ValueError("it is not a backup; specify a file that vsync backup wrote")
         if len(blocks) > 1:
@@ -71,12 +77,13 @@ class Backup:
         if int(version) != VERSION:
             raise ValueError(f"it has format {version}; install the release that wrote it, or a later one")
         try:
-            return cls._decode(base64.b64decode("".join(letters.split()), validate=True))
+            return cls.unpack(base64.b64decode("".join(letters.split()), validate=True))
         except ValueError:
             raise ValueError("it is corrupt or incomplete; use another copy") from None
 
     @classmethod
-    def _decode(cls, data: bytes) -> Backup:
+    def unpack(cls, data: bytes) -> Backup:
+        """Reverse ``pack``. Raises ``ValueError``."""
         body = data[:-_SUM_BYTES]
         if _checksum(body) != data[-_SUM_BYTES:]:
             raise ValueError("wrong checksum")
@@ -88,14 +95,26 @@ class Backup:
         return cls(made, cluster, transport, mtu, ring_seq, settings, nodes, pem, tuple(map(Client._make, clients)))
 
 
+def is_standard_input(path: str) -> bool:
+    """True for ``-``, unless that is an existing file: ``vsync backup -`` writes one."""
+    return path == "-" and not os.path.exists(path)
+
+
 def read_backup(path: str) -> Backup:
-    """Read a file or a pipe. Raises ``ConfigError``."""
+    """Read a file, a pipe or standard input. Raises ``ConfigError``."""
+    if may_be_secret(os.fspath(path)):
+        raise ConfigError(
+            "the argument seems to be a file's contents, not its path; "
+            "give the path of the backup, or pipe its text into vsync restore - --yes"
+        )
+    is_piped = is_standard_input(path)
+    source = "standard input" if is_piped else path
     try:
-        return Backup.parse(as_text(read_file(path, _MAX_MIB)))
+        return Backup.parse(as_text(read_standard_input(_MAX_MIB) if is_piped else read_file(path, _MAX_MIB)))
     except OSError as e:
-        raise ConfigError(f"{path} cannot be read: {e.strerror}") from None
+        raise ConfigError(f"{source} cannot be read: {e.strerror}") from None
     except ValueError as e:
-        raise ConfigError(f"{path} cannot be restored: {e}") from None
+        raise ConfigError(f"{source} cannot be restored: {e}") from None
 
 
 def _checksum(body: bytes) -> bytes:

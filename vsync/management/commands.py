@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 import time
+import zlib
 from collections.abc import Mapping
 from dataclasses import replace
 from datetime import date
@@ -12,6 +13,7 @@ from typing import Any
 from vsync.errors import RequestFailed
 from vsync.helpers.logs import get_logger
 from vsync.helpers.shapes import either, fits
+from vsync.ipc.framing import MAX_IPC_FRAME
 from vsync.ipc.remote.key_changes import certificate_of, check_new_key
 from vsync.ipc.remote.key_list import MAX_ID, ClientKey
 from vsync.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS, is_key
@@ -33,6 +35,7 @@ __all__ = ["Commands"]
 MAX_INVITATIONS = 200
 REMEMBERED_S = 86400  #: after an invitation has expired, so that its host can be told why it is refused
 
+_MAX_TEXT = MAX_IPC_FRAME - 64  #: the rest of a frame is for the fields around the text
 _ID = range(MAX_ID + 1)
 _ARGUMENTS: dict[str, dict[str, Any]] = {
     "adopt": {"anew": bool},
@@ -93,7 +96,9 @@ class Commands:
             node_pem=store.node_pem,
             clients=store.clients,
         )
-        return {"text": backup.text()}
+        # The key store may be as large as a frame, and base64 adds a third. Certificates compress well.
+        text = backup.text()
+        return {"text": text} if len(text) <= _MAX_TEXT else {"text": "", "zlib": zlib.compress(backup.pack())}
 
     def _rotate_key(self, force: bool) -> dict[str, Any]:
         rotation = Rotation(force, self._node.let_ring_recover)

@@ -1,10 +1,16 @@
 """The format of a backup, and the ring number that a restore derives from it."""
 
+import base64
+import io
+import json
+import re
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
 from tests.vsync.key_stores import FULL, PEM
+from vsync import cli
 from vsync.errors import ConfigError
 from vsync.helpers.clock import EPOCH_2024_S
 from vsync.keystore.backup import Backup, FormerNode, read_backup
@@ -52,3 +58,47 @@ def test_a_restore_begins_above_the_backup_the_clock_and_an_earlier_restore(ring
     for clock in (1, CLOCK, 3 * CLOCK):
         assert first_ring(backup, clock) > max(ring_seq, clock)
     assert first_ring(backup, CLOCK + 60) == first_ring(backup, CLOCK) + 60
+
+
+@pytest.mark.parametrize("text", [json.dumps(TEXT), TEXT.replace("\n", "\n> ")], ids=["JSON", "email"])
+def test_a_backup_survives_quoting(text):
+    assert Backup.parse(text) == BACKUP
+
+
+REAL = (Path(__file__).parents[2] / "released/e4889033/managed/cluster.backup").read_text()
+PASTED = {
+    "whole": REAL,
+    "like an option": REAL.partition("\n")[2],
+    "one line": REAL.replace("\n", " "),
+    "JSON": json.dumps(REAL),
+    "base64": base64.b64encode(REAL.encode()).decode(),
+    "letters only": "".join(REAL.splitlines()[2:-1]),
+}
+
+
+@pytest.mark.parametrize(
+    ("words", "form"),
+    [(["restore"], form) for form in PASTED] + [(["restore", "file"], "whole"), (["clients", "ls", "-c"], "whole")],
+    ids=str,
+)
+def test_a_backup_in_place_of_a_path_is_not_printed(words, form, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    assert cli.run([*words, PASTED[form]]) in (1, 2)
+    printed = "".join(capsys.readouterr())
+    assert "path" in printed
+    assert not [piece for piece in re.findall(r"[A-Za-z0-9]{16}", PASTED[form]) if piece in printed]
+
+
+def test_a_dash_is_standard_input_unless_it_is_a_file(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(TEXT.encode())))
+    assert read_backup("-") == BACKUP
+    (tmp_path / "-").write_text(replace(BACKUP, cluster="other").text())
+    assert read_backup("-").cluster == "other"
+
+
+def test_endless_standard_input_is_refused(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with open("/dev/zero") as zeros, pytest.raises(ConfigError, match="larger than the limit"):
+        monkeypatch.setattr("sys.stdin", zeros)
+        read_backup("-")

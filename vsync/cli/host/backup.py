@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import zlib
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -36,15 +37,15 @@ def backup(file: str, folder: str | None, url: str | None, as_json: bool) -> int
     from vsync.setup.place import Place, writing
 
     with connect(url if folder is None else Place.of(folder).configured().socket, "vsync") as client:
-        text = manage(client, "backup")["text"]
+        reply = manage(client, "backup")
     try:
-        saved = Backup.parse(text)
-    except ValueError as e:
+        saved = Backup.unpack(zlib.decompress(reply["zlib"])) if "zlib" in reply else Backup.parse(reply["text"])
+    except (ValueError, zlib.error) as e:
         raise ConfigError(f"the daemon's backup cannot be checked: {e}") from None
     target = Path(os.path.realpath(file))
     with writing(target):
         _check_replaceable(target, saved)
-        replace_file(target, text.encode(), 0o600)
+        replace_file(target, (reply["text"] or saved.text()).encode(), 0o600)
     if as_json:
         print_json({"file": target, **_summary(saved)})
     else:
@@ -72,11 +73,15 @@ def restore(
     Like "vsync init", this command starts one node and prints invitations for more hosts. Programs can connect with
     their existing client keys. All nodes of the old cluster must stay powered off.
 
+    If FILE is "-", the backup is read from standard input. A pipe then requires --yes.
+
     If the command is interrupted, run it again to complete the remaining steps.
     """
-    from vsync.keystore.backup import read_backup
+    from vsync.keystore.backup import is_standard_input, read_backup
     from vsync.setup.restore import restore
 
+    if is_standard_input(file) and not yes and not os.isatty(0):
+        raise click.UsageError("standard input cannot supply both the backup and the confirmation; add --yes")
     saved = read_backup(file)
 
     def confirm() -> None:
