@@ -30,7 +30,7 @@ class Url(NamedTuple):
 def parse(url: str) -> Url:
     """Read an address. Raises ``NotConnected``, which says what is wrong with it."""
     if is_pasted_key(url):
-        raise NotConnected(f"the address of vsyncd {PASTED_KEY}")
+        raise NotConnected(f"the address of vsyncd {PASTED_KEY}, or put a client key's text in VSYNC_CLIENT_KEY")
     url = stripped(url)
     scheme, separator, rest = url.partition("://")
     if not separator:

@@ -42,12 +42,10 @@ def assert_advice_without(key, message):
     assert not [piece for piece in re.findall(r"[A-Za-z0-9]{16}", key) if piece in message]
 
 
-@pytest.mark.parametrize("place", ["key variable", "option", "quoted option", "whole URL"])
+@pytest.mark.parametrize("place", ["option", "quoted option", "whole URL"])
 def test_clients_and_commands(key, place, monkeypatch, capsys):
     urls = {"option": f"{REMOTE}?key={key}", "quoted option": f"{REMOTE}?key={quote(key)}", "whole URL": key}
-    monkeypatch.setenv("VSYNC_URL", urls.get(place, REMOTE))
-    if place == "key variable":
-        monkeypatch.setenv("VSYNC_CLIENT_KEY", key)
+    monkeypatch.setenv("VSYNC_URL", urls[place])
     for connect in (dlm.connect, vsync.connect):
         with pytest.raises((dlm.NotConnected, vsync.NotConnected)) as raised:
             connect()

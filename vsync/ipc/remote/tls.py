@@ -11,6 +11,7 @@ from typing import Any
 
 from vsync.errors import NotConnected
 from vsync.helpers.files import as_text, read_file
+from vsync.ipc.remote.key_text import KEY_VARIABLE, KeyText
 
 __all__ = ["TlsSocket", "client_context", "load_own", "node_context", "pem_parts", "reason"]
 
@@ -60,10 +61,10 @@ def _file_in_memory() -> int:
     return descriptor
 
 
-def load_own(context: ssl.SSLContext, path: str, pem: str) -> None:
+def load_own(context: ssl.SSLContext, path: str | None, pem: str) -> None:
     """OpenSSL takes a secret only from a file, and only in its own layout. So it gets a copy in memory.
 
-    Without a password it may ask the terminal.
+    ``path`` is the file from which the text came, if any. Without a password OpenSSL may ask the terminal.
     """
     try:
         with open(_file_in_memory(), "wb") as copy:
@@ -73,10 +74,18 @@ def load_own(context: ssl.SSLContext, path: str, pem: str) -> None:
     except ssl.SSLError:
         raise
     except (AttributeError, OSError):  # this system has no such files, or no /proc
-        context.load_cert_chain(path, password="")
+        if path is not None:
+            context.load_cert_chain(path, password="")
+            return
+        import tempfile  # takes milliseconds
+
+        with tempfile.NamedTemporaryFile() as file:  # only this user can read it
+            file.write(pem.encode())
+            file.flush()
+            context.load_cert_chain(file.name, password="")
 
 
-def _context(protocol: int, path: str, own: str, trusted: str) -> ssl.SSLContext:
+def _context(protocol: int, path: str | None, own: str, trusted: str) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.sslsocket_class = TlsSocket
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -98,10 +107,21 @@ def node_context(key_list: str, pem: str, clients: Iterable[bytes]) -> ssl.SSLCo
     return context
 
 
-def client_context(path: str) -> ssl.SSLContext:
+def client_context(key: str | KeyText) -> ssl.SSLContext:
     """Read a client key: its secret, its certificate, and that of the nodes. Raises ``NotConnected``."""
+    result = _context_or_error(key)
+    if isinstance(result, str):
+        raise NotConnected(result)
+    return result
+
+
+def _context_or_error(key: str | KeyText) -> ssl.SSLContext | str:
+    """This function does not raise, so that no traceback has a frame with the secret in its variables."""
+    if isinstance(key, KeyText) and key.is_first_line:
+        return f"{KEY_VARIABLE} has only the first line of a client key; encode the key file with base64 -w0"
+    name, path = (f"in {KEY_VARIABLE}", None) if isinstance(key, KeyText) else (key, key)
     try:
-        text = as_text(read_file(path, 1))
+        text = key.decoded() if isinstance(key, KeyText) else as_text(read_file(key, 1))
         parts = pem_parts(text)
         certificates = [part for part in parts if part.startswith("-----BEGIN CERTIFICATE-")]
         if len(certificates) == 2 and len(parts) > 2:
@@ -110,8 +130,8 @@ def client_context(path: str) -> ssl.SSLContext:
     except (ValueError, TypeError, ssl.SSLError):  # TypeError: a certificate is not ASCII
         cause = "it is corrupt; copy it again"
     except OSError as e:
-        raise NotConnected(f"the client key {path} cannot be read: {e.strerror}") from None
-    raise NotConnected(f"{path} is not a client key: {cause}")
+        return f"the client key {name} cannot be read: {e.strerror}"
+    return f"{path or f'the text {name}'} is not a client key: {cause}"
 
 
 def _why_no_key(text: str, parts: int) -> str:

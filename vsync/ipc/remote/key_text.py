@@ -1,0 +1,42 @@
+"""A client key whose text is in an environment variable, for platforms that cannot pass a secret as a file."""
+
+from __future__ import annotations
+
+import base64
+import os
+import re
+from dataclasses import dataclass, field
+
+from vsync.helpers.files import as_text
+from vsync.helpers.pasted_keys import may_be_secret, unescaped
+
+__all__ = ["KEY_VARIABLE", "KeyText", "key_from_environment"]
+
+KEY_VARIABLE = "VSYNC_CLIENT_KEY"
+_FIRST_LINE = re.compile(r"""["']?vsync client key \S+\s*""")
+
+
+@dataclass(frozen=True, slots=True)
+class KeyText:
+    """The value of the variable. Error trackers print the local variables of a traceback, so ``repr`` hides it."""
+
+    value: str = field(repr=False)
+
+    @property
+    def is_first_line(self) -> bool:
+        """True if the rest of the key was cut off, as by ``docker run --env-file``."""
+        return _FIRST_LINE.fullmatch(self.value) is not None
+
+    def decoded(self) -> str:
+        """Return the text of the key file, without escapes or base64. Raises ``ValueError``."""
+        text = unescaped(self.value)
+        if "-----BEGIN" in text or "vsync-key-1 " in text:
+            return text
+        return as_text(base64.urlsafe_b64decode(f"{text}=="))  # it ignores quotes, spaces and extra padding
+
+
+def key_from_environment() -> str | KeyText:
+    """Return the key's text or its path, which is empty if the variable is not set."""
+    key = KeyText(os.environ.get(KEY_VARIABLE, ""))
+    is_text = may_be_secret(key.value) or (key.is_first_line and not os.path.exists(key.value))
+    return key if is_text else key.value
