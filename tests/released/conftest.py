@@ -40,6 +40,7 @@ Since e4889033 no key store is older than the others, and they also have::
     contents.json               what the release reads in its binary files, by ``tests/released/contents.py``
     changes.json                more fields of ``--json``, by ``tests/released/changes.py``
     examples/docstrings.md      the examples of the API reference
+    shipped/                    the release's configuration files and its Kubernetes manifest of the nodes
 
 Their ``locks.record`` has pins. Their ``examples/`` omit the pages for developers, and their ``surface.json`` and
 ``api.json`` have only the names of the API reference, so that no further internal name is frozen.

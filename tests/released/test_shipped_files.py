@@ -1,0 +1,94 @@
+"""Users apply our configuration files again during an upgrade, while daemons of the last release still restart.
+
+Those daemons must accept the new file. When all nodes have it, the cluster adopts each setting that differs from
+the previous file, so no cluster-wide setting may differ. A new setting is therefore introduced by a command.
+"""
+
+import json
+import re
+import subprocess
+import sys
+import textwrap
+from pathlib import Path
+
+import pytest
+
+from tests.released.cluster import LAST, LIMIT_S, last_release
+
+pytestmark = [pytest.mark.long, last_release]
+
+ROOT = Path(__file__).parents[2]
+CONFIG_MAP = re.compile(r"(?m)^( +)\S+\.toml: \|\n((?:\1 .*\n|\n)+)")
+READ = """
+import json, sys
+from vsync.config.file import load
+from vsync.config.plugins import load_services
+
+file = load(sys.argv[1], 1, state_dir=sys.argv[2])
+cluster = file.cluster
+assert load_services(cluster)  # they check their own tables
+nodes = [(peer.node, peer.name, peer.addresses, peer.votes) for peer in cluster.peers]
+tables = {name: table for name, table in cluster.sections.items() if name != "remote"}
+found = {"name": cluster.cluster, "transport": file.transport.kind, "nodes": nodes, "tables": tables}
+print(json.dumps(found | cluster.settings.by_key()))
+"""
+
+
+def configurations(*directories):
+    """Return the text of each configuration, by the name of the file that is or contains it."""
+    found = {}
+    for path in (path for directory in directories for path in directory.rglob("*.*")):
+        if path.suffix == ".toml":
+            texts = [path.read_text()]
+        elif path.suffix in (".yaml", ".yml"):
+            texts = [textwrap.dedent(block) for _, block in CONFIG_MAP.findall(path.read_text())]
+        else:
+            continue
+        for text in texts:
+            assert path.name not in found
+            found[path.name] = text
+    return found
+
+
+CURRENT = configurations(ROOT / "configs", ROOT / "vsync/install/files")
+RELEASED = configurations(LAST / "shipped")
+
+
+@pytest.fixture
+def read(tmp_path):
+    """A function that returns what a package reads in a configuration, as far as the whole cluster shares it."""
+    for name in ("cluster.key", "clients.keys"):
+        (tmp_path / name).write_bytes((LAST / name).read_bytes())
+        (tmp_path / name).chmod(0o600)
+
+    def read(package, text):
+        (tmp_path / "vsyncd.toml").write_text(text.replace("/etc/vsync-keys/", ""))
+        command = [sys.executable, "-P", "-c", READ, tmp_path / "vsyncd.toml", tmp_path / "state"]
+        done = subprocess.run(command, env=package.env, capture_output=True, text=True, timeout=LIMIT_S)
+        if done.returncode:
+            raise ValueError(done.stderr)
+        return json.loads(done.stdout)
+
+    return read
+
+
+def test_the_files_are_found(release):
+    assert {"vsync.yaml", "vsyncd.toml", "three-hosts.toml"} <= set(RELEASED) <= set(CURRENT)
+
+
+@pytest.mark.parametrize("name", sorted(CURRENT))
+def test_the_last_release_reads_the_file_and_no_setting_changes(name, read, old, today):
+    during = read(old, CURRENT[name])
+    before = read(old, RELEASED[name]) if name in RELEASED else during
+    after = read(today, CURRENT[name])
+    assert during == before
+    assert {key: after[key] for key in before} == before
+    if name in RELEASED:  # settings that the last release does not know keep their defaults
+        assert after == read(today, RELEASED[name])
+
+
+def test_a_new_table_and_a_changed_setting_are_noticed(read, old):
+    manifest = CURRENT["vsync.yaml"]
+    with pytest.raises(ValueError, match="novelty"):
+        read(old, f"{manifest}\n[novelty]\nsize = 1\n")
+    assert read(old, manifest.replace('"stable"', '"delivery"')) != read(old, manifest)
