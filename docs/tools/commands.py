@@ -20,6 +20,8 @@ COMMON = """\
 - `-h`, `--help`: Show the help for a command. The man pages also contain it.
 - `-u`, `--url`: The daemon to connect to: its Unix socket, or `vsync://HOST:PORT`.
   The default is `$VSYNC_URL` if that is set, and otherwise `unix:///run/vsync/vsyncd.sock`.
+  A remote URL without `?key=FILE` takes [the client key](../remote-clients.md), as a path or as text, from
+  `$VSYNC_CLIENT_KEY`.
 - `--version`: Show the version of the program.
 - `--json`: Print the output as JSON. Each fencing token is also included as a string."""
 EVERYWHERE = {"--help", "--version", "--url"}  #: not named at each command

@@ -92,7 +92,18 @@ def test_the_daemons_die_with_a_demo_that_is_killed(tmp_path: Path) -> None:
         until(lambda pid=node["pid"]: gone(pid), f"vsyncd {node['pid']} has outlived the demo")  # type: ignore[misc]
 
 
-@pytest.mark.parametrize("arguments", [["--nodes", "2"], ["--json"], ["--nodes", "99", "--keep"], ["now"]])
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ["--nodes", "2"],
+        ["--json"],
+        ["--nodes", "99", "--keep"],
+        ["now"],
+        ["--keep", "--listen", "127.0.0.1:1"],
+        ["--dir", "x", "--nodes", "3"],
+        ["--dir", "x", "--listen", "7412"],
+    ],
+)
 def test_usage_errors_are_2(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as caught:
         main(arguments)

@@ -296,8 +296,8 @@ class LocalCluster:
             lines += ["[locks]", f'answer = "{self._answer}"', ""]
         if self._timing:
             lines += ["[timing]", *(f"{key} = {value:g}" for key, value in sorted(self._timing.items())), ""]
-        state, sock = self.folder / own.name, own.socket
-        lines += ["[daemon]", f'socket = "{sock}"', f'state_dir = "{state}"', 'log_format = "text"', ""]
+        state, sock = (json.dumps(str(path), ensure_ascii=False) for path in (self.folder / own.name, own.socket))
+        lines += ["[daemon]", f"socket = {sock}", f"state_dir = {state}", 'log_format = "text"', ""]
         own.config.write_text("\n".join(lines))
 
     def _command(self, node: LocalNode) -> list[str]:

@@ -49,4 +49,4 @@ def test_the_overview_of_the_package_names_documented_things():
 def test_the_error_without_a_daemon_suggests_the_demo(kind, tmp_path):
     with pytest.raises(dlm.NotConnected) as caught:
         asyncio.run(getattr(dlm, kind)(tmp_path / "missing").open())
-    assert str(caught.value).count("vsync demo --keep") == 1
+    assert str(caught.value).count("vsync demo --dir") == 1

@@ -3,6 +3,8 @@
 This module starts the cluster, prints its views and measures the time. What is shown are *acts*: functions in the
 entry point group ``vsync.demo``, which are called with the ``Stage``. The lock manager brings one. An act succeeds
 by returning, and fails by raising ``ActFailed``.
+
+With ``--keep`` or ``--dir`` nothing is shown, and the cluster runs until a signal stops it.
 """
 
 from __future__ import annotations
@@ -10,18 +12,22 @@ from __future__ import annotations
 import argparse
 import contextlib
 import json
+import shlex
 import signal
 import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from importlib.metadata import entry_points
+from pathlib import Path
 from typing import Any
 
 from vsync.client import client
 from vsync.client.events import ClusterView
-from vsync.errors import NotConnected, RequestFailed, VsyncError
+from vsync.demo.development import DEFAULT_LISTEN, DevelopmentCluster, development_cluster
+from vsync.errors import ConfigError, NotConnected, RequestFailed, VsyncError
 from vsync.helpers.option_types import whole
+from vsync.helpers.url import host_and_port
 from vsync.testing.local_cluster import ClusterError, LocalCluster
 
 __all__ = ["ACTS", "Act", "ActFailed", "Stage", "main"]
@@ -57,10 +63,11 @@ def main(arguments: Sequence[str]) -> int:
     """Run the demo. Return 0, or 1 with a reason on stderr, or 128+n if signal n ended it."""
     options = _parse(arguments)
     try:
-        with _ended_by_signals():
-            cluster = LocalCluster(options.nodes, name="demo")
+        with _ended_by_signals(), _new_cluster(options) as cluster:
             try:
-                if options.keep:
+                if isinstance(cluster, DevelopmentCluster):
+                    _develop(cluster, options.json)
+                elif options.keep:
                     _keep(cluster, options.json)
                 else:
                     _show(cluster)
@@ -69,10 +76,16 @@ def main(arguments: Sequence[str]) -> int:
                 cluster.close()
     except _Ended as end:
         return 128 + end.number
-    except (ClusterError, ActFailed) as error:
+    except (ClusterError, ConfigError, ActFailed) as error:
         print(f"vsync demo: failed: {error}", file=sys.stderr)
         return 1
     return 0
+
+
+def _new_cluster(options: argparse.Namespace) -> contextlib.AbstractContextManager[LocalCluster]:
+    if options.dir is None:
+        return contextlib.nullcontext(LocalCluster(options.nodes, name="demo"))
+    return development_cluster(Path(options.dir), *(options.listen or host_and_port(DEFAULT_LISTEN)))
 
 
 def command_line() -> argparse.ArgumentParser:
@@ -83,21 +96,50 @@ def command_line() -> argparse.ArgumentParser:
     parser.add_argument(
         "--nodes",
         type=whole(1, MAX_NODES),
-        default=3,
         metavar="N",
         help=f"The number of nodes, from 3 to {MAX_NODES}. With --keep, 1 and 2 are also allowed. Default: 3.",
     )
     parser.add_argument(
-        "--json", action="store_true", help="With --keep, print one line of JSON when the cluster is ready."
+        "--dir",
+        metavar="DIR",
+        help="Run one node for development until Ctrl-C, with a socket and a client key in this directory. The key "
+        "is reused in later runs.",
+    )
+    parser.add_argument(
+        "--listen",
+        type=_address,
+        metavar="HOST:PORT",
+        help=f"With --dir, the address for remote clients. In a container, use 0.0.0.0. Default: {DEFAULT_LISTEN}.",
+    )
+    parser.add_argument(
+        "--json",
+        action="store_true",
+        help="With --keep or --dir, print one line of JSON when the cluster is ready.",
     )
     return parser
+
+
+def _address(text: str) -> tuple[str, int]:
+    try:
+        if text.isdecimal():
+            raise ValueError("a port needs a host")
+        return host_and_port(text)
+    except ValueError as e:
+        raise argparse.ArgumentTypeError(f"{e}; write an address like {DEFAULT_LISTEN}") from None
 
 
 def _parse(arguments: Sequence[str]) -> argparse.Namespace:
     parser = command_line()
     options = parser.parse_args(list(arguments))
+    if options.dir is not None:
+        if options.nodes not in (None, 1):
+            parser.error("--dir runs a single node; omit --nodes")
+        return options
+    if options.listen:
+        parser.error("--listen requires --dir")
     if options.json and not options.keep:
-        parser.error("--json requires --keep")
+        parser.error("--json requires --keep or --dir")
+    options.nodes = options.nodes or 3
     if not (1 if options.keep else 3) <= options.nodes <= MAX_NODES:
         parser.error(
             f"--nodes must be from 3 to {MAX_NODES}, so that a majority survives (--keep also allows 1 and 2)"
@@ -208,6 +250,30 @@ def _invite(cluster: LocalCluster) -> None:
     print("  vsync status")
     print("\nRestart a node that you have killed with: vsyncd --config DIRECTORY/NAME.toml")
     print("Press Ctrl-C to stop all nodes.", flush=True)
+
+
+# -- a node for development
+
+
+def _develop(cluster: DevelopmentCluster, as_json: bool) -> None:
+    """Raises ``ClusterError`` if the daemon exits, so that a container engine can restart the command."""
+    cluster.start()
+    (node,) = cluster.nodes
+    assert node.process is not None
+    with contextlib.suppress(_Ended):
+        if as_json:
+            remote = {"VSYNC_URL": cluster.remote_url, "VSYNC_CLIENT_KEY": str(cluster.key)}
+            print(json.dumps(_description(cluster) | {"remote": remote}), flush=True)
+        else:
+            print(f"1 node is up. Its log is {node.log}.")
+            print(f"\nFor programs on this host:\n\n  export VSYNC_URL={shlex.quote(node.url)}")
+            print(f"\nFor remote clients (the node listens on {cluster.listen}):\n")
+            print(f"  export VSYNC_URL={shlex.quote(cluster.remote_url)}")
+            print(f"  export VSYNC_CLIENT_KEY={shlex.quote(str(cluster.key))}")
+            print("\nPress Ctrl-C to stop the node.", flush=True)
+        code = node.process.wait()
+        how = f"was killed by signal {-code}" if code < 0 else f"has exited with code {code}"
+        raise ClusterError(f"the daemon {how}; see {node.log}")
 
 
 # -- signals
