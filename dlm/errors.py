@@ -114,7 +114,7 @@ class LockLost(LockError):
     :doc:`/docs/locks` explains the others.
 
     - ``lease``: the lease has expired, for example because the node has no quorum. See :class:`LockSuspended`.
-    - ``evicted``: the cluster continued without the node.
+    - ``evicted``: the cluster continued without the node, or started a new lock table.
     - ``daemon_gone``: the daemon exited, or the connection to it was lost.
     - ``leaving``: the node is leaving the cluster gracefully.
     - ``session_closed``: the program closed the client while it held the lock.

@@ -106,12 +106,15 @@ class Transitions:
         node.recorders.over("the node has begun a new life")
         table = Table(node.replica.me) if full else empty_view(node.replica.me, view)
         table.now = node.replica.now
-        self._end_membership("evicted", view, table)
+        self._end_membership("evicted", view, table, "" if full else "table_lost")
         node.replica.state = State.JOINING
         node.replica.join(view, full=not full)
 
-    def _end_membership(self, reason: str, view: View | None, table: Table) -> None:
-        """All held locks are lost. Waiting requests will be sent again."""
+    def _end_membership(self, reason: str, view: View | None, table: Table, cause: str = "") -> None:
+        """All held locks are lost. Waiting requests will be sent again.
+
+        Clients hear ``reason``. The log and ``vsync check`` get ``cause``, if that is more precise.
+        """
         node = self._node
         node.replica.begin_anew(view.id if view is not None else NO_RING, table)
         node.replies.drop_all()
@@ -120,7 +123,7 @@ class Transitions:
         node.fencing.begin_anew()
         node.private.clear()
         node.lockspaces.begin_anew()
-        node.operations.begin_anew(reason)
+        node.operations.begin_anew(reason, cause)
 
     def _run(self) -> None:
         """This node is a member, and its table is complete: send the requests that wait."""

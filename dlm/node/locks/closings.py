@@ -122,9 +122,9 @@ class Closings:
                     self._release(closing, handle)
             self._send(closing)
 
-    def lose_packed(self, prefix: bytes, reason: str) -> None:
+    def lose_packed(self, prefix: bytes, reason: str, cause: str = "") -> None:
         """The locks of a lockspace, or all, are gone from the table: end the packed handles and the orphans."""
-        self._replies.losses.add_all(prefix, reason)  # also the other handles, which the caller ends next
+        self._replies.losses.add_all(prefix, cause or reason)  # also the handles that the caller ends next
         lost = [session.handles.take(prefix, busy=False) for _, session in sorted(self._sessions.items())]
         self._jobs.start(self._forget(lost, reason))
         self._jobs.start(self._forget([handles.take(prefix, busy=False) for handles in self._open], ""))

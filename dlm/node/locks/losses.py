@@ -99,7 +99,7 @@ class Losses:
         self._add(self._sessions[handle.session], cause, 1, [handle.key])
 
     def add_all(self, prefix: bytes, reason: str) -> None:
-        """Note that the locks of one lockspace, or all, are about to end. ``reason`` is what clients hear."""
+        """Note that the locks of one lockspace, or all, are about to end. ``reason``: a cause, or ``leaving``."""
         taken: dict[int, set[int]] = {}
         for number, h in self.taken:
             taken.setdefault(number, set()).add(h)
@@ -126,7 +126,7 @@ class Losses:
     def _add_held(self, session: Session, prefix: bytes, cause: str, taken: set[int]) -> None:
         """Count the locks of a session without visiting those at rest, of which there may be millions."""
         parked = set() if cause == "released" else set(session.kept)
-        keeps_are_dropped = cause in ("evicted", "diverged") or not self._replica.open
+        keeps_are_dropped = cause in ("evicted", "diverged", "table_lost") or not self._replica.open
         if parked and keeps_are_dropped:
             parked -= {handle.h for handle in session.handles.busy() if handle.keep_rid}
         if parked:

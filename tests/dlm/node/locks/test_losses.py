@@ -3,10 +3,13 @@
 import pytest
 
 from dlm.node.locks.losses import ABANDONED, LOST, PAUSE_US, PROGRAMS_PER_CAUSE
+from dlm.node.transitions import Transitions
 from tests.dlm.bus import LEASE, Bus
 from tests.dlm.caching import done, idle
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
+from tests.mutation import fails_with, reverted
 from vsync.service import Credentials
+from vsync.testing.simulator.host import SESSION
 
 
 class Account:
@@ -152,6 +155,16 @@ def test_an_expiry_is_reported_although_its_node_has_crashed(stage):
     expire(stage)
     assert stage.account.logged(2) == stage.account.logged(3) == [("expired", 1, ["r"])]
     assert sum(stage.account.counted()) == 1
+
+
+@fails_with(reverted(Transitions._begin_anew, '"" if full else "table_lost"', '""'))
+def test_a_node_that_overrides_the_quorum_has_lost_the_table_and_was_not_evicted(stage):
+    stage.holder(remote=False, keep=False)
+    stage.crash(2), stage.crash(3)
+    stage.cluster.run_until(lambda: len(stage.cluster[1].view.members) == 1, 30)
+    stage.cluster[1].request(SESSION, 1 << 21, "node", "bootstrap", {"override": True})
+    stage.cluster.run_until(lambda: stage.account.logged(1), 30)
+    assert stage.account.logged(1) == [("table_lost", 1, ["r"])]
 
 
 @pytest.mark.parametrize("keep", [False, True])
