@@ -23,6 +23,21 @@ function = pkgutil.resolve_name(sys.argv[1])
 setattr(pkgutil.resolve_name(owner), name, lambda *args, **more: (function(*args, **more), os._exit(9)))
 run(sys.argv[2:])
 """
+#: Runs ``vsync``, and lets it wait before and after it stops the daemon until all three hosts have got there.
+IN_STEP = """
+import os, pathlib, sys, time
+from vsync.cli import run
+from vsync.setup.service import Daemon
+
+def meet(step):
+    pathlib.Path(f"../{step}-{os.uname().nodename}").touch()
+    while len(list(pathlib.Path("..").glob(f"{step}-*"))) < 3:
+        time.sleep(0.02)
+
+stop = Daemon.stop
+Daemon.stop = lambda daemon: (meet("checked"), stop(daemon), meet("stopped"))
+sys.exit(run(sys.argv[1:]))
+"""
 #: Asks node 1 to move the node of this host, without the checks of the command.
 ASK_MEMBER = """
 from vsync.errors import RequestFailed
@@ -257,6 +272,12 @@ def test_nodes_behind_address_translation_are_set_up_with_listen_and_move(rig, t
     assert addresses(a) == {"a": "10.9.1.1:7410", "b": "10.9.2.2:7410"}
 
 
+def test_a_client_key_comes_with_the_outer_url_if_the_ports_are_translated():
+    with Rig(forks=True) as rig:
+        (a,) = rig.cluster("a", "--address 10.9.1.1:8410 --listen 10.0.0.1:7410")
+        assert "vsync://10.9.1.1:8412?key=" in a.must("vsync clients add web --user 4242").out
+
+
 def test_a_loopback_address_is_refused_unless_all_nodes_have_one():
     with Rig(forks=True) as rig:
         a, b = rig.cluster("ab")
@@ -282,3 +303,27 @@ def test_a_member_that_the_quorum_needs_while_a_voter_is_absent_moves_only_with_
         c.must("vsync stop --dir DIR")
         a.must(f"{move(c, '--address 10.0.0.3:7600')['command']} --dir DIR")
         rig.together([a, c])
+
+
+def test_nodes_that_each_move_alone_at_the_same_time_return_at_their_old_addresses():
+    with Rig(forks=True) as rig:
+        machines = rig.cluster("abc")
+
+        def move_in_step(machine):
+            return machine.run(f"{sys.executable} - move --address {machine.address}:7500 --dir DIR", IN_STEP)
+
+        has_moved = [done.code == 0 for done in at_once(move_in_step, machines)]
+        assert sum(has_moved) <= 1  # the two that have restarted first may accept the last move
+        rig.together(machines)
+        assert [addresses(machines[0])[each.name].endswith(":7500") for each in machines] == has_moved
+
+
+def test_a_running_node_does_not_move_alone_while_the_other_nodes_are_stopped():
+    with Rig(forks=True) as rig:
+        a, b, c = rig.cluster("abc")
+        for machine in a, b:
+            machine.kill_daemon()
+        assert eventually(lambda: not c.is_primary(), 60)
+        process = (c.dir / "state/lock").read_text()
+        assert c.run("vsync move --address 10.0.0.3:7500 --dir DIR").code == 1
+        assert (addresses(c)["c"], (c.dir / "state/lock").read_text()) == ("10.0.0.3:7410", process)

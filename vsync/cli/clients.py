@@ -76,7 +76,8 @@ def add(
             listen = client.status(brief=True).get("remote", {}).get("listen")
         hosts = [client_address(address) for address in answer["addresses"]]
         say(f"Wrote {target} for user {uid}, group {gid}. Give it to the program, and keep it secret.")
-        if listen and parse_address(listen)[1] in (parse_address(host)[1] for host in hosts):
+        inner = [client_address(answer["listens_at"])] if "listens_at" in answer else []  # differs behind NAT
+        if listen and parse_address(listen)[1] in (parse_address(host)[1] for host in (*hosts, *inner)):
             say(f"The program's URL is vsync://{','.join(hosts)}?key={quote(os.fsencode(target.absolute()))}")
         else:  # the file of an adopted node has another port, or none
             say("In the program's URL, use the [remote] listen addresses from the nodes' configuration files.")

@@ -200,7 +200,7 @@ class Commands:
             check_new_key(key_list_of(store), name)
             return Draft(replace(store, clients=(*store.clients, new)))
 
-        return _client_list(*self._changes.make(next_draft))
+        return _client_list(*self._changes.make(next_draft)) | {"listens_at": self._node.addresses[0]}
 
     def _revoke_client(self, name: str) -> dict[str, Any]:
         _, before = persist(self._changes.present)

@@ -2,11 +2,15 @@
 
 If other nodes have a quorum, they order the change. In any case it is written into this node's files. That is safe
 without a quorum, because votes are counted by node ids and stored views, and never by addresses.
+
+A running node that moves alone must have the change ordered, if the other nodes can have a quorum without it.
+Otherwise hosts that move simultaneously would each write only their own new address, and never meet again.
 """
 
 from __future__ import annotations
 
 import contextlib
+import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
@@ -30,6 +34,7 @@ __all__ = ["THIS_NODE", "Moved", "move"]
 
 THIS_NODE = ""  #: in the place of a name
 START_S = 60.0  #: until the daemon answers
+ORDER_S = 2.0  #: how long a stopped node waits for a primary view; the others may be waiting for this node, too
 
 Wishes = Mapping[str, Sequence[str]]  #: by name or id of a node: ``HOST[:PORT]`` for each link
 
@@ -54,14 +59,20 @@ def move(place: Place, wishes: Wishes) -> Moved:
     _check_loopback(known, moves)
     was_running = daemon.is_running()
     moves_alone = set(moves) == {stored.node}
+    needs_order = False
     if moves_alone and host.state is HostState.MEMBER:
-        _check_quorum_stays(place, daemon.wait(lambda status: "", START_S), moves[stored.node])
+        status = daemon.wait(lambda status: "", START_S)
+        needs_order = _of_status(status)[stored.node] != moves[stored.node] and _can_order(known, stored.node)
+        _check_quorum_stays(place, status, moves[stored.node])
+    if needs_order and not host.members:
+        raise _not_ordered(host)
     try:
-        result = _apply(place, host, known, moves)
+        result = _apply(place, host, known, moves, needs_order)
     except VsyncError:
         if was_running:
             with contextlib.suppress(VsyncError):
                 daemon.start(enable=False)
+                daemon.wait(lambda status: "", START_S)  # a repeated command must not find a stopped node
         raise
     daemon.start(enable=False)
     daemon.wait(lambda status: "", START_S)
@@ -70,7 +81,7 @@ def move(place: Place, wishes: Wishes) -> Moved:
     return Moved(host.names.node, {peer.name: moves[peer.node] for peer in named}, remaining)
 
 
-def _apply(place: Place, host: Host, known: NodeList, moves: Moves) -> Moves:
+def _apply(place: Place, host: Host, known: NodeList, moves: Moves, needs_order: bool) -> Moves:
     """Return the addresses that the nodes have now. The daemon is stopped only if that is necessary."""
     stored, daemon = host.stored, Daemon(place)
     assert stored is not None
@@ -85,13 +96,31 @@ def _apply(place: Place, host: Host, known: NodeList, moves: Moves) -> Moves:
             if address not in _listened_at(place, stored):
                 check_ports(address)
     asked = [*(answer.address for answer in host.answers), *(listen if daemon.is_running() else ())]
-    agreed = persist(lambda: _ask_members(host, asked, moves))
+    end = time.monotonic() + ORDER_S
+    while (agreed := persist(lambda: _ask_members(host, asked, moves))) is None and needs_order:
+        if time.monotonic() >= end:
+            raise _not_ordered(host)
+        time.sleep(ORDER_S / 10)
     result = wanted if agreed is None else _by_node(agreed)
     MovedConfig(place.config, stored, result).write()
     if not daemon.is_running() or not _learns(daemon, result, is_ordered=agreed is not None):
         daemon.stop()
         place.write_moves(stored, result)
     return result
+
+
+def _can_order(node_list: NodeList, own: int) -> bool:
+    """True if the other nodes can form a primary view by themselves. Under ``manual`` that takes an operator."""
+    total = sum(node_list.votes.values())
+    return node_list.word is None and 2 * (total - node_list.votes.get(own, 0)) > total
+
+
+def _not_ordered(host: Host) -> ConfigError:
+    return ConfigError(
+        f"node {host.names.node} keeps its address, because no other node with a quorum responds on its join port; "
+        "move one node at a time, or run vsync move with NODE=ADDRESS for all nodes on every host; "
+        f"to move anyway, run vsync stop{host.names.option} and repeat the command"
+    )
 
 
 def _ask_members(host: Host, addresses: Sequence[str], moves: Moves) -> NodeList | None:
