@@ -1,15 +1,32 @@
 """Hosts are rebuilt, replaced and taken out while programs hold locks."""
 
 import json
+import sys
 
 import pytest
 
 from tests.machines.programs import two_holders
-from tests.machines.rig import MARKS, Rig, eventually
+from tests.machines.rig import MARKS, Rig, at_once, eventually
 
 pytestmark = [pytest.mark.long, *MARKS]
 
 both_transports = pytest.mark.parametrize("transport", ["zmq", "udp"])
+
+#: Runs ``vsync``, and delays the stop of the daemon. With ``interrupted``, it is killed after that stop.
+SLOW_STOP = """
+import os, sys, time
+from vsync.cli import run
+from vsync.setup.service import Daemon
+
+def slow_stop(daemon, stop=Daemon.stop):
+    time.sleep(daemon.is_running())
+    stop(daemon)
+    if sys.argv[1] == "interrupted":
+        os._exit(9)
+
+Daemon.stop = slow_stop
+sys.exit(run(sys.argv[2:]))
+"""
 
 
 @pytest.fixture
@@ -49,6 +66,30 @@ def test_init_on_a_rebuilt_first_host_begins_no_second_cluster(rig, transport):
     a.must(f"{b.invite('--replace a')} --dir DIR")
     rig.together([a, b, c])
     assert has_kept_its_lock(program)
+
+
+def test_init_on_a_host_that_has_left_begins_no_second_cluster(rig):
+    a, b = rig.cluster("ab")
+    a.must("vsync leave --yes --dir DIR")
+    assert (a.run("vsync init --dir DIR").code, a.has_daemon()) == (1, False)
+    b.must("vsync leave --yes --dir DIR")  # the last node, so there is no cluster left
+    b.must("vsync init --dir DIR")
+    a.must("vsync init --force --dir DIR")
+
+
+def test_init_and_join_say_whether_they_have_changed_anything(rig):
+    def changes(machine, line):
+        return json.loads(machine.must(f"{line} --dir DIR --json").out)["changed"]
+
+    a, b, init = rig.add("a"), rig.add("b"), "vsync init --force"
+    assert [changes(a, init), changes(a, init)] == [True, False]
+    join = a.must(f"{init} --dir DIR").out.splitlines()[0]
+    assert [changes(b, join), changes(b, join), changes(a, init)] == [True, False, False]
+    b.must("vsync stop --dir DIR")
+    assert changes(b, join) is True
+    rows = json.loads(a.must("vsync invite --list --json").out)["invitations"]
+    a.must(f"vsync invite --revoke {next(row['id'] for row in rows if row['state'] == 'open')}")
+    assert [changes(a, init), changes(a, init)] == [True, False]
 
 
 def test_a_health_check_at_its_port_does_not_hold_up_init(rig):
@@ -115,6 +156,26 @@ def test_three_nodes_shrink_to_one_and_no_lock_of_another_host_is_lost(rig):
     assert c.votes() == {"c": 1}
     assert eventually(successor.valid, 90)
     assert all(map(has_kept_its_lock, programs))
+
+
+@pytest.mark.parametrize("names", ["ab", "abc"])
+def test_all_hosts_leave_at_the_same_time(rig, names):
+    def leave(machine):
+        return json.loads(machine.must(f"{sys.executable} - whole leave --yes --json --dir DIR", SLOW_STOP).out)
+
+    outcomes = [reply["outcome"] for reply in at_once(leave, rig.cluster(names))]
+    assert sorted(outcomes) == ["ended"] + ["left"] * (len(names) - 1)
+
+
+def test_start_gives_back_the_vote_that_an_interrupted_leave_has_taken(rig):
+    a, b, c = rig.cluster()
+    assert c.run(f"{sys.executable} - interrupted leave --yes --dir DIR", SLOW_STOP).code == 9
+    assert a.votes() == {"a": 1, "b": 1, "c": 0}
+    c.must("vsync start --wait 60 --dir DIR")
+    assert c.votes() == {"a": 1, "b": 1, "c": 1}
+    b.must("vsync nodes set c --votes 0")
+    c.must("vsync start --wait 60 --dir DIR")
+    assert b.votes() == {"a": 1, "b": 1, "c": 0}
 
 
 def test_the_only_voter_leaves_its_vote_to_the_other_node_once_it_runs(rig):

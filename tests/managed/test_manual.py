@@ -136,3 +136,14 @@ def test_from_three_empty_hosts_to_a_revoked_client_key(new_host):
     assert [(row[1], row[-1]) for row in nodes(beta)] == [("alpha", "member"), ("beta", "member")]
     assert alpha("systemctl is-enabled vsyncd; stat -c %U /var/lib/vsync/node/record") == "enabled\nvsync"
     assert int(beta("dlm run --wait 60 job -- sh -c 'echo $DLM_FENCE'")) > int(fence)
+
+
+def test_start_enables_the_service_again_after_a_reinstallation(new_host):
+    alpha = new_host("alpha")
+    alpha("vsync init --force")
+    assert json.loads(alpha("vsync init --json"))["changed"] is False
+    alpha("systemctl disable --now vsyncd")  # as the removal of the package does
+    alpha("vsync start")
+    assert alpha("systemctl is-enabled vsyncd") == "enabled"
+    alpha("systemctl disable vsyncd")
+    assert json.loads(alpha("vsync init --json"))["changed"] is True

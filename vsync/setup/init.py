@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from vsync.client.client import connect
 from vsync.config import addresses
+from vsync.errors import ConfigError
 from vsync.keystore.folder import StoredNode
 from vsync.management.adoption import first_store
 from vsync.node_list import NodeList, Peer, parse_address
@@ -36,7 +37,7 @@ class Wishes(NamedTuple):
     name: str
     addresses: Sequence[str]
     transport: str
-    force: bool = False  #: create a cluster although another one calls at this host
+    force: bool = False  #: create a cluster although this host may belong to another
     listen: Sequence[str] = ()  #: where the node listens if its addresses are translated
 
 
@@ -49,6 +50,8 @@ def init(
         host = replace(host, state=HostState.FOREIGN)
     wishes = wishes._replace(listen=own_listen(place, wishes.listen, wishes.addresses))
     if host.decide(Command.INIT) is Action.CREATE:
+        if not wishes.force:
+            _check_no_past(place)
         Daemon(place).stop()
         stored = _first_node(wishes, tell)
         check_nobody_calls(Command.INIT, host, stored.own, wishes)
@@ -78,6 +81,16 @@ def check_nobody_calls(command: Command, host: Host, own: Peer, wishes: Wishes) 
     others = () if wishes.addresses else addresses.usual_addresses()
     if call := first_call([*(wishes.listen or own.addresses), *others]):
         decide(command, HostState.REBUILT, host.names._replace(caller=call.caller, address=call.address))
+
+
+def _check_no_past(place: Place) -> None:
+    """No member calls a node that has left, so only its files show that there is a cluster."""
+    if place.had_cluster():
+        raise ConfigError(
+            f"{place.former_config} shows that this host has left a cluster, and a second cluster could grant the "
+            "same locks; to rejoin, run vsync invite on a member, then run the printed command on this host; "
+            f"to create a new cluster anyway, run vsync init --force{place.option}"
+        )
 
 
 def _first_node(wishes: Wishes, tell: Callable[[str], None]) -> StoredNode:

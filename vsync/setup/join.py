@@ -66,7 +66,7 @@ def join(
                 tell(f"The previous configuration does not match this node, and was renamed to {place.config}.old.")
             place.write_state(new)
         if not place.config.exists():
-            if (former := place.config.with_name(f"{place.config.name}.old")).exists():
+            if (former := place.former_config).exists():
                 tell(f"If {former} has sections that you added, such as fence agents, copy them to the new file.")
             place.write_config(new.cluster, transport, listen)
     daemon.start()

@@ -2,26 +2,34 @@
 
 The node gives up its votes while it still runs, so its stop cannot cost the others their quorum. It stops before it
 is removed, so its remote clients can take their locks to other nodes.
+
+Hosts that leave simultaneously take turns. Otherwise the last voter could give its vote to a node that is stopping.
 """
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from enum import Enum
+from pathlib import Path
 
 from vsync.client.client import Client, connect
+from vsync.client.events import View
 from vsync.errors import ConfigError, RequestFailed, VsyncError
+from vsync.helpers.files import replace_file
 from vsync.management.changes import PASSING, persist
 from vsync.management.inquiry import call_as_node
 from vsync.setup import readiness
-from vsync.setup.place import Place
+from vsync.setup.place import Place, writing
 from vsync.setup.service import Daemon
 from vsync.setup.survey import Host, survey
 from vsync.status.lifecycle import Action, Command, HostState
 
-__all__ = ["Outcome", "leave"]
+__all__ = ["Outcome", "leave", "take_votes_back"]
 
 REMOVAL_S = 10.0
+LOOK_S = 0.1
+QUEUE = "vsync.leave"  #: the process group of all commands that are leaving, or waiting to leave
 _BY_FORCE = "run vsync leave --force{option} here, and vsync nodes remove {node} on a member"
 
 
@@ -49,8 +57,56 @@ def leave(place: Place, force: bool, seconds: float, confirm: Callable[[str], No
     else:
         daemon.stop()
         daemon.disable()
+        with writing(_votes_file(place)):
+            _votes_file(place).unlink(missing_ok=True)
         place.clear()
+        if outcome is Outcome.ENDED:
+            place.note_dissolution()
     return outcome
+
+
+def take_votes_back(place: Place, tell: Callable[[str], None]) -> None:
+    """Give a running node the votes that an interrupted ``leave`` has taken from it. A failure is only told."""
+    path = _votes_file(place)
+    if not path.exists():
+        return
+    try:
+        with place.opened(create=False), writing(path), connect(place.socket, "vsync") as client:
+            name, _, votes = path.read_text(errors="replace").rpartition(" ")
+            if name == _identity(place) and votes.isdecimal():
+                while persist(lambda: _take_one_vote(client, int(votes))):
+                    tell("The node has regained a vote that an interrupted vsync leave had taken from it.")
+            path.unlink()
+    except VsyncError as e:
+        tell(f"The node may lack votes after an interrupted vsync leave: {e}")
+
+
+def _take_one_vote(client: Client, wanted: int) -> bool:
+    """Return false if nothing is missing. Of two nodes only one should vote, and the other has that vote now."""
+    rows, node = client.nodes()["nodes"], client.status(brief=True)["node"]["id"]
+    votes = next(row["votes"] for row in rows if row["id"] == node)
+    if votes >= wanted or len(rows) < 3:
+        return False
+    client.change_nodes("set", node, votes=votes + 1)
+    return True
+
+
+def _votes_file(place: Place) -> Path:
+    """It exists while a ``leave`` is unfinished, and has the node's identity and its votes before that command."""
+    return place.config.with_name("leaving")
+
+
+def _identity(place: Place) -> str:
+    stored = place.stored()
+    return f"{stored.store.cluster.hex()} {stored.node} {stored.invitation.hex()}" if stored else ""
+
+
+def _note_votes(place: Place, votes: int) -> None:
+    """A repeated command keeps the first number."""
+    path, identity = _votes_file(place), _identity(place)
+    with writing(path):
+        if not (path.exists() and path.read_text(errors="replace").startswith(f"{identity} ")):
+            replace_file(path, f"{identity} {votes}".encode(), 0o640)
 
 
 def _leave_cluster(place: Place, host: Host, seconds: float, confirm: Callable[[str], None]) -> Outcome:
@@ -62,8 +118,7 @@ def _leave_cluster(place: Place, host: Host, seconds: float, confirm: Callable[[
             confirm(f"This host is {host.state.value}. Delete the keys and the state in {directories}?")
         return Outcome.CLEARED if host.state is HostState.WIPED else Outcome.LEFT
     if host.is_only_node:
-        confirm(f"{names.node} is the only node. Delete cluster {names.cluster}, with its locks and client keys?")
-        return Outcome.ENDED
+        return _dissolve(host, confirm)
     warning = "Programs on this host will lose their locks"
     if host.state is HostState.RENUMBERED:
         warning = (
@@ -73,15 +128,29 @@ def _leave_cluster(place: Place, host: Host, seconds: float, confirm: Callable[[
     confirm(f"Remove {names.node} from cluster {names.cluster}? {warning}")
     assert host.stored is not None
     others_have_quorum = any(host.stored.node not in member.present for member in host.members)
-    if not others_have_quorum:
-        host = _hand_over(place, host, seconds)
-    Daemon(place).stop()
+    if others_have_quorum:
+        Daemon(place).stop()
+    else:
+        _check_ready(place, host, seconds)
+        with connect(place.socket, "vsync") as client:  # the turn lasts until the node has left the view
+            _await_turn(client, seconds)
+            host = survey(place)
+            if len(client.nodes()["nodes"]) == 1:
+                return _dissolve(host, confirm)
+            _hand_over(place, host, client)
+            Daemon(place).stop()
     persist(lambda: _ask_for_removal(host), max(seconds, REMOVAL_S))
     return Outcome.LEFT
 
 
-def _hand_over(place: Place, host: Host, seconds: float) -> Host:
-    """Leave the other nodes a quorum without this one. Return the new survey."""
+def _dissolve(host: Host, confirm: Callable[[str], None]) -> Outcome:
+    names = host.names
+    confirm(f"{names.node} is the only node. Delete cluster {names.cluster}, with its locks and client keys?")
+    return Outcome.ENDED
+
+
+def _check_ready(place: Place, host: Host, seconds: float) -> None:
+    """Raise ``VsyncError`` unless the node can hand over its votes."""
     by_force = _BY_FORCE.format(**host.names._asdict())
     if not host.answers:
         raise ConfigError(
@@ -98,10 +167,34 @@ def _hand_over(place: Place, host: Host, seconds: float) -> Host:
         Daemon(place).wait(readiness.for_work, seconds)
     except VsyncError as e:
         raise VsyncError(f"{e}; or {by_force}") from None
-    host = survey(place)
+
+
+def _await_turn(client: Client, seconds: float) -> None:
+    """Wait until the commands that began earlier have failed, or have stopped and removed their nodes.
+
+    All members of a group see its joins in the same order, so only one command at a time gets past this point.
+    """
+    end, earlier, stopped = time.monotonic() + max(seconds, REMOVAL_S), None, set()
+    try:
+        queue = client.join(QUEUE, timeout=end - time.monotonic())
+        while earlier is None or earlier:
+            if isinstance(view := queue.receive(max(end - time.monotonic(), 0)), View):
+                others = set(view.members) - {queue.me}
+                earlier = others if earlier is None else earlier & others
+                stopped |= {process.node for process in view.left if process.reason == "nodedown"}
+    except TimeoutError:
+        raise ConfigError("another node is still leaving the cluster; repeat the command later") from None
+    end = time.monotonic() + REMOVAL_S  # that command may have been interrupted
+    while any(row["id"] in stopped for row in client.nodes()["nodes"]) and time.monotonic() < end:
+        time.sleep(LOOK_S)
+
+
+def _hand_over(place: Place, host: Host, client: Client) -> None:
+    """Leave the other nodes a quorum without this one."""
     assert host.stored is not None
     node = host.stored.node
     if not host.members:
+        by_force = _BY_FORCE.format(**host.names._asdict())
         raise ConfigError(f"no other member responds on its join port; run vsync check, or {by_force}")
     if (word := host.members[0].node_list.word) and node in word.nodes:
         raise ConfigError(f"the policy is manual; first run vsync view set without {host.names.node}")
@@ -111,10 +204,10 @@ def _hand_over(place: Place, host: Host, seconds: float) -> Host:
             "this node cannot give up its vote while the tie-breaker is enabled; "
             "first run vsync config set quorum.auto_tie_breaker=false"
         )
-    with connect(place.socket, "vsync") as client:
-        while persist(lambda: _give_up_one_vote(client, node)):
-            pass
-    return host
+    if votes := node_list.votes.get(node):
+        _note_votes(place, votes)
+    while persist(lambda: _give_up_one_vote(client, node)):
+        pass
 
 
 def _give_up_one_vote(client: Client, node: int) -> bool:

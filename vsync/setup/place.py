@@ -31,6 +31,7 @@ USER = "vsync"  #: of the service
 _SYSTEM_STATE = Path("/var/lib/vsync")
 _SECRET_BYTES = 16
 _SECRET_FILE = "host.secret"
+_DISSOLVED = b"\n# This was the last node, and its cluster no longer exists.\n"
 _HEAD = "# The cluster manages its nodes, keys and timers: see vsync nodes, keys, clients and config.\n"
 
 
@@ -75,7 +76,7 @@ class Place:
     @property
     def has_former_config(self) -> bool:
         """True if ``set_config_aside`` has left a file, which shows that the host has been a node."""
-        return os.path.exists(self.config.with_name(f"{self.config.name}.old"))
+        return os.path.exists(self.former_config)
 
     def configured(self) -> Place:
         """Return the place with the paths of its configuration, if it has one."""
@@ -219,7 +220,21 @@ class Place:
     def set_config_aside(self) -> None:
         """Give the configuration the ending ``.old``. It may have tables that the operator wrote."""
         with writing(self.config):
-            self.config.replace(self.config.with_name(f"{self.config.name}.old"))
+            self.config.replace(self.former_config)
+
+    def note_dissolution(self) -> None:
+        """Record that the cluster of the previous configuration has ceased to exist."""
+        with writing(self.former_config), contextlib.suppress(FileNotFoundError):
+            replace_file(self.former_config, self.former_config.read_bytes() + _DISSOLVED, 0o640)
+
+    def had_cluster(self) -> bool:
+        """True if this host has been a node of a cluster that may still exist."""
+        with writing(self.former_config):
+            return self.former_config.exists() and not self.former_config.read_bytes().endswith(_DISSOLVED)
+
+    @property
+    def former_config(self) -> Path:
+        return self.config.with_name(f"{self.config.name}.old")
 
     @property
     def _former_state_dir(self) -> Path:

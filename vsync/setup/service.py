@@ -47,6 +47,19 @@ class Daemon:
     def is_running(self) -> bool:
         return self._pid() is not None
 
+    @property
+    def process(self) -> int | None:
+        """The id of the daemon's process, if it runs."""
+        return self._pid()
+
+    def is_enabled(self) -> bool:
+        """True if the service starts at each boot."""
+        if self._place.is_system:
+            with contextlib.suppress(VsyncError):
+                run(["systemctl", "is-enabled", "--quiet", "vsyncd"])
+                return True
+        return False
+
     def start(self, enable: bool = True) -> None:
         """Do nothing if it runs. ``enable``: the service also starts at each boot."""
         place = self._place

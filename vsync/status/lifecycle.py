@@ -120,8 +120,8 @@ _REFUSALS = {
     _S.REPLACED: "node {node} was replaced by another machine, so this host is removed from the "
     f"cluster; {_JOIN_OR_CLEAR}",
     _S.WIPED: f"this host was a node, and has lost {{state_dir}}; {_REPLACE}; if all nodes have lost their disks, "
-    "run vsync restore FILE{option}, or without a backup vsync leave{option} and vsync init{option} once all old "
-    "nodes have been off for one lease period plus the keep time",
+    "run vsync restore FILE{option}, or without a backup vsync leave{option} and vsync init --force{option} once "
+    "all old nodes have been off for one lease period plus the keep time",
     _S.REBUILT: "a node at {caller} is trying to reach {address}, so this host belongs to an existing cluster, "
     f"and a second cluster could grant the same locks; {_REPLACE}; if the existing cluster is not wanted, "
     "stop its nodes first",

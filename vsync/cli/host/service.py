@@ -32,9 +32,10 @@ _OUTCOMES = {
 def start(folder: str | None, wait: float | None, as_json: bool) -> int:
     """Start this host's node if it is not already running.
 
-    This command never creates a cluster.
+    It also enables the systemd service, so that the node starts at boot. It never creates a cluster.
     """
     from vsync.setup import readiness
+    from vsync.setup.leave import take_votes_back
     from vsync.setup.place import Place
     from vsync.setup.service import Daemon, NotReady
     from vsync.setup.survey import survey
@@ -42,13 +43,15 @@ def start(folder: str | None, wait: float | None, as_json: bool) -> int:
     with Place.of(folder).opened(create=False) as place:
         host, daemon = survey(place), Daemon(place)
         host.decide(Command.START)
-        daemon.start(enable=False)
+        daemon.start()
         daemon.wait(lambda status: "", START_S)
     problem = ""
     try:
         daemon.wait(readiness.for_a_primary_view, QUORUM_S if wait is None else wait)
     except NotReady as e:
         problem = e.why
+    else:
+        take_votes_back(place, tell)
     if as_json:
         print_json({"node": host.names.node, "primary": not problem, "url": place.socket})
     elif problem:

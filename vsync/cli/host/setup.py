@@ -26,9 +26,7 @@ _MOST_INPUT = 1 << 16
 @listen_option
 @click.option("--cluster", default="", metavar="NAME", help="The name of the cluster. Default: vsync.")
 @click.option("--transport", type=click.Choice(["zmq", "udp"]), help="The transport between nodes. Default: zmq.")
-@click.option(
-    "--force", is_flag=True, help="Skip the check for an existing cluster that expects a node on this host."
-)
+@click.option("--force", is_flag=True, help="Skip the checks for an existing cluster that this host belonged to.")
 def init(folder: str | None, wait: float, as_json: bool, transport: str | None, **wishes: Any) -> int:
     """Create a cluster on this host, and print join commands for two more hosts.
 
@@ -36,14 +34,18 @@ def init(folder: str | None, wait: float, as_json: bool, transport: str | None, 
     interrupted, run it again to complete the remaining steps.
 
     It refuses to create a cluster while members of an existing cluster are trying to reach a node at this host's
-    port.
+    port, or if this host has left a cluster that may still exist.
     """
     require_linux("a node")
+    from vsync.setup.footprint import footprint
     from vsync.setup.init import Wishes, init
 
     with opened_place(folder) as place:
+        before, stored = footprint(place), place.stored()
+        existing = {row.number.hex() for row in stored.store.invitations} if stored else set()
         status, invitations = init(place, Wishes(transport=transport or "", **wishes), wait, tell)
-    report_node(place, status, as_json, invitations=invitations)
+        changed = footprint(place) != before or any(row["id"] not in existing for row in invitations)
+    report_node(place, status, as_json, invitations=invitations, changed=changed)
     if not as_json:
         report_invitations(place, invitations)
     return 0
@@ -69,12 +71,15 @@ def join(
     """
     require_linux("a node")
     from vsync.keystore.invitation import Invitation
+    from vsync.setup.footprint import footprint
     from vsync.setup.join import join
 
     invitation = Invitation.parse(_standard_input() if words in ((), ("-",)) else " ".join(words))
     with opened_place(folder) as place:
+        before = footprint(place)
         status = join(place, invitation, name, addresses, wait, tell, listen)
-    report_node(place, status, as_json)
+        changed = footprint(place) != before
+    report_node(place, status, as_json, changed=changed)
     return 0
 
 
