@@ -17,7 +17,7 @@ from vsync.settings import Settings
 from vsync.transport.key_change import Keys
 from vsync.transport.redundant import RedundantLinks
 
-__all__ = ["OwnNode", "Standing"]
+__all__ = ["OwnNode", "Standing", "standing_of"]
 
 ANSWER_S = 5.0
 RECOVERY_S = 3.0  #: at most, because the roll call can continue for a whole probation
@@ -47,6 +47,29 @@ class Standing(NamedTuple):
     @property
     def absent(self) -> list[Peer]:
         return [peer for peer in self.node_list.peers if peer.node not in self.present]
+
+
+def standing_of(core: Core) -> Standing:
+    """Return the standing of a node. Only the thread that runs the core may call this."""
+    view = core.view
+    if view is None:
+        return Standing("", False, "this node has no view yet", (), core.node_list, False, True)
+    has_state = all(service.has_state() for service in core.services)
+    changing = not core.in_view() or core.engine.record.new_list
+    why = view.quorum.why
+    overridden = any(entry.flags & MemberFlags.OVERRIDE for entry in view.entries.values())
+    return Standing(
+        str(view.id),
+        view.primary,
+        why,
+        view.nodes,
+        core.node_list,
+        has_state,
+        changing,
+        view.id.seq,
+        overridden,
+        view.members,
+    )
 
 
 class OwnNode:
@@ -92,7 +115,7 @@ class OwnNode:
             self._on_ring(lambda: self._links.change_keys(keys, force=True))
 
     def standing(self) -> Standing:
-        return self._on_ring(self._standing)
+        return self._on_ring(lambda: standing_of(self._core))
 
     def primary(self) -> Standing:
         """As ``standing``, but refuse unless the view is primary and its node list is in force."""
@@ -118,27 +141,6 @@ class OwnNode:
             raise RequestFailed("busy", "the change has not taken effect yet: repeat the command") from None
         finally:
             channel.close()
-
-    def _standing(self) -> Standing:
-        core, view = self._core, self._core.view
-        if view is None:
-            return Standing("", False, "this node has no view yet", (), core.node_list, False, True)
-        has_state = all(service.has_state() for service in core.services)
-        changing = not core.in_view() or core.engine.record.new_list
-        why = view.quorum.why
-        overridden = any(entry.flags & MemberFlags.OVERRIDE for entry in view.entries.values())
-        return Standing(
-            str(view.id),
-            view.primary,
-            why,
-            view.nodes,
-            core.node_list,
-            has_state,
-            changing,
-            view.id.seq,
-            overridden,
-            view.members,
-        )
 
     def _on_ring(self, call: Callable[[], _T]) -> _T:
         result: Future[_T] = Future()

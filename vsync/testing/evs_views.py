@@ -5,6 +5,7 @@ These rules look at the trace alone and ask no engine, so they are a second opin
 
 from __future__ import annotations
 
+from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 
 from vsync.testing.trace import Crashed, Started, Viewed, node
@@ -46,13 +47,15 @@ class ViewRules:
         self.processes: dict[Member, _Process] = {}
         self.configurations: dict[RingId, _Configuration] = {}
         self._transitional: dict[tuple[RingId, RingId], tuple[Member, tuple[Member, ...]]] = {}
-        self._highest: dict[int, RingId] = {}  # node -> last regular id, over all its processes
+        #: Names the disk of a process. A node has one, unless its replacement may run beside it.
+        self.disk_of: Callable[[Member], Hashable] = lambda who: who.node
+        self._highest: dict[Hashable, RingId] = {}  # by disk: the last regular id of all its processes
 
     def on_started(self, event: Started) -> None:
         """A process begins without any configuration; a lost disk also loses the order of ids."""
         self.processes[event.who] = _Process()
         if not event.kept:
-            self._highest.pop(event.who.node, None)
+            self._highest.pop(self.disk_of(event.who), None)
 
     def on_crashed(self, event: Crashed) -> None:
         """A dead process has no configuration."""
@@ -67,7 +70,7 @@ class ViewRules:
         if who not in view.members:
             raise Violation("EVS-E5", f"{node(who)} is given {_v(view)} without itself in it")
         self._check_identity(who, view)
-        highest = self._highest.get(who.node, NO_RING)
+        highest = self._highest.get(self.disk_of(who), NO_RING)
         if view.id <= highest:
             raise Violation("EVS-E7", f"{node(who)} is given {_v(view)} after {highest}: ids must grow")
         if view.previous != process.ring:
@@ -77,7 +80,7 @@ class ViewRules:
             self._transitional_view(who, process, view)
         else:
             self._regular_view(who, process, view)
-            self._highest[who.node] = view.id
+            self._highest[self.disk_of(who)] = view.id
 
     def _check_identity(self, who: Member, view: View) -> None:
         """E6 and QUO-Q2: a view id has one list of members and one quorum result."""

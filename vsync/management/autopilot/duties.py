@@ -112,11 +112,8 @@ class Duties:
         """Prepare this node's stop. Return true if the cluster will remove the node once it has stopped."""
         me, deadline = self._node.id, time.monotonic() + RESIGN_S - STEP_S
         standing, store = self._order(partial(rules.announce_stop, node=me))
-        known: set[int] = set()
-        while me in (stopping := rules.stopping_members(standing, store)) and time.monotonic() < deadline:
-            if known.issuperset(stopping):
-                break
-            known.update(stopping)
+        announcements = rules.Announcements(me)
+        while announcements.has_news(standing, store) and time.monotonic() < deadline:
             time.sleep(SETTLE_S)
             standing, store = self._order(lambda standing, store: None)
         return rules.has_resigned(*self._order(partial(rules.resign, node=me)), me)
@@ -140,16 +137,7 @@ class Duties:
         def next_draft(standing: Standing, store: KeyStore) -> Draft | None:
             nonlocal changed
             before = store.autopilot or _first_autopilot(standing, key or None, expect)
-            after = replace(
-                before,
-                expect=before.expect if expect is None else expect,
-                remove_after_ms=before.remove_after_ms if remove_after_ms is None else remove_after_ms,
-            )
-            if key and key.fingerprint in before.revoked:
-                raise RequestFailed("invalid", "this join secret has been revoked; create a new one")
-            if revoke or (key and key != before.secret):
-                former = (before.secret.fingerprint,) if before.secret else ()
-                after = replace(after, secret=key or None, revoked=(*before.revoked, *former))
+            after = rules.configured(before, key or None, revoke, expect, remove_after_ms)
             changed |= after != store.autopilot
             return None if after == store.autopilot else Draft(replace(store, autopilot=after))
 

@@ -23,10 +23,11 @@ from vsync.management.own_node import Standing
 from vsync.node_list import NodeList, Peer
 from vsync.quorum.due_votes import Due, still_due
 from vsync.quorum.node_changes import Change
+from vsync.transport.cluster_key import ClusterKey
 
 __all__ = [
-    "Absences", "announce_stop", "enter", "entry_number", "free_name", "has_resigned", "next_duty", "resign",
-    "stopping_members", "verdict",
+    "Absences", "Announcements", "announce_stop", "configured", "enter", "entry_number", "free_name",
+    "has_resigned", "next_duty", "resign", "stopping_members", "verdict",
 ]  # fmt: skip
 
 MOST_RETIRED = 1000  #: the hosts of earlier ones need an operator, like those that an operator has removed
@@ -63,6 +64,23 @@ def _with(store: KeyStore, **news: Any) -> KeyStore:
 def _retiring(store: KeyStore, who: Identity) -> KeyStore:
     assert store.autopilot is not None
     return _with(store, retired=(*store.autopilot.retired, who)[-MOST_RETIRED:])
+
+
+def configured(
+    before: Autopilot, secret: ClusterKey | None, revoke: bool, expect: int | None, remove_after_ms: int | None
+) -> Autopilot:
+    """Return the settings with the given values. A new secret revokes the previous one. Raises ``RequestFailed``."""
+    after = replace(
+        before,
+        expect=before.expect if expect is None else expect,
+        remove_after_ms=before.remove_after_ms if remove_after_ms is None else remove_after_ms,
+    )
+    if secret and secret.fingerprint in before.revoked:
+        raise RequestFailed("invalid", "this join secret has been revoked; create a new one")
+    if revoke or (secret and secret != before.secret):
+        former = (before.secret.fingerprint,) if before.secret else ()
+        after = replace(after, secret=secret, revoked=(*before.revoked, *former))
+    return after
 
 
 # ---------------------------------------------------------------- admission
@@ -134,6 +152,21 @@ def announce_stop(standing: Standing, store: KeyStore, node: int) -> Draft | Non
         return None
     row = Stopping(_identity(node_list, node), dict(standing.processes)[node])
     return Draft(_with(store, stopping=(*(each for each in autopilot.stopping if each.who.node != node), row)))
+
+
+class Announcements:
+    """The stops of which a stopping member has heard. It resigns only after a look that shows no further one."""
+
+    def __init__(self, node: int) -> None:
+        self._node = node
+        self._known: set[int] = set()
+
+    def has_news(self, standing: Standing, store: KeyStore) -> bool:
+        """True if this member has announced its stop, and has to wait and look again."""
+        stopping = stopping_members(standing, store)
+        is_news = not self._known.issuperset(stopping)
+        self._known.update(stopping)
+        return is_news and self._node in stopping
 
 
 def resign(standing: Standing, store: KeyStore, node: int) -> Draft | None:

@@ -34,6 +34,7 @@ from vsync.management.autopilot.greetings import Former, Founder, Founding, Gree
 from vsync.management.autopilot.rules import entry_number, free_name
 from vsync.node_list import MAX_BYTES, NodeList, Peer
 from vsync.settings import INIT_SETTINGS
+from vsync.transport.cluster_key import ClusterKey
 
 __all__ = ["Answers", "Enter", "Found", "Own", "Pledge", "Run", "Seeker", "Step", "Store", "Wait"]
 
@@ -139,6 +140,16 @@ class Seeker:
             others = [peer for peer in founding.first.node_list.peers if peer != founding.node_of(self.host).own]
             return [*self._announced, *(peer.addresses[0] for peer in others)]
         return self._announced
+
+    def trusted(self, given: ClusterKey | None) -> list[ClusterKey]:
+        """Return the join secrets to ask with. That of the key store may be newer; a revoked one is not trusted."""
+        known = (self.stored and self.stored.store.autopilot) or Autopilot(None, 0)
+        return [key for key in (given, known.secret) if key and key.fingerprint not in known.revoked]
+
+    def is_enough(self, own: Own, answer: Greeting | str) -> bool:
+        """True if the round may end with this answer, so that an ordinary restart does not wait for absent hosts."""
+        has_address = self.stored is not None and own.addresses == self.stored.own.addresses
+        return has_address and isinstance(answer, Running) and answer.verdict is Verdict.LISTED
 
     def decide(self, own: Own, seeds: Answers, others: Answers) -> Step:
         """Return the next step. ``others`` are the answers for ``also_ask``.

@@ -21,7 +21,7 @@ from vsync.keystore.folder import StoredNode
 from vsync.keystore.wishes import Wishes
 from vsync.management.adoption import first_store
 from vsync.management.autopilot import greetings
-from vsync.management.autopilot.greetings import Greeting, Running, Verdict, terms_of
+from vsync.management.autopilot.greetings import Greeting, terms_of
 from vsync.management.autopilot.seeker import Enter, Found, Own, Run, Seeker, Step, Store, Wait
 from vsync.management.calls import call
 from vsync.management.certificates import pin_of, seeker_context, seeker_secret
@@ -135,12 +135,10 @@ class Search:
 
     def _ask(self, addresses: Iterable[str], seconds: float) -> dict[str, Greeting | str]:
         answers: dict[str, Greeting | str] = {address: f"{address} does not respond" for address in addresses}
-        stored, own = self._seeker.stored, self._own
-        has_address = stored is not None and own is not None and own.addresses == stored.own.addresses
         for address, answer in _in_parallel(self._greet, list(answers), seconds):
             answers[address] = answer
-            if has_address and isinstance(answer, Running) and answer.verdict is Verdict.LISTED:
-                break  # an ordinary restart does not wait for absent hosts
+            if self._own is not None and self._seeker.is_enough(self._own, answer):
+                break
         return answers
 
     def _greet(self, address: str) -> Greeting | str:
@@ -157,10 +155,7 @@ class Search:
             return f"{e}; start that host, or remove it from the seeds" if e.code == "unreachable" else str(e)
 
     def _call(self, address: str, verb: str, args: Mapping[str, Any], seconds: float) -> dict[str, Any]:
-        """A node also trusts the secret in its key store, which may be newer. It trusts no revoked secret."""
-        stored, given = self._seeker.stored, self._wishes.secret
-        known = (stored and stored.store.autopilot) or Autopilot(None, 0)
-        keys = [key for key in (given, known.secret) if key and key.fingerprint not in known.revoked]
+        keys = self._seeker.trusted(self._wishes.secret)
         return call(address, {pin_of(key): seeker_secret(key) for key in keys}, verb, args, seconds)
 
     # ------------------------------------------------------------ the steps
