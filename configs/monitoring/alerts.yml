@@ -198,6 +198,7 @@ groups:
       - alert: VsyncCheckFinding
         expr: |
           max by (job, check) (vsync_check_findings{check!~"daemon|quorum|members|pauses|fencing|recovery"}) > 0
+          or max by (job, check) (vsync_check_findings{check="quorum"} and on (job, instance) vsync_primary == 1) > 0
         for: 10m
         labels: {severity: warning}
         annotations:

@@ -12,6 +12,8 @@ from tests.machines.incidents import (
     stop,
 )
 from tests.machines.rig import MARKS, Rig, eventually
+from vsync.health.signs_of_life import has_looked
+from vsync.setup.place import Place
 
 pytestmark = [pytest.mark.long, *MARKS]
 both_transports = pytest.mark.parametrize("transport", ["zmq", "udp"])
@@ -110,6 +112,39 @@ def test_majority_gone_for_good(rig):
     diagnosed(a, "no_quorum", "critical", "only 1 of 3 votes")
     give_up_the_others(a)
     healthy([a])
+
+
+@both_transports
+def test_no_override_is_offered_while_a_node_that_was_added_later_calls(rig, transport):
+    a, b = rig.cluster("ab", f"--transport {transport}")
+    b.power_off()
+    c = rig.add("c")
+    c.must(f"{a.invite()} --dir DIR")
+    a.must("vsync leave --yes --dir DIR")
+    a.power_off()
+    c.must("vsync keys rotate --force")
+    b.boot()
+    assert eventually(lambda: has_looked(b.status()), 60)
+    assert not steps_of(diagnosed(b, "no_quorum", "critical", "no quorum"), "gone")
+    assert "seems to be running" in b.run("vsync bootstrap --override", typed="n\n").err
+    follow(c, diagnosed(c, "missed_key", "warning", "b is absent"))
+    healthy([b, c])
+
+
+def test_all_hosts_have_moved_without_telling_each_other(rig):
+    """``vsync move`` of 0.3.0 could leave this state: each node knows only its own new address."""
+    hosts = rig.cluster()
+    for host in hosts:
+        stop(host)
+    for host in hosts:
+        place, address = Place.of(str(host.dir)), f"10.0.9.{host.number}"
+        stored = place.stored()
+        place.write_moves(stored, {stored.node: (f"{address}:7410",)})
+        host.must(f"ip address add {address}/24 dev e0")
+        host.address = address
+        host.boot()
+    follow(hosts[0], diagnosed(hosts[0], "no_quorum", "critical", "1 of 3"), "all_moved")
+    healthy(hosts)
 
 
 def test_the_only_voter_is_gone_for_good(rig):

@@ -1,5 +1,6 @@
 """Faults of one host in a managed cluster: ``vsync check`` names the cause, and its printed remedy cures it."""
 
+import json
 import sys
 
 import pytest
@@ -15,6 +16,11 @@ import runpy, time
 true_ns = time.time_ns
 time.time_ns = lambda: true_ns() + 7300 * 10**9
 time.time = lambda: time.time_ns() / 1e9
+runpy.run_module("vsync.daemon", run_name="__main__")
+"""
+OLDER_RELEASE = """
+import runpy, vsync
+vsync.__version__ = "0.3.0"
 runpy.run_module("vsync.daemon", run_name="__main__")
 """
 LISTENER = """
@@ -82,6 +88,61 @@ def test_full_disk(hosts):
     healthy(hosts)
     stop(c)
     c.must("cp -aT DIR/state kept && umount DIR/state && cp -aT kept DIR/state && vsync start --dir DIR")
+
+
+def test_disk_without_inodes(hosts):
+    a, _, c = hosts
+    fill = "mkdir DIR/state/many; cd DIR/state/many; seq 200 | xargs touch"
+    hands = {"free_space": lambda at: at.must("rm -r DIR/state/many")}
+    stop(c)
+    c.must("cp -a DIR/state copy; mount -t tmpfs -o nr_inodes=100 tmpfs DIR/state && cp -aT copy DIR/state")
+    c.run(fill)
+    follow(c, diagnosed(c, "start_disk_full", "critical", "inodes"), hands=hands)
+    c.run(fill)
+    follow(a, diagnosed(a, "disk_no_inodes", "warning", "c's state directory"), hands=hands)
+    healthy(hosts)
+    stop(c)
+    c.must("cp -aT DIR/state copy && umount DIR/state && cp -aT copy DIR/state && vsync start --dir DIR")
+
+
+def test_full_runtime_directory(hosts):
+    a, _, c = hosts
+    file, fill = c.dir / "vsyncd.toml", "cat /dev/zero > run/filling"
+    usual, hands = file.read_text(), {"free_space": lambda at: at.must("rm run/filling")}
+    stop(c)
+    c.must("mkdir run && mount -t tmpfs -o size=1m tmpfs run")
+    file.write_text(usual.replace("[daemon]", f'[daemon]\nruntime_dir = "{c.disk}/run"'))
+    c.run(fill)
+    follow(c, diagnosed(c, "start_runtime_full", "critical", "/run is full"), hands=hands)
+    c.run(fill)
+    diagnosed(a, "runtime_full", "warning", "c's runtime directory")
+    follow(c, diagnosed(c, "daemon_runtime_full", "critical", "/run/"), hands=hands)
+    assert eventually(lambda: not findings(a) and not findings(c), 60)
+    stop(c)
+    file.write_text(usual)
+    c.must("umount run && vsync start --dir DIR")
+
+
+def test_a_vote_that_an_interrupted_leave_has_given_up(hosts):
+    a, b, c = hosts
+    c.must("vsync nodes set c --votes 0")  # the first step of vsync leave
+    found = diagnosed(c, "quorum_at_risk", "warning", "if a or b failed")
+    assert json.loads(b.must("vsync stop --json --dir DIR").out)["quorum_lost"]
+    assert eventually(lambda: not a.is_primary(), 60)
+    b.must("vsync start --dir DIR")
+    c.rig.together(hosts)
+    follow(c, found)
+    healthy(hosts)
+    assert not json.loads(b.must("vsync stop --json --dir DIR").out)["quorum_lost"]
+    b.must("vsync start --dir DIR")
+
+
+def test_a_newer_release_is_installed_but_not_running(hosts):
+    c = hosts[2]
+    stop(c)
+    python(c, OLDER_RELEASE, "--config DIR/vsyncd.toml")
+    follow(c, diagnosed(c, "restart_pending", "warning", "still runs 0.3.0"))
+    healthy(hosts)
 
 
 def test_read_only_disk(hosts):

@@ -58,6 +58,7 @@ def test_an_operator_leads_three_daemons_through_failures(capsys):
         for name in "abc":
             cluster.kill(name)
         cluster.restart("a")
-        shows("view", "vsync view set a --off b --off c")
+        shows("check", "vsync view set a --off b --off c")
+        assert "--off" not in command("view")[1] + command("status")[1]
         assert command("view set a")[0] == 1
         assert "List       4  PRIMARY" in command("view set a --off b --off c --timeout 60")[1]

@@ -206,6 +206,15 @@ tests:
       - {eval_time: 9m, expr: *firing, exp_samples: []}
       - {eval_time: 10m, expr: *firing, exp_samples: [{labels: '{alertname="VsyncCheckFinding"}', value: 1}]}
 
+  - name: a quorum that one failure would take
+    interval: 1m
+    input_series:
+      - {series: 'vsync_primary{job="vsync", instance="a"}', values: 1x20}
+      - {series: 'vsync_check_findings{job="vsync", instance="a", check="quorum"}', values: 1x20}
+    promql_expr_test:
+      - {eval_time: 9m, expr: *firing, exp_samples: []}
+      - {eval_time: 10m, expr: *firing, exp_samples: [{labels: '{alertname="VsyncCheckFinding"}', value: 1}]}
+
   - name: a long wait
     interval: 1m
     input_series:

@@ -58,6 +58,17 @@ def test_check_finds_the_files_of_a_stopped_service_and_its_remedy_starts_it(hos
     host(f"{found['steps'][0]['command']} && vsync status --wait 60")
 
 
+def test_check_warns_of_a_service_that_will_not_start_at_boot(host):
+    def disabled():
+        found = json.loads(host.attempt("vsync check --json -t 60").stdout)["findings"]
+        return [row for row in found if row["code"] == "service_disabled"]
+
+    host("systemctl disable vsyncd")
+    (found,) = disabled()
+    host(found["steps"][0]["command"])
+    assert (disabled(), host("systemctl is-enabled vsyncd")) == ([], "enabled")
+
+
 def test_a_reload_fails_with_a_wrong_file_and_the_daemon_stays(host):
     pid = unit(host, "MainPID")
     host.write("/etc/vsync/vsyncd.toml", CONFIG + "wrong = 1")

@@ -15,8 +15,8 @@ ROOT = Path(__file__).parents[2]
 #: What each package may import of its own distribution, besides itself. ``base``: the other files at the top.
 BASE = "base"
 VSYNC = (
-    "errors", "helpers", "status", BASE, "health",
-    "wire", "quorum", "ring", "services", "core", "transport", "keystore", "config", "ipc", "client", "replication",
+    "errors", "helpers", "status", BASE, "wire", "quorum", "health",
+    "ring", "services", "core", "transport", "keystore", "config", "ipc", "client", "replication",
     "management", "runtime", "config_check", "daemon",
     "metrics", "web", "testing", "bench", "demo", "install", "setup", "report", "cli",
 )  # fmt: skip

@@ -9,6 +9,7 @@ from pathlib import Path
 import click
 import pytest
 
+from tests.vsync.some_statuses import NODES, S, cluster
 from vsync.cli.commands import cli
 from vsync.cli.render_facts import troubles
 from vsync.health import CHECKS, Level, findings, level, longest_wait
@@ -16,6 +17,8 @@ from vsync.health.finding import Details, warning
 from vsync.health.remedies import CODES, with_remedy
 from vsync.health.sick_hosts import SYMPTOMS
 from vsync.health.steps import Site
+from vsync.health.uncertainty import UNCERTAINTY
+from vsync.health.versions import pending_restart
 from vsync.metrics.node import NODE
 from vsync.ring.states import Reason
 from vsync.services.view_history import ViewHistory
@@ -23,34 +26,12 @@ from vsync.status.problem import HINTS, Problem
 from vsync.types import ClusterConfig, Member, Peer, QuorumResult, RingId, View
 from vsync.wire.call_frame import Symptom
 
-S = 1_000_000
-NODES = {1: "a", 2: "b", 3: "c"}
-
-
-def facts(node):
-    return {
-        "id": node, "name": NODES[node], "fresh": True, "age_us": 0, "version": "1.0", "uptime_us": 60 * S,
-        "hears": [other for other in NODES if other != node], "links_down": [], "clock_offset_us": 0,
-        "pauses": {"last_ago_us": None}, "disk": {"state": "ok"}, "descriptors": {"short": False}, "ended": None,
-    }  # fmt: skip
-
 
 @pytest.fixture
 def status():
     """Of node a in a healthy cluster with three links."""
-    return {
-        "node": {"id": 1, "name": "a"},
-        "view": {"primary": True},
-        "quorum": {"why": "3 of 3 votes"},
-        "nodes": [
-            {"id": node, "name": name, "member": True, "votes": 1, "address": f"10.0.0.{node}:7410"}
-            for node, name in NODES.items()
-        ],
-        "ring": {"refused": []},
-        "transport": {"links": [{"node": n, "link": link, "state": "up"} for n in (2, 3) for link in range(3)]},
-        "services": {"dlm": {}},
-        "facts": [facts(node) for node in NODES],
-    }
+    links = [{"node": node, "link": link, "state": "up"} for node in (2, 3) for link in range(3)]
+    return cluster() | {"transport": {"links": links}}
 
 
 @pytest.mark.parametrize(
@@ -59,6 +40,8 @@ def status():
         ({"pauses": {"last_us": 20 * S, "last_ago_us": 30 * S}}, "a stalled for 20 s, 30 s ago"),
         ({"disk": {"state": "slow", "slow_us": 20 * S}}, "is slow: a write took 20 s"),
         ({"disk": {"state": "failed"}}, "has failed"),
+        ({"disk": {"state": "full"}, "no_inodes": True}, "has run out of inodes"),
+        ({"runtime_full": True}, "runtime directory is full"),
         ({"clock_offset_us": -30 * S}, "the clock of a is 30 s behind"),
         ({"version": "1.1"}, "1.0 at b, c; 1.1 at a"),
         ({"loss": [{"source": n, "target": 1, "percent": 18.0} for n in (2, 3)]}, "the host of a loses packets"),
@@ -267,7 +250,7 @@ def test_the_machine_at_a_members_address_is_not_told_to_leave(status):
 
 
 def test_a_key_change_can_be_finished_without_a_node_that_has_lost_its_disk(status):
-    status["key_store"] = {"present": False, "changing_key": True, "trouble": ""}
+    status["key_store"] = {"present": False, "changing_key": True, "trouble": "", "votes_settled": True}
     status["nodes"][2]["member"] = False
     commands = {step.when: step.command for step in findings(status)[-1].steps}
     assert commands == {"": "vsync keys rotate", "gone": "vsync keys rotate --force"}
@@ -280,6 +263,7 @@ def test_every_code_has_steps_and_their_commands_exist(site):
         "removable": {"b": 2},
         "everyone": ["a", "b"],
         "links": 2,
+        "vote_changes": [("b", 1)],
         "as_node": "c c:1 --id 3",
         "setting": "k=1",
     }
@@ -291,3 +275,46 @@ def test_every_code_has_steps_and_their_commands_exist(site):
             while isinstance(command, click.Group):
                 command = command.commands[words.pop(0)]
             command.make_context(code, words)  # raises for an unknown option or a missing argument
+
+
+@pytest.mark.parametrize(
+    ("cause", "seen", "code", "is_certain"),
+    [
+        ("left", "closed", "absent_left", True),
+        ("silent", "silent", "absent_silent", False),
+        ("silent", "closed", "absent_not_running", False),
+        ("silent", "stalled", "absent_stalled", False),
+        ("silent", "same", "ring_port_closed", False),
+    ],
+)
+def test_a_finding_says_whether_its_cause_is_a_guess(cause, seen, code, is_certain):
+    (found,) = (each.as_dict() for each in findings(cluster(absent="c", cause=cause, seen=seen)))
+    assert (found["code"], found["certain"], not found["uncertainty"]) == (code, is_certain, is_certain)
+
+
+def test_each_remedy_that_blames_a_firewall_or_a_cable_is_marked_as_a_guess():
+    details = dict.fromkeys(Details.__annotations__.keys() - {"command"}, "")
+    details |= {"removable": {}, "links": 1}
+    found = [with_remedy(warning("daemon", code, "cause", "b", **details), Site()) for code in CODES]
+    guesses = {each.code for each in found if re.search("firewall|cable|open .*port|switch port", each.remedy)}
+    assert {"join_port_closed", "ring_port_closed", "link_down"} <= guesses <= UNCERTAINTY.keys()
+
+
+def test_each_uncertainty_belongs_to_a_code():
+    assert UNCERTAINTY.keys() - CODES == {"daemon_no_answer", "daemon_refused"}  # their hint is the remedy
+
+
+@pytest.mark.parametrize(("installed", "codes"), [("1.1", ["restart_pending"]), ("1.0", []), ("0.9", [])])
+def test_a_daemon_that_is_older_than_the_installed_release_needs_a_restart(status, installed, codes):
+    assert [each.code for each in pending_restart(status, installed)] == codes
+
+
+@pytest.mark.parametrize(
+    ("cause", "seen", "hosts"),
+    [("never_heard", "closed", "abc"), ("left", "closed", ""), ("never_heard", None, "")],
+)
+def test_nodes_that_have_never_heard_each_other_may_all_have_moved(cause, seen, hosts):
+    """A cluster with static configuration has no ``vsync move``."""
+    found = findings(cluster(absent="bc", primary=False, cause=cause, seen=seen))[0]
+    moves = [(step.host, step.command) for step in found.steps if step.when == "all_moved"]
+    assert moves == [(host, "vsync move a=ADDRESS b=ADDRESS c=ADDRESS") for host in hosts]

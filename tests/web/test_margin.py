@@ -6,7 +6,7 @@ import itertools
 
 import pytest
 
-from vsync.web.margin import margin
+from vsync.health.margin import margin
 
 LAST_MAN = "last_man_standing"
 

@@ -146,7 +146,8 @@ def _text(head: str, found: Sequence[Finding]) -> str:
     lines = [one_line(head)]
     for each in found:
         label = each.level.name if each.level else "NOTE"
-        lines += ["", _paragraph(label, each.cause), *_remedy(each.steps)]
+        unsure = [_paragraph("  unsure", each.uncertainty)] if each.uncertainty else []
+        lines += ["", _paragraph(label, each.cause), *unsure, *_remedy(each.steps)]
     return "\n".join(lines).replace("|", r"\x7c")  # monitoring systems take what follows a bar for measurements
 
 

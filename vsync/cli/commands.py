@@ -128,8 +128,8 @@ def watch(url: str | None, as_json: bool, count: int | None) -> int:
 @click.option(
     "--override",
     is_flag=True,
-    help="Make the current view primary even without a quorum. All absent nodes must be powered off, or a "
-    "lock can have two holders.",
+    help="Make the current view primary even without a quorum. All other nodes must be powered off, including any "
+    "that were added while this one was away, or a lock can have two holders.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def bootstrap(url: str | None, as_json: bool, override: bool, yes: bool) -> int:
@@ -139,9 +139,12 @@ def bootstrap(url: str | None, as_json: bool, override: bool, yes: bool) -> int:
     that record with its disk. A new cluster therefore normally waits for all configured nodes. This command lets a
     majority of them start without the rest. All nodes log its use.
     """
+    if override:
+        _warn_of_running_nodes(url)
     if override and not yes:
         click.confirm(
-            "Is every node outside this view stopped or powered off? If not, data will be lost",
+            "Is every node outside this view stopped or powered off? That includes any that were added while this "
+            "one was away. If not, data will be lost",
             abort=True,
             err=True,
         )
@@ -156,6 +159,17 @@ def bootstrap(url: str | None, as_json: bool, override: bool, yes: bool) -> int:
             else "Nothing to do: the view is primary"
         )
     return 0
+
+
+def _warn_of_running_nodes(url: str | None) -> None:
+    """The operator may know better, so this does not refuse the override."""
+    from vsync.client.probe import probe
+    from vsync.health.finding import is_primary
+    from vsync.health.signs_of_life import signs_of_life
+
+    status = probe(url, patience=2).status
+    if status is not None and not is_primary(status) and (signs := signs_of_life(status)):
+        say(f"Warning: another node seems to be running, and may have the quorum: {'; '.join(signs)}.", err=True)
 
 
 cli.add_command(check)

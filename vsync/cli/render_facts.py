@@ -119,7 +119,10 @@ def _host(row: Row) -> Iterator[str]:
     if disk["state"] == "slow":
         yield f"Disk    {name}: a write took {duration(disk['slow_us'])}, {duration(disk['slow_ago_us'] or 0)} ago"
     if disk["state"] == "full":
-        yield f"Disk    {name}: the disk of its state directory is full, {disk['free_bytes']} bytes are free"
+        left = "it has run out of inodes" if row.get("no_inodes") else f"{disk['free_bytes']} bytes are free"
+        yield f"Disk    {name}: the disk of its state directory is full, {left}"
+    if row.get("runtime_full"):
+        yield f"Disk    {name}: the file system of its runtime directory is full"
     if descriptors["short"]:
         yield f"Limit   {name} uses {descriptors['open']} of {descriptors['limit']} file descriptors"
     if abs(offset := row["clock_offset_us"]) >= CLOCK_US:

@@ -34,7 +34,7 @@ _DISK = "repair the disk (see dmesg), or set a different [daemon] state_dir and 
 class Trouble:
     """Why there is no status."""
 
-    kind: str  #: not_running, denied, stopped, disk_hung, no_descriptors, refused, no_answer
+    kind: str  #: not_running, denied, stopped, disk_hung, no_descriptors, runtime_full, refused, no_answer
     text: str
     remedy: str
     pid: int | None = None
@@ -182,6 +182,9 @@ class _Question:
         says_so = "file descriptors" in said or os.strerror(errno.EMFILE) in said
         if says_so or process_state.lacks_descriptors(self._pid):
             return self._no_descriptors()
+        if any(os.strerror(number) in said for number in (errno.ENOSPC, errno.EDQUOT)):
+            remedy = "delete unneeded files from the file system of that directory (df -h, df -i)"
+            return "runtime_full", f"refuses new clients, because a file system is full: {said}", remedy
         return "refused", f"cannot be used: {said}", "check the daemon's log"
 
     def _no_descriptors(self) -> tuple[str, str, str]:

@@ -76,6 +76,8 @@ def _disk(row: NodeFacts) -> Iterator[Diagnosis]:
     if disk["state"] == "slow":
         cause = f"{which} is slow: a write took {duration(disk['slow_us'])}"
         yield warning("disk", "disk_slow", cause, name)
+    elif disk["state"] == "full" and row.get("no_inodes"):
+        yield warning("disk", "disk_no_inodes", f"{which} has run out of inodes, so keys cannot be changed", name)
     elif disk["state"] == "full":
         yield warning("disk", "disk_full", f"{which} is full", name)
     elif disk["state"] == "hung":
@@ -83,6 +85,11 @@ def _disk(row: NodeFacts) -> Iterator[Diagnosis]:
         yield warning("disk", "disk_hung", cause, name)
     elif disk["state"] == "failed":
         yield warning("disk", "disk_failed", f"{which} has failed", name)
+    if row.get("runtime_full"):
+        cause = (
+            f"the file system of {name}'s runtime directory is full, so the node refuses new clients, or soon will"
+        )
+        yield warning("disk", "runtime_full", cause, name)
 
 
 def _descriptors(row: NodeFacts) -> Iterator[Diagnosis]:

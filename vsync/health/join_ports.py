@@ -11,7 +11,7 @@ from vsync.status.node import NodeRow, Sighting, Status
 __all__ = ["check", "explained_nodes", "sightings"]
 
 _JOIN_PORT = 3  #: its distance from the ring's port
-_NO_ANSWER = ("closed", "silent")
+_NO_ANSWER = ("closed", "silent", "stalled")
 
 
 def sightings(status: Status) -> dict[int, Sighting]:

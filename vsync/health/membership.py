@@ -16,8 +16,10 @@ from vsync.health.finding import (
     warning,
 )
 from vsync.health.join_ports import explained_nodes, sightings
+from vsync.health.margin import not_named
 from vsync.health.network import broken_paths, refused_nodes, troubled_nodes
-from vsync.health.sick_hosts import diagnosed_nodes, sick_nodes
+from vsync.health.sick_hosts import diagnosed_nodes
+from vsync.health.signs_of_life import RUNNING, has_looked, signs_of_life
 from vsync.helpers.text import duration
 from vsync.status.node import NODES_CHANGED, Dropped, NodeRow, PastView, Status
 
@@ -27,15 +29,13 @@ LATELY_US = 60_000_000
 BREAKS = 4  #: of the ring in that time, if they cost the same node or none
 
 _ABSENT = ("left", "died", "failed", "disk_hung", "apart")  #: causes that have a code of their own
-_RUNNING = ("cut", "apart", "disk_hung")  #: causes for which a node is absent although its daemon runs
+_DECLARES_OFF = "--off"  #: the option of ``vsync view set`` that overrides the quorum
 _VAGUE = ("absent_apart", "absent_lossy", "absent_silent")  #: the finding about a sick host replaces these codes
-_NOT_OURS = ("closed", "silent", "foreign")  #: at a join port: no daemon of this cluster answers
 
 
 def check(status: Status) -> Iterator[Diagnosis]:
     """Return the diagnoses."""
     yield from _quorum(status)
-    yield from _votes(status)
     yield from _absent(status)
     yield from _dropped(status)
     yield from _breaks(status)
@@ -72,7 +72,8 @@ def _quorum(status: Status) -> Iterator[Diagnosis]:
         elif code == "no_quorum" and status["node"]["id"] in troubled_nodes(status):
             code = "no_quorum_lossy"
         details = Details(as_node=_as_node(status)) if code in ("removed", "unlisted") else _if_all_are_gone(status)
-        details["hint"] = hint or "docs/quorum.md explains this result"
+        details.update(_if_all_have_moved(status))
+        details["hint"] = _safe_hint(status, code, hint)
         cause = f"{me} has no quorum and grants no locks: {why}"
         yield critical("quorum", code, cause, *missing, **details)
     elif missing and code == "overridden":
@@ -83,17 +84,6 @@ def _quorum(status: Status) -> Iterator[Diagnosis]:
         yield warning("quorum", code, cause, *missing, **_if_all_are_gone(status))
 
 
-def _votes(status: Status) -> Iterator[Diagnosis]:
-    """The second node waits for the third on purpose."""
-    store, members = status.get("key_store"), {row["id"] for row in status["nodes"] if row["member"]}
-    if store and store["present"] and store["votes_settled"] and status["quorum"]["auto_tie_breaker"]:
-        waiting = members.intersection(store["votes_due"])
-        if waiting and len(members) == len(status["nodes"]) > 2:
-            yield warning(
-                "quorum", "votes_held_back", f"auto_tie_breaker holds back the vote of {names(status, waiting)}"
-            )
-
-
 def _as_node(status: Status) -> str:
     """Return the arguments of ``vsync nodes add`` for this node."""
     own = next(row for row in status["nodes"] if row["id"] == status["node"]["id"])
@@ -101,27 +91,40 @@ def _as_node(status: Status) -> str:
 
 
 def _if_all_are_gone(status: Status) -> Details:
-    """Return what going on without the absent nodes takes; nothing if one of them shows a sign of life."""
-    absent = [row for row in status["nodes"] if not row["member"]]
-    seen = sightings(status)
-    alive = {row["id"] for row in fresh_facts(status)}
-    alive |= {row["id"] for row in status.get("absent", ()) if row["cause"] in _RUNNING}
-    alive |= {node for node, sighting in seen.items() if sighting not in _NOT_OURS}
-    alive |= {node for node in refused_nodes(status) if seen.get(node) != "foreign"}
-    is_looking = "join_ports" in status.get("key_store", {}) and not is_primary(status)
-    may_run = any(row["id"] in alive or (is_looking and row["id"] not in seen) for row in absent)
-    is_called_by_members = status["node"]["id"] in sick_nodes(status)
-    if may_run or is_called_by_members or status["quorum"].get("policy") == "manual":
+    """Return what continuing without the absent nodes takes, unless another node may be running."""
+    if signs := signs_of_life(status):
+        return {"signs_of_life": signs}
+    if status["quorum"].get("policy") == "manual" or not (is_primary(status) or has_looked(status)):
         return {}
+    removable = {row["name"]: row["votes"] for row in status["nodes"] if not row["member"]}
     has_voter = any(row["votes"] for row in status["nodes"] if row["member"])
-    return {"removable": {row["name"]: row["votes"] for row in absent}, "needs_vote": not has_voter}
+    return {"removable": removable, "needs_vote": not has_voter}
+
+
+def _if_all_have_moved(status: Status) -> Details:
+    """Hosts that have moved simultaneously call each other's old addresses, so none of them ever hears another."""
+    absent = status.get("absent", ())
+    if not absent or any(row["cause"] != "never_heard" for row in absent):
+        return {}
+    nodes = status["nodes"]
+    return {"everyone": [row["name"] for row in nodes], "links": len(nodes[0]["address"].split(", "))}
+
+
+def _safe_hint(status: Status, code: str, hint: str) -> str:
+    """The quorum policy knows only the members, so its hint may ask the operator to vouch for running nodes."""
+    vouches_for_others = code == "not_begun" or _DECLARES_OFF in hint
+    if vouches_for_others and (signs := signs_of_life(status)):
+        return f"restore contact with the other nodes: {'; '.join(signs)}"
+    if vouches_for_others and not has_looked(status):
+        return "wait a moment, and run vsync check again: other nodes may not have been heard yet"
+    return hint or "docs/quorum.md explains this result"
 
 
 def _absent(status: Status) -> Iterator[Diagnosis]:
     """One finding for all nodes that are absent for one cause."""
     if status["view"] is None:
         return
-    spare = status["services"].get("nodes", {}).get("manual", {}).get("not_named", ())  # absent on purpose
+    spare = not_named(status)  # absent on purpose
     if status["node"]["name"] in spare:
         return
     explained, sick = explained_nodes(status), diagnosed_nodes(status)
@@ -147,7 +150,7 @@ def _why_absent(status: Status, node: int) -> tuple[str, str]:
     cause, text = told.get(node, ("silent", "for a reason that this daemon does not report"))
     if node in refused_nodes(status):
         return "absent_refused", "refused"
-    if quorum_code(status) == "overridden" and cause not in _RUNNING:  # a start could make a second primary view
+    if quorum_code(status) == "overridden" and cause not in RUNNING:  # a start could make a second primary view
         return "absent_overridden", text
     if cause in ("cut", "apart") and broken_paths(status):
         return "absent_cut", text
@@ -157,6 +160,8 @@ def _why_absent(status: Status, node: int) -> tuple[str, str]:
         return "absent_from_group", text
     if cause in ("silent", "never_heard") and sightings(status).get(node) == "closed":
         return "absent_not_running", "its host is up, but refuses connections to vsyncd"
+    if cause in ("silent", "never_heard") and sightings(status).get(node) == "stalled":
+        return "absent_stalled", "its host accepts connections, but vsyncd does not respond: it is paused or hangs"
     return f"absent_{cause}" if cause in _ABSENT else "absent_silent", text
 
 

@@ -19,9 +19,13 @@ from vsync.health.join_ports import explained_nodes, sightings
 from vsync.status.node import Corosync, Refusal, Status
 from vsync.status.problem import Problem
 
-__all__ = ["broken_paths", "check", "refused_nodes", "troubled_nodes"]
+__all__ = ["STARTED_US", "broken_paths", "check", "refusals", "refused_nodes", "troubled_nodes"]
 
 STARTED_US = 5_000_000  #: a younger daemon may not have its connections yet
+_MAY_BE_OUTDATED = (
+    "run vsync check on the hosts that are in the cluster now, which this node may not list: "
+    "it may have missed a change of the cluster key"
+)
 
 
 def check(status: Status) -> Iterator[Diagnosis]:
@@ -46,7 +50,7 @@ def check(status: Status) -> Iterator[Diagnosis]:
 
 def refused_nodes(status: Status) -> set[int]:
     """Return the ids of the nodes that this one refuses."""
-    return {row["node"] for row in _refusals(status) if row["node"]}
+    return {row["node"] for row in refusals(status) if row["node"]}
 
 
 def broken_paths(status: Status) -> set[tuple[int, int]]:
@@ -118,14 +122,15 @@ def _corosync(said: Corosync) -> Iterator[Diagnosis]:
         yield warning("corosync", "corosync_timers", said["timers"])
 
 
-def _refusals(status: Status) -> list[Refusal]:
+def refusals(status: Status) -> list[Refusal]:
+    """Return whom the ring or the transport has refused in the last seconds."""
     return [*status["ring"]["refused"], *status.get("transport", {}).get("refused", ())]
 
 
 def _refused(status: Status) -> Iterator[Diagnosis]:
     absent = {row["id"]: row["name"] for row in status["nodes"] if not row["member"]}
     explained = explained_nodes(status)
-    for row in _refusals(status):
+    for row in refusals(status):
         problem = row.get("problem") or Problem("bad_frame", row["why"]).row(managed=False)
         code = problem["code"]
         if code == "other_key" and explained and row["node"] in (None, *explained):
@@ -140,6 +145,8 @@ def _refused(status: Status) -> Iterator[Diagnosis]:
         address = problem.get("address", "")
         is_ambiguous = not address or any(address in node["address"].split(", ") for node in status["nodes"])
         details: Details = {"hint": problem["hint"], "address": "the refused machine" if is_ambiguous else address}
+        if code == "other_key" and "key_store" in status and not row["node"] and not is_primary(status):
+            details["hint"] = _MAY_BE_OUTDATED
         if code == "id_twice" and "key_store" in status and address and row["node"] in absent:
             yield _at_other_address(status, who, address)
             continue

@@ -10,7 +10,9 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 
 from vsync.health.finding import Diagnosis, Finding
+from vsync.health.signs_of_life import ALL_OTHERS
 from vsync.health.steps import ANY_MEMBER, Site, Step, as_text, only_if
+from vsync.health.uncertainty import UNCERTAINTY
 
 __all__ = ["CODES", "with_remedy"]
 
@@ -28,6 +30,7 @@ _BY_HAND = {
         "look",
         "run vsync check on {nodes}; if vsyncd runs there, compare the cluster names",
     ),
+    "absent_stalled": ("look", "run vsync check on {nodes}, which examines the process"),
     "address_misleads": (
         "look",
         "if {nodes} is joining from a container or behind NAT, repeat its vsync join with --address OUTER_ADDRESS "
@@ -47,6 +50,7 @@ _BY_HAND = {
     ),
     "disk_full": ("free_space", "free space on {nodes}: vsyncd cannot start with a full disk"),
     "disk_hung": ("repair_disk", "repair that disk or its mount (dmesg on {nodes})"),
+    "disk_no_inodes": ("free_space", "delete unneeded files from that disk on {nodes} (df -i)"),
     "disk_slow": ("look", "move state_dir to a disk that is faster or less busy"),
     "dropped_out": ("look", "read the log of {nodes} ({log}), and check the programs that held locks there"),
     "file_not_applied": ("edit_file", "undo the changes, or on {nodes}: {how}"),
@@ -93,6 +97,11 @@ _BY_HAND = {
     "ring_unstable_lossy": ("wait", _REPAIR_PATH),
     "route_diverted": ("repair_route", "remove or narrow that route of {interface} (ip route get {peer})"),
     "route_missing": ("repair_route", "bring {interface} up, and restore the route (ip route show match {peer})"),
+    "runtime_full": (
+        "free_space",
+        "delete unneeded files from the file system of the socket or of [daemon] runtime_dir on {nodes}, "
+        "which is /run by default (df -h, df -i)",
+    ),
     "versions_differ": ("upgrade", "upgrade {pending}, one node at a time"),
 }
 
@@ -102,9 +111,10 @@ _BEFORE_START = {
     "absent_failed": ("look", "fix the cause of the failure"),
     "disk_failed": ("repair_disk", "repair that disk (dmesg on {nodes})"),
     "start_bad_file": ("edit_file", "correct the error in {config}"),
-    "start_disk_full": ("free_space", "free space on the disk of {state_dir}"),
+    "start_disk_full": ("free_space", "delete unneeded files from the disk of {state_dir} (df -h, df -i)"),
     "start_disk_read_only": ("repair_disk", "repair the disk of {state_dir} (dmesg), and mount it read-write"),
     "start_no_access": ("repair_disk", "give the daemon's user access to that path"),
+    "start_runtime_full": ("free_space", "delete unneeded files from the file system of {where} (df -h, df -i)"),
     "start_port_in_use": ("free_port", "stop the process that is using port {port} (ss -ltunp)"),
 }
 
@@ -120,7 +130,8 @@ def with_remedy(found: Diagnosis, site: Site) -> Finding:
         steps = [_by_hand(*_BY_HAND[found.code], found, site)]
     else:
         steps = _PROCEDURES.get(found.code, _as_reported)(found, site)
-    return Finding(found.level, found.check, found.cause, as_text(steps), found.code, tuple(steps))
+    uncertainty = UNCERTAINTY.get(found.code, "")
+    return Finding(found.level, found.check, found.cause, as_text(steps), found.code, tuple(steps), uncertainty)
 
 
 def _remedy_of(*codes: str) -> Callable[[_Remedy], _Remedy]:
@@ -170,6 +181,16 @@ def _removals(found: Diagnosis, site: Site) -> list[Step]:
     return [site.at_daemon(site.node, command) for command in commands]
 
 
+def _move_all(found: Diagnosis, site: Site, condition: str) -> list[Step]:
+    """Without a quorum, each host must be told the addresses of all nodes."""
+    everyone = found.details.get("everyone", ())
+    if not site.managed or len(everyone) < 2:
+        return []
+    addresses = ",".join(["ADDRESS"] * found.details.get("links", 1))
+    command = f"vsync move {' '.join(f'{name}={addresses}' for name in everyone)}"
+    return only_if("all_moved", condition, [site.on_host(name, command) for name in everyone])
+
+
 # -- daemons that do not run
 
 
@@ -193,6 +214,23 @@ def _restart(found: Diagnosis, site: Site) -> list[Step]:
         site.daemon("stop", ""),
         site.daemon("start", ""),
     ]
+
+
+@_remedy_of("daemon_runtime_full")
+def _make_room(found: Diagnosis, site: Site) -> list[Step]:
+    return [Step("free_space", found.details.get("hint") or "")]
+
+
+@_remedy_of("restart_pending")
+def _finish_upgrade(found: Diagnosis, site: Site) -> list[Step]:
+    prepare = Step("look", "follow the rolling upgrade in docs/operating.md, one node at a time")
+    return [prepare, site.daemon("stop", found.node), site.daemon("start", found.node)]
+
+
+@_remedy_of("service_disabled")
+def _enable(found: Diagnosis, site: Site) -> list[Step]:
+    unmask = ["systemctl unmask vsyncd"] if found.details.get("how") == "masked" else []
+    return [Step("run", "", found.node, command) for command in (*unmask, "systemctl enable vsyncd")]
 
 
 @_remedy_of("absent_silent")
@@ -234,22 +272,27 @@ def _no_quorum(found: Diagnosis, site: Site) -> list[Step]:
     if not found.nodes:
         return [Step("look", "docs/quorum.md explains this result")]
     steps = [Step("wait", f"restore contact with {found.names}")]
+    if signs := found.details.get("signs_of_life"):
+        steps.append(Step("look", f"do not override the quorum: {'; '.join(signs)}"))
+    steps += _move_all(found, site, "if the other hosts have new addresses")
     if found.details.get("removable"):
         keep_off = Step(
-            "keep_off",
-            f"make sure that vsyncd is off on {found.names} and stays off, or locks can have two holders",
+            "keep_off", "make sure that vsyncd is off on them and stays off, or locks can have two holders"
         )
         override = site.at_daemon(site.node, "vsync bootstrap --override")
         may_wait_for_joiner = found.code == "waits_for_all" and site.managed and len(found.nodes) == 1
         if may_wait_for_joiner:
             steps += _finish_join(found.nodes[0], override)
-        steps += _if_gone(found, [keep_off, override, *_removals(found, site)])
+        all_gone = f"if {ALL_OTHERS}, are permanently gone"
+        steps += only_if("gone", all_gone, [keep_off, override, *_removals(found, site)])
     return steps
 
 
 def _finish_join(name: str, override: Step) -> list[Step]:
     """That host has no keys, and gets them only from a primary view."""
-    keep_off = Step("keep_off", f"make sure that the previous {name} is off, or locks can have two holders")
+    keep_off = Step(
+        "keep_off", f"make sure that the previous {name} is off, like {ALL_OTHERS}, or locks can have two holders"
+    )
     repeat = f"repeat vsync join on {name}, with a new invitation from vsync invite --replace {name} if necessary"
     condition = f"if vsync join on {name} was interrupted before it started vsyncd"
     return only_if("joining", condition, [keep_off, override, Step("join", repeat, name)])
@@ -260,6 +303,23 @@ def _overridden(found: Diagnosis, site: Site) -> list[Step]:
     keep_off = Step("keep_off", f"keep {found.names} off until the network to this node works")
     starts = [site.daemon("start", name) for name in found.nodes]
     return [keep_off, *starts, *_if_gone(found, _removals(found, site))]
+
+
+@_remedy_of("quorum_at_risk")
+def _quorum_at_risk(found: Diagnosis, site: Site) -> list[Step]:
+    """``nodes`` are the absent ones. If their return suffices, the votes may be as the operator wants them."""
+    changes = found.details.get("vote_changes", ())
+    commands = [f"vsync nodes set {name} --votes {votes}" for name, votes in changes]
+    if commands and found.details.get("tie_breaker"):
+        switch = "vsync config set quorum.auto_tie_breaker="
+        commands = [f"{switch}false", *commands, f"{switch}true"]
+    steps = [site.at_daemon(site.node, command) for command in commands]
+    if steps and not site.managed:
+        steps.append(Step("edit_file", "paste the output of vsync nodes export into all configuration files"))
+    if steps and not found.details.get("return_suffices"):
+        return steps
+    wait = Step("wait", f"bring back {found.names} before you stop a member, or remove the nodes that are gone")
+    return [wait, *only_if("delayed", "if that will take long", steps)]
 
 
 @_remedy_of("second_primary")
@@ -351,7 +411,7 @@ def _finish_init(found: Diagnosis, site: Site) -> list[Step]:
 
 @_remedy_of("address_lost")
 def _address_lost(found: Diagnosis, site: Site) -> list[Step]:
-    me, everyone = site.node, found.details.get("everyone", ())
+    me = site.node
     steps = [Step("restore_address", "restore that address on the host (ip address)", me)]
     steps += [site.daemon("start", me)] if found.details.get("stopped") else []
     if site.managed:
@@ -364,11 +424,7 @@ def _address_lost(found: Diagnosis, site: Site) -> list[Step]:
             site.daemon("start", me),
         ]
     steps += only_if("moved", "if the host should keep its new address", move)
-    if site.managed and len(everyone) > 1:
-        command = f"vsync move {' '.join(f'{name}=ADDRESS' for name in everyone)}"
-        moves = [site.on_host(name, command) for name in everyone]
-        steps += only_if("all_moved", "if all hosts have new addresses", moves)
-    return steps
+    return steps + _move_all(found, site, "if all hosts have new addresses")
 
 
 @_remedy_of("other_address")

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from vsync.health.finding import Diagnosis, fresh_facts, warning
 from vsync.status.node import Status
 
-__all__ = ["check", "pending_upgrade"]
+__all__ = ["check", "pending_restart", "pending_upgrade"]
 
 _STAGES = ("dev", "a", "b", "rc", None, "post")
 _VERSION = re.compile(r"(\d{1,9}(?:\.\d{1,9})*)(?:\.?(dev|a|b|rc|post)(\d{1,9}))?")
@@ -26,6 +26,14 @@ def pending_upgrade(status: Status) -> str:
     versions = _by_version(status)
     older = [node for _, nodes in versions[:-1] for node in nodes]
     return f"{', '.join(older)} to {versions[-1][0]}" if older else ""
+
+
+def pending_restart(status: Status, installed: str) -> Iterator[Diagnosis]:
+    """Return a finding if this node's daemon is older than the release that is ``installed`` on its host."""
+    for row in fresh_facts(status):
+        if row["id"] == status["node"]["id"] and _order(row["version"]) < _order(installed):
+            cause = f"{installed} is installed on {row['name']}, but its daemon still runs {row['version']}"
+            yield warning("versions", "restart_pending", cause, row["name"])
 
 
 def _by_version(status: Status) -> list[tuple[str, list[str]]]:

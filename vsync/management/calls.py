@@ -16,13 +16,17 @@ from vsync.keystore.ports import join_address
 from vsync.management import messages
 from vsync.management.certificates import SEEKER_NAME, caller_context, pin_shown
 
-__all__ = ["HandshakeFailed", "call", "certificate_at"]
+__all__ = ["HandshakeFailed", "HandshakeTimedOut", "call", "certificate_at"]
 
 CONNECT_S = 2.0  #: for the connection, and again for the handshake
 
 
 class HandshakeFailed(RequestFailed):
     """The port is open, but TLS has failed. The code is ``unreachable``, and the text includes the remedy."""
+
+
+class HandshakeTimedOut(RequestFailed):
+    """The host has accepted the connection, as it does for a paused daemon. The code is ``unreachable``."""
 
 
 def call(
@@ -65,6 +69,8 @@ def _connection(address: str, deadline: float, server_name: str | None = None) -
 def _handshake(plain: socket.socket, port: str, server_name: str | None) -> ssl.SSLSocket:
     try:
         return caller_context().wrap_socket(plain, server_hostname=server_name)
+    except TimeoutError:
+        raise HandshakeTimedOut("unreachable", f"{port} does not respond (timed out)") from None
     except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError):  # the node has closed the connection
         raise
     except ssl.SSLError as e:

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from vsync.errors import RequestFailed
 from vsync.keystore.folder import StoredNode
-from vsync.management.calls import HandshakeFailed, certificate_at
+from vsync.management.calls import HandshakeFailed, HandshakeTimedOut, certificate_at
 from vsync.management.certificates import Roster, is_ahead, pin_of, pin_shown, roster_shown
 from vsync.node_list import Peer
 from vsync.status.node import Sighting
@@ -21,6 +21,8 @@ def sight(address: str, stored: StoredNode) -> Sighting:
         return judge(certificate_at(address), stored)
     except HandshakeFailed:
         return "no_tls"
+    except HandshakeTimedOut:
+        return "stalled"
     except RequestFailed as error:
         return "closed" if isinstance(error.__context__, ConnectionRefusedError) else "silent"
 

@@ -71,23 +71,23 @@ def judge(entries: Mapping[int, Entry], voters: Collection[int], bases: Sequence
     absent = set(node_list.nodes) - set(entries)
     margin = min((_margin(base, voters) for base in bases), default=-1)
     if away := set(word.nodes) - set(entries):
-        remedy = _remedy(node_list, word, entries, margin > 0)
-        return _unmet(votes, f"{said}; absent: {names(node_list, away)}", remedy)
+        remedy, hint = _remedy(node_list, word, entries, margin > 0)
+        return _unmet(votes, f"{said}; absent: {names(node_list, away)}", remedy, hint)
     if flaw := _flaw(node_list, word, entries):
         return QuorumResult.refused(*votes, Problem("word_unmet", f"{said}; {flaw}"))
     if margin > 0:
         return QuorumResult(True, *votes, said)
     off = {node for each in proposals(entries, word.number) if each.word == word for node in each.off}
     if not absent <= off:
-        remedy = _remedy(node_list, word, entries, False)
-        return _unmet(votes, f"{said}; the members are not a majority of the previous list", remedy)
+        remedy, hint = _remedy(node_list, word, entries, False)
+        return _unmet(votes, f"{said}; the members are not a majority of the previous list", remedy, hint)
     chained = margin == 0 or not voters  # with exactly half of the votes the others cannot have gone on either
     said += f"; an operator has declared these nodes powered off: {names(node_list, absent)}" if absent else ""
     return QuorumResult(True, *votes, said if chained else f"{said}; all held locks are lost", chained)
 
 
-def _unmet(votes: tuple[int, int], cause: str, remedy: str) -> QuorumResult:
-    return QuorumResult(False, *votes, f"{cause}; {remedy}", problem=Problem("word_unmet", cause, remedy))
+def _unmet(votes: tuple[int, int], cause: str, remedy: str, hint: str) -> QuorumResult:
+    return QuorumResult(False, *votes, f"{cause}; {remedy}", problem=Problem("word_unmet", cause, hint or remedy))
 
 
 def _margin(base: VoterSet, voters: Collection[int]) -> int:
@@ -116,13 +116,21 @@ def _knows_policy(entry: Entry) -> bool:
     return file is not None and file.quorum.policy == "manual"
 
 
-def _remedy(node_list: NodeList, word: Word, members: Collection[int], majority: bool) -> str:
+def _remedy(node_list: NodeList, word: Word, members: Collection[int], majority: bool) -> tuple[str, str]:
+    """Return the advice for the status and for errors, and perhaps another for ``vsync check``.
+
+    Only the latter may offer ``--off``, because that command withholds it while another node shows signs of life.
+    """
     here, absent = set(word.nodes) & set(members), set(node_list.nodes) - set(members)
     if not here:
         wanted = names(node_list, {*word.nodes, *members})
-        return f"this node is not on the list: run vsync view set {wanted} on a listed node"
+        return f"this node is not on the list: run vsync view set {wanted} on a listed node", ""
     command = f"vsync view set {names(node_list, here)}"
     if majority:
-        return f"run {command}, or bring back the absent nodes"
+        return f"run {command}, or bring back the absent nodes", ""
     off = " ".join(f"--off {names(node_list, [node])}" for node in sorted(absent))
-    return f"run vsync view on the other hosts; only if all of them are powered off: {command} {off}"
+    others = "all other nodes, including any that were added while this one was away,"
+    return (
+        "bring back the absent nodes, or run vsync check for the alternatives",
+        f"run vsync view on the other hosts; only if {others} are powered off: {command} {off}",
+    )

@@ -84,13 +84,13 @@ class DiskWatch:
             self._slow_writes += 1
             self._slow_us, self._slow_at = took, began + took
 
-    def facts(self, free_bytes: int | None, now: int) -> Disk:
+    def facts(self, free_bytes: int | None, now: int, lacks_inodes: bool = False) -> Disk:
         """Return ``disk`` of the status."""
         ago = now - self._slow_at if self._slow_writes else None
         states = {
             "none": self._state_dir is None,
             "hung": self._since is not None,
-            "full": free_bytes is not None and free_bytes < FULL_BYTES,
+            "full": lacks_inodes or (free_bytes is not None and free_bytes < FULL_BYTES),
             "failed": self._failed,
             "slow": ago is not None and ago < SLOW_SHOWN_US,
         }

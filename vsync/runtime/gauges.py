@@ -7,22 +7,38 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import mmap
 import os
 import resource
 import stat
 import threading
 from collections.abc import Callable
-from typing import Any
+from pathlib import Path
+from typing import Any, NamedTuple
 
 from vsync.config.file import load
 from vsync.errors import VsyncError
 from vsync.ipc.room import KEPT_DESCRIPTORS, OWN_DESCRIPTORS
 from vsync.types import ClusterConfig
 
-__all__ = ["Gauges"]
+__all__ = ["Gauges", "free_space"]
 
 LOOK_S = 1.0
 SPARE = OWN_DESCRIPTORS + 2 * KEPT_DESCRIPTORS  #: with no more free descriptors the first clients are refused
+SPARE_PAGES = 16  #: each new session needs one lease page
+SPARE_INODES = 8  #: a change of the keys creates several files
+
+
+class FreeSpace(NamedTuple):
+    """What an unprivileged user may still use."""
+
+    device: int
+    bytes: int | None  #: ``None``: the file system reports no size
+    lacks_inodes: bool
+
+    def lacks(self, size: int) -> bool:
+        """True if new files of this size in all may not fit."""
+        return self.lacks_inodes or (self.bytes is not None and self.bytes < size)
 
 
 class Gauges:
@@ -32,6 +48,9 @@ class Gauges:
         self, state_dir: str | None, file: str, node: int, changed: Callable[[ClusterConfig], None]
     ) -> None:
         self.free_bytes: int | None = None
+        self.lacks_inodes = False  #: on the disk of the state directory
+        self.pages: Path | None = None  #: the directory of the lease pages, if the node serves clients
+        self.runtime_full = False  #: that directory is on another file system, which is full
         self.descriptors: dict[str, Any] = {}
         self._state_dir, self._file, self._node, self._changed = state_dir, file, node, changed
         self._read = self._edition()
@@ -64,8 +83,11 @@ class Gauges:
         limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         count = _open_descriptors(limit)
         self.descriptors = {"open": count, "limit": limit, "short": limit - count <= SPARE}
-        if self._state_dir is not None:
-            self.free_bytes = _free_bytes(self._state_dir)
+        state = free_space(self._state_dir) if self._state_dir is not None else None
+        self.free_bytes, self.lacks_inodes = state and state.bytes, bool(state and state.lacks_inodes)
+        runtime = free_space(self.pages) if self.pages is not None else None
+        is_separate = runtime is not None and (state is None or state.device != runtime.device)
+        self.runtime_full = is_separate and runtime is not None and runtime.lacks(SPARE_PAGES * mmap.PAGESIZE)
 
     def _edition(self) -> tuple[int, ...] | None:
         try:
@@ -82,9 +104,13 @@ def _open_descriptors(limit: int) -> int:
         return limit if e.errno in (errno.EMFILE, errno.ENFILE) else 0
 
 
-def _free_bytes(path: str) -> int | None:
+def free_space(path: str | Path) -> FreeSpace | None:
+    """Return the room for a directory that may not exist yet; ``None`` if that cannot be found out."""
     try:
-        found = os.statvfs(path)
+        nearest = next(each for each in (Path(path), *Path(path).absolute().parents) if each.exists())
+        found, device = os.statvfs(nearest), nearest.stat().st_dev
     except OSError:
         return None
-    return min(found.f_bavail * found.f_frsize, 1 << 61) if found.f_blocks else None
+    size = min(found.f_bavail * found.f_frsize, 1 << 61) if found.f_blocks else None
+    has_inode_limit = found.f_files > 0  # btrfs and others allocate inodes as needed, and report none
+    return FreeSpace(device, size, has_inode_limit and found.f_favail < SPARE_INODES)

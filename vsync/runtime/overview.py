@@ -107,6 +107,10 @@ class Overview:
             said["dropped"] = [{"id": node, "ago_us": ago + age, "why": why} for node, ago, why in facts["dropped"]]
         if facts.get("drains"):
             said["drains"] = True
+        if facts.get("no_inodes"):
+            said["no_inodes"] = True
+        if facts.get("runtime_full"):
+            said["runtime_full"] = True
         return said
 
     def _end(self, node: int) -> tuple[str, str] | None:

@@ -49,15 +49,17 @@ class Vitals:
         self._ended: str | None = None
         self._view = core.view
 
-    def start(self, socket: Path | None, *looks: Callable[[], None]) -> None:
-        """Begin to watch and to tell. ``socket``: where the node serves clients. ``looks`` are called each second.
+    def start(self, socket: Path | None, pages: Path | None, *looks: Callable[[], None]) -> None:
+        """Begin to watch and to tell. ``looks`` are called each second.
 
+        ``socket``: where the node serves clients. ``pages``: the directory of their lease pages.
         A node without a socket is part of a program, which may have other plans for the file.
         """
         self._note_start()
         self._exchange.own = self._own
         self._core.nodes.edited_settings = self._edited_settings
         self.disk.start(socket)
+        self._gauges.pages = pages
         self._gauges.start(*looks, *([self._next_start.look] if socket else []))
         self._tell_soon()
 
@@ -119,7 +121,9 @@ class Vitals:
             "hears": [node for node in others if (self._exchange.hears(node, now) if links else node in members)],
             "links_down": links.links_down() if links else [],
             "pauses": {**self._pauses, "last_ago_us": self._paused_at and now - self._paused_at},
-            "disk": self.disk.facts(self._gauges.free_bytes, now),
+            "disk": self.disk.facts(self._gauges.free_bytes, now, self._gauges.lacks_inodes),
+            **({"no_inodes": True} if self._gauges.lacks_inodes else {}),
+            **({"runtime_full": True} if self._gauges.runtime_full else {}),
             "descriptors": self._gauges.descriptors,
             "file": self._file.encode() if self._file else b"",
             "ended": self._ended,

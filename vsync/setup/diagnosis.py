@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import subprocess
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -11,11 +12,13 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TypeVar
 
+import vsync
 from vsync.config.file import DEFAULT_SOCKET
 from vsync.errors import VsyncError
-from vsync.health.finding import Diagnosis, Finding, fresh_facts, is_primary
+from vsync.health.finding import Diagnosis, Finding, fresh_facts, is_primary, warning
 from vsync.health.remedies import with_remedy
 from vsync.health.steps import Site
+from vsync.health.versions import pending_restart
 from vsync.helpers.url import parse
 from vsync.ipc.socket_channel import url_of
 from vsync.setup.host_network import network_faults
@@ -25,6 +28,7 @@ from vsync.status.node import Status
 __all__ = ["LocalHost"]
 
 PATIENCE_S = 8.0  #: at least, for the disk and the other nodes; monitoring systems end a plugin after 10 s
+_NOT_AT_BOOT = ("disabled", "masked", "enabled-runtime", "linked", "linked-runtime")
 
 _T = TypeVar("_T")
 
@@ -76,7 +80,18 @@ class LocalHost:
 
     def beside_daemon(self, status: Status, timeout: float) -> list[Diagnosis]:
         """Return what the running daemon cannot know, or does not tell every user."""
-        return _in_time(lambda: [*self._file_faults(status), *self._network_faults(status)], timeout) or []
+        looks = (self._file_faults, self._network_faults, self._installation_faults)
+        return _in_time(lambda: [found for look in looks for found in look(status)], timeout) or []
+
+    def _installation_faults(self, status: Status) -> list[Diagnosis]:
+        """A command that does not find the node's files may be in a container, with an installation of its own."""
+        if self.place is None and not self.systemd:
+            return []
+        found, name = list(pending_restart(status, vsync.__version__)), status["node"]["name"]
+        if self.systemd and (state := _unit_file_state()) in _NOT_AT_BOOT:
+            cause = f"the service vsyncd is {state} on {name}, so it will not start at the next boot"
+            found.append(warning("daemon", "service_disabled", cause, name, how=state))
+        return found
 
     def _network_faults(self, status: Status) -> list[Diagnosis]:
         with contextlib.suppress(OSError):
@@ -96,6 +111,14 @@ class LocalHost:
         except (VsyncError, OSError):  # this user may not read the files
             return []
         return [found] if found else []
+
+
+def _unit_file_state() -> str:
+    """Return what ``systemctl is-enabled`` prints for the service; nothing if there is no such unit."""
+    with contextlib.suppress(OSError, subprocess.TimeoutExpired):
+        done = subprocess.run(["systemctl", "is-enabled", "vsyncd"], capture_output=True, text=True, timeout=2)
+        return done.stdout.strip()
+    return ""
 
 
 def _in_time(look: Callable[[], _T], timeout: float = 0) -> _T | None:

@@ -14,6 +14,7 @@ from vsync.errors import ConfigError, StateDirectoryError
 from vsync.health.finding import Details, Diagnosis, critical, warning
 from vsync.health.steps import Site
 from vsync.management.sightings import sight_all
+from vsync.runtime.gauges import free_space
 from vsync.runtime.state_directory import StateReader
 from vsync.setup.former import node_of_file
 from vsync.setup.place import Place
@@ -109,7 +110,18 @@ def _disk_fault(state_dir: Path) -> Diagnosis | None:
         return critical("daemon", "start_disk_read_only", f"{which} is read-only", state_dir=state_dir)
     lacks_blocks, lacks_inodes = disk.f_blocks and not disk.f_bavail, disk.f_files and not disk.f_favail
     if lacks_blocks or lacks_inodes:
-        return critical("daemon", "start_disk_full", f"{which} is full", state_dir=state_dir)
+        lack = "is full" if lacks_blocks else "has run out of inodes"
+        return critical("daemon", "start_disk_full", f"{which} {lack}", state_dir=state_dir)
+    return None
+
+
+def _runtime_fault(settings: Settings) -> Diagnosis | None:
+    """The socket, its lock file and the lease pages need a little room."""
+    daemon = settings.daemon
+    for directory in (daemon.socket.parent, daemon.runtime_dir or daemon.socket.parent):
+        if (space := free_space(directory)) and space.lacks(1):
+            cause = f"vsyncd is not running, and could serve no client: the file system of {directory} is full"
+            return critical("daemon", "start_runtime_full", cause, where=str(directory))
     return None
 
 
@@ -153,6 +165,8 @@ def _start_fault(place: Place, host: Host) -> Diagnosis | None:
         )
     if obstacles:
         return critical("daemon", "start_no_access", f"{_CANNOT_START}: {obstacles[0]}")
+    if found := _runtime_fault(settings):
+        return found
     own = settings.cluster.peer(settings.cluster.node)
     assert own is not None
     ring_ports = {"zmq": 1, "udp": 2}.get(settings.transport.kind, 0)

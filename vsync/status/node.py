@@ -174,6 +174,7 @@ class LinkStatus(TypedDict):
     refused: list[Refusal]
     warnings: Sequence[str]
     lost_addresses: list[str]  #: this node listens there, but its host no longer has them
+    other_key_calls: NotRequired[bool]
 
 
 class NodeKeys(TypedDict):
@@ -208,6 +209,7 @@ class TransportStatus(TypedDict):
     refused: NotRequired[list[Refusal]]
     warnings: NotRequired[Sequence[str]]
     lost_addresses: NotRequired[list[str]]
+    other_key_calls: NotRequired[bool]  #: during a key change, a caller has just tried a key that did not fit
     key: NotRequired[str | None]
     keys: NotRequired[list[NodeKeys]]
     packet_bytes: NotRequired[int]
@@ -254,6 +256,7 @@ Sighting = Literal[
     "foreign",  # a node of another cluster
     "other_key",  # it has another key, and is too old to say of which cluster it is
     "no_tls",  # something answers, but the TLS handshake fails
+    "stalled",  # the host accepts the connection, but no process serves it
     "closed",  # the host refuses the connection
     "silent",  # nothing answers
 ]
@@ -329,6 +332,8 @@ class SaidFacts(TypedDict):
     start_fails: NotRequired[bool]  #: its configuration, or a key file, cannot be used any more
     not_applied: NotRequired[list[list[str]]]  #: keys that were changed in its file, and what applies them
     drains: NotRequired[bool]
+    no_inodes: NotRequired[bool]  #: that is why the disk of its state directory is full
+    runtime_full: NotRequired[bool]  #: there is no room for the lease pages of new sessions
     dropped: NotRequired[list[Dropped]]
     loss: NotRequired[list[PathLoss]]
     small_only: NotRequired[list[list[int]]]  #: node, link: its large packets do not arrive there

@@ -42,6 +42,15 @@ class Refusals:
         self._last: dict[int, tuple[int, str, Problem]] = {}  # when, source, why
         self._warned: set[tuple[str, str]] = set()
         self._warned_since = 0
+        self._other_key_at: int | None = None
+
+    def note_other_key(self, now: int) -> None:
+        """A caller's key did not fit during a key change. That is no fault, but it shows that the caller runs."""
+        self._other_key_at = now
+
+    def other_key_calls(self, now: int) -> bool:
+        """True if that has happened recently."""
+        return self._other_key_at is not None and now - self._other_key_at < SHOWN_US
 
     def add(self, event: str, node: int, source: str, why: Problem, now: int) -> None:
         """Keep a refusal, and log it unless there are too many warnings."""

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from vsync.health.finding import fresh_facts
+from vsync.health.margin import margin
 from vsync.health.sick_hosts import condition, diagnosed_nodes
 from vsync.helpers.text import duration
 from vsync.status.node import Link, NodeFacts, NodeRow, Status
-from vsync.web.margin import margin
 
 __all__ = ["Row", "describe"]
 

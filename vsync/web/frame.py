@@ -124,6 +124,8 @@ def _findings(findings: Sequence[Row], width: int | None) -> list[Text]:
     result = []
     for each in findings:
         result += _prose(f"{each['level'].upper()}: {each['cause']}", width, COLOURS[each["level"]])
+        if each.get("uncertainty"):
+            result += _prose(f"  unsure: {each['uncertainty']}", width)
         result += _prose(f"  -> {each['remedy']}", width)
     return result
 

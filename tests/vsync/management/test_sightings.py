@@ -1,5 +1,6 @@
 """What a node concludes from the certificate at another node's join port."""
 
+import socket
 import ssl
 from dataclasses import replace
 
@@ -8,7 +9,7 @@ import pytest
 from tests.vsync.key_stores import OTHER_KEY, PLAIN, STORED, managed_list
 from vsync.ipc.remote.key_changes import certificate_of, self_signed
 from vsync.management import certificates
-from vsync.management.sightings import judge
+from vsync.management.sightings import judge, sight
 from vsync.transport.key_change import Keys
 
 OURS = STORED._replace(store=replace(PLAIN, serial=5))
@@ -39,3 +40,13 @@ def shown(store=OURS.store, node_list=OURS.node_list, has_roster=True):
 )
 def test_the_certificate_tells_who_answers(seen, theirs):
     assert judge(shown(**theirs), OURS) == seen
+
+
+@pytest.mark.parametrize(("listens", "seen"), [(True, "stalled"), (False, "closed")])
+def test_a_port_that_accepts_connections_without_serving_them_is_a_paused_daemon(monkeypatch, listens, seen):
+    monkeypatch.setattr("vsync.management.calls.CONNECT_S", 0.3)
+    with socket.socket() as port:
+        port.bind(("127.0.0.1", 0))
+        if listens:
+            port.listen()
+        assert sight(f"127.0.0.1:{port.getsockname()[1] - 3}", OURS) == seen

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import sys
+import time
+from typing import TYPE_CHECKING
+
 import click
 
 from vsync.cli.host.common import directory_option, json_option, tell, wait_option
@@ -9,10 +13,15 @@ from vsync.cli.options import EXIT_NOT_PRIMARY, print_json, seconds
 from vsync.errors import VsyncError
 from vsync.status.lifecycle import Command
 
+if TYPE_CHECKING:
+    from vsync.setup.place import Place
+
 __all__ = ["leave", "start", "stop"]
 
 START_S = 60.0  #: until the daemon answers
 QUORUM_S = 3.0  #: without ``--wait``; the other hosts may be started only after this one
+STATUS_S = 2.0  #: a daemon that hangs is stopped without a warning
+CANCEL_S = 5.0  #: for a person to react to the warning; a question would make scripts hang
 
 _READY = "This host is ready for vsync join."
 _OUTCOMES = {
@@ -67,7 +76,8 @@ def start(folder: str | None, wait: float | None, as_json: bool) -> int:
 def stop(folder: str | None, as_json: bool) -> int:
     """Stop this host's node, and wait until its daemon has exited.
 
-    The node still belongs to the cluster, and keeps its vote.
+    The node still belongs to the cluster, and keeps its vote. If the other members need it for their quorum, the
+    command prints a warning and continues. On a terminal, it first waits five seconds for Ctrl-C.
     """
     from vsync.setup.place import Displaced, Place
     from vsync.setup.service import Daemon
@@ -79,12 +89,37 @@ def stop(folder: str | None, as_json: bool) -> int:
         raise
     except VsyncError:
         pass  # a mistake in the configuration must not keep a daemon running
+    stranded = _members_that_need_this_node(place)
+    if stranded:
+        tell(f"Warning: without this node, {', '.join(stranded)} will have no quorum and grant no locks.")
+        if _is_watched():
+            tell(f"Stopping in {CANCEL_S:g} s. Press Ctrl-C to cancel.")
+            time.sleep(CANCEL_S)
     was_running = Daemon(place).stop()
     if as_json:
-        print_json({"needed": was_running})
+        print_json({"needed": was_running, "quorum_lost": bool(stranded)})
     else:
         tell("The node has stopped." if was_running else f"Nothing to do: no daemon uses {place.state_dir}.")
     return 0
+
+
+def _members_that_need_this_node(place: Place) -> list[str]:
+    """Return the other members if they lose the quorum when this node stops."""
+    from vsync.client.probe import probe
+    from vsync.health.finding import is_primary
+    from vsync.health.margin import needed_members
+
+    try:
+        status = probe(place.socket, timeout=STATUS_S).status
+    except (VsyncError, OSError):
+        return []
+    if status is None or not is_primary(status) or status["node"]["name"] not in needed_members(status):
+        return []
+    return [row["name"] for row in status["nodes"] if row["member"] and not row["local"]]
+
+
+def _is_watched() -> bool:
+    return all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))
 
 
 @click.command()

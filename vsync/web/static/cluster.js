@@ -12,8 +12,9 @@ export const PATHS = {
 };
 
 export function showFindings(findings) {
-  show("findings", findings.map(({ level, cause, remedy }) =>
-    html("li", { class: level }, html("b", {}, level), html("span", {}, cause), small(`→ ${remedy}`))));
+  show("findings", findings.map(({ level, cause, uncertainty, remedy }) =>
+    html("li", { class: level }, html("b", {}, level), html("span", {}, cause),
+      small(`${uncertainty ? `Unsure: ${uncertainty}. ` : ""}→ ${remedy}`))));
 }
 
 export function showCluster(cluster, locks) {

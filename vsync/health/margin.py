@@ -9,7 +9,7 @@ from vsync.quorum.policy import evaluate, policy_flags
 from vsync.status.node import NodeRow, Status
 from vsync.types import NO_RING, Entry, Member, QuorumConfig, RingId
 
-__all__ = ["Margin", "margin"]
+__all__ = ["Margin", "margin", "needed_members", "not_named"]
 
 _STORED = RingId(seq=1, rep=1)  #: stands for the last primary view
 
@@ -27,14 +27,9 @@ def margin(status: Status) -> Margin | None:
     """Return ``None`` if the view is not primary."""
     if status["view"] is None or not status["view"]["primary"]:
         return None
-    # The worst failures come first: most votes, and among equals the lowest id, which may break a tie.
-    members = sorted((row for row in status["nodes"] if row["member"]), key=lambda row: (-row["votes"], row["id"]))
-    policy = status["quorum"]["policy"]
+    members, needed, policy = _worst_first(status), needed_members(status), status["quorum"]["policy"]
     if policy == "manual":
-        guests = status["services"].get("nodes", {}).get("manual", {}).get("not_named", ())
-        named = [row["name"] for row in members if row["name"] not in guests]
-        return Margin(0, 0, named, "if a listed node fails, locks wait until vsync view set excludes it")
-    needed = [row["name"] for row in members if not _goes_on(status, members, [r for r in members if r is not row])]
+        return Margin(0, 0, needed, "if a listed node fails, locks wait until vsync view set excludes it")
     at_once = in_turn = 0
     while _goes_on(status, members, members[at_once + 1 :]):
         at_once += 1
@@ -52,6 +47,24 @@ def margin(status: Status) -> Margin | None:
     if at_once and "corosync" in status.get("transport", {}):
         text += ", if corosync keeps its quorum"
     return Margin(at_once, in_turn, needed, text)
+
+
+def needed_members(status: Status) -> list[str]:
+    """Return the members of a primary view without any one of which the next view would not be primary."""
+    members = _worst_first(status)
+    if status["quorum"]["policy"] == "manual":
+        return [row["name"] for row in members if row["name"] not in not_named(status)]
+    return [row["name"] for row in members if not _goes_on(status, members, [r for r in members if r is not row])]
+
+
+def not_named(status: Status) -> Sequence[str]:
+    """Return the nodes that the manual membership list leaves out."""
+    return status["services"].get("nodes", {}).get("manual", {}).get("not_named", ())
+
+
+def _worst_first(status: Status) -> list[NodeRow]:
+    """Return the members: those with most votes first, and among equals the lowest id, which may break a tie."""
+    return sorted((row for row in status["nodes"] if row["member"]), key=lambda row: (-row["votes"], row["id"]))
 
 
 def _goes_on(status: Status, before: Sequence[NodeRow], rest: Sequence[NodeRow]) -> bool:
