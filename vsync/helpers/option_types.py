@@ -66,9 +66,9 @@ def duration(
     return convert
 
 
-def time_type(low: float = 0, high: float = MAX_SECONDS, endless: bool = False) -> Callable[[object], float]:
+def time_type(low: float = 0, high: float = MAX_SECONDS) -> Callable[[object], float]:
     """Return the type of an option of click for a time. The command gets seconds."""
-    return for_click(duration(low, endless, high), "time")
+    return for_click(duration(low, high=high), "time")
 
 
 def for_click(convert: Callable[[str], _T], name: str) -> Callable[[object], _T]:

@@ -66,9 +66,8 @@ def become_daemon(place: Place) -> NoReturn:
     """Replace this process with ``vsyncd``. Fence agents must not inherit the secret."""
     environment = {name: value for name, value in os.environ.items() if name != VARIABLE}
     sys.stderr.flush()
-    os.execve(
-        sys.executable, [sys.executable, "-P", "-m", "vsync.daemon", "--config", str(place.config)], environment
-    )
+    command = [sys.executable, "-P", "-m", "vsync.daemon", "--config", str(place.config)]
+    os.execve(command[0], command, environment)
 
 
 def _differs(place: Place, network: Network, listen: Sequence[str]) -> bool:

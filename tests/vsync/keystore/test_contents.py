@@ -8,6 +8,7 @@ import msgpack
 import pytest
 
 from tests.vsync.key_stores import FULL, KEY, OTHER_KEY, PEM, PLAIN, STORED
+from vsync.keystore.autopilot import Autopilot
 from vsync.keystore.contents import KeyStore
 from vsync.node_list import DIGEST_BYTES
 from vsync.transport.key_change import Keys
@@ -22,7 +23,7 @@ def test_round_trip(store: KeyStore) -> None:
 
 
 def test_each_field_changes_the_digest() -> None:
-    other = replace(PLAIN, cluster=b"another", node_pem="another")
+    other = replace(PLAIN, cluster=b"another", node_pem="another", autopilot=Autopilot(KEY, 3))
     digests = {replace(FULL, **{each.name: getattr(other, each.name)}).digest for each in fields(KeyStore)}
     assert len(digests - {FULL.digest}) == len(fields(KeyStore))
     assert {len(each) for each in digests} == {DIGEST_BYTES}

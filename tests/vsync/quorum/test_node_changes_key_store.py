@@ -19,7 +19,13 @@ MANAGED = managed_list(1, 1, 1)
 BY_FILES = replace(MANAGED, key_store=b"")
 NEW, ALL = FULL.digest, (1, 2, 3)
 ALONE = Change("key_store", 0)
-CHANGES = [ALONE, Change("add", 4, "d", ("d:1",), 0), Change("replace", 3, votes=0), Change("set", 1, votes=2)]
+CHANGES = [
+    ALONE,
+    Change("add", 4, "d", ("d:1",), 0),
+    Change("replace", 3, votes=0),
+    Change("set", 1, votes=2),
+    Change("remove", 3),
+]
 each_change = pytest.mark.parametrize("change", CHANGES, ids=lambda change: change.kind)
 
 
@@ -86,7 +92,7 @@ def test_a_change_survives_its_message(change: Change, digest: bytes) -> None:
     "row",
     [
         [b"", [1], None], [NEW[1:], [1], None], [NEW.hex()[:16], [1], None], [NEW, None, None], [NEW, [True], None],
-        [NEW, [1]], [NEW, [1], []], [NEW, [1], ["add"]], [NEW, [1], Change("remove", 3).row],
+        [NEW, [1]], [NEW, [1], []], [NEW, [1], ["add"]], [NEW, [1], Change("remove_link", 0).row],
         [NEW, [1], ["configure", {"a": 1}]], [NEW, [1], naming(ALONE).row], [0, "", [], None],
     ],
 )  # fmt: skip

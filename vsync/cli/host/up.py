@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -32,18 +31,14 @@ def _cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
         ),
         click.option(
             "--remove-after",
-            type=time_type(REMOVE_AFTER_MS.start // 1000, REMOVE_AFTER_MS[-1] // 1000, endless=True),
-            help="Remove a node that has been absent for this time. inf means never, which is the initial setting.",
+            type=time_type(REMOVE_AFTER_MS.start // 1000, REMOVE_AFTER_MS[-1] // 1000),
+            help="Remove a node that has been absent for this time.",
         ),
         click.option(_SECRET_FILE, metavar="FILE", help="The file that contains the join secret."),
     )
     for option in reversed(options):
         command = option(command)
     return command
-
-
-def _milliseconds(remove_after: float) -> int:
-    return 0 if remove_after == math.inf else round(1000 * remove_after)
 
 
 @click.command()
@@ -87,7 +82,7 @@ def up(folder: str | None, foreground: bool, wait: float, as_json: bool, **optio
         seeds,
         read_secret(options["secret_file"], _SECRET_FILE),
         options["expect"] or 0,
-        _milliseconds(options["remove_after"] or 0),
+        round(1000 * (options["remove_after"] or 0)),
         options["leave_on_stop"],
         options["name"] and checked_name(options["name"], "--name"),
         addresses,
@@ -133,6 +128,7 @@ def show(url: str | None, as_json: bool) -> int:
 @autopilot.command("set")
 @daemon_options
 @_cluster_options
+@click.option("--never-remove", is_flag=True, help="Do not remove absent nodes. This is the initial setting.")
 @click.option("--secret-variable", is_flag=True, help=f"Take the join secret from ${VARIABLE}.")
 def set_(
     url: str | None,
@@ -141,16 +137,20 @@ def set_(
     remove_after: float | None,
     secret_file: str | None,
     secret_variable: bool,
+    never_remove: bool,
 ) -> int:
     """Change the settings that are specified. A new join secret revokes the previous one.
 
     To enable autopilot, specify --expect and a join secret. All nodes must then be members, and run this release.
     """
     has_secret = secret_file is not None or secret_variable
+    if never_remove and remove_after is not None:
+        raise click.UsageError("--never-remove cannot be combined with --remove-after")
+    remove_after = 0 if never_remove else remove_after
     if not has_secret and expect is None and remove_after is None:
-        raise click.UsageError("specify --expect, --remove-after, --secret-file or --secret-variable")
+        raise click.UsageError("specify at least one setting to change; --help lists them")
     secret = read_secret(secret_file, _SECRET_FILE).secret if has_secret else None
-    remove_after_ms = None if remove_after is None else _milliseconds(remove_after)
+    remove_after_ms = None if remove_after is None else round(1000 * remove_after)
     return _ask(
         url, as_json, "set_autopilot", secret=secret, revoke=False, expect=expect, remove_after_ms=remove_after_ms
     )
