@@ -69,7 +69,7 @@ def _retiring(store: KeyStore, who: Identity) -> KeyStore:
 def configured(
     before: Autopilot, secret: ClusterKey | None, revoke: bool, expect: int | None, remove_after_ms: int | None
 ) -> Autopilot:
-    """Return the settings with the given values. A new secret revokes the previous one. Raises ``RequestFailed``."""
+    """Return the settings with these values. A new secret revokes the previous one. Raises ``RequestFailed``."""
     after = replace(
         before,
         expect=before.expect if expect is None else expect,

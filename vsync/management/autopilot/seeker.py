@@ -147,7 +147,7 @@ class Seeker:
         return [key for key in (given, known.secret) if key and key.fingerprint not in known.revoked]
 
     def is_enough(self, own: Own, answer: Greeting | str) -> bool:
-        """True if the round may end with this answer, so that an ordinary restart does not wait for absent hosts."""
+        """True if the round may end with this answer: an ordinary restart does not wait for absent hosts."""
         has_address = self.stored is not None and own.addresses == self.stored.own.addresses
         return has_address and isinstance(answer, Running) and answer.verdict is Verdict.LISTED
 
