@@ -91,7 +91,7 @@ def test_a_grant_to_a_waiter_on_a_dead_host_is_not_kept():
     stage.until(stage.waiter().ended, 2 * LEASE_S)
 
 
-@fails_with(reverted(Keeper.at_exit, "session.seed", "False"))
+@fails_with(reverted(Keeper.step_back_for_exit, "session.seed", "False"))
 def test_the_lock_of_a_program_that_is_slow_to_exit_is_not_kept():
     stage = KeepStage()
     holder, held = stage.holder(keep=None)

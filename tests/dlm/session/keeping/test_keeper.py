@@ -7,9 +7,11 @@ import pytest
 
 import dlm
 from dlm.session.conversion import Conversion
+from dlm.session.deadline import Deadline
 from dlm.session.keeping.keeper import STOPPING, Keeper
 from dlm.session.keeping.keeps import oldest
-from tests.dlm.keeping import FOREVER, KeepStage
+from dlm.session.keeping.kept import Kept
+from tests.dlm.keeping import FOREVER, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 from vsync.testing.violation import Violation
 
@@ -53,7 +55,7 @@ def test_a_conversion_from_nl_that_meets_a_stop_has_its_lock_kept(keep):
         assert isinstance(stage.result(call), dlm.NotConnected | dlm.LockLost)
 
 
-@fails_with(reverted(Keeper.at_exit, "self.forget(kept)", "pass"), raises=Violation)
+@fails_with(reverted(Keeper.step_back_for_exit, "self.forget(kept)", "pass"), raises=Violation)
 def test_an_exiting_program_gives_up_the_keep_time_before_the_table_does():
     """M11. The keeper cannot do it later, because a slow exit handler may hold the GIL."""
     stage = KeepStage()
@@ -64,6 +66,39 @@ def test_an_exiting_program_gives_up_the_keep_time_before_the_table_does():
     stage.until(lambda: not stage.kept())
     holder.cut_off()
     stage.takes_over(stage.waiter(), held)
+
+
+def ends_without_a_loss(stage, holder):
+    """The process ends when its last frames have left, so the node sees only the end of the connection."""
+    holder.kill()
+    stage.result(stage.waiter())
+    assert [locker.losses.total for locker in stage.locks.lockers.values()] == [0, 0, 0]
+
+
+@fails_with(reverted(Kept.is_at_remote_node, "self.unlock is None", "self.state is State.HELD"))
+def test_a_program_that_exits_before_it_has_read_the_reply_to_keep_steps_back():
+    stage = KeepStage()
+    holder, held = stage.holder(keep=None)
+    keeper = holder.client.connection.keeper
+    stage.until(lambda: keeper.locks)
+    holder.stop(FOREVER)
+    stage.until(stage.kept)
+    assert not held.kept
+    keeper.at_exit()
+    ends_without_a_loss(stage, holder)
+
+
+@fails_with(reverted(Keeper.step_back_for_exit, "(asking := kept.asking)", "(asking := None)"))
+def test_a_program_that_exits_before_its_node_has_applied_keep_waits_and_steps_back():
+    stage = KeepStage()
+    holder, _ = stage.holder(keep=None)
+    keeper, let_go = holder.client.connection.keeper, stage.delay_messages(1)
+    stage.until(lambda: stage.locks.lockers[1].replica.outbox)
+    exiting = stage.begin(holder, lambda: keeper.step_back_for_exit(Deadline(None)))
+    stage.cluster.advance(LEASE_S / 4)
+    let_go()
+    stage.result(exiting)
+    ends_without_a_loss(stage, holder)
 
 
 @fails_with(reverted(Keeper.keep_now, "not session.root.keep_us", "False"))
