@@ -215,6 +215,7 @@ def test_first_host_rebuilt_as_another_cluster(rig, transport):
     a.wipe()
     a.power_on()
     a.must(f"vsync init --force --dir DIR --transport {transport}")
+    rig.together([b, c])
     inside = diagnosed(a, "called_by_other_cluster", "critical", "another cluster counts this address")
     outside = diagnosed(b, "foreign_cluster", "critical", "another cluster runs at the address of a")
     assert [row["code"] for row in findings(b)] == ["foreign_cluster"]

@@ -63,6 +63,7 @@ def test_init_on_a_rebuilt_first_host_begins_no_second_cluster(rig, transport):
     a.power_on()
     assert "vsync invite --replace" in a.run("vsync init --dir DIR").said
     assert not a.has_daemon()
+    rig.together([b, c])
     a.must(f"{b.invite('--replace a')} --dir DIR")
     rig.together([a, b, c])
     assert has_kept_its_lock(program)
@@ -198,6 +199,7 @@ def test_leave_changes_nothing_if_it_is_declined_or_would_cost_the_quorum(rig):
     assert advice in b.run("vsync leave --yes --dir DIR").said
     a.must(advice)
     c.must("vsync stop --dir DIR")
+    rig.together([a, b])
     assert "first start c" in b.run("vsync leave --yes --dir DIR").said
     assert a.votes() == {"a": 1, "b": 1, "c": 1}
     rig.together([a, b])
@@ -274,6 +276,7 @@ def test_a_replaced_disk_neither_moves_nor_removes_its_stopped_successor(rig, pa
         node = c.status()["node"]["id"]
         a.must("vsync nodes remove c --yes")
         c.power_off()
+        rig.together([a, b])
         a.must(f"vsync nodes add c {c.address}:7410 --id {node}")
     else:
         a.must("vsync stop --dir DIR")

@@ -99,6 +99,7 @@ class Stage:
             case S.REMOVED:
                 self.first.must("vsync nodes remove b --yes")
             case S.REPLACED:
+                self.rig.together([self.first])
                 self.members.append(self.rig.add("c"))
                 self.rig["c"].must(f"{self.first.invite('--replace b')} --dir DIR")
             case S.WIPED | S.REBUILT:

@@ -301,6 +301,7 @@ def test_a_member_that_the_quorum_needs_while_a_voter_is_absent_moves_only_with_
             move(machine, "a=10.0.0.1:7500 b=10.0.0.2:7500 c=10.0.0.3:7500")
         rig.together([a, c])
         c.must("vsync stop --dir DIR")
+        assert eventually(lambda: a.members() == ["a"], 60)
         a.must(f"{move(c, '--address 10.0.0.3:7600')['command']} --dir DIR")
         rig.together([a, c])
 

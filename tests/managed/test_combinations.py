@@ -115,6 +115,7 @@ def test_a_host_with_two_networks_joins_and_follows_a_corrected_link(hosts):
 def test_a_node_moves_by_an_invitation(hosts):
     hosts("b", "join", hosts.init()[0])
     hosts.stop("b")
+    hosts.together("a")
     there = f"{hosts.address('m')}:7410"
     assert "vsync move --address" in hosts.refusal("a", "nodes", "set", "b", "--address", there)
     hosts("a", "nodes", "set", "b", "--name", "bb")

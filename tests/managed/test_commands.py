@@ -132,6 +132,7 @@ def test_an_empty_disk_begins_no_second_cluster(hosts, name):
     daemon = [sys.executable, "-P", "-m", "vsync.daemon", "-c", hosts.folder / name / "vsyncd.toml"]
     assert "vsync invite --replace" in subprocess.run(daemon, capture_output=True, text=True, timeout=60).stderr
     assert "vsync invite --replace" in hosts.refusal(name, "init")
+    hosts.together("abc".replace(name, ""))
     hosts(name, "join", hosts.invite("c", "--replace", name))
     assert hosts.votes("c") == {"a": 1, "b": 1, "c": 1}
     hosts.together("abc")
@@ -142,6 +143,7 @@ def test_a_node_that_missed_a_key_is_told_what_to_do(hosts, transport):
     hosts.three("--transport", transport)
     with dlm.connect(hosts.url("b")) as locks, locks.lock("job", timeout=60) as held:
         hosts.stop("c")
+        hosts.together("ab")
         assert "--force" in hosts.refusal("a", "keys", "rotate")
         hosts("a", "keys", "rotate", "--force")
         hosts.start("c")

@@ -87,7 +87,7 @@ def test_from_three_empty_hosts_to_a_revoked_client_key(new_host):
     delta = new_host("delta")
     by_manual(delta, "vsync join INVITATION", INVITATION=by_manual(gamma, "vsync invite").split()[-1])
     gamma("systemctl kill --signal=KILL vsyncd; systemctl disable --now vsyncd; ip link set e0 down")
-    until(lambda: nodes(alpha)[2][-1] != "member", "the end of gamma")
+    until(lambda: all(nodes(host)[2][-1] != "member" for host in (alpha, delta)), "the end of gamma")
     epsilon = new_host("epsilon")
     epsilon(by_manual(delta, "vsync invite --replace NODE", NODE="gamma"))
     assert nodes(alpha)[2:] == [
