@@ -20,7 +20,7 @@ from vsync.node_list import MAX_VOTES, NodeList
 from vsync.quorum.node_changes import Change, overlap
 from vsync.settings import QuorumConfig
 
-__all__ = ["Due", "next_vote", "still_due"]
+__all__ = ["Due", "extra_vote", "next_vote", "still_due"]
 
 
 class Due(NamedTuple):
@@ -46,27 +46,29 @@ def next_vote(
     for each in sorted(due, key=lambda each: (each.gets < each.has, each.node)):
         if each.node in ready and _is_harmless(node_list, each, present):
             return Change("set", each.node, votes=each.gets), tuple(other for other in due if other != each)
-    if extra := _extra_vote(node_list, due, present, ready):
-        return Change("set", extra.node, votes=extra.gets), (*due, extra._replace(has=extra.gets, gets=extra.has))
-    return None
+    return extra_vote(node_list, due, present, ready, 2)
 
 
-def _extra_vote(
-    node_list: NodeList, due: tuple[Due, ...], present: Collection[int], ready: Collection[int]
-) -> Due | None:
-    """Return a temporary vote for a member, if that lets two waiting nodes get theirs.
+def extra_vote(
+    node_list: NodeList, due: Iterable[Due], present: Collection[int], ready: Collection[int], least_waiting: int
+) -> tuple[Change, tuple[Due, ...]] | None:
+    """As ``next_vote``: give a member a temporary vote, if that lets a waiting node get its own.
 
-    With only one waiting node, the extra vote could never be taken back. A node can have only one change due.
+    The extra vote can be taken back only when a second waiting node has its vote, or an absent voter is removed.
+    A node can have only one change due.
     """
+    due = still_due(node_list, due)
     waiting = [each for each in due if each.node in ready and each.gets > each.has]
     votes, changing = node_list.votes, {each.node for each in due}
     voters = [node for node in present if 0 < votes.get(node, 0) < MAX_VOTES and node not in changing]
-    if len(waiting) < 2 or not voters:
+    if len(waiting) < least_waiting or not voters:
         return None
     first = min(voters)
     extra = Due(first, node_list.added_in(first) or 0, votes[first], votes[first] + 1)
     helps = _is_harmless(_after(node_list, extra), min(waiting), present)
-    return extra if helps and _is_harmless(node_list, extra, present) else None
+    if not helps or not _is_harmless(node_list, extra, present):
+        return None
+    return Change("set", first, votes=extra.gets), (*due, extra._replace(has=extra.gets, gets=extra.has))
 
 
 def _after(before: NodeList, due: Due) -> NodeList:

@@ -11,7 +11,7 @@ from tests.effort import effort, source_seed
 from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.managed import Cluster
 from vsync.node_list import DIGEST_BYTES
-from vsync.quorum.due_votes import _extra_vote
+from vsync.quorum.due_votes import extra_vote
 from vsync.quorum.policy import _awaits_primary_view
 from vsync.services.status import MANAGEMENT_VERBS
 from vsync.testing.simulator.host import SESSION
@@ -173,7 +173,7 @@ def test_a_vote_that_comes_too_early_is_noticed(monkeypatch: pytest.MonkeyPatch)
         joiner_fails(2, "majority", "crash", 1000)
 
 
-@fails_with(reverted(_extra_vote, "len(waiting) < 2", "len(waiting) < 2 or sum(votes.values()) > 1"))
+@fails_with(reverted(extra_vote, "< least_waiting", "< least_waiting or sum(votes.values()) > 1"))
 def test_two_hosts_that_join_while_one_of_three_is_down_let_the_cluster_survive_another_failure() -> None:
     cluster = Cluster(3, first=3)
     sim = cluster.sim

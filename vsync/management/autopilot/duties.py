@@ -62,7 +62,7 @@ class Duties:
 
     def _next_duty(self, standing: Standing, store: KeyStore) -> Draft | None:
         draft = rules.next_duty(standing, store, self._absences, boot_us() // 1000)
-        if draft is not None and draft.beside is not None:
+        if draft is not None and draft.beside is not None and draft.beside.kind == "remove":
             _log.info("removing_absent_node", id=draft.beside.node)
         return draft
 

@@ -21,7 +21,7 @@ from vsync.management.autopilot.greetings import Verdict
 from vsync.management.changes import Draft
 from vsync.management.own_node import Standing
 from vsync.node_list import NodeList, Peer
-from vsync.quorum.due_votes import Due, still_due
+from vsync.quorum.due_votes import Due, extra_vote, next_vote, still_due
 from vsync.quorum.node_changes import Change
 from vsync.transport.cluster_key import ClusterKey
 
@@ -64,6 +64,13 @@ def _with(store: KeyStore, **news: Any) -> KeyStore:
 def _retiring(store: KeyStore, who: Identity) -> KeyStore:
     assert store.autopilot is not None
     return _with(store, retired=(*store.autopilot.retired, who)[-MOST_RETIRED:])
+
+
+def _without_resignation(store: KeyStore, who: Identity) -> KeyStore:
+    """Let a node get the vote back that it has given up, if it has done so."""
+    rows = store.autopilot.stopping if store.autopilot else ()
+    rest = tuple(row for row in rows if not (row.who == who and row.resigned))
+    return store if rest == rows else replace(_with(store, stopping=rest), due=(*store.due, Due(*who, 0, 1)))
 
 
 def configured(
@@ -115,10 +122,13 @@ def enter(standing: Standing, store: KeyStore, cluster: str, host: Mapping[str, 
         replaces = row.node
     else:
         replaces = at_address or (was.node if _is_listed(node_list, was) else 0)
-        if replaces and _identity(node_list, replaces) != was:  # its disk may return at another address
-            store = _retiring(store, _identity(node_list, replaces))
         others = [each for each in store.invitations if each.number != number and not _is_old_entry(each, now)]
         store = replace(store, invitations=(*others, Invited(number, int(now) + ENTRY_VALID_S, replaces)))
+    if replaces:
+        old = _identity(node_list, replaces)
+        store = _without_resignation(store, old)
+        if old != was:  # its disk may return at another address
+            store = _retiring(store, old)
     name = free_name(host["name"], (peer for peer in node_list.peers if peer.node != replaces))
     return admit(standing, store, cluster, {**host, "number": number, "name": name, "was": 0}, now)
 
@@ -216,20 +226,33 @@ def next_duty(standing: Standing, store: KeyStore, absences: Absences, now: int)
     for row in resigned:
         has_restarted = row.who.node in standing.present and row.who.node not in stopping_members(standing, store)
         if has_restarted:
-            rest = tuple(each for each in autopilot.stopping if each != row)
-            return Draft(replace(_with(store, stopping=rest), due=(*store.due, Due(*row.who, 0, 1))))
+            return Draft(_without_resignation(store, row.who))
     dead = absences.longer_than(autopilot.remove_after_ms, now) if autopilot.remove_after_ms else []
     for who in (*(row.who for row in resigned), *dead):
-        if _may_remove(standing, autopilot, who):
+        if _may_remove(standing, who, autopilot.expect):
             rest = tuple(row for row in autopilot.stopping if row.who != who and _is_listed(node_list, row.who))
             return Draft(_retiring(_with(store, stopping=rest), who), Change("remove", who.node))
-    return None
+    lacks_one_voter = any(_may_remove(standing, who, autopilot.expect - 1) for who in dead)
+    return _help_successor(standing, store) if lacks_one_voter else None
 
 
-def _may_remove(standing: Standing, autopilot: Autopilot, who: Identity) -> bool:
+def _help_successor(standing: Standing, store: KeyStore) -> Draft | None:
+    """Break the cycle in which a dead node waits for its successor's vote, and that vote for the removal.
+
+    With one of three voters dead, a fourth would be needed for the quorum, so ``next_vote`` gives it no vote. An
+    extra vote avoids that. The votes go from 1 1 (1) 0 through 2 1 (1) 0, 2 1 (1) 1 and 2 1 1 to 1 1 1.
+    """
+    node_list, present = standing.node_list, standing.present
+    if next_vote(node_list, store.due, present, present) is not None:
+        return None
+    step = extra_vote(node_list, store.due, present, present, 1)
+    return step and Draft(replace(store, due=step[1]), step[0])
+
+
+def _may_remove(standing: Standing, who: Identity, least_voters: int) -> bool:
     """An overridden view may be a minority, so it leaves all removals to the operator."""
     votes = standing.node_list.votes
     if not _is_listed(standing.node_list, who) or who.node in standing.present or standing.overridden:
         return False
     other_voters = sum(1 for node, count in votes.items() if count and node != who.node)
-    return not votes[who.node] or other_voters >= autopilot.expect
+    return not votes[who.node] or other_voters >= least_voters

@@ -1,0 +1,332 @@
+"""What a primary view decides about admissions, stops and removals, on real node lists."""
+
+from dataclasses import replace
+
+import pytest
+
+from tests.mutation import fails_with, reverted
+from vsync.errors import RequestFailed
+from vsync.keystore.autopilot import Autopilot, Identity
+from vsync.keystore.contents import KeyStore
+from vsync.management.autopilot import rules
+from vsync.management.autopilot.greetings import Verdict
+from vsync.management.changes import Draft
+from vsync.management.own_node import Standing
+from vsync.node_list import NodeList, Peer
+from vsync.quorum.due_votes import next_vote
+from vsync.quorum.node_changes import Change, Situation, changed
+from vsync.settings import INIT_SETTINGS
+from vsync.transport.cluster_key import ClusterKey
+from vsync.transport.key_change import Keys
+
+SECRET, OTHER_SECRET = ClusterKey.generate(), ClusterKey.generate()
+AFTER_MS = 5_000
+NO_NODE = Identity(0, 0)
+
+
+def address(number):
+    return f"10.0.0.{number}:7410"
+
+
+class Cluster:
+    """A node list and its key store. A draft takes effect immediately, if ``node_changes`` allows it."""
+
+    def __init__(self, nodes=3, expect=3, remove_after_ms=AFTER_MS):
+        peers = [Peer(node, f"n{node}", (address(node),)) for node in range(1, nodes + 1)]
+        self.node_list = replace(NodeList.of_file(peers).agreed(), settings=INIT_SETTINGS)
+        autopilot = Autopilot(SECRET, expect, remove_after_ms)
+        self.store = KeyStore(1, b"cluster", Keys(ClusterKey.generate()), "", autopilot=autopilot)
+        self.processes = dict.fromkeys(self.node_list.nodes, 1)
+        self.absences = rules.Absences()
+        self.primary, self.overridden, self.now = True, False, 0
+
+    @property
+    def standing(self):
+        present, processes = tuple(self.processes), tuple(self.processes.items())
+        return Standing("1", self.primary, "", present, self.node_list, True, False, 1, self.overridden, processes)
+
+    @property
+    def votes(self):
+        return self.node_list.votes
+
+    def apply(self, draft):
+        if draft is not None:
+            self.store = draft.store
+            change = draft.beside or Change("key_store", 0)
+            self.node_list = changed(self.node_list, change, Situation(tuple(self.processes)))
+        return draft
+
+    def wait(self, ms):
+        self.absences.observe(self.standing, self.now)
+        self.now += ms
+
+    def lose(self, *nodes):
+        for node in nodes:
+            del self.processes[node]
+
+    def verdict(self, was, host=b"host"):
+        return rules.verdict(self.node_list, self.store, host, was)
+
+    def enter(self, at, was=NO_NODE, host=b"host", name="new", **other):
+        request = {"host": host, "was": was, "name": name, "addresses": (address(at),), "cluster": b"cluster"}
+        return self.apply(rules.enter(self.standing, self.store, "c", request | other, self.now / 1000))
+
+    def identity(self, node):
+        return Identity(node, self.node_list.added_in(node))
+
+    def announce(self, node):
+        return self.apply(rules.announce_stop(self.standing, self.store, node))
+
+    def resign(self, node):
+        self.apply(rules.resign(self.standing, self.store, node))
+        return rules.has_resigned(self.standing, self.store, node)
+
+    def settle(self):
+        """Give the due votes and do the duties, as the follower does. Return the votes after each change."""
+        history = []
+        while self.apply(self._vote() or rules.next_duty(self.standing, self.store, self.absences, self.now)):
+            history.append(self.votes)
+            assert len(history) < 20
+        return history
+
+    def _vote(self):
+        step = next_vote(self.node_list, self.store.due, self.processes, self.processes)
+        return step and Draft(replace(self.store, due=step[1]), step[0])
+
+
+def refusal(call, *args, **kwargs):
+    with pytest.raises(RequestFailed) as raised:
+        call(*args, **kwargs)
+    return raised.value.code
+
+
+# ---------------------------------------------------------------- admission
+
+
+def test_a_new_host_gets_its_vote_when_it_is_a_member():
+    cluster = Cluster()
+    assert cluster.verdict(NO_NODE) is Verdict.MAY_ENTER
+    cluster.enter(at=4)
+    assert cluster.settle() == []
+    assert cluster.votes[4] == 0
+    cluster.processes[4] = 1
+    assert cluster.settle() == [{1: 1, 2: 1, 3: 1, 4: 1}]
+
+
+def test_a_repeated_request_changes_nothing():
+    cluster = Cluster()
+    assert cluster.enter(at=4) is not None
+    assert cluster.enter(at=4) is None
+
+
+def test_a_request_that_is_repeated_too_late_replaces_the_first_node():
+    cluster = Cluster(remove_after_ms=0)
+    cluster.enter(at=4)
+    cluster.wait(1000 * rules.ENTRY_VALID_S)
+    assert cluster.enter(at=4).beside.kind == "replace"
+    assert len(cluster.store.invitations) == 1
+
+
+def test_a_name_that_is_taken_gets_a_suffix():
+    cluster = Cluster()
+    cluster.enter(at=4, name="n1")
+    cluster.enter(at=5, name="n1", host=b"other")
+    assert [peer.name for peer in cluster.node_list.peers[3:]] == ["n1-2", "n1-3"]
+    assert len(rules.free_name("x" * 63, [Peer(1, "x" * 63, ())])) <= 63
+
+
+def test_a_host_at_the_address_of_a_dead_node_replaces_it_and_the_old_disk_may_return():
+    cluster = Cluster()
+    assert refusal(cluster.enter, at=3) == "refused"
+    cluster.lose(3)
+    cluster.enter(at=3)
+    assert cluster.votes == {1: 1, 2: 1, 3: 0}
+    assert cluster.verdict(Identity(3, 0), b"old") is Verdict.MAY_ENTER
+
+
+def test_a_move_retires_the_old_copy_for_good():
+    cluster, was = Cluster(), Identity(3, 0)
+    cluster.lose(3)
+    assert cluster.verdict(was) is Verdict.LISTED
+    cluster.enter(at=9, was=was)
+    assert cluster.node_list.peer(3) == Peer(3, "new", (address(9),), 0)
+    assert cluster.verdict(was) is Verdict.MAY_ENTER, "the host may have missed the reply"
+    assert cluster.verdict(was, b"copy") is Verdict.REMOVED
+
+
+def test_a_node_that_an_operator_has_removed_is_refused():
+    cluster = Cluster(4)
+    cluster.lose(4)
+    cluster.apply(Draft(cluster.store, Change("remove", 4)))
+    assert cluster.verdict(Identity(4, 0)) is Verdict.REMOVED
+    assert refusal(cluster.enter, at=9, was=Identity(4, 0)) == "refused"
+
+
+def test_no_host_enters_another_cluster_or_during_a_key_rotation_or_under_policy_manual():
+    cluster = Cluster()
+    assert refusal(cluster.enter, at=4, cluster=b"other") == "refused"
+    cluster.store = replace(cluster.store, keys=Keys(SECRET, OTHER_SECRET))
+    assert refusal(cluster.enter, at=4) == "busy"
+    cluster.node_list = cluster.node_list.under_policy(manual=True)
+    assert refusal(cluster.enter, at=4) == "refused"
+
+
+@fails_with(reverted(rules.enter, "if old != was:", "if old != was and not is_repeated:"))
+def test_a_host_enters_again_if_a_clone_with_its_id_has_taken_its_new_node():
+    cluster = Cluster()
+    cluster.enter(at=4)
+    first = cluster.identity(4)
+    cluster.enter(at=5)
+    assert cluster.identity(4) != first
+    assert cluster.verdict(first, b"its next id") is Verdict.MAY_ENTER
+
+
+# ---------------------------------------------------------------- removal
+
+
+def test_a_dead_node_is_removed_after_the_time_and_may_return():
+    cluster = Cluster(4)
+    cluster.lose(4)
+    cluster.wait(AFTER_MS - 1)
+    assert cluster.settle() == []
+    cluster.wait(1)
+    assert cluster.settle() == [{1: 1, 2: 1, 3: 1}]
+    assert cluster.verdict(Identity(4, 0)) is Verdict.MAY_ENTER
+
+
+@pytest.mark.parametrize("interruption", ["return", "no quorum"])
+def test_the_time_begins_again(interruption):
+    cluster = Cluster(4)
+    cluster.lose(4)
+    cluster.wait(AFTER_MS - 1)
+    if interruption == "return":
+        cluster.processes[4] = 2
+    cluster.primary = interruption == "return"
+    cluster.wait(AFTER_MS)
+    cluster.primary = True
+    cluster.processes.pop(4, None)
+    cluster.wait(AFTER_MS - 1)
+    assert cluster.settle() == []
+
+
+def test_removals_stop_at_the_expected_number_and_begin_with_the_longest_absence():
+    cluster = Cluster(5, expect=4)
+    for node in (5, 4):
+        cluster.lose(node)
+        cluster.wait(AFTER_MS)
+    assert cluster.settle() == [{1: 1, 2: 1, 3: 1, 4: 1}]
+
+
+@pytest.mark.parametrize("obstacle", ["no time", "override", "manual"])
+def test_nothing_is_removed(obstacle):
+    cluster = Cluster(4, remove_after_ms=0 if obstacle == "no time" else AFTER_MS)
+    cluster.overridden = obstacle == "override"
+    cluster.node_list = cluster.node_list.under_policy(manual=obstacle == "manual")
+    cluster.lose(4)
+    cluster.wait(100 * AFTER_MS)
+    assert cluster.settle() == []
+
+
+@fails_with(reverted(rules.next_duty, "if lacks_one_voter", "if False"))
+def test_a_successor_at_a_new_address_takes_the_place_of_one_of_three_voters():
+    cluster = Cluster()
+    cluster.lose(3)
+    cluster.enter(at=4)
+    cluster.processes[4] = 1
+    cluster.wait(AFTER_MS - 1)
+    assert cluster.settle() == []
+    cluster.wait(1)
+    assert cluster.settle() == [
+        {1: 2, 2: 1, 3: 1, 4: 0},
+        {1: 2, 2: 1, 3: 1, 4: 1},
+        {1: 2, 2: 1, 4: 1},
+        {1: 1, 2: 1, 4: 1},
+    ]
+
+
+def test_the_extra_vote_is_taken_back_if_the_successor_fails():
+    cluster = Cluster()
+    cluster.lose(3)
+    cluster.enter(at=4)
+    cluster.processes[4] = 1
+    cluster.wait(AFTER_MS)
+    cluster.apply(rules.next_duty(cluster.standing, cluster.store, cluster.absences, cluster.now))
+    cluster.lose(4)
+    assert cluster.settle() == [{1: 1, 2: 1, 3: 1, 4: 0}]
+
+
+# ---------------------------------------------------------------- leaving with a stop
+
+
+def test_a_node_that_has_resigned_is_removed_as_soon_as_it_is_absent():
+    cluster = Cluster(4, remove_after_ms=0)
+    assert not cluster.resign(4), "it has not announced its stop"
+    cluster.announce(4)
+    assert cluster.announce(4) is None
+    assert cluster.resign(4)
+    assert cluster.votes[4] == 0
+    assert cluster.settle() == []
+    cluster.lose(4)
+    assert cluster.settle() == [{1: 1, 2: 1, 3: 1}]
+    assert cluster.store.autopilot.stopping == ()
+
+
+def test_the_smallest_cluster_has_no_announcements():
+    assert Cluster().announce(3) is None
+
+
+@pytest.mark.parametrize("third", ["stopping", "absent"])
+def test_a_node_stays_unless_enough_voters_are_members_and_are_not_stopping(third):
+    cluster = Cluster(4)
+    cluster.announce(4)
+    if third == "stopping":
+        cluster.announce(3)
+    else:
+        cluster.lose(3)
+    assert not cluster.resign(4)
+    cluster.processes[3] = 2
+    assert cluster.resign(4), "an announcement does not apply to the next process"
+
+
+def test_a_stopping_node_waits_until_a_look_shows_no_further_announcement():
+    cluster, announcements = Cluster(5), rules.Announcements(5)
+    looks = [announcements.has_news(cluster.standing, cluster.store)]
+    for node in (5, 4, 4):
+        cluster.announce(node)
+        looks.append(announcements.has_news(cluster.standing, cluster.store))
+    assert looks == [False, True, True, False]
+
+
+def test_a_node_that_restarts_before_its_removal_gets_its_vote_back():
+    cluster = Cluster(4)
+    cluster.announce(4)
+    cluster.resign(4)
+    cluster.processes[4] = 2
+    assert cluster.settle()[-1] == {1: 1, 2: 1, 3: 1, 4: 1}
+
+
+@fails_with(reverted(rules.enter, "_without_resignation(store, old)", "store"))
+@pytest.mark.parametrize(("at", "was"), [(4, NO_NODE), (9, Identity(4, 0))], ids=["wiped", "renumbered"])
+def test_the_replacement_of_a_node_that_has_resigned_gets_a_vote_and_can_leave(at, was):
+    cluster = Cluster(4)
+    cluster.announce(4)
+    cluster.resign(4)
+    cluster.lose(4)
+    cluster.enter(at, was)
+    cluster.processes[4] = 2
+    assert cluster.settle() == [{1: 1, 2: 1, 3: 1, 4: 1}]
+    cluster.announce(4)
+    assert cluster.resign(4)
+
+
+# ---------------------------------------------------------------- settings
+
+
+def test_a_new_secret_revokes_the_previous_one_for_good():
+    before = Autopilot(SECRET, 3, AFTER_MS)
+    assert rules.configured(before, SECRET, False, None, None) == before
+    assert rules.configured(before, None, False, 5, 0) == Autopilot(SECRET, 5, 0)
+    assert rules.configured(before, None, True, None, None) == Autopilot(None, 3, AFTER_MS, (SECRET.fingerprint,))
+    after = rules.configured(before, OTHER_SECRET, False, None, None)
+    assert (after.secret, after.revoked) == (OTHER_SECRET, (SECRET.fingerprint,))
+    assert refusal(rules.configured, after, SECRET, False, None, None) == "invalid"
