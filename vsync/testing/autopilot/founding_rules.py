@@ -1,0 +1,76 @@
+"""AUTO-FOUND and AUTO-FORMER. These rules look at the disks, and never at what a host says or believes.
+
+There can be two clusters only in the case that the guarantees state: the founders of the later one had no history,
+and their seeds named no member, no former member, and no host that is committed elsewhere. A host cannot know
+whether it founds the first cluster or a later one, so every founding is checked for that.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from vsync.keystore.folder import StoredNode
+from vsync.management.autopilot.greetings import Greeting, Newcomer
+from vsync.management.autopilot.seeker import Pledge
+from vsync.testing.autopilot.disk import SimDisk
+from vsync.testing.violation import Violation
+
+__all__ = ["FoundingRules", "Witnessed"]
+
+
+class Witnessed(NamedTuple):
+    """The host behind a seed, at the moment of its answer."""
+
+    disk: SimDisk
+    had_history: bool
+
+
+_Round = Mapping[str, Witnessed | None]  #: by seed, without the host's own address; ``None``: no answer
+
+
+class FoundingRules:
+    """A cluster is *founded* when the first of its nodes is on a disk."""
+
+    def __init__(self) -> None:
+        self.founders: dict[bytes, list[SimDisk]] = {}  #: by the id of each cluster that was founded
+        self._commitments: dict[bytes, dict[SimDisk, _Round]] = {}  # by proposed cluster, with the deciding round
+
+    def has_committed(self, disk: SimDisk) -> bool:
+        """True if this disk has ever been committed to a founding."""
+        return any(disk in disks for disks in self._commitments.values())
+
+    def copied(self, disk: SimDisk, copy: SimDisk) -> None:
+        """A clone has the commitments of its original."""
+        for disks in self._commitments.values():
+            if disk in disks:
+                disks[copy] = disks[disk]
+
+    def greets(self, disk: SimDisk, greeting: Greeting) -> None:
+        if isinstance(greeting, Newcomer) and disk.has_history:
+            raise Violation("AUTO-FORMER", f"{greeting.founder.addresses[0]} has been a node, and denies that")
+
+    def pledges(self, disk: SimDisk, pledge: Pledge, seeds: _Round) -> None:
+        """This pledge is about to be written, because of this round."""
+        if pledge.founding is not None and pledge.founding != disk.pledge.founding:
+            if disk.has_history:
+                raise Violation("AUTO-FORMER", "a host that has been a node commits to a founding")
+            self._commitments.setdefault(pledge.founding.cluster, {})[disk] = seeds
+
+    def founds(self, disk: SimDisk, stored: StoredNode, seeds: _Round, expect: int) -> None:
+        """A founding node is about to be written, because of this round."""
+        cluster, size = stored.store.cluster, len(stored.node_list.peers)
+        committed = self._commitments.get(cluster, {})
+        if disk not in committed or disk.has_history:
+            raise Violation("AUTO-FOUND", f"node {stored.node} is founded by a host that was not free to do so")
+        if cluster in self.founders:
+            return
+        self.founders[cluster] = list(committed)
+        if size < expect or len(committed) < size:
+            text = f"{size} nodes, of which {len(committed)} have committed, and {expect} are expected"
+            raise Violation("AUTO-FOUND", f"a cluster is founded with {text}")
+        for founder_seeds in (*committed.values(), seeds):
+            for address, seen in founder_seeds.items():
+                if seen is None or seen.had_history or seen.disk not in committed:
+                    state = "was silent" if seen is None else "had history" if seen.had_history else "is no founder"
+                    raise Violation("AUTO-FOUND", f"a cluster is founded although the seed {address} {state}")

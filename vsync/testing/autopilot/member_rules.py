@@ -1,0 +1,155 @@
+"""What autopilot may do to the node list of one cluster. The rules keep their own record of views and changes.
+
+A change takes effect only on the node list from which it was made. So it is judged when it is proposed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from vsync.keystore.autopilot import Identity
+from vsync.keystore.folder import StoredNode
+from vsync.management.changes import Draft
+from vsync.node_list import NodeList
+from vsync.testing.autopilot.disk import SimDisk, identities
+from vsync.testing.trace import Viewed
+from vsync.testing.violation import Violation
+from vsync.transport.cluster_key import ClusterKey
+from vsync.types import Member, View
+
+if TYPE_CHECKING:
+    from vsync.testing.autopilot.ring import Daemon, Ring
+
+__all__ = ["Entry", "MemberRules"]
+
+_CLOCK_ERROR = 0.001  #: the share by which a node's clock may be fast
+
+
+class Entry(NamedTuple):
+    """The truth about a host that asks to be admitted."""
+
+    disk: SimDisk
+    had: Identity | None
+    keys: Sequence[ClusterKey]
+
+    def __str__(self) -> str:
+        return "entry"
+
+
+class MemberRules:
+    """A cause is an ``Entry``, or a word such as ``duty`` that says which part of a member has made a draft."""
+
+    def __init__(self, ring: Ring, first: StoredNode) -> None:
+        self.last: View | None = None  #: the newest primary view in force
+        self.node_list = first.node_list  #: of that view
+        self.expelled: set[Identity] = set()  #: by an operator
+        self.moved: dict[Identity, SimDisk] = {}  #: the disk that has taken each of these nodes to a new address
+        self._ring, self._plan, self._first = ring, ring.world.plan, first
+        self._causes: dict[bytes, tuple[Daemon, str | Entry]] = {}  # by the digest of a draft
+        self._announced: set[Member] = set()
+        self._resigned: set[Identity] = set()
+        self._revoked: list[ClusterKey] = []
+        self._views: dict[Member, list[tuple[int, View]]] = {}  # the regular ones of each process, with their times
+
+    def launched(self, daemon: Daemon) -> None:
+        stored = daemon.host.disk.stored
+        assert stored is not None
+        if stored.own.addresses != (daemon.address,):
+            raise Violation("AUTO-MOVE", f"{daemon.host} runs the node of {stored.own.addresses[0]}")
+
+    def on_viewed(self, event: Viewed) -> None:
+        if not event.view.transitional:
+            self._views.setdefault(event.who, []).append((event.time, event.view))
+
+    def in_force(self, view: View) -> None:
+        """A primary view is in force."""
+        node_list = _list_of(view)
+        if self.last is None and not set(self._first.node_list.nodes) <= set(view.nodes):
+            raise Violation("AUTO-FIRST", f"the first primary view has only the founders {view.nodes}")
+        if self.last is None and set(node_list.votes.values()) != {1}:
+            raise Violation("AUTO-FIRST", f"the first primary view has the votes {node_list.votes}")
+        for daemon in (self._ring.daemons[member] for member in view.members):
+            peer = node_list.peer(daemon.id)
+            is_listed = daemon.identity in identities(node_list) and peer and peer.addresses == (daemon.address,)
+            if peer and peer.votes and not is_listed:
+                raise Violation("AUTO-MOVE", f"{daemon.host} votes in {view.id} in the place of another machine")
+        if self.last is None or view.id > self.last.id:
+            self._changed(self.node_list, node_list)
+            self.last, self.node_list = view, node_list
+
+    def _changed(self, before: NodeList, after: NodeList) -> None:
+        gone, world = identities(before) - identities(after), self._ring.world
+        if before.key_store == after.key_store:
+            self.expelled |= gone
+            world.met["in force: removal by an operator"] += len(gone)
+        elif after.key_store in self._causes:
+            daemon, cause = self._causes[after.key_store]
+            world.met[f"in force: {cause}{', which retires a node' if gone else ''}"] += 1
+            if isinstance(cause, Entry):
+                cause.disk.has_history = True
+                self.moved |= {who: cause.disk for who in gone if who == cause.had}
+            elif cause == "announcement":
+                self._announced.add(daemon.me)
+            elif cause == "new secret":
+                autopilot = self._ring.stores[after.key_store].autopilot
+                self._revoked.append(world.secret)
+                world.secret = (autopilot and autopilot.secret) or world.secret
+
+    def proposed(self, daemon: Daemon, draft: Draft, cause: str | Entry) -> None:
+        """A member has made this draft from its current view."""
+        view, change = self._views[daemon.me][-1][1], draft.beside
+        if not view.primary:
+            raise Violation("AUTO-REMOVE", f"{daemon.host} proposes a change in {view.id}, which is not primary")
+        if self._ring.checkers.quorum.chain and _list_of(view) != self.node_list:
+            return  # it can never take effect
+        self._causes[draft.store.digest] = daemon, cause
+        if isinstance(cause, Entry):
+            self._check_entry(cause)
+        elif cause == "resignation":
+            self._check_resignation(daemon, view)
+        elif change is not None and change.kind == "remove":
+            self._check_removal(daemon, view, change.node)
+
+    def _check_entry(self, entry: Entry) -> None:
+        if entry.had in self.expelled and not entry.disk.is_copy:
+            raise Violation("AUTO-RETURN", f"node {entry.had} was removed by an operator, and is admitted again")
+        if all(key in self._revoked for key in entry.keys):
+            raise Violation("AUTO-SECRET", "a host is admitted that has only revoked secrets")
+
+    def _check_resignation(self, daemon: Daemon, view: View) -> None:
+        votes = self.node_list.votes
+        staying = [each.node for each in view.members if votes.get(each.node) and each not in self._announced]
+        if daemon.me not in self._announced or len(staying) < self._plan.expect:
+            raise Violation("AUTO-RESIGN", f"{daemon.host} resigns, and only the voters {staying} stay")
+        assert daemon.identity is not None
+        self._resigned.add(daemon.identity)
+
+    def _check_removal(self, daemon: Daemon, view: View, node: int) -> None:
+        votes, plan = self.node_list.votes, self._plan
+        who = Identity(node, self.node_list.added_in(node) or 0)
+        others = [each for each in votes if votes[each] and each != node]
+        if node in view.nodes:
+            raise Violation("AUTO-REMOVE", f"{daemon.host} removes node {node}, which is a member")
+        if votes[node] and len(others) < plan.expect:
+            raise Violation("AUTO-FLOOR", f"{daemon.host} removes node {node}, and only the voters {others} stay")
+        if who in self._resigned and not votes[node]:
+            return
+        absence = self._absence(daemon.me, who)
+        if not plan.remove_after or absence < plan.remove_after * (1 - _CLOCK_ERROR):
+            raise Violation("AUTO-REMOVE", f"{daemon.host} removes node {node} after {absence} µs of absence")
+
+    def _absence(self, observer: Member, who: Identity) -> int:
+        """Return for how many µs a process has been in primary views since this node was last a member of one."""
+        total, end = 0, self._ring.scheduler.now
+        for time, view in reversed(self._views[observer]):
+            if view.primary and (who.node in view.nodes or who not in identities(_list_of(view))):
+                break
+            total, end = total + (end - time) * view.primary, time
+        return total
+
+
+def _list_of(view: View) -> NodeList:
+    node_list = view.entries[view.nodes[0]].node_list
+    assert node_list is not None
+    return node_list

@@ -1,0 +1,125 @@
+"""AUTO-FORMS and AUTO-HEALS: what must be true some time after the faults have ended, and what is excused."""
+
+from __future__ import annotations
+
+from vsync.node_list import NodeList
+from vsync.ring.state_record import StateRecord
+from vsync.testing.autopilot.disk import identities
+from vsync.testing.autopilot.host import Host
+from vsync.testing.autopilot.ring import Ring
+from vsync.testing.autopilot.world import World
+from vsync.testing.simulator.options import SECOND
+from vsync.testing.violation import Violation
+
+__all__ = ["await_outcome", "can_vote"]
+
+PATIENCE = 60 * SECOND  #: a probation of the roll call and several removals fit into it
+_LOOK = SECOND // 4
+_DOUBT = 3 * SECOND  #: an excuse must last this long, because a change may still be in flight
+
+
+def await_outcome(world: World) -> bool:
+    """Run until one cluster has all hosts. Return false if that needs an operator. Raises ``Violation``."""
+    deadline, unexcused_at = world.now + PATIENCE, world.now
+    while missing := _missing(world):
+        if not (excuse := _excuse(world)):
+            unexcused_at = world.now
+        elif world.now >= unexcused_at + _DOUBT:
+            world.note("outcome", f"needs an operator: {excuse}")
+            return False
+        if world.now >= deadline and not excuse:
+            text = f"{PATIENCE // SECOND} s after the last fault, {missing}"
+            has_formed = any(ring.member_rules.last for ring in world.rings.values())
+            raise Violation("AUTO-HEALS" if has_formed else "AUTO-FORMS", text)
+        world.advance(_LOOK)
+    world.note("outcome", "one cluster")
+    return True
+
+
+def can_vote(host: Host, node_list: NodeList) -> bool:
+    """True if the disk has a node of this list, at its address, that has been in a primary view."""
+    disk = host.disk
+    if disk.stored is None or disk.identity not in identities(node_list) or disk.files.record is None:
+        return False
+    has_begun = StateRecord.decode(disk.files.record).last_primary.seq > 0
+    return has_begun and disk.stored.own.addresses == (host.address,)
+
+
+def _missing(world: World) -> str:
+    if len(world.rings) != 1:
+        return f"there are {len(world.rings)} clusters"
+    (ring,) = world.rings.values()
+    if not ring.checkers.quorum.chain or not (node_list := ring.member_rules.node_list).is_managed:
+        return "the founding is not complete"
+    hosts = [host for host in world.hosts.values() if not _is_shut_out(ring, host)]
+    for host in hosts:
+        if host.member is None:
+            return f"{host} runs no node: {host.why}"
+        standing = host.member.standing
+        if not standing.primary or standing.changing or standing.node_list != node_list or host.is_stopping:
+            return f"{host} is not in the primary view: {standing.why}"
+        if len(standing.present) != len(hosts):
+            return f"{host} has the members {standing.present}"
+    members = {host.member.daemon.id for host in hosts if host.member}
+    return _wrong_nodes(world, ring, members) if members else "no host runs a node"
+
+
+def _wrong_nodes(world: World, ring: Ring, members: set[int]) -> str:
+    """A member may lack its vote beside an absent voter, or as one of two, because it would then be needed."""
+    node_list, plan = ring.member_rules.node_list, world.plan
+    votes = node_list.votes
+    absent = votes.keys() - members
+    autopilot = ring.stores[node_list.key_store].autopilot
+    assert autopilot is not None
+    if resigned := {row.who for row in autopilot.stopping if row.resigned} & identities(node_list):
+        return f"the nodes {sorted(resigned)} have resigned, and are still listed"
+    for node in absent if plan.remove_after else ():
+        other_voters = sum(1 for each in votes if votes[each] and each != node)
+        if not votes[node] or other_voters >= plan.expect or len(members) >= max(plan.expect, 3):
+            return f"node {node} is dead and is not removed; the votes are {votes}"
+    has_absent_voter = any(votes[node] for node in absent)
+    if len(members) >= 3 and not has_absent_voter and any(votes[node] != 1 for node in members):
+        return f"the votes of the members {sorted(members)} stay {votes}"
+    return ""
+
+
+def _is_shut_out(ring: Ring, host: Host) -> bool:
+    """True if an operator has removed the host's node, or if a copy of its disk has taken that node."""
+    who = host.disk.identity
+    return who is not None and (
+        who in ring.member_rules.expelled or ring.member_rules.moved.get(who, host.disk) is not host.disk
+    )
+
+
+def _excuse(world: World) -> str:
+    hosts = list(world.hosts.values())
+    if len(world.rings) > 1:
+        return "two clusters, in the stated case"
+    if not world.rings:
+        ids = [host.disk.pledge.host for host in hosts if host.disk.pledge.host]
+        if len(set(ids)) < len(ids):
+            return "a committed host was cloned"
+        proposers = {each.hosts[0] for host in hosts if (each := host.disk.pledge.founding)}
+        return "a proposer has lost its disk" if proposers - set(ids) else ""
+    ((cluster, ring),) = world.rings.items()
+    if ring.member_rules.last is None:
+        places = {host.address for host in hosts if _is_founder(host, cluster)}
+        is_complete = places >= set(ring.member_rules.node_list.addresses)
+        return "" if is_complete else "a committed host has lost its disk or its address"
+    # A change that no primary view has confirmed needs a majority of its list, too.
+    records = [StateRecord.decode(host.disk.files.record) for host in hosts if host.disk.files.record]
+    stored = [each.node_list for each in records] + [v.node_list for each in records for v in each.pending_views]
+    current = ring.member_rules.node_list
+    for node_list in (current, *(each for each in stored if each and each.version > current.version)):
+        voters = {host.disk.stored.node for host in hosts if host.disk.stored and can_vote(host, node_list)}
+        is_primary = any(host.member and host.member.standing.primary for host in hosts)
+        if 2 * sum(node_list.votes[node] for node in voters) <= sum(node_list.votes.values()) and not is_primary:
+            return "half of the votes are lost"
+    return ""
+
+
+def _is_founder(host: Host, cluster: bytes) -> bool:
+    """True if the host has one of the founding nodes at its address, or is going to write it."""
+    disk, founding = host.disk, host.disk.pledge.founding
+    stored = disk.stored or (founding.node_of(disk.pledge.host) if founding else None)
+    return stored is not None and stored.store.cluster == cluster and stored.own.addresses == (host.address,)

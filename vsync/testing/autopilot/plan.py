@@ -1,0 +1,74 @@
+"""The options of one run, drawn from its seed. Times are in µs."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from random import Random
+
+from vsync.testing.simulator.options import SECOND
+
+__all__ = ["MOST_HOSTS", "Plan", "draw"]
+
+MOST_HOSTS = 8
+_FOUNDING_FAULTS = ("kill", "kill", "partition", "partition", "add", "wipe", "renumber", "clone", "stop")
+_PLANNED = ("add", "stop", "stop_several", "stop_all", "scale_down", "revoke")
+_UNPLANNED = (
+    "kill", "replace", "replace", "wipe", "renumber", "renumber", "clone", "partition", "isolate", "expel",
+)  # fmt: skip
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """A run founds a cluster, and then scales it. After each of these phases, everything is repaired."""
+
+    seed: int
+    expect: int = 3
+    seeds: int = 3  #: hosts that the seeds name at the beginning
+    others: int = 0  #: hosts that they do not name
+    dns: bool = False  #: the seeds are one name instead of a list of addresses
+    start_spread: int = 0
+    remove_after: int = 0
+    settle: int = SECOND  #: see ``duties.SETTLE_S``
+    leave_on_stop: float = 0.0  #: the share of hosts that have this option
+    wrong_seeds: float = 0.0  #: the share of lookups or lists that are partial, outdated or empty
+    lost_calls: float = 0.0  #: the share of requests and of replies that are lost
+    slowest_call: int = 10_000
+    step_faults: float = 0.0  #: the chance of a crash before, inside and after each durable step
+    reckless: bool = False  #: faults may destroy a majority, or the disk of a committed host
+    founding_faults: tuple[str, ...] = ()  #: names of methods of ``Faults``, in the order in which they happen
+    scaling_faults: tuple[str, ...] = ()
+    scaling_interval: int = SECOND  #: the mean time between two of these
+
+    @property
+    def is_gentle(self) -> bool:
+        """True if the scaling phase has only planned operations."""
+        return set(self.scaling_faults) <= set(_PLANNED)
+
+
+def draw(seed: int) -> Plan:
+    """Return the plan of a seed. Even seeds have a short and stormy founding, and odd ones a scaling phase."""
+    rng, scales = Random(f"autopilot/plan/{seed}"), seed % 2 == 1
+    expect = rng.choice((1, 2, 2, 3, 3, 3, 3, 3, 3, 4) if scales else (1, 2, 2, 3, 3, 3, 3, 4, 5))
+    seeds = expect + rng.choice((0, 0, 1) if scales else (0, 0, 0, 1, 1, 2, 3))
+    others = min(max(rng.choice((0, 0, 0, 1)), 3 - seeds), MOST_HOSTS - seeds)
+    founding = rng.sample(_FOUNDING_FAULTS, rng.randint(1, 4))
+    scaling = rng.sample(_PLANNED if rng.random() < 0.25 else _PLANNED + _UNPLANNED, rng.randint(1, 4))
+    return Plan(
+        seed=seed,
+        expect=expect,
+        seeds=seeds,
+        others=others,
+        dns=rng.random() < 0.6,
+        start_spread=0 if scales else rng.choice((0, SECOND // 4, 2 * SECOND)),
+        remove_after=rng.choice((0, 5, 5, 5, 5, 8)) * SECOND,
+        settle=rng.choice((SECOND, SECOND, SECOND // 4, 1_000)),
+        leave_on_stop=rng.choice((0.0, 0.7, 1.0, 1.0)),
+        wrong_seeds=rng.choice((0.0, 0.2, 0.6)),
+        lost_calls=rng.choice((0.0, 0.05, 0.25)),
+        slowest_call=rng.choice((5_000, 50_000, 400_000)),
+        step_faults=rng.choice((0.0, 0.05, 0.2)),
+        reckless=rng.random() < 0.15,
+        founding_faults=() if scales else tuple(rng.choices(founding, k=rng.randint(1, 8))),
+        scaling_faults=tuple(rng.choices(scaling, k=rng.randint(2, 5))) if scales else (),
+        scaling_interval=rng.choice((SECOND // 4, SECOND, 3 * SECOND)),
+    )

@@ -1,0 +1,116 @@
+"""The real cores of one cluster. Frames go to addresses, so two machines can claim to be the same node."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from vsync.keystore.contents import KeyStore
+from vsync.keystore.folder import StoredNode
+from vsync.management.autopilot.greetings import terms_of
+from vsync.ring.outputs import Persist, SendOnce, UpdatePeers
+from vsync.testing.autopilot.member_rules import MemberRules
+from vsync.testing.faults.key_store_rules import KeyStoreRules
+from vsync.testing.frame_faults import check_sent
+from vsync.testing.simulator.cluster import SimCluster
+from vsync.testing.simulator.host import SESSION, SimNode
+from vsync.testing.simulator.options import Options
+from vsync.testing.simulator.plugin import Plugin
+from vsync.testing.trace import Viewed
+from vsync.types import Member
+
+if TYPE_CHECKING:
+    from vsync.testing.autopilot.host import Host
+    from vsync.testing.autopilot.world import World
+
+__all__ = ["CLUSTER", "TERMS", "Daemon", "Ring"]
+
+CLUSTER = "sim"
+TERMS = terms_of(CLUSTER, "zmq", 0)
+_DRIFT_PPM = 100
+
+
+class Ring(SimCluster):
+    """A cluster with the checkers of the simulator. ``nodes`` has the latest process of each node id."""
+
+    def __init__(self, world: World, first: StoredNode) -> None:
+        assert first.node_list.settings is not None
+        timing, size = first.node_list.settings.timing, len(first.node_list.peers)
+        options = Options(world.plan.seed, size, timing=timing, drift_ppm=_DRIFT_PPM)
+        super().__init__(options=options, plugins=(_Shell(),), keep_events=1)
+        self.nodes.clear()
+        self.scheduler, self.network, self.world = world.scheduler, world.network, world
+        self.plugins += tuple(world.plugins)
+        self.daemons: dict[Member, Daemon] = {}  #: all processes so far
+        self.stores: dict[bytes, KeyStore] = {first.store.digest: first.store}  #: by digest, with all drafts
+        self.store_rules, self.member_rules = KeyStoreRules(), MemberRules(self, first)
+        self.checkers.views.disk_of = lambda who: self.daemons[who].files
+        self.checkers.quorum.on_primary += [self.store_rules.in_force, self.member_rules.in_force]
+        self.trace.attach(self.store_rules)
+        self.trace.attach(self.member_rules)
+        self.trace.subscribe(Viewed, self._viewed)
+
+    def _viewed(self, event: Viewed) -> None:
+        view, daemon = event.view, self.daemons[event.who]
+        if not view.transitional:
+            daemon.has_new_view = True
+            if event.who == view.members[0]:
+                votes = f"primary, votes {daemon.core.node_list.votes}" if view.primary else view.quorum.why
+                self.world.note(daemon.host, "view", f"{view.id} {view.nodes} {votes}")
+
+
+class Daemon(SimNode):
+    """One process of the node that a host has on its disk."""
+
+    def __init__(self, ring: Ring, host: Host, stored: StoredNode) -> None:
+        config = replace(ring._config, node=stored.node, peers=stored.node_list.peers, stored_peers=True)
+        assert stored.node_list.files is not None
+        super().__init__(ring, config.with_settings(stored.node_list.files))
+        self.ring, self.host, self.address, self.identity = ring, host, host.address, host.disk.identity
+        self.files = host.disk.files
+        self.disk, self.leases, self.keep = self.files.record, self.files.leases, self.files.keep
+        self.has_new_view = False  #: its follower has been woken
+        self.replies: dict[int, tuple[bool, Any]] = {}  #: by request id
+        self._addresses = {peer.node: peer.addresses[0] for peer in config.peers}
+        self.incarnation = len(ring.daemons)  # ``start`` adds one
+        ring.daemons[Member(self.id, self.incarnation + 1)] = ring.nodes[self.id] = self
+        ring.checkers.liveness.grown(len(ring.nodes))
+
+    def _carry_out(self, output: Any) -> bool:
+        kind = type(output)
+        if kind is SendOnce:
+            self._send_to(output.address, output.frame)
+            return True
+        if kind is UpdatePeers:
+            self._addresses = {peer.node: peer.addresses[0] for peer in output.peers}
+        lives = super()._carry_out(output)
+        if kind is Persist:
+            self.save()
+        return lives
+
+    def save(self) -> None:
+        """Put what the core has stored on the host's disk."""
+        self.files.record, self.files.leases, self.files.keep = self.disk, self.leases, self.keep
+
+    def _send(self, to: tuple[int, ...], frame: bytes) -> None:
+        check_sent(frame, self.phase, self.id, to)
+        for node in to:
+            self._send_to(self._addresses.get(node, ""), frame)
+
+    def _send_to(self, address: str, frame: bytes) -> None:
+        if (host := self.ring.world.at.get(address)) is not None and host.member is not None:
+            self.ring.network.send(self.host.number, host.number, frame)
+
+
+class _Shell(Plugin):
+    """Hands replies, and the end of a process, to its host."""
+
+    def reply(self, node: SimNode, session: int, rid: int, ok: bool, data: Any) -> None:
+        assert isinstance(node, Daemon)
+        if session == SESSION:
+            node.replies[rid] = ok, data
+
+    def stopped(self, node: SimNode) -> None:
+        assert isinstance(node, Daemon)
+        node.save()
+        node.host.node_has_ended()

@@ -1,0 +1,103 @@
+"""Seeds of the simulator for hosts that found, join and leave a cluster without an operator."""
+
+from __future__ import annotations
+
+import argparse
+import time
+import traceback
+from collections import Counter
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import NamedTuple
+
+from vsync.helpers.option_types import SEED
+from vsync.testing.autopilot.faults import Faults
+from vsync.testing.autopilot.outcome import await_outcome
+from vsync.testing.autopilot.plan import Plan, draw
+from vsync.testing.autopilot.world import World
+from vsync.testing.simulator.options import SECOND
+from vsync.testing.simulator.run import seldom_collected
+from vsync.testing.tools.spread import add_seed_options, spread
+from vsync.testing.violation import Violation
+
+__all__ = ["Outcome", "Workload", "main", "play", "run_seed"]
+
+_FOUNDING_INTERVAL = SECOND // 3  #: between faults; an undisturbed founding takes about a second
+
+
+class Outcome(NamedTuple):
+    """``rule`` is the broken one, or empty."""
+
+    seed: int
+    rule: str
+    text: str
+    met: Counter[str]
+    cpu: float
+
+
+class Workload:
+    """Programs that use the cluster. This one has none. It may add to ``world.plugins``."""
+
+    def __init__(self, world: World) -> None:
+        self.world = world
+
+    def await_progress(self) -> None:
+        """One cluster has all hosts: run until the programs have used it. Raises ``Violation``."""
+
+
+def play(world: World, workload: Workload) -> None:
+    """Run both phases of the world's plan. Raises ``Violation``."""
+    plan, faults = world.plan, Faults(world)
+    world.is_troubled = bool(plan.founding_faults)
+    faults.begin()
+    faults.run(plan.founding_faults, _FOUNDING_INTERVAL)
+    faults.repair()
+    if not await_outcome(world):
+        return
+    workload.await_progress()
+    if plan.scaling_faults:
+        world.is_troubled, world.is_gentle = True, plan.is_gentle
+        faults.run(plan.scaling_faults, plan.scaling_interval)
+        faults.repair()
+        if await_outcome(world):
+            workload.await_progress()
+
+
+def run_seed(
+    seed: int | Plan, workload: type[Workload] = Workload, tell: Callable[[str], None] | None = None
+) -> Outcome:
+    """Run one seed. ``tell`` gets a line for each step."""
+    began, world = time.process_time(), World(draw(seed) if isinstance(seed, int) else seed, tell)
+    rule = text = ""
+    try:
+        with seldom_collected():
+            play(world, workload(world))
+    except Violation as violation:
+        rule, text = violation.rule, str(violation)
+    except Exception as error:  # noqa: BLE001 - a search of many seeds must name the seed
+        rule, text = "EVS-E28", f"EVS-E28: {''.join(traceback.format_exception(error)[-4:])}"
+    return Outcome(world.plan.seed, rule, text, world.met, time.process_time() - began)
+
+
+def main(
+    argv: Sequence[str] | None = None, prog: str = "vsync.testing.autopilot", workload: type[Workload] = Workload
+) -> int:
+    """Run the command. Return 0 if no seed has broken a rule."""
+    parser = argparse.ArgumentParser(prog=f"python -m {prog}", description=__doc__)
+    add_seed_options(parser, 200)
+    parser.add_argument("--seed", type=SEED, metavar="N", help="run this seed alone, and show each step")
+    args = parser.parse_args(argv)
+    seeds, tell = (args.seeds, None) if args.seed is None else ([args.seed], print)
+    if args.seed is not None:
+        print(draw(args.seed))
+    failed, cpu, met = [], 0.0, Counter[str]()
+    for outcome in spread(partial(run_seed, workload=workload, tell=tell), seeds, args.jobs):
+        cpu, met = cpu + outcome.cpu, met + outcome.met
+        if outcome.rule:
+            failed.append(outcome.seed)
+            print(f"seed {outcome.seed}: {outcome.text}", flush=True)
+    print("; ".join(f"{name}: {count}" for name, count in sorted(met.items())))
+    again = f"repeat one: {parser.prog} --seed {failed[0]}" if failed else ""
+    verdict = f"{len(failed)} with a violation; {again}" if failed else "no violation"
+    print(f"{len(seeds)} seeds, {cpu / len(seeds):.3f} s CPU per seed, {verdict}")
+    return 1 if failed else 0
