@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from socketserver import BaseRequestHandler
 from typing import Any
 
-from vsync.errors import RequestFailed, VsyncError
+from vsync.errors import NotConnected, RequestFailed, VsyncError
 from vsync.helpers.forked import close_in_child
 from vsync.helpers.url import host_and_port, host_text
 from vsync.ipc.bounded_server import BoundedServer
@@ -73,6 +73,8 @@ class _Listener(BoundedServer):
             return self._answer(messages.Request.decode(data), source)
         except RequestFailed as e:
             return e
+        except NotConnected as e:  # the caller should try again in the next view, which lacks this node
+            return RequestFailed("busy", f"it has just stopped ({e})")
         except VsyncError as e:
             return RequestFailed("failed", str(e))
 

@@ -8,13 +8,15 @@ import time
 
 import pytest
 
+from tests.mutation import fails_with, reverted
 from tests.vsync.key_stores import KEY
 from tests.vsync.moving_name import open_at, point_names_at
 from tests.waiting import until
-from vsync.errors import RequestFailed
+from vsync.errors import NotConnected, RequestFailed
 from vsync.management import messages, port
 from vsync.management.calls import HandshakeFailed, call
 from vsync.management.certificates import caller_context, pin_of, port_context
+from vsync.management.changes import PASSING
 from vsync.testing.local_cluster import free_ports
 from vsync.transport.key_change import Keys
 
@@ -60,6 +62,18 @@ def fake_port(tls, serve):
         thread.start()
         yield listener.getsockname()[1]
         thread.join(30)
+
+
+@fails_with(reverted(port._Listener._result, 'RequestFailed("busy"', 'RequestFailed("failed"'))
+def test_a_node_that_stops_during_a_call_lets_the_caller_try_again():
+    """Otherwise one of several nodes that stop together gives up leaving the cluster."""
+
+    def answer(request, source):
+        raise NotConnected("left")
+
+    with real_port(answer) as number, pytest.raises(RequestFailed) as refusal:
+        ask(number)
+    assert refusal.value.code in PASSING
 
 
 def test_a_slow_caller_is_not_served_after_the_deadline(monkeypatch):
