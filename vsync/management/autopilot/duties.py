@@ -31,6 +31,7 @@ LOOK_S = 0.5  #: between two looks at the clock while a node is absent
 #: A stopping node waits until no other node has announced its stop for this time. Nodes that are stopped together
 #: thus know of each other, and all of them stay members.
 SETTLE_S = 1.0
+SETTLE_POLL_S = 0.1
 STEP_S = 8.0  #: for the announcement, and again for giving up the vote
 RESIGN_S = 20.0  #: for the whole; the stop of a service may take 60 s
 
@@ -113,8 +114,13 @@ class Duties:
         me, deadline = self._node.id, time.monotonic() + RESIGN_S - STEP_S
         standing, store = self._order(partial(rules.announce_stop, node=me))
         announcements = rules.Announcements(me)
-        while announcements.has_news(standing, store) and time.monotonic() < deadline:
-            time.sleep(SETTLE_S)
+        settled_at = 0.0
+        while (now := time.monotonic()) < deadline:
+            if announcements.has_news(standing, store):
+                settled_at = now + SETTLE_S
+            if now >= settled_at:
+                break
+            time.sleep(SETTLE_POLL_S)
             standing, store = self._order(lambda standing, store: None)
         return rules.has_resigned(*self._order(partial(rules.resign, node=me)), me)
 
