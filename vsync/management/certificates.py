@@ -29,11 +29,12 @@ if TYPE_CHECKING:  # cryptography 38, which Debian 12 has, lacks this name
     from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 
 __all__ = [
-    "SEEKER_NAME", "Roster", "caller_context", "invitation_secret", "is_ahead", "member_secret", "pin_of",
-    "pin_shown", "port_context", "roster_shown", "seeker_context", "seeker_secret",
+    "SEEKER_NAME", "Roster", "caller_context", "invitation_secret", "is_ahead", "is_of_seeker", "member_secret",
+    "pin_of", "pin_shown", "port_context", "roster_shown", "seeker_context", "seeker_secret",
 ]  # fmt: skip
 
 SEEKER_NAME = "seeds.vsync.invalid"
+_SEEKER_SUBJECT = "vsync seed"
 
 
 class Roster(NamedTuple):
@@ -105,6 +106,14 @@ def is_ahead(certificate: bytes, serial: int, key: ClusterKey) -> bool:
         return False
 
 
+def is_of_seeker(certificate: bytes) -> bool:
+    """True for that of ``seeker_context``. A node shows it only to a caller that asks for ``SEEKER_NAME``."""
+    try:
+        return x509.load_der_x509_certificate(certificate).subject.rfc4514_string() == f"CN={_SEEKER_SUBJECT}"
+    except Exception:  # noqa: BLE001 - whatever a stranger's bytes do to the decoder
+        return False
+
+
 @lru_cache(maxsize=4)
 def port_context(
     keys: Keys, serial: int, roster: Roster | None = None, join_secret: ClusterKey | None = None
@@ -124,7 +133,7 @@ def port_context(
 @lru_cache(maxsize=2)
 def seeker_context(join_secret: ClusterKey) -> ssl.SSLContext:
     """Return the context with which a host proves the join secret to a seeker."""
-    return _server_context(join_secret, "vsync seed", "")
+    return _server_context(join_secret, _SEEKER_SUBJECT, "")
 
 
 def _server_context(key: ClusterKey, name: str, uri: str) -> ssl.SSLContext:

@@ -13,7 +13,7 @@ from vsync.helpers.url import host_and_port
 from vsync.ipc.remote.key_changes import certificate_of
 from vsync.keystore.backup import Backup
 from vsync.keystore.ports import client_address, join_address
-from vsync.management.certificates import caller_context
+from vsync.management.certificates import caller_context, is_of_seeker
 
 __all__ = ["survivors"]
 
@@ -26,9 +26,12 @@ def survivors(backup: Backup) -> list[str]:
     certificate = ssl.PEM_cert_to_DER_cert(certificate_of(backup.node_pem))
 
     def may_have_survived(address: str) -> bool:
-        shown = _certificate_at(client_address(address))
+        if shown := _certificate_at(client_address(address)):
+            return shown == certificate
         # A paused daemon shows no certificate, and an adopted node may serve remote clients at another port.
-        return shown == certificate if shown else _accepts_connections(join_address(address))
+        # A host that has lost its disk and is waiting for its seeds listens at the join port too, but has no node.
+        port = join_address(address)
+        return _accepts_connections(port) and not is_of_seeker(_certificate_at(port) or b"")
 
     addresses = [address for node in backup.nodes for address in node.addresses]
     with ThreadPoolExecutor(_THREADS) as pool:
