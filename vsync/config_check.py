@@ -8,17 +8,19 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from vsync.config.file import Settings, load
+from vsync.config.file import DaemonConfig, Settings, load, load_daemon, load_site
 from vsync.config.plugins import load_services
 from vsync.config.service_user import as_service
 from vsync.errors import ConfigError, StateDirectoryError, TransportError, VsyncError
 from vsync.helpers.text import one_line
 from vsync.ipc.remote.key_list import read_key_list
+from vsync.keystore import wishes
+from vsync.keystore.folder import Folder
 from vsync.runtime.state_directory import StateReader
 from vsync.service import complete
 from vsync.transport.config import name_warnings
 
-__all__ = ["print_check", "start_obstacles"]
+__all__ = ["is_waiting", "print_check", "print_waiting_check", "start_obstacles"]
 
 #: At each start systemd makes folders there and gives them to the user. The installed unit names them ``vsync``.
 _OF_SYSTEMD = (Path("/run"), Path("/var/lib"), Path("/var/log"))
@@ -60,6 +62,24 @@ def print_check(file: str, settings: Settings, user: str | None) -> int:
     of_services = [text for service in services for text in service.advice()]
     for advice in name_warnings(cluster, settings.transport) + of_services:
         print(one_line(f"{file}: {advice}"))
+    return 0
+
+
+def is_waiting(daemon: DaemonConfig) -> bool:
+    """True if ``vsync up`` has set this host up, and it has no node yet."""
+    return os.path.exists(daemon.state_dir / wishes.FILE) and not Folder(daemon.state_dir).exists()
+
+
+def print_waiting_check(file: str, daemon: DaemonConfig) -> int:
+    """Read what the start of a waiting host reads. The other tables are read when it has a node."""
+    from vsync.runtime.seeds.disk import Disk
+
+    site, wanted = load_site(file), wishes.Wishes.read(daemon.state_dir)
+    Disk(daemon.state_dir).read_pledge()
+    print(
+        f"{file}: good. Cluster {site.cluster!r}, no node yet, seeds {', '.join(wanted.seeds if wanted else ())}, "
+        f"transport {site.transport.kind}, socket {daemon.socket}, state {daemon.state_dir}"
+    )
     return 0
 
 
@@ -137,6 +157,8 @@ def _damage(settings: Settings) -> Iterator[_Obstacle]:
 
 def _main(file: str, node: str | None = None) -> int:
     try:
+        if is_waiting(daemon := load_daemon(file, node)):
+            return print_waiting_check(file, daemon)
         return print_check(file, load(file, node, any_owner=os.geteuid() == 0), None)
     except VsyncError as e:
         print(one_line(f"vsyncd: {e}"), file=sys.stderr)

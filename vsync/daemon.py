@@ -44,7 +44,7 @@ from vsync.config.file import (
     load_site,
     with_paths,
 )
-from vsync.config_check import print_check
+from vsync.config_check import is_waiting, print_check, print_waiting_check
 from vsync.errors import ConfigError, VsyncError
 from vsync.helpers.logs import configure, get_logger, print_error
 from vsync.helpers.text import one_line
@@ -53,7 +53,7 @@ from vsync.keystore.folder import Folder
 from vsync.keystore.wishes import FILE as WISHES_FILE
 from vsync.keystore.wishes import Wishes
 from vsync.runtime.process_setup import set_up_process
-from vsync.runtime.reload import reload
+from vsync.runtime.reload import reload, reload_log_settings
 from vsync.runtime.systemd import Systemd
 from vsync.runtime.thread import LaunchSettings, NodeThread
 from vsync.status.lifecycle import Command, HostState, Names, decide
@@ -83,6 +83,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     try:
         require_linux("the daemon")
         _refuse_new_host(args.config)
+        if args.check_config and (seeded := _seeded_daemon(args)) and is_waiting(seeded):
+            return print_waiting_check(args.config, seeded)
         if args.check_config:
             return print_check(args.config, _settings(args), args.user)
         host = _Host(args)
@@ -185,10 +187,8 @@ class _Host:
         from vsync.runtime.seeds.supervisor import Supervisor
 
         systemd.notify("READY=1", "STATUS=looking for the cluster")
-        site = load_site(self._args.config)
-        return Supervisor(
-            Disk(self.daemon.state_dir), site, self._wishes, lambda: self._launch(self._read(), systemd)
-        )
+        site, disk = load_site(self._args.config), Disk(self.daemon.state_dir, self.daemon.socket)
+        return Supervisor(disk, site, self._wishes, lambda: self._launch(self._read(), systemd))
 
     def reload(self, node: NodeThread | Supervisor) -> None:
         def reload_keys() -> None:
@@ -197,6 +197,10 @@ class _Host:
 
         if self._started is not None:
             reload(self._started, partial(_settings, self._args), reload_keys, self._args.log_level)
+        elif (daemon := _seeded_daemon(self._args)) is not None:
+            reload_log_settings(daemon, self._args.log_level)
+        else:
+            _log.error("not_reloaded", error="the configuration cannot be read; run vsyncd --check-config")
 
     def _read(self) -> Settings:
         settings = _settings(self._args)
@@ -226,6 +230,7 @@ def _seeded_daemon(args: argparse.Namespace) -> DaemonConfig | None:
         if os.path.isfile(args.config):
             daemon = load_daemon(args.config, args.node)
             daemon = replace(daemon, state_dir=Path(args.state_dir)) if args.state_dir else daemon
+            daemon = replace(daemon, socket=Path(args.socket)) if args.socket else daemon
             return daemon if os.path.exists(daemon.state_dir / WISHES_FILE) else None
     return None
 

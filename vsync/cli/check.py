@@ -94,7 +94,7 @@ def _examine(
     status = answer.status
     if status is None:
         assert answer.trouble is not None
-        finding = host.why_not_running(timeout) if answer.trouble.kind == "not_running" else None
+        finding = host.why_not_running(timeout) if answer.trouble.kind in ("not_running", "waiting") else None
         return "cannot get the daemon's status", [finding or unreachable(answer.trouble, host.site(Site()))]
     site = host.site(Site.of(status))
     found = findings(status, site, host.beside_daemon(status, timeout))

@@ -18,6 +18,7 @@ from vsync.helpers.text import duration
 from vsync.helpers.url import parse
 from vsync.ipc.framing import PROTOCOL_VERSION, Decoder, encode
 from vsync.ipc.listener import second_socket
+from vsync.ipc.restart_note import why_waiting
 from vsync.ipc.socket_channel import CONNECT_S, RECEIVE, connect, socket_path, url_of
 from vsync.status.node import Status
 
@@ -177,6 +178,8 @@ class _Question:
         if isinstance(error, PermissionError):
             return "denied", "is not accessible to this user", "ask for access to the socket's directory"
         if isinstance(error, FileNotFoundError | ConnectionRefusedError):
+            if why := why_waiting(self._path):
+                return "waiting", f"is waiting for its cluster: {why}", "it keeps trying"
             return "not_running", "is not running", "start vsyncd, or set VSYNC_URL or --url to its socket"
         said = getattr(error, "strerror", None) or str(error)
         says_so = "file descriptors" in said or os.strerror(errno.EMFILE) in said

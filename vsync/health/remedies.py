@@ -156,8 +156,14 @@ def _as_reported(found: Diagnosis, site: Site) -> list[Step]:
 # -- parts of several remedies
 
 
+def _up(host: str) -> Step:
+    return Step("up", f"run vsync up with the cluster's seeds and join secret on {host or 'this host'}", host)
+
+
 def _join(site: Site, host: str, name: str, replaces: bool) -> list[Step]:
     """An empty ``name`` is not known."""
+    if site.admits:
+        return [_up(host)]
     invite = f"vsync invite --replace {name or 'NODE'}" if replaces else "vsync invite"
     purpose = "with the name that vsync nodes shows for this host" if replaces and not name else ""
     join = f"vsync join INVITATION --name {name}" if name else "vsync join INVITATION"
@@ -181,6 +187,14 @@ def _removals(found: Diagnosis, site: Site) -> list[Step]:
     return [site.at_daemon(site.node, command) for command in commands]
 
 
+def _give_up_absent(found: Diagnosis, site: Site) -> list[Step]:
+    """For a primary view that has no override."""
+    if not (site.removes and found.details.get("removable")):
+        return _if_gone(found, _removals(found, site))
+    text = "autopilot removes absent nodes if the expected number of voters remains; to replace one, run vsync up"
+    return _if_gone(found, [Step("wait", f"{text} on a new host")])
+
+
 def _move_all(found: Diagnosis, site: Site, condition: str) -> list[Step]:
     """Without a quorum, each host must be told the addresses of all nodes."""
     everyone = found.details.get("everyone", ())
@@ -198,13 +212,30 @@ def _move_all(found: Diagnosis, site: Site, condition: str) -> list[Step]:
 def _start(found: Diagnosis, site: Site) -> list[Step]:
     first = [_by_hand(*_BEFORE_START[found.code], found, site)] if found.code in _BEFORE_START else []
     starts = [site.daemon("start", name) for name in found.nodes or [site.node]]
-    return [*first, *starts, *_if_gone(found, _removals(found, site))]
+    return [*first, *starts, *_give_up_absent(found, site)]
 
 
 @_remedy_of("daemon_not_running")
 def _not_there(found: Diagnosis, site: Site) -> list[Step]:
     elsewhere = only_if("elsewhere", "if vsyncd is running", [Step("look", "set VSYNC_URL or --url to its socket")])
     return [Step("look", f"find out why vsyncd exited ({site.log()})"), site.daemon("start", ""), *elsewhere]
+
+
+@_remedy_of("daemon_waiting")
+def _waiting(found: Diagnosis, site: Site) -> list[Step]:
+    """The reason in the cause names its own remedy. A host cannot tell whether a cluster has autopilot."""
+    steps = [Step("wait", "remove that obstacle; the daemon keeps trying")]
+    if "stopped" not in found.details:  # its files were not read
+        return steps
+    steps = [site.daemon("start", "")] if found.details["stopped"] else steps
+    without = "if the cluster does not use autopilot"
+    steps += only_if("invited", f"{without}, and lists this host", _join(site, "", "", replaces=True))
+    steps += only_if("new", f"{without}, and has no node for this host", _join(site, "", "", replaces=False))
+    if former := found.details.get("former_config"):
+        anew = f"without a backup, run vsync leave and delete {former} on each host, and then repeat vsync up"
+        steps += only_if("all_lost", "if all nodes have lost their disks", [site.on_host("", "vsync restore FILE")])
+        steps += only_if("start_over", "if you want a new cluster", [Step("look", anew)])
+    return steps + only_if("unwanted", "if this host should not be a node", [site.on_host("", "vsync leave")])
 
 
 @_remedy_of("socket_missing")
@@ -237,7 +268,7 @@ def _enable(found: Diagnosis, site: Site) -> list[Step]:
 def _silent(found: Diagnosis, site: Site) -> list[Step]:
     steps = [Step("power_on", f"if the host of {name} is down, power it on", name) for name in found.nodes]
     steps += [Step("repair_network", f"run vsync check on {found.names}; if vsyncd runs there, repair the network")]
-    return steps + _if_gone(found, _removals(found, site))
+    return steps + _give_up_absent(found, site)
 
 
 @_remedy_of("next_start_fails")
@@ -341,11 +372,20 @@ def _outside(found: Diagnosis, site: Site) -> list[Step]:
     host = found.details.get("address", "")
     if not site.managed:
         return _add_by_hand(found, site, host)
+    if site.admits:
+        return _returns_by_itself(found, site, host)
     if host or found.code in ("replaced", "cloned"):
         again = [_clear(site, host), *_join(site, host, "", replaces=False)]
         return [_clear(site, host), *only_if("wanted", "if that machine should be an additional node", again)]
     unwanted = only_if("unwanted", "if it should stay out of the cluster", [_clear(site, host)])
     return [_clear(site, host), *_join(site, host, site.node, replaces=False), *unwanted]
+
+
+def _returns_by_itself(found: Diagnosis, site: Site, host: str) -> list[Step]:
+    """Only a primary view knows who has removed a node, and it tells that to the host's daemon."""
+    again = only_if("final", "if it stays out, because the removal was final", [_clear(site, host), _up(host)])
+    unwanted = only_if("unwanted", "if it should stay out of the cluster", [_clear(site, host)])
+    return [_up(host), *again, *unwanted]
 
 
 def _add_by_hand(found: Diagnosis, site: Site, host: str) -> list[Step]:
@@ -358,7 +398,8 @@ def _add_by_hand(found: Diagnosis, site: Site, host: str) -> list[Step]:
 
 @_remedy_of("missed_key")
 def _missed_key(found: Diagnosis, site: Site) -> list[Step]:
-    return _join(site, found.node, found.node, replaces=True)
+    clear = [_clear(site, found.node)] if site.admits else []  # with a node on its disk, it would not ask
+    return clear + _join(site, found.node, found.node, replaces=True)
 
 
 @_remedy_of("foreign_cluster")
@@ -398,6 +439,8 @@ def _without_state(found: Diagnosis, site: Site) -> list[Step]:
     if found.details.get("only_node"):
         return as_new + restore
     rejoin = steps + _join(site, "", site.node, replaces=True)
+    if not site.admits and not found.details.get("member"):  # the lost files would have told
+        as_new += only_if("autopilot", "if the cluster uses autopilot", [*steps, _up("")])
     if found.code == "disk_lost":
         mount = [Step("repair_disk", "mount it"), site.daemon("start", "")]
         return rejoin + only_if("unmounted", "if the disk is intact", mount) + as_new + restore
@@ -423,6 +466,8 @@ def _address_lost(found: Diagnosis, site: Site) -> list[Step]:
             Step("edit_file", "paste the output of vsync nodes export into all configuration files"),
             site.daemon("start", me),
         ]
+    if site.admits and found.details.get("member"):
+        move = [_up(me)]
     steps += only_if("moved", "if the host should keep its new address", move)
     return steps + _move_all(found, site, "if all hosts have new addresses")
 

@@ -63,18 +63,24 @@ class Site:
     needs_url: bool = False  #: commands do not find the daemon in that directory by themselves
     node: str = ""  #: the name of this host's node, if it is known
     member: str = ANY_MEMBER  #: where a command that needs the quorum can run
+    admits: bool = False  #: the cluster has autopilot, and admits hosts that know its join secret
+    removes: bool = False  #: it also removes absent nodes
 
     @classmethod
     def of(cls, status: Status) -> Site:
         """Return what the status tells. The path of the state directory shows how a managed node was set up."""
         managed, name, state_dir = "key_store" in status, status["node"]["name"], status.get("state_dir") or ""
         parent, _, last = state_dir.rpartition("/")
+        autopilot = status["key_store"].get("autopilot") if "key_store" in status else None
+        is_automatic = autopilot is not None and status["quorum"].get("policy") != "manual"
         return cls(
             managed,
             systemd=managed and parent == "/var/lib/vsync" and last != "state",
             directory=parent if managed and last == "state" else "",
             node=name,
             member=name if status["view"] and status["view"]["primary"] else ANY_MEMBER,
+            admits=is_automatic and bool(autopilot and autopilot["admits"]),
+            removes=is_automatic and bool(autopilot and autopilot["remove_after_ms"]),
         )
 
     def on_host(self, host: str, command: str, text: str = "") -> Step:

@@ -1,6 +1,7 @@
-"""The note that a daemon with a keep time leaves beside its socket when it stops in order.
+"""The notes beside a daemon's socket, for programs that find nobody listening there.
 
-A program that starts just then finds no socket. The note tells it that a new daemon is expected, and until when.
+A daemon with a keep time leaves one when it stops gracefully. It says until when a new daemon is expected.
+A daemon that has not found its cluster yet keeps another one, with the reason.
 """
 
 from __future__ import annotations
@@ -10,10 +11,11 @@ import os
 
 from vsync.helpers.clock import wall_us
 
-__all__ = ["is_expected", "remaining_us", "remove", "write"]
+__all__ = ["WaitingNote", "is_expected", "remaining_us", "remove", "why_waiting", "write"]
 
 _NO_WAIT = getattr(os, "O_NONBLOCK", 0)  #: a named pipe must not block the client; Windows lacks the flag
 _MAX_BYTES = 64
+_MAX_REASON_BYTES = 2048
 
 
 def _path(socket: str | os.PathLike[str]) -> str:
@@ -54,3 +56,43 @@ def remaining_us(socket: str) -> int:
         return 0
     elapsed = wall_us() - left
     return keep - elapsed if 0 <= elapsed < keep else 0
+
+
+class WaitingNote:
+    """The daemon locks the file, so a note that a killed daemon has left behind does not count."""
+
+    def __init__(self, socket: os.PathLike[str]) -> None:
+        self._path, self._why = f"{os.fspath(socket)}.waiting", ""
+        self._file = contextlib.ExitStack()
+
+    def write(self, why: str) -> None:
+        """Replace the note. An empty text removes it. Without room for it, programs get the usual error."""
+        import fcntl
+
+        if why == self._why:
+            return
+        self._why, new = why, f"{self._path}.new"
+        with self._file, contextlib.suppress(OSError), contextlib.ExitStack() as opened:
+            if not why:
+                os.unlink(self._path)
+                return
+            os.makedirs(os.path.dirname(self._path) or ".", 0o755, exist_ok=True)
+            file = opened.enter_context(open(new, "wb", buffering=0))
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            file.write(why.encode(errors="replace"))
+            os.chmod(new, 0o644)
+            os.replace(new, self._path)
+            self._file = opened.pop_all()
+
+
+def why_waiting(socket: str | os.PathLike[str]) -> str:
+    """Return why the daemon of this socket runs no node yet; nothing if no daemon is waiting."""
+    with contextlib.suppress(OSError, ValueError, ImportError):
+        import fcntl
+
+        with open(os.open(f"{os.fspath(socket)}.waiting", os.O_RDONLY | _NO_WAIT), "rb") as file:
+            try:
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                return file.read(_MAX_REASON_BYTES).decode(errors="replace")
+    return ""

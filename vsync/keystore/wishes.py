@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from vsync.errors import ConfigError
+from vsync.errors import ConfigError, StateDirectoryError
 from vsync.helpers.shapes import COUNT
 from vsync.keystore import sealed
 from vsync.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS, is_key
@@ -50,7 +50,12 @@ class Wishes:
     def read(cls, state_dir: Path) -> Wishes | None:
         """Return ``None`` if the node does not use seeds. Raises ``StateDirectoryError``."""
         row = sealed.read(state_dir / FILE, _MAGIC, _SHAPE, "repeat vsync up")
-        return row and cls(row[0], ClusterKey(row[1]), *row[2:])
+        try:
+            return row and cls(row[0], ClusterKey(row[1]), *row[2:])
+        except ConfigError:
+            raise StateDirectoryError(
+                f"{state_dir / FILE} was written by a later release; repeat vsync up"
+            ) from None
 
     def write(self, state_dir: Path) -> None:
         """Raises ``StateDirectoryError``."""

@@ -117,6 +117,12 @@ class OnDemand:
             status["present"] = view.primary and node_list.key_store == store.digest
             status["votes_due"] = [due.node for due in still_due(node_list, store.due) if due.gets > due.has]
             status["votes_settled"] = not next_vote(node_list, store.due, view.nodes, view.nodes)
+        if autopilot := store and store.autopilot:
+            status["autopilot"] = {
+                "admits": autopilot.secret is not None,
+                "expect": autopilot.expect,
+                "remove_after_ms": autopilot.remove_after_ms,
+            }
         return {"key_store": status}
 
     def close(self) -> None:

@@ -18,6 +18,7 @@ _NOT_ADMITTED = {
     "denied": "the exporter's user may not use the socket of vsyncd",
     "no_descriptors": "vsyncd has no file descriptors for new sessions",
     "refused": "vsyncd refuses new sessions",
+    "waiting": "vsyncd is waiting for its cluster",
 }
 TROUBLES = _NOT_LIVE | _NOT_ADMITTED  #: by ``Trouble.kind``
 

@@ -7,11 +7,11 @@ from collections.abc import Callable
 from dataclasses import asdict
 from typing import Any
 
-from vsync.config.file import Settings
+from vsync.config.file import DaemonConfig, Settings
 from vsync.errors import RequestFailed, VsyncError
 from vsync.helpers.logs import get_logger, set_format
 
-__all__ = ["needs_restart", "not_applied", "reload"]
+__all__ = ["needs_restart", "not_applied", "reload", "reload_log_settings"]
 
 _log = get_logger("vsync.daemon")
 
@@ -56,6 +56,14 @@ def reload(
         _log.warning("settings_not_applied", changed=", ".join(keys), remedy=remedy)
     _log.info("reloaded", log_level=level)
     root.setLevel(level.upper())
+
+
+def reload_log_settings(daemon: DaemonConfig, level: str | None) -> None:
+    """For a daemon that has no node yet. Its node will read the other settings when it starts."""
+    level = level or daemon.log_level
+    set_format(daemon.log_format)
+    logging.getLogger().setLevel(level.upper())
+    _log.info("reloaded", log_level=level)
 
 
 def not_applied(started: Settings, now: Settings) -> dict[str, list[str]]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 from pathlib import Path
 from typing import Unpack
 
@@ -15,6 +16,7 @@ from vsync.health.finding import Details, Diagnosis, critical, warning
 from vsync.health.steps import Site
 from vsync.management.sightings import sight_all
 from vsync.runtime.gauges import free_space
+from vsync.runtime.seeds.disk import Disk
 from vsync.runtime.state_directory import StateReader
 from vsync.setup.former import node_of_file
 from vsync.setup.place import Place
@@ -62,6 +64,10 @@ def of_stopped_node(place: Place) -> tuple[Diagnosis, Site]:
         return _damaged(place, f"the key store in {place.state_dir} is corrupt"), Site(managed=True)
     is_named = host.stored is not None or host.state is HostState.HAND_WRITTEN
     site = Site(managed=host.state is not HostState.HAND_WRITTEN, node=host.names.node if is_named else "")
+    autopilot = host.stored and host.stored.store.autopilot
+    site = replace(site, admits=bool(autopilot and autopilot.secret))
+    if found := _waiting(place, host, site):
+        return found, site
     return _state_fault(host, stopped=True) or _start_fault(place, host) or _shut_out(host) or _ended(place), site
 
 
@@ -95,6 +101,23 @@ def _managed_fault(place: Place, status: Status) -> Diagnosis | None:
         )
         return critical("daemon", "files_deleted", cause, **details)
     return None if any(map(is_local, stored.own.addresses)) else _state_fault(survey(place), stopped=False)
+
+
+def _waiting(place: Place, host: Host, site: Site) -> Diagnosis | None:
+    """A node that needs an operator, such as a clone in a cluster without autopilot, has a better diagnosis."""
+    is_running = Daemon(place).is_running()
+    why = is_running and Disk(place.state_dir).why_waiting()
+    if host.state is not HostState.WAITING:
+        needs_operator = not (site.admits and host.members) or host.state in (HostState.REMOVED, HostState.REPLACED)
+        if not why or (needs_operator and host.state in _STATES):
+            return None
+        return critical("daemon", "daemon_waiting", f"vsyncd is waiting for its cluster: {why}")
+    details: Details = {"stopped": not is_running}
+    if not place.has_only_waited():
+        details["former_config"] = place.former_config
+    cause = f"vsyncd is waiting for its cluster: {why or 'it is starting'}"
+    stopped = "vsyncd is stopped, and this host has not found its cluster yet"
+    return critical("daemon", "daemon_waiting", cause if is_running else stopped, **details)
 
 
 def _check_access(path: Path) -> None:

@@ -85,7 +85,7 @@ def check_nobody_calls(command: Command, host: Host, own: Peer, wishes: Wishes) 
 
 def _check_no_past(place: Place) -> None:
     """No member calls a node that has left, so only its files show that there is a cluster."""
-    if place.had_cluster():
+    if place.has_former_config:
         raise ConfigError(
             f"{place.former_config} shows that this host has left a cluster, and a second cluster could grant the "
             "same locks; to rejoin, run vsync invite on a member, then run the printed command on this host; "

@@ -40,6 +40,7 @@ class Outcome(Enum):
     LEFT = "left"  #: the cluster does not count on this host any more
     ENDED = "ended"  #: it was the only node
     CLEARED = "cleared"  #: its files are deleted, but the cluster may still list it
+    GAVE_UP = "gave_up"  #: it was waiting for a cluster, and has never been a node
 
 
 def leave(place: Place, force: bool, seconds: float, confirm: Callable[[str], None]) -> Outcome:
@@ -57,11 +58,13 @@ def leave(place: Place, force: bool, seconds: float, confirm: Callable[[str], No
     else:
         daemon.stop()
         daemon.disable()
+        if place.has_only_waited():  # the daemon could have become a node until it stopped
+            outcome = Outcome.GAVE_UP
         with writing(_votes_file(place)):
             _votes_file(place).unlink(missing_ok=True)
         place.clear()
-        if outcome is Outcome.ENDED:
-            place.note_dissolution()
+        if outcome in (Outcome.ENDED, Outcome.GAVE_UP):
+            place.note_no_cluster()
     return outcome
 
 
@@ -116,7 +119,7 @@ def _leave_cluster(place: Place, host: Host, seconds: float, confirm: Callable[[
     if action is Action.CLEAR:
         if directories := " and ".join(map(str, place.directories_with_keys())):
             confirm(f"This host is {host.state.value}. Delete the keys and the state in {directories}?")
-        return Outcome.CLEARED if host.state is HostState.WIPED else Outcome.LEFT
+        return Outcome.CLEARED if host.state in (HostState.WIPED, HostState.WAITING) else Outcome.LEFT
     if host.is_only_node:
         return _dissolve(host, confirm)
     warning = "Programs on this host will lose their locks"

@@ -158,7 +158,8 @@ def _learns(daemon: Daemon, addresses: Moves, is_ordered: bool) -> bool:
 
 
 def _addresses_in_use(daemon: Daemon) -> Moves:
-    return _of_status(daemon.wait(lambda status: "", START_S)) if daemon.is_running() else {}
+    status = daemon.first_status(START_S) if daemon.is_running() else None
+    return _of_status(status) if status else {}
 
 
 def _of_status(status: Status) -> Moves:

@@ -31,7 +31,7 @@ USER = "vsync"  #: of the service
 _SYSTEM_STATE = Path("/var/lib/vsync")
 _SECRET_BYTES = 16
 _SECRET_FILE = "host.secret"
-_DISSOLVED = b"\n# This was the last node, and its cluster no longer exists.\n"
+_NO_CLUSTER = b"\n# This host was the last node of its cluster, or has never been a node.\n"
 _HEAD = "# The cluster manages its nodes, keys and timers: see vsync nodes, keys, clients and config.\n"
 
 
@@ -75,8 +75,28 @@ class Place:
 
     @property
     def has_former_config(self) -> bool:
-        """True if ``set_config_aside`` has left a file, which shows that the host has been a node."""
-        return os.path.exists(self.former_config)
+        """True if a previous configuration shows that this host has been a node of a cluster that may exist."""
+        with writing(self.former_config):
+            return self.former_config.exists() and not self.former_config.read_bytes().endswith(_NO_CLUSTER)
+
+    @property
+    def has_seeds(self) -> bool:
+        """True if ``vsync up`` has set this host up."""
+        return self.config.exists() and os.path.exists(self.state_dir / wishes.FILE)
+
+    def has_only_waited(self) -> bool:
+        """True if this host has seeds, and has never been a node."""
+        return self.has_seeds and not disk.Disk(self.state_dir).has_been_node()
+
+    def why_waiting(self) -> str:
+        """Return the last reason of a daemon that runs no node. A former member founds nothing by itself."""
+        why = disk.Disk(self.state_dir).why_waiting()
+        if not why or self.has_only_waited() or Folder(self.state_dir).exists():
+            return why
+        return (
+            f"{why}; if the cluster is lost and there is no backup for vsync restore, create a new one: on each "
+            f"host run vsync leave{self.option} and delete {self.former_config}, then repeat vsync up"
+        )
 
     def configured(self) -> Place:
         """Return the place with the paths of its configuration, if it has one."""
@@ -222,15 +242,10 @@ class Place:
         with writing(self.config):
             self.config.replace(self.former_config)
 
-    def note_dissolution(self) -> None:
-        """Record that the cluster of the previous configuration has ceased to exist."""
+    def note_no_cluster(self) -> None:
+        """Record that the cluster of the previous configuration has ceased to exist, or never had this host."""
         with writing(self.former_config), contextlib.suppress(FileNotFoundError):
-            replace_file(self.former_config, self.former_config.read_bytes() + _DISSOLVED, 0o640)
-
-    def had_cluster(self) -> bool:
-        """True if this host has been a node of a cluster that may still exist."""
-        with writing(self.former_config):
-            return self.former_config.exists() and not self.former_config.read_bytes().endswith(_DISSOLVED)
+            replace_file(self.former_config, self.former_config.read_bytes() + _NO_CLUSTER, 0o640)
 
     @property
     def former_config(self) -> Path:

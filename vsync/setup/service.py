@@ -17,10 +17,12 @@ from typing import Any
 from vsync.client.client import connect
 from vsync.errors import NotConnected, VsyncError
 from vsync.install.system import run
+from vsync.ipc.restart_note import why_waiting
+from vsync.keystore.join_secret import VARIABLE
 from vsync.runtime.seeds import disk
 from vsync.setup.place import Place, writing
 
-__all__ = ["Daemon", "NotReady", "Status", "last_line"]
+__all__ = ["Daemon", "NotReady", "Status", "daemon_environment", "last_line"]
 
 STOP_S = 60.0  #: as in the unit
 LOOK_S = 0.05
@@ -60,6 +62,10 @@ class Daemon:
                 return True
         return False
 
+    def uses_seeds(self) -> bool:
+        """True if the daemon runs, and was started after ``vsync up``."""
+        return self._pid((disk.LOCK,)) is not None
+
     def start(self, enable: bool = True) -> None:
         """Do nothing if it runs. ``enable``: the service also starts at each boot."""
         place = self._place
@@ -73,7 +79,13 @@ class Daemon:
             command = [sys.executable, "-P", "-m", "vsync.daemon", "--config", str(place.config)]
             with writing(place.log), open(os.open(place.log, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o640)) as log:
                 self._child = subprocess.Popen(
-                    command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", start_new_session=True
+                    command,
+                    stdin=subprocess.DEVNULL,
+                    stdout=log,
+                    stderr=log,
+                    cwd="/",
+                    env=daemon_environment(),
+                    start_new_session=True,
                 )
 
     def stop(self) -> bool:
@@ -112,12 +124,39 @@ class Daemon:
                 if not why:
                     return status
             except NotConnected:
-                why = disk.Disk(self._place.state_dir).why_waiting()
+                why = self._place.why_waiting()
                 why = why or f"vsyncd does not respond; read {self._place.log or 'journalctl -u vsyncd'}"
                 self._check_child()
             if time.monotonic() >= end:
                 raise NotReady(why)
             time.sleep(LOOK_S)
+
+    def first_status(self, seconds: float) -> Status | None:
+        """Return the status as soon as the daemon answers, or ``None`` if it is waiting for its cluster."""
+        end = time.monotonic() + seconds
+        while not why_waiting(self._place.socket):
+            try:
+                return self.wait(lambda status: "", LOOK_S)
+            except NotReady:
+                if time.monotonic() >= end:
+                    raise
+        return None
+
+    @contextlib.contextmanager
+    def search_paused(self) -> Iterator[None]:
+        """Stop a daemon that is waiting for its cluster, and start it again if the block fails.
+
+        It occupies the join port, and could become a node while the block writes another one.
+        """
+        was_searching = self.uses_seeds() and self._place.stored() is None and self.stop()
+        try:
+            yield
+        except BaseException:
+            if was_searching:
+                with contextlib.suppress(VsyncError):
+                    self.start(enable=False)
+                    self.wait_for_process()
+            raise
 
     def wait_for_process(self) -> None:
         """Return when the daemon that ``start`` has started has locked its state directory."""
@@ -168,9 +207,9 @@ class Daemon:
                     return int(pid)
         return None
 
-    def _pid(self) -> int | None:
+    def _pid(self, locks: tuple[str, ...] = ("lock", disk.LOCK)) -> int | None:
         """Return that of the process that has the state directory; 0 if it has not written that yet."""
-        for name in ("lock", disk.LOCK):
+        for name in locks:
             with contextlib.suppress(OSError), open(self._place.state_dir / name, "rb") as file:
                 try:
                     fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -178,6 +217,11 @@ class Daemon:
                     text = file.read(32).strip()
                     return int(text) if text.isdigit() else 0
         return None
+
+
+def daemon_environment() -> dict[str, str]:
+    """Return the environment without the join secret, which fence agents must not inherit."""
+    return {name: value for name, value in os.environ.items() if name != VARIABLE}
 
 
 def _lock_holders() -> set[str]:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from vsync.config.addresses import is_local
 from vsync.config.file import listen_addresses
 from vsync.errors import StateDirectoryError
-from vsync.keystore import wishes
 from vsync.keystore.folder import StoredNode
 from vsync.management.inquiry import Answer, ask_nodes, runs_elsewhere
 from vsync.node_list import NodeList, Peer
@@ -58,7 +56,7 @@ def survey(place: Place, new_addresses: Sequence[str] = (), ask: bool = True) ->
     if stored is None:
         if listed := node_of_file(place):
             return Host(HostState.HAND_WRITTEN, names._replace(cluster=listed[0], node=listed[1].name))
-        if place.config.exists() and os.path.exists(place.state_dir / wishes.FILE):
+        if place.has_seeds:
             return Host(HostState.WAITING, names)
         return Host(HostState.WIPED if place.config.exists() else HostState.NEW, names)
     record = _record(place, stored)

@@ -16,13 +16,12 @@ from vsync.config import addresses
 from vsync.config.file import DEFAULT_CLUSTER, load_site
 from vsync.errors import ConfigError
 from vsync.keystore.folder import StoredNode
-from vsync.keystore.join_secret import VARIABLE
 from vsync.keystore.wishes import Wishes
 from vsync.setup.former import check_unchanged, own_listen
 from vsync.setup.place import Place
-from vsync.setup.service import Daemon
+from vsync.setup.service import Daemon, daemon_environment
 from vsync.setup.survey import survey
-from vsync.status.lifecycle import Command, HostState
+from vsync.status.lifecycle import Action, Command, HostState
 from vsync.transport.address import may_be_elsewhere
 
 __all__ = ["Network", "become_daemon", "prepare"]
@@ -41,7 +40,7 @@ def prepare(place: Place, wishes: Wishes, network: Network, foreground: bool, te
     host = survey(place, ask=False)
     if host.stored is not None and network.cluster not in ("", host.stored.cluster):
         host = replace(host, state=HostState.FOREIGN)
-    host.decide(Command.UP)
+    action = host.decide(Command.UP)
     if host.stored is not None and not place.config.exists():
         raise ConfigError(f"{place.config} is missing; restore it, or run vsync leave --force{place.option}")
     cluster = addresses.checked_name(network.cluster or DEFAULT_CLUSTER, "--cluster")
@@ -55,7 +54,15 @@ def prepare(place: Place, wishes: Wishes, network: Network, foreground: bool, te
     if host.stored is None and is_outdated:
         Daemon(place).stop()
         tell(f"The previous configuration does not match the options, and was renamed to {place.config}.old.")
+        has_only_waited = place.has_only_waited()
         place.set_config_aside()
+        if has_only_waited:
+            place.note_no_cluster()
+    if (daemon := Daemon(place)).is_running() and not daemon.uses_seeds():
+        if action is Action.SEEK:  # it is in no ring, and would never ask the seeds
+            daemon.stop()
+        elif changed:
+            tell("The daemon was started without seeds, and will use them from its next start.")
     if not place.config.exists():
         place.write_config(cluster, {"transport": network.transport}, listen, log_file=not foreground)
         changed = True
@@ -63,11 +70,10 @@ def prepare(place: Place, wishes: Wishes, network: Network, foreground: bool, te
 
 
 def become_daemon(place: Place) -> NoReturn:
-    """Replace this process with ``vsyncd``. Fence agents must not inherit the secret."""
-    environment = {name: value for name, value in os.environ.items() if name != VARIABLE}
-    sys.stderr.flush()
+    """Replace this process with ``vsyncd``."""
     command = [sys.executable, "-P", "-m", "vsync.daemon", "--config", str(place.config)]
-    os.execve(command[0], command, environment)
+    sys.stderr.flush()
+    os.execve(command[0], command, daemon_environment())
 
 
 def _differs(place: Place, network: Network, listen: Sequence[str]) -> bool:

@@ -121,7 +121,7 @@ _REFUSALS = {
     f"cluster; {_JOIN_OR_CLEAR}",
     _S.WIPED: f"this host was a node, and has lost {{state_dir}}; {_REPLACE}; if all nodes have lost their disks, "
     "run vsync restore FILE{option}, or without a backup vsync leave{option} and vsync init --force{option} once "
-    "all old nodes have been off for one lease period plus the keep time",
+    "all old nodes have been off for one lease period plus the keep time; with autopilot, repeat vsync up instead",
     _S.REBUILT: "a node at {caller} is trying to reach {address}, so this host belongs to an existing cluster, "
     f"and a second cluster could grant the same locks; {_REPLACE}; if the existing cluster is not wanted, "
     "stop its nodes first",
@@ -137,7 +137,8 @@ _SPECIAL_REFUSALS = {
     "--config, or make this host a node with vsync join or vsync init",
     (_S.WIPED, Command.DAEMON): "no node is listed, and {state_dir} has no key store; if that is the wrong "
     "directory, set name under [node] or state_dir under [daemon]; if this node has lost its "
-    f"disk, {_REPLACE}; otherwise add a [[nodes]] table with id, name and address for each node",
+    f"disk, repeat vsync up if the cluster uses autopilot, or else {_REPLACE}; "
+    "otherwise add a [[nodes]] table with id, name and address for each node",
     (_S.FOREIGN, Command.INIT): "this host is a node of cluster {cluster}; omit --cluster, or run "
     "vsync leave{option} first",
     (_S.HAND_WRITTEN, Command.RESTORE): "{config} is a static configuration; if its cluster is lost, "

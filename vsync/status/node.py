@@ -267,6 +267,12 @@ class JoinPortRow(TypedDict):
     seen: Sighting
 
 
+class AutopilotStatus(TypedDict):
+    admits: bool  #: there is a join secret that is not revoked
+    expect: int
+    remove_after_ms: int  #: 0: never
+
+
 class KeyStoreStatus(TypedDict):
     """Of a managed node."""
 
@@ -278,6 +284,7 @@ class KeyStoreStatus(TypedDict):
     trouble: str
     problem: NotRequired[ProblemRow | None]  #: the same, with its code
     join_ports: NotRequired[list[JoinPortRow]]
+    autopilot: NotRequired[AutopilotStatus]  #: only if it is enabled
 
 
 # -- what nodes say of their hosts

@@ -11,7 +11,9 @@ from typing import NotRequired, TypedDict
 
 __all__ = ["HINTS", "Problem", "ProblemRow"]
 
-_JOIN_AGAIN = "run vsync leave on its host; it can then join with a new invitation"
+_JOIN_AGAIN = (
+    "unless autopilot lets it join again, run vsync leave on its host; it can then join with a new invitation"
+)
 
 #: By code: the hint in a cluster with hand-written files.
 HINTS = {

@@ -79,6 +79,7 @@ def restore(
     """
     from vsync.keystore.backup import is_standard_input, read_backup
     from vsync.setup.restore import restore
+    from vsync.setup.service import Daemon
 
     if is_standard_input(file) and not yes and not os.isatty(0):
         raise click.UsageError("standard input cannot supply both the backup and the confirmation; add --yes")
@@ -91,7 +92,7 @@ def restore(
                 "Are all old nodes permanently gone, and should these keys become valid?", abort=True, err=True
             )
 
-    with opened_place(folder) as place:
+    with opened_place(folder) as place, Daemon(place).search_paused():
         status, invitations = restore(place, saved, name, addresses, wait, tell, confirm, listen)
     missing = _missing_settings(place, saved)
     report_node(place, status, as_json, invitations=invitations, backup=_summary(saved), missing_settings=missing)

@@ -28,6 +28,7 @@ _OUTCOMES = {
     "nothing": "Nothing to do: this host is not a node.",
     "left": f"The node has left the cluster, and its keys are deleted. {_READY}",
     "ended": f"The cluster no longer exists, and its keys are deleted. {_READY}",
+    "gave_up": "This host no longer waits for a cluster, and its seeds and join secret are deleted.",
     "cleared": f"If the cluster still lists this node, run vsync nodes remove NODE on a member. {_READY}",
 }
 
@@ -41,7 +42,8 @@ _OUTCOMES = {
 def start(folder: str | None, wait: float | None, as_json: bool) -> int:
     """Start this host's node if it is not already running.
 
-    It also enables the systemd service, so that the node starts at boot. It never creates a cluster.
+    It also enables the systemd service, so that the node starts at boot. It never creates a cluster, unless
+    "vsync up" has told this host to found one.
     """
     from vsync.setup import readiness
     from vsync.setup.leave import take_votes_back
@@ -51,9 +53,9 @@ def start(folder: str | None, wait: float | None, as_json: bool) -> int:
 
     with Place.of(folder).opened(create=False) as place:
         host, daemon = survey(place), Daemon(place)
-        host.decide(Command.START)
+        host.decide(Command.UP if place.has_seeds else Command.START)  # with seeds, the daemon finds its way back
         daemon.start()
-        daemon.wait(lambda status: "", START_S)
+        daemon.first_status(START_S)
     problem = ""
     try:
         daemon.wait(readiness.for_a_primary_view, QUORUM_S if wait is None else wait)
@@ -61,12 +63,14 @@ def start(folder: str | None, wait: float | None, as_json: bool) -> int:
         problem = e.why
     else:
         take_votes_back(place, tell)
+    names = survey(place, ask=False).names if place.has_seeds else host.names  # it may have joined meanwhile
+    node = names.node if names.cluster else None
     if as_json:
-        print_json({"node": host.names.node, "primary": not problem, "url": place.socket})
+        print_json({"node": node, "primary": not problem, "url": place.socket})
     elif problem:
-        tell(f"Node {host.names.node} is running, but is not ready: {problem}")
+        tell(f"{f'Node {node}' if node else 'The daemon'} is running, but is not ready: {problem}")
     else:
-        tell(f"Node {host.names.node} is running, and is a member of cluster {host.names.cluster}.")
+        tell(f"Node {node} is running, and is a member of cluster {names.cluster}.")
     return EXIT_NOT_PRIMARY if problem and wait is not None else 0
 
 

@@ -73,9 +73,10 @@ def join(
     from vsync.keystore.invitation import Invitation
     from vsync.setup.footprint import footprint
     from vsync.setup.join import join
+    from vsync.setup.service import Daemon
 
     invitation = Invitation.parse(_standard_input() if words in ((), ("-",)) else " ".join(words))
-    with opened_place(folder) as place:
+    with opened_place(folder) as place, Daemon(place).search_paused():
         before = footprint(place)
         status = join(place, invitation, name, addresses, wait, tell, listen)
         changed = footprint(place) != before

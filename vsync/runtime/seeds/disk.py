@@ -20,6 +20,7 @@ from pathlib import Path
 from vsync.errors import StateDirectoryError
 from vsync.helpers.forked import close_in_child
 from vsync.helpers.shapes import either
+from vsync.ipc.restart_note import WaitingNote
 from vsync.keystore import sealed, wishes
 from vsync.keystore.folder import Folder, StoredNode
 from vsync.management.autopilot.greetings import Founding
@@ -36,10 +37,11 @@ _DELETE = "delete it: the host can then join a cluster, but cannot found one"
 
 
 class Disk:
-    """The methods raise ``StateDirectoryError``."""
+    """The methods raise ``StateDirectoryError``. ``socket`` is that of a daemon."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, socket: Path | None = None) -> None:
         self.path = path
+        self._note = WaitingNote(socket) if socket else None  # programs may not read the state directory
         self._locks: dict[str, int] = {}  # descriptors by the name of the file
         close_in_child(self._drop_locks)
 
@@ -63,9 +65,18 @@ class Disk:
         """A host that has lost its pledge may have lost a node with it."""
         row = sealed.read(self.path / _PLEDGE, _MAGIC, _SHAPE, _DELETE)
         try:
+            if row and row[1] and row[0] not in row[1][0]:
+                raise ValueError("the host is not among the founders")
             return Pledge(row[0], row[1] and Founding.of(row[1]), row[2]) if row else Pledge(former=True)
         except ValueError:
             raise StateDirectoryError(f"{self.path / _PLEDGE} was written by a later release; {_DELETE}") from None
+
+    def has_been_node(self) -> bool:
+        """False only if the pledge shows that the host has done nothing but wait."""
+        try:
+            return self.read_pledge().former or os.path.exists(self.path / "record")
+        except StateDirectoryError:
+            return True
 
     def write_pledge(self, pledge: Pledge) -> None:
         """It is on the disk on return."""
@@ -95,7 +106,9 @@ class Disk:
             Folder(self.path).write(stored)
 
     def note_waiting(self, why: str) -> None:
-        """Tell ``vsync up`` and ``vsync check`` why no node runs. An empty text ends that."""
+        """Tell programs and commands why no node runs. An empty text ends that."""
+        if self._note is not None:
+            self._note.write(why)
         with contextlib.suppress(OSError):
             if why:
                 (new := self.path / f".{_WAITING}.new").write_text(why, encoding="utf-8")

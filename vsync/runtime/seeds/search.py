@@ -70,6 +70,7 @@ class Search:
             self._seeker.pledge, self._seeker.stored = self._disk.read_pledge(), self._disk.read_node()
             self._logged, pause = ("", time.monotonic()), SHORTEST_PAUSE_S
             try:
+                self._disk.note_waiting("" if self._seeker.stored else "the seeds have not answered yet")
                 while not self._stopped.is_set():
                     step = self._next_step(port)
                     if isinstance(step, Run):
