@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import ssl
 from dataclasses import replace
 from random import Random
@@ -13,18 +14,25 @@ from msgpack import packb
 
 from tests.fuzz.mutation import BYTES, NUMBERS, ODD, TEXTS, at_each_place
 from tests.fuzz.target import Target
-from tests.vsync.key_stores import FULL, KEY, OTHER_KEY, PLAIN, STORED, managed_list, standing
-from vsync.errors import ConfigError, RequestFailed
+from tests.vsync.key_stores import FULL, KEY, OTHER_KEY, PLAIN, STORED, WITH_AUTOPILOT, managed_list, standing
+from vsync.errors import ConfigError, RequestFailed, StateDirectoryError
 from vsync.ipc.remote.key_changes import certificate_of, self_signed
-from vsync.keystore import folder, invitation
+from vsync.keystore import folder, invitation, sealed, wishes
+from vsync.keystore.autopilot import Autopilot, Identity
 from vsync.keystore.contents import Invited, KeyStore
 from vsync.keystore.folder import StoredNode
 from vsync.keystore.invitation import Invitation
 from vsync.management import certificates, messages
 from vsync.management.admission import admit, time_text
+from vsync.management.autopilot import greetings, rules
+from vsync.management.autopilot.greetings import Former, Founder, Founding, Newcomer, Running, Verdict
+from vsync.management.autopilot.seeker import Own, Pledge, Seeker
 from vsync.node_list import NodeList
 from vsync.quorum.due_votes import next_vote
 from vsync.quorum.node_changes import Change, Situation, changed
+from vsync.runtime.seeds import disk
+
+FOUNDING = Founding((b"1", b"2"), StoredNode("sim", 1, managed_list(1, 1), b"", WITH_AUTOPILOT))
 
 
 def _swept(seeds):
@@ -49,16 +57,16 @@ class Invitations(Target):
         self.seeds, self.sweep = [packb(row), *map(str.encode, texts)], _swept([packb(row)])
 
     def take(self, data):
-        sealed = b"\x90" <= data[:1] <= b"\x9f"
-        letters = base64.b32encode(data + invitation._checksum(data)) if sealed else b""
+        is_row = b"\x90" <= data[:1] <= b"\x9f"
+        letters = base64.b32encode(data + invitation._checksum(data)) if is_row else b""
         try:
-            found = Invitation.parse((b"vsync1" + letters if sealed else data).decode(errors="surrogateescape"))
+            found = Invitation.parse((b"vsync1" + letters if is_row else data).decode(errors="surrogateescape"))
         except ConfigError as error:
             if str(error) not in (invitation._NONE, invitation._DAMAGED, self.SEVERAL):
                 raise AssertionError("the refusal may quote the invitation") from error
             raise
         assert Invitation.parse(found.text()) == found
-        assert sealed or found == self.valid
+        assert is_row or found == self.valid
         return True
 
 
@@ -68,7 +76,7 @@ class KeyStores(Target):
     inputs = 100_000
 
     def prepare(self):
-        self.seeds = [PLAIN.packed, FULL.packed]
+        self.seeds = [PLAIN.packed, FULL.packed, WITH_AUTOPILOT.packed]
         self.sweep, self.nodes = _swept(self.seeds), replace(managed_list(1, 1, 0), added=(1, 1, 4))
 
     def take(self, data):
@@ -89,19 +97,64 @@ class StoredNodes(Target):
     inputs, errors = 100_000, (ValueError,)
 
     def prepare(self):
-        body = STORED.encode()[len(folder._MAGIC) : -folder._SUM_BYTES]
+        body = STORED.encode()[len(folder._MAGIC) : -sealed._SUM_BYTES]
         self.seeds, self.sweep = [body, STORED.encode()], _swept([body])
 
     def take(self, data):
         if b"\x90" <= data[:1] <= b"\x9f":
-            data = folder._MAGIC + data + folder._checksum(folder._MAGIC + data)
+            data = folder._MAGIC + data + sealed._checksum(folder._MAGIC + data)
         stored = StoredNode.decode(data)
         assert StoredNode.decode(stored.encode()) == stored
         return bool(stored.own)
 
 
+class SeedFiles(Target):
+    """A case is what the files ``seeds`` and ``pledge`` have between their first line and their checksum."""
+
+    inputs = 20_000
+
+    def prepare(self):
+        self.disk = disk.Disk(self.file("seeds").parent)
+        seeds = ["a:7410"], KEY.secret, 3, 5000, True, "n", ["b:7410"]
+        self.seeds = [packb(seeds), packb((b"1", FOUNDING.row, False)), packb((b"", None, True))]
+        self.sweep = _swept(self.seeds)
+
+    def take(self, data):
+        for name, magic in ("seeds", wishes._MAGIC), ("pledge", disk._MAGIC):
+            (self.disk.path / name).write_bytes(magic + data + sealed._checksum(magic + data))
+        taken = []
+        for read in lambda: wishes.Wishes.read(self.disk.path), self.disk.read_pledge:
+            with contextlib.suppress(StateDirectoryError):
+                taken.append(read())
+        for pledge in (each for each in taken if isinstance(each, Pledge) and each.founding):
+            assert pledge.founding.node_of(pledge.host).own
+        return bool(taken)
+
+
+class Greetings(Target):
+    """A case is the reply to ``hello``. A new host and a committed one must be able to decide on it."""
+
+    inputs, errors = 50_000, (ValueError, RequestFailed)
+
+    def prepare(self):
+        founder = Founder(b"1", "n1", ("10.0.0.1:7410",), 2)
+        valid = Newcomer("t", founder, FOUNDING.hosts, FOUNDING), Running("t", b"c", Identity(1, 1), Verdict.LISTED)
+        self.seeds = [messages.encode_reply(greetings.encode(each)) for each in (*valid, Former())]
+        self.sweep = _swept(self.seeds)
+        self.own = Own("sim", "t", "n2", ("10.0.0.2:7410",), Autopilot(KEY, 2))
+
+    def take(self, data):
+        answers = {"10.0.0.1:7410": greetings.decode(messages.decode_reply("hello", data))}
+        for pledge in Pledge(b"2"), Pledge(b"2", FOUNDING):
+            try:
+                Seeker(pledge, None, lambda: b"new", lambda: PLAIN).decide(self.own, answers, {})
+            except ValueError as error:
+                raise AssertionError("the seeker fails") from error
+        return True
+
+
 class JoinRequests(Target):
-    """A ``join`` is treated as if its secret were right. The other members must be able to read what it changes."""
+    """Each secret counts as right. The other members must be able to read what ``join`` or ``enter`` changes."""
 
     inputs, errors = 100_000, (RequestFailed,)
 
@@ -111,16 +164,24 @@ class JoinRequests(Target):
         valid += [(verb, {"digest": FULL.digest, "node": 1}) for verb in ("get", "fetch")]
         valid += [("standing", {}), ("leave", {"node": 3, "added": 1})]
         valid += [("move", {"node": 3, "added": 1, "after": bytes(8), "addresses": ["a:1", "b:1", "c:1"]})]
+        seeker = {"host": b"h", "was": (3, 1)}
+        valid += [
+            ("hello", seeker),
+            ("enter", seeker | {"name": "d", "addresses": ["d:1"], "cluster": PLAIN.cluster}),
+        ]
         assert {verb for verb, _ in valid} == set(messages.SHAPES)
         self.seeds = [messages.Request(verb, bytes(16), args).encode() for verb, args in valid]
         self.sweep, self.nodes = _swept(self.seeds), managed_list(1, 1, 1)
         self.store = replace(PLAIN, invitations=(Invited(b"new", 1), Invited(b"again", 1, replaces=3)))
+        self.store = replace(self.store, autopilot=WITH_AUTOPILOT.autopilot)
         assert all(map(self.take, self.seeds))
 
     def take(self, data):
         request = messages.Request.decode(data)
-        if request.verb == "join":
-            store, beside = admit(standing(self.nodes, 3), self.store, "name", request.args, 0)
+        if request.verb == "hello":
+            rules.verdict(self.nodes, self.store, request.args["host"], Identity(*request.args["was"]))
+        if decide := {"join": admit, "enter": rules.enter}.get(request.verb):
+            store, beside = decide(standing(self.nodes, 3), self.store, "name", request.args, 0)
             assert KeyStore.unpack(store.packed) == store
             change = Change.of(["key_store", store.digest, [1, 2], msgpack.unpackb(packb(beside.row))])
             NodeList.unpack(changed(self.nodes, change, Situation((1, 2))).packed)
@@ -151,7 +212,7 @@ class JoinReplies(Target):
         except RequestFailed as error:
             code, text = error.code, str(error)
         else:
-            assert result.keys() >= messages.SHAPES[verb][1].keys()
+            assert verb == "hello" or result.keys() >= messages.SHAPES[verb][1].keys()
             return True
         assert type(code) is type(text) is str
         return False

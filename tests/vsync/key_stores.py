@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
+from vsync.keystore.autopilot import Autopilot, Identity, Stopping
 from vsync.keystore.contents import Client, Invited, KeyStore
 from vsync.keystore.folder import StoredNode
 from vsync.management.own_node import Standing
@@ -19,6 +22,9 @@ FULL = KeyStore(
     7, PLAIN.cluster, Keys(KEY, next_key=OTHER_KEY), PEM, (Client("web", 33, 34, "2000-01-01", b"DER"),),
     (Invited(b"open", 1000), Invited(b"used", 2000, 2, 0, True, b"host", 2, 3)), (Due(3, 4, 0, 1),),
 )  # fmt: skip
+WITH_AUTOPILOT = replace(
+    PLAIN, autopilot=Autopilot(OTHER_KEY, 3, 5000, ("12345678",), (Identity(4, 2),), (Stopping(Identity(2, 1), 9),))
+)
 
 
 def managed_list(*votes: int, quorum: QuorumConfig | None = None) -> NodeList:

@@ -7,7 +7,7 @@ from dataclasses import fields, replace
 import msgpack
 import pytest
 
-from tests.vsync.key_stores import FULL, KEY, OTHER_KEY, PEM, PLAIN, STORED
+from tests.vsync.key_stores import FULL, KEY, OTHER_KEY, PEM, PLAIN, STORED, WITH_AUTOPILOT
 from vsync.keystore.autopilot import Autopilot
 from vsync.keystore.contents import KeyStore
 from vsync.node_list import DIGEST_BYTES
@@ -27,6 +27,21 @@ def test_each_field_changes_the_digest() -> None:
     digests = {replace(FULL, **{each.name: getattr(other, each.name)}).digest for each in fields(KeyStore)}
     assert len(digests - {FULL.digest}) == len(fields(KeyStore))
     assert {len(each) for each in digests} == {DIGEST_BYTES}
+
+
+def test_only_autopilot_makes_it_version_2() -> None:
+    assert PLAIN.packed == msgpack.packb([1, 1, b"this cluster", [KEY.secret, None, None], PEM, [], [], []])
+    row = msgpack.unpackb(WITH_AUTOPILOT.packed)
+    assert row == [
+        2,
+        *msgpack.unpackb(PLAIN.packed)[1:],
+        [OTHER_KEY.secret, 3, 5000, ["12345678"], [[4, 2]], [[[2, 1], 9, False]]],
+    ]
+    assert KeyStore.unpack(WITH_AUTOPILOT.packed) == WITH_AUTOPILOT
+    parts = [WITH_AUTOPILOT.packed[:end] for end in range(len(WITH_AUTOPILOT.packed))]
+    for damaged in (*parts, *map(msgpack.packb, ([1, *row[1:]], [3, *row[1:]], row[:-1]))):
+        with pytest.raises(ValueError, match=UNREADABLE):
+            KeyStore.unpack(damaged)
 
 
 def test_a_part_of_it_is_refused_without_a_quote() -> None:
@@ -51,7 +66,7 @@ def test_a_wrong_field_is_refused(place: int, value: object) -> None:
 
 def test_repr_shows_no_secret() -> None:
     assert FULL.packed  # it is cached in the object
-    shown = f"{FULL!r} {FULL} {STORED!r}"
+    shown = f"{FULL!r} {FULL} {STORED!r} {WITH_AUTOPILOT!r}"
     for key in KEY, OTHER_KEY:
         for form in key.secret.decode()[:10], key.secret.hex(), key.text().strip():
             assert form not in shown
