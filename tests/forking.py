@@ -29,7 +29,7 @@ from pathlib import Path
 MODULES = ("vsync", "dlm", "vsync.daemon", "dlm.testing.cuttable_daemon")
 SCRIPTS = ("vsync", "dlm", "vsyncd")
 PRELOADED_PACKAGES = ("vsync.cli", "vsync.health", "vsync.setup", "vsync.management", "vsync.transport", "dlm.cli")
-STARTS_A_DAEMON = {"init", "join", "restore", "move"}
+STARTS_A_DAEMON = {"init", "join", "restore", "move", "up"}
 REAL_STARTS = 4  #: a server pays off only in an environment that is used more often than this
 HASH_SEEDS = 2  #: servers take turns, so that the nodes of a cluster do not all iterate over sets in the same order
 

@@ -22,14 +22,17 @@ class Operation(NamedTuple):
     weight: float
     needs_health: bool  #: it can only begin a round
     ends_round: bool
+    autopilot: tuple  #: the values of ``Site.autopilot`` for which it is drawn
 
 
 OPERATIONS = {}
 
 
-def operation(is_possible=lambda site: True, weight=1, needs_health=False, ends_round=False):
+def operation(
+    is_possible=lambda site: True, weight=1, needs_health=False, ends_round=False, autopilot=(False, True)
+):
     def register(run):
-        OPERATIONS[run.__name__] = Operation(run, is_possible, weight, needs_health, ends_round)
+        OPERATIONS[run.__name__] = Operation(run, is_possible, weight, needs_health, ends_round, autopilot)
         return run
 
     return register
@@ -65,6 +68,23 @@ def join(site):
     site.unusable.add(machine)
     if line := member.run("vsync invite").out.strip():
         machine.run(f"{line} {BRIEFLY}")
+
+
+@operation(_can_grow, weight=2, autopilot=(True,))
+def join_by_seeds(site):
+    is_calm, machine = site.is_calm(), _newcomer(site)
+    if not is_calm:
+        site.involve(machine)
+        site.unusable.add(machine)
+    machine.must(site.up_line("--wait 90s" if is_calm else "--wait 0"))
+
+
+@operation(_is_running, weight=3)
+def playbook(site):
+    """``vsync up`` runs on all hosts, whatever has happened to them. It must never found a second cluster."""
+    machines, line = site.running, site.up_line("--wait 0")
+    for machine, done in zip(machines, at_once(lambda machine: machine.run(line), machines), strict=True):
+        assert done.code == 0 or machine in site.involved, f"vsync up fails on {machine}: {done.said}"
 
 
 @operation(_has_spare_disk, needs_health=True, ends_round=True)
@@ -110,7 +130,8 @@ def stop_and_start(site):
     machine = site.pick(site.nodes)
     site.involve(machine)
     machine.must("vsync stop --dir DIR")
-    machine.must(site.pick(["vsync start", site.lines.get(machine, "vsync init")]) + " --dir DIR")
+    lines = [f"{line} --dir DIR" for line in ("vsync start", site.lines.get(machine, "vsync init"))]
+    machine.must(site.pick([*lines, site.up_line()]))
 
 
 @operation(lambda site: site.untouched)
@@ -163,6 +184,7 @@ def restore_after_loss_of_all_disks(site):
     first, *others = site.random.sample(site.nodes, len(site.nodes))
     lines = first.must(f"vsync restore {site.backup} --dir DIR", typed="y\n").out.splitlines()
     site.lines.clear()
+    site.autopilot = False  # a backup does not have it
     for machine in others:
         _join(site, machine, lines.pop() if lines else first.invite())
 
@@ -315,7 +337,11 @@ def clone(site):
     """A copy is a snapshot, so it starts only while its original can answer."""
     machine = site.pick(site.nodes).clone(site.new_name())
     site.involve(machine)
-    assert not site.boot(machine), "vsyncd runs on a clone"
+    serves = site.boot(machine)
+    if site.autopilot and (machine.dir / "state/seeds").exists():  # it joins as a new node
+        site.nodes.append(machine)
+        return
+    assert not serves, "vsyncd runs on a clone"
     _decide_about(site, machine)
     _type_any_command(site, machine)
 
@@ -346,7 +372,10 @@ def any_command(site):
 def _type_any_command(site, machine):
     """It may be refused. The plan for the machine stays, so the repair undoes what does not fit."""
     commands = ["start", "stop", "move", "join", "join again", "status", "nodes", "invite", "init", "restore"]
-    command, follows_refusal = site.pick([*commands, "leave"]), site.chance()
+    command, follows_refusal = site.pick([*commands, "leave", "up", "up"]), site.chance()
+    if command == "up" and site.autopilot and machine in site.strays:  # it may be admitted at any later time
+        site.strays.remove(machine)
+        site.nodes.append(machine)
     creates_cluster = command in ("init", "restore") and not has_state(machine)
     ends_cluster = command == "leave" and site.sound == [machine]
     if creates_cluster or ends_cluster:
@@ -354,6 +383,7 @@ def _type_any_command(site, machine):
     if command in ("stop", "move", "leave"):
         site.involve(machine)
     line = {
+        "up": site.up_line("--wait 5s"),
         "start": "vsync start --dir DIR",
         "stop": "vsync stop --dir DIR",
         "move": f"vsync move --address {machine.address} --dir DIR",

@@ -101,6 +101,7 @@ def _follow(site, machine, row):
         "keep_off": lambda host: _keep_off(site, row),
         "repair_network": lambda host: _reconnect(site),
         "open_port": lambda host: _open_ports(site, *site.nodes),
+        "up": lambda host: host and host.is_on and host.run(site.up_line("--wait 5s")),
         "restore_address": lambda host: site.renumber(host, site.old_addresses[host]),
     }
     noted = len(site.rig.transcript)
@@ -132,8 +133,16 @@ def _alternative(site, machine, row):
         given_up = _removed_by(row) or set(machine.votes()).difference(machine.members())
         if given_up and given_up <= lost:
             return "gone"
+    if site.autopilot and "autopilot" in offered:
+        return "autopilot"
+    if site.autopilot and row["code"] == "daemon_waiting":
+        return ""
+    if "final" in offered and row["steps"][0]["host"] == "":
+        return "final"
     if "new" in offered and (member := site.member(but=machine)) and machine.name not in member.votes():
         return "new"
+    if "invited" in offered and site.member(but=machine):
+        return "invited"
     is_about_this_machine = row["steps"][0]["host"] == "" if row["steps"] else False
     return "wanted" if "wanted" in offered and is_about_this_machine else ""
 

@@ -15,10 +15,14 @@ def transport_of(seed):
     return ("zmq", "udp")[seed % 2]
 
 
+def has_autopilot(seed):
+    return seed % 3 == 1
+
+
 def play(rig, seed, rounds, length=LENGTH):
     """Raise ``AssertionError`` at the first fault. ``rounds`` gets a list of the operations of each round."""
     draws = random.Random(seed)
-    site = Site(rig, draws, transport_of(seed), size=draws.choice((3, 3, 3, 4, 5)))
+    site = Site(rig, draws, transport_of(seed), size=draws.choice((3, 3, 3, 4, 5)), autopilot=has_autopilot(seed))
     while sum(map(len, rounds)) < length:
         rounds.append(names := [])
         while name := _next_operation(site, names):
@@ -39,7 +43,9 @@ def _next_operation(site, earlier):
     weights = {
         name: operation.weight
         for name, operation in OPERATIONS.items()
-        if operation.is_possible(site) and not (earlier and operation.needs_health)
+        if operation.is_possible(site)
+        and site.autopilot in operation.autopilot
+        and not (earlier and operation.needs_health)
     }
     if len(site.nodes) < 3 and "join" in weights:  # many operations need three nodes
         weights["join"] *= 3

@@ -15,9 +15,11 @@ class Past(NamedTuple):
 class Site:
     """A round begins with a healthy cluster, has one or more operations, and ends with a repair."""
 
-    def __init__(self, rig, random, transport, size):
+    def __init__(self, rig, random, transport, size, autopilot=False):
         self.rig, self.random, self.transport = rig, random, transport
-        self.nodes = rig.cluster([f"m{number + 1}" for number in range(size)], f"--transport {transport}")
+        self.autopilot = autopilot  #: the cluster was founded by ``vsync up``, and admits hosts by itself
+        create = rig.founded if autopilot else rig.cluster
+        self.nodes = create([f"m{number + 1}" for number in range(size)], f"--transport {transport}")
         self.strays = []  #: machines that are on and have a node's files, but are not wanted
         self.spares = []  #: machines that are off and were cleared
         self.retired = {}  #: the ``Past`` of each removed or replaced machine that is off
@@ -78,6 +80,10 @@ class Site:
     def new_address(self, subnet=0):
         self._addresses += 1
         return f"10.{subnet}.0.{self._addresses}"
+
+    def up_line(self, options=""):
+        """Return the line of a playbook. Its seeds name all machines that should be nodes."""
+        return self.rig.up_line(self.nodes, f"--expect 3 --transport {self.transport} {options}")
 
     def is_calm(self, but=None):
         """Return whether this round has touched no other machine, so that documented commands have to succeed."""
