@@ -21,6 +21,7 @@ CAUSES = {
     S.NEW: "is not a node",
     S.INITIALIZING: "was interrupted",
     S.JOINING: "has begun to join",
+    S.WAITING: "is waiting for its seeds",
     S.MEMBER: "is already node b of cluster vsync",
     S.STOPPED: "is already node b of cluster vsync",
     S.REMOVED: "was removed",
@@ -32,7 +33,7 @@ CAUSES = {
     S.FOREIGN: "vsync leave",
     S.HAND_WRITTEN: "vsyncd.toml",
 }
-ON_A_NEW_HOST = (S.NEW, S.INITIALIZING, S.FOREIGN)
+ON_A_NEW_HOST = (S.NEW, S.INITIALIZING, S.WAITING, S.FOREIGN)
 WITHOUT_OWN_INVITATION = (*ON_A_NEW_HOST, S.REBUILT, S.HAND_WRITTEN)
 BY_HAND = """
 [cluster]
@@ -94,6 +95,8 @@ class Stage:
                 assert host.run(f"python -c '{script}' restore {self.rig.folder}/backup --yes --dir DIR").code == 9
             case S.JOINING:
                 (host.dir / "vsyncd.toml").unlink()
+            case S.WAITING:  # the cluster has no autopilot, so it does not admit the host
+                host.must(self.line(Command.UP))
             case S.MEMBER:
                 self.members.append(host)
             case S.REMOVED:
@@ -125,6 +128,8 @@ class Stage:
         for machine in self.members:
             assert machine.boot()
         self.host.power_on()
+        if self.state is S.WAITING:
+            assert not self.host.boot()
         self.rig.together(self.members)
 
     def line(self, command):
@@ -137,6 +142,8 @@ class Stage:
             Command.MOVE: f"vsync move --address {self.host.address}:7500",
             Command.LEAVE: "vsync leave --yes",
         }
+        if command is Command.UP:
+            return self.rig.up_line([self.first], "--cluster vsync --wait 0")
         if command is Command.DAEMON:
             return "vsyncd --config DIR/vsyncd.toml"
         return f"{lines.get(command, self.own_line if repeats else self.spare_line)} --dir DIR"
@@ -202,10 +209,36 @@ def expect_run(stage, command):
         assert "is in use" in stage.host.log()
     else:
         assert stage.host.boot()
-    assert stage.host.status()["node"]["name"] == "b"
+    assert eventually(stage.host.status, 60)["node"]["name"] == "b"
     if before is not None:
         assert stage.stored().store.cluster == before.store.cluster
         stage.rig.together([stage.host] if stage.state in ON_A_NEW_HOST else [stage.first, stage.host])
+
+
+def expect_seek(stage, command):
+    """The host waits until the cluster has autopilot. Then it joins, unless an operator has removed it."""
+    host, before = stage.host, (stage.stored(), stage.listed())
+    if stage.state is S.WAITING:
+        host.must("vsync stop --dir DIR")
+    if command is Command.DAEMON:
+        assert not host.boot()
+    else:
+        host.must(stage.line(command))
+    is_out = stage.state in (S.REMOVED, S.REPLACED)
+    assert eventually(host.status if is_out else lambda: "join secret" in host.why_waiting() or before[0], 60)
+    assert (stage.stored(), stage.listed()) == before
+    if absent := set(stage.listed()).difference(stage.first.members()):
+        assert stage.first.run(f"vsync autopilot set --expect 1 --secret-file {stage.rig.secret}").code == 1
+        assert absent == {"b"}
+        assert eventually(host.why_waiting, 60)
+        return
+    stage.first.must(f"vsync autopilot set --expect 1 --secret-file {stage.rig.secret}")
+    if is_out:
+        host.must("vsync stop --dir DIR")
+        assert host.run(stage.line(command).replace("--wait 0", "--wait 3s")).code == 3
+        assert (stage.stored(), stage.listed()) == before
+    else:
+        stage.rig.together([*stage.members, host])
 
 
 def expect_idle(stage, command):
@@ -241,6 +274,7 @@ EXPECTATIONS = {
     "enter": expect_enter,
     "re-enter": expect_enter,
     "run": expect_run,
+    "seek": expect_seek,
     "idle": expect_idle,
     "move": expect_move,
     "clear": expect_clear,
@@ -259,5 +293,5 @@ def test_every_command_has_its_outcome(state, backup):
                 stage.reset()
             rig.note(f"--- {command.value}: {outcomes[command]}")
             EXPECTATIONS[outcomes[command]](stage, command)
-            stops_nothing = command is Command.STOP and state is not S.MEMBER
+            stops_nothing = command is Command.STOP and state not in (S.MEMBER, S.WAITING)
             may_have_changed = outcomes[command] not in ("–", "nothing") and not stops_nothing

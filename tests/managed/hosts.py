@@ -47,11 +47,11 @@ class Hosts:
 
     def command(self, name, *words):
         """Return the command line of ``vsync`` on that host."""
-        if words[0] in ("init", "join", "restore"):
+        if words[0] in ("init", "join", "restore", "up"):
             words += ("--dir", str(self.folder / name))
             words += () if "--name" in words else ("--name", name)
             words += () if self.network or "--address" in words else ("--address", self.address(name))
-        elif words[0] == "move":
+        elif words[0] in ("move", "start", "stop", "leave"):
             words += ("--dir", str(self.folder / name))
         else:
             words += ("--url", self.url(name))
