@@ -49,7 +49,7 @@ def test_who_left_and_why(cluster, capsys):
     assert run(["status", "--wait", "60", "--url", c.url]) == 0
     at("a", "c  +  +  .", no_more=["Absent"])
     cluster.kill("c")
-    at("a", "Absent  c, its process exited unexpectedly ")
+    at("a", "Absent  c, its process seems to have exited ")
 
 
 @pytest.mark.parametrize("kind", ["zmq", "udp"])

@@ -155,6 +155,14 @@ def test_read_only_disk(hosts):
     healthy(hosts)
 
 
+def test_disk_turns_read_only_under_the_daemon(hosts):
+    a, _, c = hosts
+    c.must("mount --bind -o ro DIR/state DIR/state")
+    found = diagnosed(a, "disk_unwritable", "warning", "c cannot write")
+    follow(a, found, hands={"repair_disk": lambda at: at.must("umount DIR/state")})
+    healthy(hosts)
+
+
 def test_lost_disk(hosts):
     c = hosts[2]
     stop(c)

@@ -98,7 +98,7 @@ def test_what_ready_means(change, why):
     assert (why_not_live(seen), why_not_ready(seen)) == (None, why)
 
 
-@pytest.mark.parametrize("kind", ["denied", "refused", "no_descriptors"])
+@pytest.mark.parametrize("kind", ["denied", "refused", "no_descriptors", "runtime_full"])
 def test_a_daemon_that_does_not_admit_the_exporter_is_not_restarted(kind):
     seen = Probe(None, Trouble(kind, "", "", None))
     assert why_not_live(seen) is None

@@ -14,6 +14,7 @@ from vsync.cli.commands import cli
 from vsync.cli.render_facts import troubles
 from vsync.health import CHECKS, Level, findings, level, longest_wait
 from vsync.health.finding import Details, warning
+from vsync.health.network import closed_direct_paths
 from vsync.health.remedies import CODES, with_remedy
 from vsync.health.sick_hosts import SYMPTOMS
 from vsync.health.steps import Site
@@ -41,6 +42,7 @@ def status():
         ({"disk": {"state": "slow", "slow_us": 20 * S}}, "is slow: a write took 20 s"),
         ({"disk": {"state": "failed"}}, "has failed"),
         ({"disk": {"state": "full"}, "no_inodes": True}, "has run out of inodes"),
+        ({"unwritable": True}, "cannot write to its state directory"),
         ({"runtime_full": True}, "runtime directory is full"),
         ({"clock_offset_us": -30 * S}, "the clock of a is 30 s behind"),
         ({"version": "1.1"}, "1.0 at b, c; 1.1 at a"),
@@ -318,3 +320,51 @@ def test_nodes_that_have_never_heard_each_other_may_all_have_moved(cause, seen, 
     found = findings(cluster(absent="bc", primary=False, cause=cause, seen=seen))[0]
     moves = [(step.host, step.command) for step in found.steps if step.when == "all_moved"]
     assert moves == [(host, "vsync move a=ADDRESS b=ADDRESS c=ADDRESS") for host in hosts]
+
+
+@pytest.mark.parametrize(
+    ("seen", "on_probation", "codes"),
+    [
+        (None, False, ["packet_loss", "absent_lossy"]),
+        ("same", False, ["packet_loss", "absent_lossy"]),
+        (None, True, ["packet_loss", "on_probation"]),
+    ],
+)
+def test_packet_loss_explains_a_silent_path_a_closed_port_and_a_probation(seen, on_probation, codes):
+    status = cluster(absent="c", cause="cut", seen=seen)
+    status["facts"].append(cluster()["facts"][2] | {"hears": [1]})
+    status["facts"][0]["loss"] = [{"source": 3, "target": node, "percent": 30.0} for node in (1, 2)]
+    if on_probation:
+        make_sick(status, 3, [3], "cut", symptom="deaf")
+    found = findings(status)
+    assert [each.code for each in found] == codes
+    assert not re.search("firewall|overload", " ".join(each.remedy for each in found))
+
+
+@pytest.mark.parametrize(
+    ("fact", "remedies"),
+    [({}, ["open UDP port 7410 of c for the other nodes"]), ({"version": "0.3.0"}, []), ({"uptime_us": S}, [])],
+)
+def test_a_closed_direct_path_is_a_note(status, fact, remedies):
+    for link in status["transport"]["links"]:
+        link["path"] = "direct" if (link["node"], link["link"]) == (2, 0) else "tcp"
+    status["facts"][2] |= fact
+    found = [with_remedy(each, Site()) for each in closed_direct_paths(status)]
+    assert ([each.remedy for each in found], level(found)) == (remedies, Level.OK)
+
+
+@pytest.mark.parametrize(("incarnation", "has_exited"), [(1, False), (2, True)])
+def test_a_process_that_returns_has_not_exited(incarnation, has_exited):
+    """Another machine with its address refuses connections, too."""
+    peers = tuple(Peer(node, NODES[node], (f"127.0.0.1:{node}",)) for node in (1, 2))
+    history, config, me = ViewHistory(), ClusterConfig("c", 1, peers), Member(1, 1)
+    for members in ((me, Member(2, 1)), (me,), (me, Member(2, incarnation))):
+        reason = f"{Reason.CONNECTION.value} (node 2)"
+        history.add(View(RingId(1, 1), members, (), (), QuorumResult(True), False, reason, {}), config, 0)
+    assert [(node, "exited" in why) for node, _, why in history.dropped(S)] == [(2, has_exited)]
+
+
+def test_a_host_that_loses_packets_does_not_take_the_others_for_dead():
+    status = cluster(absent="bc", primary=False, cause="silent")
+    status["facts"][0]["loss"] = [{"source": node, "target": 1, "percent": 30.0} for node in (2, 3)]
+    assert [each.code for each in findings(status)] == ["no_quorum_lossy", "packet_loss", "absent_lossy"]

@@ -16,6 +16,7 @@ from vsync.client.probe import probe
 from vsync.errors import VsyncError
 from vsync.health import Finding, Level, findings, level, longest_wait, replicas, unreachable
 from vsync.health.finding import Diagnosis, is_primary
+from vsync.health.network import closed_direct_paths
 from vsync.health.remedies import with_remedy
 from vsync.health.steps import Site, Step, alternatives
 from vsync.helpers.option_types import time_type
@@ -100,6 +101,7 @@ def _examine(
     found = findings(status, site, host.beside_daemon(status, timeout))
     if is_primary(status):
         found += [with_remedy(each, site) for each in _examine_replicas(host.url, status, timeout)]
+    found += [with_remedy(each, site) for each in closed_direct_paths(status)]
     if wait := longest_wait(status, max_wait and max_wait * 1_000_000, site):
         found.append(wait)
     if "facts" not in status:

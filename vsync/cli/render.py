@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, cast
 
 from vsync.cli import render_facts
 from vsync.cli.render_facts import matrix
 from vsync.client.events import ClusterView
+from vsync.health import finding
+from vsync.health.network import reached_by_tcp_only
 from vsync.helpers.text import as_word, duration, setting
 from vsync.helpers.text_table import say, show
+from vsync.status.node import Status
 from vsync.status.replicas import ReplicaRow
 
 __all__ = ["groups", "links", "matrix", "members", "replicas", "status", "view_line", "when_votes_come"]
@@ -119,18 +122,12 @@ def _complaints(answer: Mapping[str, Any]) -> None:
         say("Keys    two keys are accepted until the key rotation is finished: see vsync keys show")
     for warning in answer.get("transport", {}).get("warnings", ()):
         say(f"Network {warning}")
-    if names := _reached_by_tcp_only(answer.get("transport", {}).get("links", ())):
-        say(f"Path    TCP only to {', '.join(names)}: the faster direct path (UDP) is closed")
+    if nodes := reached_by_tcp_only(status := cast(Status, answer)):
+        say(f"Path    TCP only to {finding.names(status, nodes)}: the faster direct path (UDP) is closed")
     for name, service in answer["services"].items():
         for row in _waiting(service.get("waiting")) or ():
             say(f"{name}: {row['text']}")
             say(f"{' ' * len(name)}  {row['remedy']}")
-
-
-def _reached_by_tcp_only(rows: Sequence[Mapping[str, Any]]) -> list[str]:
-    """Return the names of the nodes that are reachable, but not on the direct path."""
-    direct = {row["name"] for row in rows if row.get("path") == "direct"}
-    return sorted({row["name"] for row in rows if row.get("path") == "tcp" and row["state"] == "up"} - direct)
 
 
 def _history(views: Sequence[Mapping[str, Any]], verbose: bool) -> None:

@@ -121,6 +121,8 @@ def _host(row: Row) -> Iterator[str]:
     if disk["state"] == "full":
         left = "it has run out of inodes" if row.get("no_inodes") else f"{disk['free_bytes']} bytes are free"
         yield f"Disk    {name}: the disk of its state directory is full, {left}"
+    if row.get("unwritable"):
+        yield f"Disk    {name}: its state directory cannot be written"
     if row.get("runtime_full"):
         yield f"Disk    {name}: the file system of its runtime directory is full"
     if descriptors["short"]:

@@ -37,11 +37,20 @@ def findings(status: Status, site: Site | None = None, local: Sequence[Diagnosis
     """Return all that needs an operator now, the worst first. ``local``: what the files of the host show."""
     checks = (sick_hosts, membership, votes, join_ports, network, hosts, services, remote, versions)
     found = _without_effects([*local, *(each for module in checks for each in module.check(status))])
+    found = [_explained_by_loss(each, status) for each in found]
     if any(each.code == "file_unusable" for each in local):  # it tells what the daemon only hints at
         found = [each for each in found if (each.code, each.node) != ("next_start_fails", status["node"]["name"])]
     site = site or Site.of(status)
     distinct = dict.fromkeys(with_remedy(each, site) for each in found)
     return sorted(distinct, key=lambda each: (-each.level, each.code not in _OWN_FAULTS, CHECKS.index(each.check)))
+
+
+def _explained_by_loss(found: Diagnosis, status: Status) -> Diagnosis:
+    """Packet loss can stop the ring's traffic but let a short probe through, which looks like a closed port."""
+    ends = {row["id"] for row in status["nodes"] if row["name"] in (found.node, status["node"]["name"])}
+    if found.code != "ring_port_closed" or ends.isdisjoint(network.lossy_hosts(status)):
+        return found
+    return replace(found, code="absent_lossy", cause=f"absent: {found.node}, {membership.SEPARATED_BY_LOSS}")
 
 
 def _without_effects(found: list[Diagnosis]) -> list[Diagnosis]:

@@ -75,6 +75,7 @@ def _disk(row: NodeFacts) -> Iterator[Diagnosis]:
     which = f"the disk of {name}'s state directory"
     if disk["state"] == "slow":
         cause = f"{which} is slow: a write took {duration(disk['slow_us'])}"
+        cause += f", {duration(ago)} ago" if (ago := disk.get("slow_ago_us")) else ""
         yield warning("disk", "disk_slow", cause, name)
     elif disk["state"] == "full" and row.get("no_inodes"):
         yield warning("disk", "disk_no_inodes", f"{which} has run out of inodes, so keys cannot be changed", name)
@@ -85,6 +86,11 @@ def _disk(row: NodeFacts) -> Iterator[Diagnosis]:
         yield warning("disk", "disk_hung", cause, name)
     elif disk["state"] == "failed":
         yield warning("disk", "disk_failed", f"{which} has failed", name)
+    if row.get("unwritable"):
+        cause = (
+            f"{name} cannot write to its state directory, so keys cannot be changed and it would fail to restart"
+        )
+        yield warning("disk", "disk_unwritable", cause, name)
     if row.get("runtime_full"):
         cause = (
             f"the file system of {name}'s runtime directory is full, so the node refuses new clients, or soon will"

@@ -17,16 +17,17 @@ from vsync.health.finding import (
 )
 from vsync.health.join_ports import explained_nodes, sightings
 from vsync.health.margin import not_named
-from vsync.health.network import broken_paths, refused_nodes, troubled_nodes
+from vsync.health.network import broken_paths, lossy_hosts, refused_nodes, troubled_nodes
 from vsync.health.sick_hosts import diagnosed_nodes
 from vsync.health.signs_of_life import RUNNING, has_looked, signs_of_life
 from vsync.helpers.text import duration
 from vsync.status.node import NODES_CHANGED, Dropped, NodeRow, PastView, Status
 
-__all__ = ["check", "dropped"]
+__all__ = ["SEPARATED_BY_LOSS", "check", "dropped"]
 
 LATELY_US = 60_000_000
 BREAKS = 4  #: of the ring in that time, if they cost the same node or none
+SEPARATED_BY_LOSS = "running, but separated from this node by packet loss"
 
 _ABSENT = ("left", "died", "failed", "disk_hung", "apart")  #: causes that have a code of their own
 _DECLARES_OFF = "--off"  #: the option of ``vsync view set`` that overrides the quorum
@@ -154,8 +155,10 @@ def _why_absent(status: Status, node: int) -> tuple[str, str]:
         return "absent_overridden", text
     if cause in ("cut", "apart") and broken_paths(status):
         return "absent_cut", text
-    if cause == "apart" and node in troubled_nodes(status):
-        return "absent_lossy", "kept out because its network paths lose packets"
+    if cause in ("cut", "apart") and troubled_nodes(status) & {node, status["node"]["id"]}:
+        return "absent_lossy", SEPARATED_BY_LOSS
+    if cause == "silent" and not is_primary(status) and status["node"]["id"] in lossy_hosts(status):
+        return "absent_lossy", f"{text}, while this node's paths lose packets"
     if cause == "never_heard" and "corosync" in status.get("transport", {}):
         return "absent_from_group", text
     if cause in ("silent", "never_heard") and sightings(status).get(node) == "closed":

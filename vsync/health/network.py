@@ -16,10 +16,21 @@ from vsync.health.finding import (
     warning,
 )
 from vsync.health.join_ports import explained_nodes, sightings
+from vsync.node_list import parse_address
 from vsync.status.node import Corosync, Refusal, Status
 from vsync.status.problem import Problem
 
-__all__ = ["STARTED_US", "broken_paths", "check", "refusals", "refused_nodes", "troubled_nodes"]
+__all__ = [
+    "STARTED_US",
+    "broken_paths",
+    "check",
+    "closed_direct_paths",
+    "lossy_hosts",
+    "reached_by_tcp_only",
+    "refusals",
+    "refused_nodes",
+    "troubled_nodes",
+]
 
 STARTED_US = 5_000_000  #: a younger daemon may not have its connections yet
 _MAY_BE_OUTDATED = (
@@ -54,12 +65,42 @@ def refused_nodes(status: Status) -> set[int]:
 
 
 def broken_paths(status: Status) -> set[tuple[int, int]]:
-    """Return sender and receiver wherever both run, and no link carries frames from the one to the other."""
+    """Return sender and receiver wherever both run, and no link carries frames from the one to the other.
+
+    A refusal explains that, and so does packet loss, during which paths fall silent for seconds.
+    """
     running = [row for row in fresh_facts(status) if row["uptime_us"] > STARTED_US]
     running = [row for row in running if row["disk"]["state"] != "hung"]  # it reads no frames meanwhile
     found = {(a["id"], b["id"]) for a in running for b in running if a is not b and a["id"] not in b["hears"]}
-    refused = refused_nodes(status)
-    return {path for path in found if refused.isdisjoint(path)}
+    explained = refused_nodes(status) | lossy_hosts(status)
+    return {path for path in found if explained.isdisjoint(path)}
+
+
+def lossy_hosts(status: Status) -> set[int]:
+    """Return the nodes at which packets are probably lost: the common end of several such paths, or both of one."""
+    pairs = {(min(path[:2]), max(path[:2])) for path in (*_lossy_paths(status), *_narrow_paths(status))}
+    return {end for node, others in _by_common_end(pairs) for end in ([node] if others[1:] else [node, *others])}
+
+
+def reached_by_tcp_only(status: Status) -> list[int]:
+    """Return the nodes that are reachable, but not on the direct path."""
+    links = status.get("transport", {}).get("links", ())
+    direct = {row["node"] for row in links if row.get("path") == "direct"}
+    return sorted({row["node"] for row in links if row.get("path") == "tcp" and row["state"] == "up"} - direct)
+
+
+def closed_direct_paths(status: Status) -> Iterator[Diagnosis]:
+    """Return notes, because locks only become slower. Older releases have no direct path."""
+    facts = {row["id"]: row for row in fresh_facts(status) if row["uptime_us"] > STARTED_US}
+    own, lossy, tcp_only = facts.get(status["node"]["id"]), troubled_nodes(status), reached_by_tcp_only(status)
+    for row in (row for row in status["nodes"] if row["member"] and row["id"] in tcp_only):
+        if own and row["id"] in facts and facts[row["id"]]["version"] == own["version"] and row["id"] not in lossy:
+            ports = dict.fromkeys(str(parse_address(address)[1]) for address in row["address"].split(", "))
+            cause = (
+                f"locks are slower, because the direct path to {row['name']} is closed and TCP carries all frames"
+            )
+            details = Details(ports=f"port {' and '.join(ports)}")
+            yield Diagnosis(Level.OK, "paths", "direct_path_closed", cause, (row["name"],), details)
 
 
 def troubled_nodes(status: Status) -> set[int]:

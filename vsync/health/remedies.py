@@ -52,6 +52,12 @@ _BY_HAND = {
     "disk_hung": ("repair_disk", "repair that disk or its mount (dmesg on {nodes})"),
     "disk_no_inodes": ("free_space", "delete unneeded files from that disk on {nodes} (df -i)"),
     "disk_slow": ("look", "move state_dir to a disk that is faster or less busy"),
+    "disk_unwritable": (
+        "repair_disk",
+        "if that disk is read-only, repair it (dmesg on {nodes}) and mount it read-write; "
+        "otherwise give the daemon's user access to the directory",
+    ),
+    "direct_path_closed": ("open_port", "open UDP {ports} of {nodes} for the other nodes"),
     "dropped_out": ("look", "read the log of {nodes} ({log}), and check the programs that held locks there"),
     "file_not_applied": ("edit_file", "undo the changes, or on {nodes}: {how}"),
     "join_port_closed": ("open_port", "open TCP port {port} of {nodes} for all nodes and for hosts that join"),

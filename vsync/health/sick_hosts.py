@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from vsync.health.finding import Details, Diagnosis, fresh_facts, names, warning
 from vsync.health.join_ports import explained_nodes
-from vsync.health.network import broken_paths, troubled_nodes
+from vsync.health.network import broken_paths, lossy_hosts, troubled_nodes
 from vsync.health.steps import ANY_MEMBER
 from vsync.helpers.text import duration
 from vsync.status.node import SickNode, Status
@@ -39,6 +39,8 @@ def check(status: Status) -> Iterator[Diagnosis]:
     """Return the diagnoses."""
     for node, row in diagnosed_nodes(status).items():
         name, details = names(status, [node]), Details(hint=_words(row).likely_causes)
+        if node in lossy_hosts(status):
+            details["hint"] = "the network fault that the finding about paths reports"
         if node == status["node"]["id"]:
             details["member"] = ANY_MEMBER
         cause = f"{name} is {condition(row)}; {consequence(status, row)}"

@@ -14,9 +14,9 @@ _UNKNOWN = "the reason is not known"
 #: By code.
 UNCERTAINTY = {
     "absent_apart": _UNKNOWN,
-    "absent_died": "a firewall that rejects connections can look the same",
+    "absent_died": "another machine with that address, or a firewall that rejects connections, looks the same",
     "absent_from_group": "vsyncd may be stopped there, or use another cluster name",
-    "absent_not_running": "vsyncd may be running at another address or port, or a firewall may reject connections",
+    "absent_not_running": "a new address, another machine with this one, or a rejecting firewall looks the same",
     "absent_silent": "a host that is down looks the same as a network fault, a new address or a paused daemon",
     "absent_stalled": "a proxy in front of the port, or a different program on it, can look the same",
     "address_misleads": "the check cannot tell whether the address, a host name or a port forwarding is wrong",
@@ -27,6 +27,7 @@ UNCERTAINTY = {
     "daemon_no_answer": _UNKNOWN,
     "daemon_not_running": "the node's files were not examined, so the reason is not known",
     "daemon_refused": _UNKNOWN,
+    "direct_path_closed": "a firewall is a guess: packet loss, or another process on that port, looks the same",
     "disk_lost": "a disk that is not mounted looks the same as one that was wiped",
     "join_port_closed": "a firewall is a guess: the port may not be published, or be open at another address",
     "join_port_no_tls": "a different program or a proxy on that port looks the same",
@@ -43,7 +44,7 @@ UNCERTAINTY = {
     "replica_lags": _SYMPTOM,
     "replica_silent": _SYMPTOM,
     "restart_pending": "this command may belong to a different installation than the daemon",
-    "ring_port_closed": "a firewall is a guess: the nodes may also disagree about an address",
+    "ring_port_closed": "a firewall is a guess: packet loss, a wrong MTU or a changed address can look the same",
     "ring_unstable": _SYMPTOM,
     "route_diverted": "that route may be intended, and the node may be absent for another reason",
     "setup_unfinished": "a deleted file looks the same as an interrupted join",

@@ -17,6 +17,7 @@ _NOT_LIVE = {
 _NOT_ADMITTED = {
     "denied": "the exporter's user may not use the socket of vsyncd",
     "no_descriptors": "vsyncd has no file descriptors for new sessions",
+    "runtime_full": "vsyncd has no room for the lease files of new sessions",
     "refused": "vsyncd refuses new sessions",
     "waiting": "vsyncd is waiting for its cluster",
 }

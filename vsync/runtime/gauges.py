@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 from vsync.config.file import load
 from vsync.errors import VsyncError
 from vsync.ipc.room import KEPT_DESCRIPTORS, OWN_DESCRIPTORS
+from vsync.keystore.folder import Folder
 from vsync.types import ClusterConfig
 
 __all__ = ["Gauges", "free_space"]
@@ -32,7 +33,6 @@ SPARE_INODES = 8  #: a change of the keys creates several files
 class FreeSpace(NamedTuple):
     """What an unprivileged user may still use."""
 
-    device: int
     bytes: int | None  #: ``None``: the file system reports no size
     lacks_inodes: bool
 
@@ -50,7 +50,8 @@ class Gauges:
         self.free_bytes: int | None = None
         self.lacks_inodes = False  #: on the disk of the state directory
         self.pages: Path | None = None  #: the directory of the lease pages, if the node serves clients
-        self.runtime_full = False  #: that directory is on another file system, which is full
+        self.runtime_full = False  #: the file system of that directory
+        self.unwritable = False  #: no new file can be created in the state directory
         self.descriptors: dict[str, Any] = {}
         self._state_dir, self._file, self._node, self._changed = state_dir, file, node, changed
         self._read = self._edition()
@@ -86,8 +87,8 @@ class Gauges:
         state = free_space(self._state_dir) if self._state_dir is not None else None
         self.free_bytes, self.lacks_inodes = state and state.bytes, bool(state and state.lacks_inodes)
         runtime = free_space(self.pages) if self.pages is not None else None
-        is_separate = runtime is not None and (state is None or state.device != runtime.device)
-        self.runtime_full = is_separate and runtime is not None and runtime.lacks(SPARE_PAGES * mmap.PAGESIZE)
+        self.runtime_full = runtime is not None and runtime.lacks(SPARE_PAGES * mmap.PAGESIZE)
+        self.unwritable = self._state_dir is not None and _is_unwritable(Path(self._state_dir))
 
     def _edition(self) -> tuple[int, ...] | None:
         try:
@@ -104,13 +105,19 @@ def _open_descriptors(limit: int) -> int:
         return limit if e.errno in (errno.EMFILE, errno.ENFILE) else 0
 
 
+def _is_unwritable(state_dir: Path) -> bool:
+    """The node keeps its files open, so it would notice that only at a change of the keys, or at its next start."""
+    directories = (state_dir, Folder(state_dir).path)
+    return any(os.path.isdir(each) and not os.access(each, os.W_OK, effective_ids=True) for each in directories)
+
+
 def free_space(path: str | Path) -> FreeSpace | None:
     """Return the room for a directory that may not exist yet; ``None`` if that cannot be found out."""
     try:
         nearest = next(each for each in (Path(path), *Path(path).absolute().parents) if each.exists())
-        found, device = os.statvfs(nearest), nearest.stat().st_dev
+        found = os.statvfs(nearest)
     except OSError:
         return None
     size = min(found.f_bavail * found.f_frsize, 1 << 61) if found.f_blocks else None
     has_inode_limit = found.f_files > 0  # btrfs and others allocate inodes as needed, and report none
-    return FreeSpace(device, size, has_inode_limit and found.f_favail < SPARE_INODES)
+    return FreeSpace(size, has_inode_limit and found.f_favail < SPARE_INODES)

@@ -109,6 +109,8 @@ class Overview:
             said["drains"] = True
         if facts.get("no_inodes"):
             said["no_inodes"] = True
+        if facts.get("unwritable"):
+            said["unwritable"] = True
         if facts.get("runtime_full"):
             said["runtime_full"] = True
         return said
@@ -128,7 +130,7 @@ class Overview:
             ago = duration(self._now - at)
             words = {
                 "left": f"left gracefully {ago} ago",
-                "died": f"its process exited unexpectedly {ago} ago",
+                "died": f"its process seems to have exited {ago} ago: its address refuses connections",
                 "failed": f"failed {ago} ago: {self.rows[node]['ended']}",
             }
             if at > alive and cause in words:
@@ -144,11 +146,11 @@ class Overview:
             return "cut", f"running, but it and {self._names(deaf)} do not hear each other"
         parts = [f"does not hear {self._names(unheard)}"] if unheard else []
         parts += [f"is not heard by {self._names(deaf)}"] if deaf else []
-        return (
-            ("cut", f"running, but {' and '.join(parts)}")
-            if parts
-            else ("apart", "running, but has not joined yet")
-        )
+        if parts:
+            return "cut", f"running, but {' and '.join(parts)}"
+        if row["primary"] and not self._own["primary"]:
+            return "apart", "running in a primary view without this node"
+        return "apart", "running, but has not joined yet"
 
     def _unheard(self, row: Row) -> tuple[str, str]:
         node = row["id"]

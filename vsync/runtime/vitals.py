@@ -123,6 +123,7 @@ class Vitals:
             "pauses": {**self._pauses, "last_ago_us": self._paused_at and now - self._paused_at},
             "disk": self.disk.facts(self._gauges.free_bytes, now, self._gauges.lacks_inodes),
             **({"no_inodes": True} if self._gauges.lacks_inodes else {}),
+            **({"unwritable": True} if self._gauges.unwritable else {}),
             **({"runtime_full": True} if self._gauges.runtime_full else {}),
             "descriptors": self._gauges.descriptors,
             "file": self._file.encode() if self._file else b"",

@@ -38,6 +38,7 @@ _DROPS = {
     "lossy": "its host lost packets",
     "silent": "it was not heard by all members",
 }
+_SURVIVED = "its address refused connections, although its process kept running"
 _SAME_MEMBERS = {
     Reason.NODES: "the nodes or settings of the cluster were changed",
     Reason.ASKED: "an operator or a service asked for a new view",
@@ -54,6 +55,7 @@ class ViewHistory:
         self._views: deque[tuple[int, PastView]] = deque(maxlen=VIEWS)
         self._members: dict[int, int] = {}  # incarnations
         self._dropped: dict[int, tuple[int, str]] = {}  # from a primary view: when, and why
+        self._seemed_dead: dict[int, int] = {}  # the incarnations of the nodes that have left as "died"
         self._primary = self._vetoed = False
         self._names: dict[int, str] = {}  # of removed nodes, too
         self._added: dict[int, int] = {}  # ``NodeList.added_in`` of each node
@@ -78,9 +80,13 @@ class ViewHistory:
         if self._primary:
             self._dropped |= {node: (now, why) for node, why in dropped.items()}
         self._primary = view.primary
+        self._seemed_dead |= {node: before[node] for node, cause in causes.items() if cause == "died"}
         for node in joined:
             causes[node] = "restarted" if node in before else "joined"
             self.left.pop(node, None)
+            is_same_process = self._seemed_dead.pop(node, None) == self._members[node]
+            if is_same_process and node in self._dropped:
+                self._dropped[node] = self._dropped[node][0], _SURVIVED
         causes = {m.node: "apart" for m in view.joined if m.node in before} | causes
         text = _in_words(causes, self._names.__getitem__, view.reason) if self._views else Reason.START.value
         code = ("members_changed" if causes else _code(view.reason)) if self._views else "started"

@@ -340,6 +340,7 @@ class SaidFacts(TypedDict):
     not_applied: NotRequired[list[list[str]]]  #: keys that were changed in its file, and what applies them
     drains: NotRequired[bool]
     no_inodes: NotRequired[bool]  #: that is why the disk of its state directory is full
+    unwritable: NotRequired[bool]  #: its state directory is read-only, or the daemon's user may not write there
     runtime_full: NotRequired[bool]  #: there is no room for the lease pages of new sessions
     dropped: NotRequired[list[Dropped]]
     loss: NotRequired[list[PathLoss]]

@@ -46,7 +46,7 @@ _SHAPE = {
 }  # fmt: skip
 _OPTIONAL = {
     KEY_LIST: str, "start_fails": bool, "not_applied": [(str, str)], "drains": bool,
-    "no_inodes": bool, "runtime_full": bool,
+    "no_inodes": bool, "runtime_full": bool, "unwritable": bool,
     "loss": [(_NODE, _NODE, range(1001))], "small_only": [(_NODE, _NODE, bool)], "dropped": [(_NODE, _NUMBER, str)],
 }  # fmt: skip
 
