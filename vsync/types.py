@@ -83,6 +83,8 @@ class ClusterConfig:
     answer: str = field(default="delivery", repr=False)  #: The value of the setting ``locks.answer``.
     #: How many waiting messages a node sends when the token arrives. At most ``1 << INDEX_BITS``.
     messages_per_visit: int = field(default=512, repr=False)
+    #: ``NodeList.added_in`` of this node according to its key store. It is known before the first primary view.
+    admitted_in: int = field(default=0, repr=False)
 
     @property
     def settings(self) -> Settings:

@@ -228,7 +228,8 @@ def _settings(
     sections = _sections(root) | ({"group": groups} if groups else {}) | ({"remote": remote} if remote else {})
     root.end()
     config = ClusterConfig(name, me.node, peers, timing, history=daemon.history, quorum=quorum, sections=sections)
-    config = replace(config, stored_peers=joined is not None, answer=answer)
+    admitted_in = (joined and joined.node_list.added_in(joined.node)) or 0
+    config = replace(config, stored_peers=joined is not None, answer=answer, admitted_in=admitted_in)
     transport = replace(transport, listen=listen)
     try:
         check_addresses(config, transport)

@@ -16,14 +16,16 @@ from hypothesis import strategies as st
 from tests.mutation import fails_with, named, reverted
 from vsync.errors import RequestFailed
 from vsync.node_list import ADOPTING, NodeList, differences, own_addresses
+from vsync.quorum import policy
 from vsync.quorum.counted_node_list import assign_votes, node_list_of
 from vsync.quorum.node_changes import RULES, Change, Situation, changed, overlap
-from vsync.quorum.policy import REMOVED, MemberFlags, evaluate
+from vsync.quorum.policy import ADMITTED_ASIDE, REMOVED, MemberFlags, evaluate
 from vsync.ring.state_record import PendingView, StateRecord
 from vsync.settings import QuorumConfig, Settings
 from vsync.testing.mutants import MUTANTS
 from vsync.timing import Timing
 from vsync.types import NO_RING, Entry, Member, Peer, RingId
+from vsync.wire.versions import FORWARDING_ASIDE
 
 
 def peer(node: int, votes: int = 1, *addresses: str) -> Peer:
@@ -332,6 +334,29 @@ def view(*pairs: tuple[int, NodeList] | tuple[int, NodeList, int]) -> dict[int, 
 THREE, FOUR = node_list(1, 1, 1, version=1), node_list(1, 1, 1, 1, version=2)
 FOUR = replace(FOUR, added=(1, 1, 1, 2))
 KNOWN = {THREE.digest: THREE, FOUR.digest: FOUR}
+
+
+class TestAllPresent:
+    """Node 1 has stored version 3 of a managed list. Nodes 2 and 3 have no stored primary view."""
+
+    @staticmethod
+    def is_primary(admitted_in: int, node_1_speaks_wire_6: bool = True) -> bool:
+        old = replace(node_list(1, 1, 1), key_store=bytes(16))
+        file, wire_6 = NodeList.of_file(old.peers), {FORWARDING_ASIDE: b""}
+        said = {**wire_6, ADMITTED_ASIDE: admitted_in.to_bytes(8)}
+        entries = {node: replace(entry(node, file, 0), announcements=said) for node in (2, 3)}
+        entries[1] = replace(entry(1, old), announcements=wire_6 if node_1_speaks_wire_6 else {})
+        return evaluate(assign_votes(entries, {each.digest: each for each in (old, file)})).primary
+
+    @fails_with(reverted(policy._all_present, " and not _is_outdated(node_list, entries)", ""))
+    def test_later_replacements_do_not_complete_an_outdated_list(self) -> None:
+        assert not self.is_primary(admitted_in=4)
+
+    def test_nodes_that_the_list_has_admitted_complete_it(self) -> None:
+        assert self.is_primary(admitted_in=3)
+
+    def test_a_ring_with_the_last_release_decides_as_that_does(self) -> None:
+        assert self.is_primary(admitted_in=4, node_1_speaks_wire_6=False)
 
 
 class TestCounting:
