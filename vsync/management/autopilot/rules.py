@@ -22,7 +22,7 @@ from vsync.management.changes import Draft
 from vsync.management.own_node import Standing
 from vsync.node_list import NodeList, Peer
 from vsync.quorum.due_votes import Due, extra_vote, next_vote, still_due
-from vsync.quorum.node_changes import Change
+from vsync.quorum.node_changes import Change, overlap
 from vsync.transport.cluster_key import ClusterKey
 
 __all__ = [
@@ -254,5 +254,13 @@ def _may_remove(standing: Standing, who: Identity, least_voters: int) -> bool:
     votes = standing.node_list.votes
     if not _is_listed(standing.node_list, who) or who.node in standing.present or standing.overridden:
         return False
+    if not _is_removable_at_once(standing.node_list, who.node):  # the refusal would hold up all other removals
+        return False
     other_voters = sum(1 for node, count in votes.items() if count and node != who.node)
     return not votes[who.node] or other_voters >= least_voters
+
+
+def _is_removable_at_once(node_list: NodeList, node: int) -> bool:
+    """Usually false for a node with several votes, and for any voter under ``auto_tie_breaker``."""
+    breaks_ties = node_list.settings is not None and node_list.settings.quorum.auto_tie_breaker
+    return overlap(node_list, node_list.without(node), breaks_ties)

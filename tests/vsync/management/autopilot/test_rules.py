@@ -53,7 +53,8 @@ class Cluster:
         if draft is not None:
             self.store = draft.store
             change = draft.beside or Change("key_store", 0)
-            self.node_list = changed(self.node_list, change, Situation(tuple(self.processes)))
+            lone = self.node_list.settings.quorum.auto_tie_breaker
+            self.node_list = changed(self.node_list, change, Situation(tuple(self.processes), lone=lone))
         return draft
 
     def wait(self, ms):
@@ -215,6 +216,24 @@ def test_removals_stop_at_the_expected_number_and_begin_with_the_longest_absence
         cluster.lose(node)
         cluster.wait(AFTER_MS)
     assert cluster.settle() == [{1: 1, 2: 1, 3: 1, 4: 1}]
+
+
+@fails_with(reverted(rules._may_remove, "not _is_removable_at_once(", "False and ("), raises=RequestFailed)
+@pytest.mark.parametrize("reason", ["tie-breaker", "three votes"])
+def test_a_node_that_no_single_change_can_remove_does_not_hold_up_the_others(reason):
+    cluster = Cluster(7)
+    cluster.apply(Draft(cluster.store, Change("set", 7, votes=0)))
+    if reason == "tie-breaker":
+        cluster.apply(Draft(cluster.store, Change("configure", 0, settings={"quorum.auto_tie_breaker": True})))
+    else:
+        for votes in (2, 3):
+            cluster.apply(Draft(cluster.store, Change("set", 1, votes=votes)))
+    for node in (1, 7):
+        cluster.lose(node)
+        cluster.wait(AFTER_MS)
+    assert refusal(cluster.apply, Draft(cluster.store, Change("remove", 1))) == "invalid"
+    cluster.settle()
+    assert cluster.node_list.nodes == (1, 2, 3, 4, 5, 6)
 
 
 @pytest.mark.parametrize("obstacle", ["no time", "override", "manual"])
