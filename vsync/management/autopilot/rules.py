@@ -31,7 +31,10 @@ __all__ = [
 ]  # fmt: skip
 
 MOST_RETIRED = 1000  #: the hosts of earlier ones need an operator, like those that an operator has removed
-ENTRY_VALID_S = 3600  #: for this time, a host that repeats its request gets the same node
+ENTRY_VALID_S = 3600  #: for about this time, a host that repeats its request gets the same node
+#: The end of that time is rounded down to this. Attempts that keep failing then make the same draft, and do not
+#: fill the members' disks, which keep each draft until a change succeeds.
+_EXPIRY_STEP_S = 600
 _NUMBER_BYTES = 8  #: the numbers of invitations are shorter
 _LONGEST_STEM = 56  #: of a name, so that a suffix fits
 
@@ -123,7 +126,8 @@ def enter(standing: Standing, store: KeyStore, cluster: str, host: Mapping[str, 
     else:
         replaces = at_address or (was.node if _is_listed(node_list, was) else 0)
         others = [each for each in store.invitations if each.number != number and not _is_old_entry(each, now)]
-        store = replace(store, invitations=(*others, Invited(number, int(now) + ENTRY_VALID_S, replaces)))
+        expires = int(now) // _EXPIRY_STEP_S * _EXPIRY_STEP_S + ENTRY_VALID_S
+        store = replace(store, invitations=(*others, Invited(number, expires, replaces)))
     if replaces:
         old = _identity(node_list, replaces)
         store = _without_resignation(store, old)

@@ -128,6 +128,14 @@ def test_a_request_that_is_repeated_too_late_replaces_the_first_node():
     assert len(cluster.store.invitations) == 1
 
 
+@fails_with(reverted(rules.enter, " // _EXPIRY_STEP_S * _EXPIRY_STEP_S", ""))
+def test_a_host_whose_entry_fails_for_an_hour_leaves_few_drafts():
+    cluster = Cluster()
+    request = {"host": b"host", "was": NO_NODE, "name": "new", "addresses": (address(4),), "cluster": b"cluster"}
+    drafts = [rules.enter(cluster.standing, cluster.store, "c", request, now) for now in range(0, 3600, 10)]
+    assert len({draft.store.digest for draft in drafts}) == 6
+
+
 def test_a_name_that_is_taken_gets_a_suffix():
     cluster = Cluster()
     cluster.enter(at=4, name="n1")
