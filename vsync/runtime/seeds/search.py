@@ -62,6 +62,7 @@ class Search:
             lambda: first_store(Keys(ClusterKey.generate())),
         )
         self._own: Own | None = None
+        self._must_enter = False  # the next search is no ordinary restart, so it waits for slow seeds
         self._logged = "", 0.0  # the last reason in the log, and its time
 
     def find_node(self) -> bool:
@@ -81,6 +82,7 @@ class Search:
                         self._stopped.wait(pause * random.uniform(0.7, 1.3))
                 return False
             finally:
+                self._must_enter = False
                 self._disk.note_waiting("")
 
     def must_enter_again(self) -> bool:
@@ -88,7 +90,8 @@ class Search:
         self._seeker.stored = self._disk.read_node()
         while isinstance(step := self._next_step(None), Store):
             self._carry_out(step)
-        return isinstance(step, Enter)
+        self._must_enter = isinstance(step, Enter)
+        return self._must_enter
 
     # ------------------------------------------------------------ one round
 
@@ -97,7 +100,7 @@ class Search:
         seeker, listen = self._seeker, self._site.transport.listen
         self._wishes = wishes = self._read_wishes()
         is_restart = port is not None and seeker.stored is not None and self._has_address(seeker.stored)
-        seconds = RESTART_ROUND_S if is_restart else ROUND_S
+        seconds = RESTART_ROUND_S if is_restart and not self._must_enter else ROUND_S
         resolved = dict(_in_parallel(lookup.resolve, wishes.seeds, seconds))
         seeds: dict[str, Greeting | str] = {
             seed: f"the name of the seed {seed} cannot be resolved"

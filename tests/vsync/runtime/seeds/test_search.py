@@ -1,0 +1,47 @@
+"""The rounds of a host, with a real disk and a member that the test plays."""
+
+import threading
+import time
+from dataclasses import replace
+
+from tests.mutation import fails_with, reverted
+from vsync.config.file import load_site
+from vsync.keystore.autopilot import Identity
+from vsync.keystore.folder import StoredNode
+from vsync.keystore.wishes import Wishes
+from vsync.management.adoption import first_store
+from vsync.management.autopilot.greetings import Running, Verdict, encode, terms_of
+from vsync.node_list import NodeList, Peer
+from vsync.runtime.seeds import search
+from vsync.runtime.seeds.disk import Disk
+from vsync.transport.cluster_key import ClusterKey
+from vsync.transport.key_change import Keys
+
+OWN, MEMBER = "127.0.0.1:7410", "127.0.0.2:7410"
+
+
+@fails_with(reverted(search.Search._next_step, " and not self._must_enter", ""))
+def test_a_retired_node_joins_again_although_its_seeds_are_too_slow_for_a_restart(tmp_path, monkeypatch):
+    (config := tmp_path / "vsyncd.toml").write_text('[cluster]\nname = "c"\n')
+    site, disk = load_site(str(config)), Disk(tmp_path)
+    node_list = NodeList.of_file([Peer(1, "member", (MEMBER,)), Peer(2, "own", (OWN,))])
+    old = StoredNode("c", 2, node_list, b"", first_store(Keys(ClusterKey.generate())))
+    new = old._replace(node_list=replace(node_list, version=9, added=(0, 9)))
+    with disk.locked():
+        disk.write_node(old, is_founder=False)
+
+    def slow_member(address, secrets, verb, args, seconds):
+        time.sleep(0.1)
+        if verb == "enter":
+            return {"stored": new.encode()}
+        verdict = Verdict.LISTED if args["was"] == Identity(2, 9) else Verdict.MAY_ENTER
+        terms = terms_of("c", site.transport.kind, site.transport.mtu)
+        return encode(Running(terms, old.store.cluster, (1, 0), verdict))
+
+    monkeypatch.setattr(search, "call", slow_member)
+    monkeypatch.setattr(search, "RESTART_ROUND_S", 0)
+    wishes = Wishes((MEMBER,), ClusterKey.generate(), name="own")
+    host = search.Search(disk, site, lambda: wishes, threading.Event())
+    assert host.must_enter_again()
+    assert host.find_node()
+    assert disk.read_node().node_list.added_in(2) == 9
