@@ -85,7 +85,6 @@ class Follower:
     def _follow(self) -> float | None:
         """Return when to look again; ``None``: with the next view."""
         standing = self._node.standing()
-        self._duties.observe(standing)
         if not standing.primary:
             self._check_not_shut_out(standing)
             return AGAIN_S

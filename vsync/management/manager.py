@@ -28,7 +28,7 @@ class Management:
         members = Members(node)
         self.local = LocalStore(node, members, folder, lists)
         changes = Changes(node, members, self.local)
-        duties = Duties(node, self.local, changes)
+        self.duties = duties = Duties(node, self.local, changes)
         self.commands = Commands(node, members, self.local, changes, duties)
         self._node = node
         self._port = JoinPort(self._context, Answers(node, members, self.local, changes, duties).answer)

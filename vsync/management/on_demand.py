@@ -76,6 +76,8 @@ class OnDemand:
     def view(self, view: View, node_list: NodeList) -> None:
         """A regular view has been installed."""
         self._seen = view, node_list
+        if self._management is not None:
+            self._management.duties.observe(view, node_list)
         self.lists.view(view.primary, node_list.key_store if node_list.is_managed else b"")
         if not self._following and (self.lists.managed or node_list.key_store) and self._node.keys.key:
             self._following = True

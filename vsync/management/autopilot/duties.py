@@ -22,7 +22,9 @@ from vsync.management.certificates import seeker_secret
 from vsync.management.changes import Changes, Draft, persist
 from vsync.management.local_store import LocalStore
 from vsync.management.own_node import OwnNode, Standing
+from vsync.node_list import NodeList
 from vsync.transport.cluster_key import ClusterKey
+from vsync.types import View
 
 __all__ = ["RESIGN_S", "Duties", "listing"]
 
@@ -39,7 +41,7 @@ _log = get_logger("vsync.autopilot")
 
 
 class Duties:
-    """Thread-safe, but only one thread may call ``observe`` and ``act``. The methods raise ``VsyncError``."""
+    """Thread-safe, but only one thread may call ``act``. The methods raise ``VsyncError``."""
 
     def __init__(self, node: OwnNode, local: LocalStore, changes: Changes) -> None:
         self._node, self._local, self._changes = node, local, changes
@@ -47,9 +49,9 @@ class Duties:
 
     # ------------------------------------------------------------ without a request
 
-    def observe(self, standing: Standing) -> None:
-        """Take note of the current view."""
-        self._absences.observe(standing, boot_us() // 1000)
+    def observe(self, view: View, node_list: NodeList) -> None:
+        """Note a regular view. The ring's thread calls this, because others miss views while they wait."""
+        self._absences.observe(node_list, view.nodes, view.primary, boot_us() // 1000)
 
     def act(self, standing: Standing, store: KeyStore | None) -> float | None:
         """Make the changes that are due. Return when to look again; ``None``: with the next view."""
@@ -113,13 +115,8 @@ class Duties:
         """Prepare this node's stop. Return true if the cluster will remove the node once it has stopped."""
         me, deadline = self._node.id, time.monotonic() + RESIGN_S - STEP_S
         standing, store = self._order(partial(rules.announce_stop, node=me))
-        announcements = rules.Announcements(me)
-        settled_at = 0.0
-        while (now := time.monotonic()) < deadline:
-            if announcements.has_news(standing, store):
-                settled_at = now + SETTLE_S
-            if now >= settled_at:
-                break
+        announcements = rules.Announcements(me, SETTLE_S)
+        while (now := time.monotonic()) < deadline and not announcements.have_settled(standing, store, now):
             time.sleep(SETTLE_POLL_S)
             standing, store = self._order(lambda standing, store: None)
         return rules.has_resigned(*self._order(partial(rules.resign, node=me)), me)

@@ -8,7 +8,7 @@ still holds at the change's place in the agreed order.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from itertools import count
 from typing import Any
@@ -121,7 +121,8 @@ def enter(standing: Standing, store: KeyStore, cluster: str, host: Mapping[str, 
     row = invited(store, number)
     is_repeated = row is not None and now < row.expires and _is_listed(node_list, Identity(row.node, row.added))
     at_address = next((peer.node for peer in node_list.peers if set(peer.addresses) & set(host["addresses"])), 0)
-    if row is not None and is_repeated and at_address in (0, row.node):
+    is_used_by_clone = row is not None and row.node in standing.present and row.node != at_address
+    if row is not None and is_repeated and at_address in (0, row.node) and not is_used_by_clone:
         replaces = row.node
     else:
         replaces = at_address or (was.node if _is_listed(node_list, was) else 0)
@@ -169,18 +170,20 @@ def announce_stop(standing: Standing, store: KeyStore, node: int) -> Draft | Non
 
 
 class Announcements:
-    """The stops of which a stopping member has heard. It resigns only after a look that shows no further one."""
+    """The stops of which a stopping member has heard. Times are in seconds."""
 
-    def __init__(self, node: int) -> None:
-        self._node = node
+    def __init__(self, node: int, settle_time: float) -> None:
+        self._node, self._settle_time = node, settle_time
         self._known: set[int] = set()
+        self._settled_at = 0.0
 
-    def has_news(self, standing: Standing, store: KeyStore) -> bool:
-        """True if this member has announced its stop, and has to wait and look again."""
+    def have_settled(self, standing: Standing, store: KeyStore, now: float) -> bool:
+        """True if no further stop has been announced for the settle time, or if this member has announced none."""
         stopping = stopping_members(standing, store)
-        is_news = not self._known.issuperset(stopping)
+        if self._node in stopping and not self._known.issuperset(stopping):
+            self._settled_at = now + self._settle_time
         self._known.update(stopping)
-        return is_news and self._node in stopping
+        return now >= self._settled_at
 
 
 def resign(standing: Standing, store: KeyStore, node: int) -> Draft | None:
@@ -211,10 +214,10 @@ class Absences:
     def __init__(self) -> None:
         self._since: dict[Identity, int] = {}
 
-    def observe(self, standing: Standing, now: int) -> None:
-        """Call this after each view change."""
-        absent = [_identity(standing.node_list, peer.node) for peer in standing.absent] if standing.primary else []
-        self._since = {who: self._since.get(who, now) for who in absent}
+    def observe(self, node_list: NodeList, present: Collection[int], is_primary: bool, now: int) -> None:
+        """Call this with every regular view. Other threads may call ``longer_than`` meanwhile."""
+        absent = [_identity(node_list, node) for node in node_list.nodes if node not in present]
+        self._since = {who: self._since.get(who, now) for who in absent if is_primary}
 
     def longer_than(self, time: int, now: int) -> list[Identity]:
         """Return the nodes that have been absent for this time, those with the longest absence first."""
@@ -233,9 +236,12 @@ def next_duty(standing: Standing, store: KeyStore, absences: Absences, now: int)
             return Draft(_without_resignation(store, row.who))
     dead = absences.longer_than(autopilot.remove_after_ms, now) if autopilot.remove_after_ms else []
     for who in (*(row.who for row in resigned), *dead):
-        if _may_remove(standing, who, autopilot.expect):
-            rest = tuple(row for row in autopilot.stopping if row.who != who and _is_listed(node_list, row.who))
-            return Draft(_retiring(_with(store, stopping=rest), who), Change("remove", who.node))
+        if not _may_remove(standing, who, autopilot.expect):
+            continue
+        if (votes := node_list.votes[who.node]) > 1:  # one change may take only one vote
+            return Draft(store, Change("set", who.node, votes=votes - 1))
+        rest = tuple(row for row in autopilot.stopping if row.who != who and _is_listed(node_list, row.who))
+        return Draft(_retiring(_with(store, stopping=rest), who), Change("remove", who.node))
     lacks_one_voter = any(_may_remove(standing, who, autopilot.expect - 1) for who in dead)
     return _help_successor(standing, store) if lacks_one_voter else None
 

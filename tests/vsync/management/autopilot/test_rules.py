@@ -58,7 +58,7 @@ class Cluster:
         return draft
 
     def wait(self, ms):
-        self.absences.observe(self.standing, self.now)
+        self.absences.observe(self.node_list, self.processes, self.primary, self.now)
         self.now += ms
 
     def lose(self, *nodes):
@@ -190,6 +190,15 @@ def test_a_host_enters_again_if_a_clone_with_its_id_has_taken_its_new_node():
     assert cluster.verdict(first, b"its next id") is Verdict.MAY_ENTER
 
 
+@fails_with(reverted(rules.enter, " and not is_used_by_clone", ""), raises=RequestFailed)
+def test_a_host_gets_another_node_if_a_clone_with_its_id_is_a_member():
+    cluster = Cluster()
+    cluster.enter(at=4)
+    cluster.processes[4] = 1
+    cluster.enter(at=5)
+    assert cluster.node_list.addresses[3:] == (address(4), address(5))
+
+
 # ---------------------------------------------------------------- removal
 
 
@@ -271,6 +280,15 @@ def test_a_successor_at_a_new_address_takes_the_place_of_one_of_three_voters():
     ]
 
 
+@fails_with(reverted(rules.next_duty, "node_list.votes[who.node]) > 1", "0)"), raises=RequestFailed)
+def test_a_dead_node_with_two_votes_loses_them_one_by_one():
+    cluster = Cluster(4)
+    cluster.apply(Draft(cluster.store, Change("set", 1, votes=2)))
+    cluster.lose(1)
+    cluster.wait(AFTER_MS)
+    assert cluster.settle() == [{1: 1, 2: 1, 3: 1, 4: 1}, {2: 1, 3: 1, 4: 1}]
+
+
 def test_the_extra_vote_is_taken_back_if_the_successor_fails():
     cluster = Cluster()
     cluster.lose(3)
@@ -315,13 +333,13 @@ def test_a_node_stays_unless_enough_voters_are_members_and_are_not_stopping(thir
     assert cluster.resign(4), "an announcement does not apply to the next process"
 
 
-def test_a_stopping_node_waits_until_a_look_shows_no_further_announcement():
-    cluster, announcements = Cluster(5), rules.Announcements(5)
-    looks = [announcements.has_news(cluster.standing, cluster.store)]
-    for node in (5, 4, 4):
+def test_a_stopping_node_waits_for_the_settle_time_after_the_last_announcement():
+    cluster, announcements = Cluster(5), rules.Announcements(5, 10)
+    looks = [announcements.have_settled(cluster.standing, cluster.store, 0)]
+    for now, node in ((1, 5), (5, 4), (14, 4), (15, 4)):
         cluster.announce(node)
-        looks.append(announcements.has_news(cluster.standing, cluster.store))
-    assert looks == [False, True, True, False]
+        looks.append(announcements.have_settled(cluster.standing, cluster.store, now))
+    assert looks == [True, False, False, False, True]
 
 
 def test_a_node_that_restarts_before_its_removal_gets_its_vote_back():
