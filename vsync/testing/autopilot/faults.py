@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from random import Random
 
 from vsync.testing.autopilot.disk import SimDisk
@@ -10,13 +11,14 @@ from vsync.testing.autopilot.host import Host
 from vsync.testing.autopilot.member import SimMember
 from vsync.testing.autopilot.outcome import can_vote
 from vsync.testing.autopilot.plan import MOST_HOSTS
-from vsync.testing.autopilot.tasks import Process, Task
+from vsync.testing.autopilot.tasks import Process, Task, Thread
 from vsync.testing.autopilot.world import World
 from vsync.testing.simulator.options import SECOND
 
 __all__ = ["Faults"]
 
 _PORT = 7410
+_AT_STEP = 0.1  #: the chance that the next fault comes early, to meet a durable step of some host
 
 
 class Faults:
@@ -38,15 +40,21 @@ class Faults:
 
     def run(self, names: Sequence[str], interval: int) -> None:
         """Let these faults happen, and wait until they are over. Raises ``Violation``."""
-        threads = []
-        for name in names:
-            self._world.advance(int(self._rng.expovariate(1 / interval)))
-            if self._world.hosts:
-                self._world.note("fault", name)
+        world, coming = self._world, list(reversed(names))
+        threads: list[Thread[None]] = []
+
+        def next_fault(chance: float) -> None:
+            if coming and self._rng.random() < chance:
+                world.note("fault", name := coming.pop())
                 threads.append(self._process.spawn(getattr(self, name)()))
-        self._world.advance(interval)
+
+        world.on_step = partial(next_fault, _AT_STEP)
+        while coming:
+            world.advance(int(self._rng.expovariate(1 / interval)))
+            next_fault(1.0)
+        world.advance(interval)
         while not all(thread.is_done for thread in threads):
-            self._world.advance(SECOND // 4)
+            world.advance(SECOND // 4)
 
     def repair(self) -> None:
         """All seeds can talk: they run, are enough, and know each other and the current secret."""
@@ -113,6 +121,10 @@ class Faults:
 
     def wipe(self) -> Task[None]:
         yield from self._rebuild(lambda host: setattr(host, "disk", SimDisk()))
+
+    def forget(self) -> Task[None]:
+        """A host loses its node, but still knows that it had one."""
+        yield from self._rebuild(_delete_node)
 
     def renumber(self) -> Task[None]:
         yield from self._rebuild(self._move)
@@ -194,7 +206,7 @@ class Faults:
         return self._new_address()
 
     def _new_host(self, disk: SimDisk | None) -> Host | None:
-        if len(self._world.hosts) >= MOST_HOSTS or not self._world.hosts:
+        if len(self._world.hosts) >= MOST_HOSTS:
             return None
         return Host(self._world, self._address_for(disk), self._rng.random() < 0.7, disk)
 
@@ -243,3 +255,8 @@ class Faults:
         yield duration
         self._world.trace("network", "heals")
         network.heal()
+
+
+def _delete_node(host: Host) -> None:
+    if host.disk.pledge.former:
+        host.disk = SimDisk(host.disk.pledge, has_history=host.disk.has_history)

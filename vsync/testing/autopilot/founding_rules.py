@@ -33,7 +33,10 @@ class FoundingRules:
     """A cluster is *founded* when the first of its nodes is on a disk."""
 
     def __init__(self) -> None:
-        self.founders: dict[bytes, list[SimDisk]] = {}  #: by the id of each cluster that was founded
+        #: By the id of each proposed cluster: the address at which the founding has each disk that has committed.
+        self.places: dict[bytes, dict[SimDisk, str]] = {}
+        self.has_cloned_founder = False  #: a host was cloned between its commitment and its node
+        self._founded: set[bytes] = set()
         self._commitments: dict[bytes, dict[SimDisk, _Round]] = {}  # by proposed cluster, with the deciding round
 
     def has_committed(self, disk: SimDisk) -> bool:
@@ -45,6 +48,7 @@ class FoundingRules:
         for disks in self._commitments.values():
             if disk in disks:
                 disks[copy] = disks[disk]
+                self.has_cloned_founder |= disk.stored is None and not disk.pledge.former
 
     def greets(self, disk: SimDisk, greeting: Greeting) -> None:
         if isinstance(greeting, Newcomer) and disk.has_history:
@@ -56,6 +60,8 @@ class FoundingRules:
             if disk.has_history:
                 raise Violation("AUTO-FORMER", "a host that has been a node commits to a founding")
             self._commitments.setdefault(pledge.founding.cluster, {})[disk] = seeds
+            address = pledge.founding.node_of(pledge.host).own.addresses[0]
+            self.places.setdefault(pledge.founding.cluster, {})[disk] = address
 
     def founds(self, disk: SimDisk, stored: StoredNode, seeds: _Round, expect: int) -> None:
         """A founding node is about to be written, because of this round."""
@@ -63,9 +69,9 @@ class FoundingRules:
         committed = self._commitments.get(cluster, {})
         if disk not in committed or disk.has_history:
             raise Violation("AUTO-FOUND", f"node {stored.node} is founded by a host that was not free to do so")
-        if cluster in self.founders:
+        if cluster in self._founded:
             return
-        self.founders[cluster] = list(committed)
+        self._founded.add(cluster)
         if size < expect or len(committed) < size:
             text = f"{size} nodes, of which {len(committed)} have committed, and {expect} are expected"
             raise Violation("AUTO-FOUND", f"a cluster is founded with {text}")

@@ -36,6 +36,7 @@ class Host:
 
     def __init__(self, world: World, address: str, is_seed: bool, disk: SimDisk | None = None) -> None:
         self.number = next(world.numbers)
+        self.half = len(world.hosts) % 2  #: see ``Plan.split_seeds``
         self.address, self.is_seed, self.disk = address, is_seed, disk or SimDisk()
         self.secret: ClusterKey | None = None  #: ``None``: the operator keeps it up to date
         self.seeds: list[str] | None = None  #: its list; it gets one at its first start, unless it uses DNS
@@ -78,7 +79,7 @@ class Host:
         world.trace(self, "starts")
         self.disk.has_history |= self.disk.stored is not None
         if self.seeds is None and not world.plan.dns:
-            self.seeds = world.draw_seeds()
+            self.seeds = world.draw_seeds(self)
         self._seeker = Seeker(
             self.disk.pledge, self.disk.stored, lambda: world.rng.randbytes(_ID_BYTES), world.new_store
         )
@@ -184,7 +185,7 @@ class Host:
 
     def _next_step(self) -> Task[Step]:
         seeker, own = self._seeker, self._own
-        found = self._world.draw_seeds() if self.seeds is None else self.seeds
+        found = self._world.draw_seeds(self) if self.seeds is None else self.seeds
         seeds: dict[str, Greeting | str] = {} if found or self.seeds is not None else {"name": "no such name"}
         if self.address in found:
             seeds[self.address] = self._greeting()
@@ -269,6 +270,7 @@ class Host:
             self._world.note(self, f"crash {place}")
             self.kill()
             self._restart_soon()
+        self._world.on_step()
         yield self._world.call_time() // 4
 
     def _restart_soon(self) -> None:

@@ -24,6 +24,7 @@ from vsync.management.autopilot import duties, rules
 from vsync.management.autopilot.greetings import Running, Verdict
 from vsync.management.changes import PASSING, PATIENCE_S, Draft
 from vsync.management.own_node import ANSWER_S, Standing, standing_of
+from vsync.node_list import NodeList
 from vsync.quorum.due_votes import next_vote, still_due
 from vsync.quorum.node_changes import Change
 from vsync.testing.autopilot.disk import SimDisk
@@ -33,6 +34,7 @@ from vsync.testing.autopilot.tasks import Process, Task
 from vsync.testing.simulator.host import SESSION
 from vsync.testing.simulator.options import SECOND
 from vsync.transport.cluster_key import ClusterKey
+from vsync.types import View
 
 __all__ = ["SimMember"]
 
@@ -48,8 +50,14 @@ class SimMember(Process):
         self.daemon, self._ring, self._world, self._disk = daemon, daemon.ring, daemon.ring.world, daemon.host.disk
         self._absences = rules.Absences()
         self._rids = count(1)
+        self._is_woken = False
         self._is_changing = False  # the mutex of ``Changes``
         self.spawn(self._run_follower())
+
+    def observe(self, view: View, node_list: NodeList) -> None:
+        """The core has installed a regular view."""
+        self._absences.observe(node_list, view.nodes, view.primary, self._clock_ms)
+        self._is_woken = True
 
     @property
     def standing(self) -> Standing:
@@ -96,9 +104,9 @@ class SimMember(Process):
     def resign(self) -> Task[bool]:
         me, deadline = self.daemon.id, self._world.now + (duties.RESIGN_S - duties.STEP_S) * SECOND
         state = yield from self._order(partial(rules.announce_stop, node=me), "announcement")
-        announcements = rules.Announcements(me)
-        while announcements.has_news(*state) and self._world.now < deadline:
-            yield self._world.plan.settle
+        announcements = rules.Announcements(me, self._world.plan.settle / SECOND)
+        while (now := self._world.now) < deadline and not announcements.have_settled(*state, now / SECOND):
+            yield int(duties.SETTLE_POLL_S * SECOND)
             state = yield from self._order(lambda standing, store: None, "look")
         state = yield from self._order(partial(rules.resign, node=me), "resignation")
         return rules.has_resigned(*state, me)
@@ -127,17 +135,16 @@ class SimMember(Process):
 
     def _run_follower(self) -> Task[None]:
         while True:
-            self.daemon.has_new_view = False
+            self._is_woken = False
             try:
                 pause = yield from self._follow()
             except RequestFailed as error:
                 pause = follower.VOTE_S if error.code in PASSING else follower.AGAIN_S
                 if error.code not in PASSING:
                     self._world.note(self.daemon.host, "duty refused", error)
-            yield from self.wait_for(lambda: self.daemon.has_new_view, (pause or math.inf) * SECOND)
+            yield from self.wait_for(lambda: self._is_woken, (pause or math.inf) * SECOND)
 
     def _follow(self) -> Task[float | None]:
-        self._absences.observe(self.standing, self._clock_ms)
         if not self.standing.primary:
             return follower.AGAIN_S
         standing = self._primary()

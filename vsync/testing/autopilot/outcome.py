@@ -92,34 +92,36 @@ def _is_shut_out(ring: Ring, host: Host) -> bool:
 
 
 def _excuse(world: World) -> str:
-    hosts = list(world.hosts.values())
     if len(world.rings) > 1:
         return "two clusters, in the stated case"
-    if not world.rings:
-        ids = [host.disk.pledge.host for host in hosts if host.disk.pledge.host]
-        if len(set(ids)) < len(ids):
-            return "a committed host was cloned"
-        proposers = {each.hosts[0] for host in hosts if (each := host.disk.pledge.founding)}
-        return "a proposer has lost its disk" if proposers - set(ids) else ""
-    ((cluster, ring),) = world.rings.items()
-    if ring.member_rules.last is None:
-        places = {host.address for host in hosts if _is_founder(host, cluster)}
-        is_complete = places >= set(ring.member_rules.node_list.addresses)
-        return "" if is_complete else "a committed host has lost its disk or its address"
-    # A change that no primary view has confirmed needs a majority of its list, too.
+    ring = next(iter(world.rings.values()), None)
+    if ring is None or ring.member_rules.last is None:
+        return _excuse_for_founding(world)
+    return "half of the votes are lost" if _lacks_majority(world, ring) else ""
+
+
+def _excuse_for_founding(world: World) -> str:
+    hosts, places = world.hosts.values(), world.rules.places
+    addresses = {host.disk: host.address for host in hosts}
+    if world.rules.has_cloned_founder:
+        return "a committed host was cloned"
+    for cluster in world.rings:
+        if any(addresses.get(disk) != address for disk, address in places[cluster].items()):
+            return "a committed host has lost its disk or its address"
+    # Until the proposer has a node, it withdraws if another founder is lost. It is the first to commit.
+    proposers = {next(iter(places[each.cluster])) for host in hosts if (each := host.disk.pledge.founding)}
+    return "a proposer has lost its disk" if proposers - addresses.keys() else ""
+
+
+def _lacks_majority(world: World, ring: Ring) -> bool:
+    """A change that no primary view has confirmed or discarded needs a majority of its node list, too."""
+    hosts, current = world.hosts.values(), ring.member_rules.node_list
+    if any(host.member and host.member.standing.primary for host in hosts):
+        return False
     records = [StateRecord.decode(host.disk.files.record) for host in hosts if host.disk.files.record]
     stored = [each.node_list for each in records] + [v.node_list for each in records for v in each.pending_views]
-    current = ring.member_rules.node_list
     for node_list in (current, *(each for each in stored if each and each.version > current.version)):
         voters = {host.disk.stored.node for host in hosts if host.disk.stored and can_vote(host, node_list)}
-        is_primary = any(host.member and host.member.standing.primary for host in hosts)
-        if 2 * sum(node_list.votes[node] for node in voters) <= sum(node_list.votes.values()) and not is_primary:
-            return "half of the votes are lost"
-    return ""
-
-
-def _is_founder(host: Host, cluster: bytes) -> bool:
-    """True if the host has one of the founding nodes at its address, or is going to write it."""
-    disk, founding = host.disk, host.disk.pledge.founding
-    stored = disk.stored or (founding.node_of(disk.pledge.host) if founding else None)
-    return stored is not None and stored.store.cluster == cluster and stored.own.addresses == (host.address,)
+        if 2 * sum(node_list.votes[node] for node in voters) <= sum(node_list.votes.values()):
+            return True
+    return False

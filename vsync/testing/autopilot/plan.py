@@ -13,7 +13,8 @@ MOST_HOSTS = 8
 _FOUNDING_FAULTS = ("kill", "kill", "partition", "partition", "add", "wipe", "renumber", "clone", "stop")
 _PLANNED = ("add", "stop", "stop_several", "stop_all", "scale_down", "revoke")
 _UNPLANNED = (
-    "kill", "replace", "replace", "wipe", "renumber", "renumber", "clone", "partition", "isolate", "expel",
+    "kill", "replace", "replace", "wipe", "forget", "renumber", "renumber", "clone", "partition", "isolate",
+    "expel",
 )  # fmt: skip
 
 
@@ -31,13 +32,15 @@ class Plan:
     settle: int = SECOND  #: see ``duties.SETTLE_S``
     leave_on_stop: float = 0.0  #: the share of hosts that have this option
     wrong_seeds: float = 0.0  #: the share of lookups or lists that are partial, outdated or empty
+    split_seeds: bool = False  #: the other lookups and lists name only one half of the hosts, the caller's own
     lost_calls: float = 0.0  #: the share of requests and of replies that are lost
     slowest_call: int = 10_000
     step_faults: float = 0.0  #: the chance of a crash before, inside and after each durable step
     reckless: bool = False  #: faults may destroy a majority, or the disk of a committed host
     founding_faults: tuple[str, ...] = ()  #: names of methods of ``Faults``, in the order in which they happen
     scaling_faults: tuple[str, ...] = ()
-    scaling_interval: int = SECOND  #: the mean time between two of these
+    founding_interval: int = SECOND // 3  #: the mean time between two faults; a calm founding takes about that
+    scaling_interval: int = SECOND
 
     @property
     def is_gentle(self) -> bool:
@@ -49,7 +52,7 @@ def draw(seed: int) -> Plan:
     """Return the plan of a seed. Even seeds have a short and stormy founding, and odd ones a scaling phase."""
     rng, scales = Random(f"autopilot/plan/{seed}"), seed % 2 == 1
     expect = rng.choice((1, 2, 2, 3, 3, 3, 3, 3, 3, 4) if scales else (1, 2, 2, 3, 3, 3, 3, 4, 5))
-    seeds = expect + rng.choice((0, 0, 1) if scales else (0, 0, 0, 1, 1, 2, 3))
+    seeds = expect + rng.choice((0, 0, 1) if scales else (0, 0, 0, 1, 1, 2, 3, 3))
     others = min(max(rng.choice((0, 0, 0, 1)), 3 - seeds), MOST_HOSTS - seeds)
     founding = rng.sample(_FOUNDING_FAULTS, rng.randint(1, 4))
     scaling = rng.sample(_PLANNED if rng.random() < 0.25 else _PLANNED + _UNPLANNED, rng.randint(1, 4))
@@ -64,11 +67,13 @@ def draw(seed: int) -> Plan:
         settle=rng.choice((SECOND, SECOND, SECOND // 4, 1_000)),
         leave_on_stop=rng.choice((0.0, 0.7, 1.0, 1.0)),
         wrong_seeds=rng.choice((0.0, 0.2, 0.6)),
+        split_seeds=seeds >= 2 * expect and not scales and rng.random() < 0.6,
         lost_calls=rng.choice((0.0, 0.05, 0.25)),
         slowest_call=rng.choice((5_000, 50_000, 400_000)),
         step_faults=rng.choice((0.0, 0.05, 0.2)),
-        reckless=rng.random() < 0.15,
+        reckless=rng.random() < (0.15 if scales else 0.3),
         founding_faults=() if scales else tuple(rng.choices(founding, k=rng.randint(1, 8))),
         scaling_faults=tuple(rng.choices(scaling, k=rng.randint(2, 5))) if scales else (),
+        founding_interval=rng.choice((SECOND // 4, SECOND // 2, SECOND)),
         scaling_interval=rng.choice((SECOND // 4, SECOND, 3 * SECOND)),
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from vsync.core.core import Core
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import StoredNode
 from vsync.management.autopilot.greetings import terms_of
@@ -17,7 +18,7 @@ from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.simulator.options import Options
 from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.trace import Viewed
-from vsync.types import Member
+from vsync.types import ClusterConfig, Member
 
 if TYPE_CHECKING:
     from vsync.testing.autopilot.host import Host
@@ -39,8 +40,9 @@ class Ring(SimCluster):
         options = Options(world.plan.seed, size, timing=timing, drift_ppm=_DRIFT_PPM)
         super().__init__(options=options, plugins=(_Shell(),), keep_events=1)
         self.nodes.clear()
+        self.core_factory = self._new_core
         self.scheduler, self.network, self.world = world.scheduler, world.network, world
-        self.plugins += tuple(world.plugins)
+        self.plugins += tuple(world.new_plugins(self))
         self.daemons: dict[Member, Daemon] = {}  #: all processes so far
         self.stores: dict[bytes, KeyStore] = {first.store.digest: first.store}  #: by digest, with all drafts
         self.store_rules, self.member_rules = KeyStoreRules(), MemberRules(self, first)
@@ -50,13 +52,17 @@ class Ring(SimCluster):
         self.trace.attach(self.member_rules)
         self.trace.subscribe(Viewed, self._viewed)
 
+    def _new_core(self, config: ClusterConfig, *args: Any) -> Core:
+        core, member = Core(config, *args), self.daemons[self[config.node].me].host.member
+        assert member is not None
+        core.nodes.on_view = member.observe
+        return core
+
     def _viewed(self, event: Viewed) -> None:
         view, daemon = event.view, self.daemons[event.who]
-        if not view.transitional:
-            daemon.has_new_view = True
-            if event.who == view.members[0]:
-                votes = f"primary, votes {daemon.core.node_list.votes}" if view.primary else view.quorum.why
-                self.world.note(daemon.host, "view", f"{view.id} {view.nodes} {votes}")
+        if not view.transitional and event.who == view.members[0]:
+            votes = f"primary, votes {daemon.core.node_list.votes}" if view.primary else view.quorum.why
+            self.world.note(daemon.host, "view", f"{view.id} {view.nodes} {votes}")
 
 
 class Daemon(SimNode):
@@ -70,12 +76,16 @@ class Daemon(SimNode):
         self.ring, self.host, self.address, self.identity = ring, host, host.address, host.disk.identity
         self.files = host.disk.files
         self.disk, self.leases, self.keep = self.files.record, self.files.leases, self.files.keep
-        self.has_new_view = False  #: its follower has been woken
         self.replies: dict[int, tuple[bool, Any]] = {}  #: by request id
         self._addresses = {peer.node: peer.addresses[0] for peer in config.peers}
         self.incarnation = len(ring.daemons)  # ``start`` adds one
         ring.daemons[Member(self.id, self.incarnation + 1)] = ring.nodes[self.id] = self
         ring.checkers.liveness.grown(len(ring.nodes))
+
+    @property
+    def stored_keep(self) -> int:
+        """A founder has one before it has a record."""
+        return self.keep
 
     def _carry_out(self, output: Any) -> bool:
         kind = type(output)

@@ -15,14 +15,11 @@ from vsync.testing.autopilot.faults import Faults
 from vsync.testing.autopilot.outcome import await_outcome
 from vsync.testing.autopilot.plan import Plan, draw
 from vsync.testing.autopilot.world import World
-from vsync.testing.simulator.options import SECOND
 from vsync.testing.simulator.run import seldom_collected
 from vsync.testing.tools.spread import add_seed_options, spread
 from vsync.testing.violation import Violation
 
 __all__ = ["Outcome", "Workload", "main", "play", "run_seed"]
-
-_FOUNDING_INTERVAL = SECOND // 3  #: between faults; an undisturbed founding takes about a second
 
 
 class Outcome(NamedTuple):
@@ -36,7 +33,7 @@ class Outcome(NamedTuple):
 
 
 class Workload:
-    """Programs that use the cluster. This one has none. It may add to ``world.plugins``."""
+    """Programs that use the cluster. This one has none. It may set ``world.new_plugins``."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -50,7 +47,7 @@ def play(world: World, workload: Workload) -> None:
     plan, faults = world.plan, Faults(world)
     world.is_troubled = bool(plan.founding_faults)
     faults.begin()
-    faults.run(plan.founding_faults, _FOUNDING_INTERVAL)
+    faults.run(plan.founding_faults, plan.founding_interval)
     faults.repair()
     if not await_outcome(world):
         return

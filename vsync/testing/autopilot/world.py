@@ -40,12 +40,14 @@ class World:
         self.hosts: dict[int, Host] = {}  #: those that exist, running or not
         self.at: dict[str, Host] = {}  #: the same by address
         self.rings: dict[bytes, Ring] = {}  #: by the id of each cluster that has been founded
-        self.plugins: Sequence[Plugin] = ()  #: of all rings; they get neither ``begin`` nor ``settled``
+        #: Returns the plug-ins of a new ring. They get only the hooks that concern a node.
+        self.new_plugins: Callable[[Ring], Sequence[Plugin]] = lambda ring: ()
         self.secret = self.new_key()  #: the join secret that is in force
         self.rules = FoundingRules()
         self.met: Counter[str] = Counter()  #: how often which case has occurred
         self.is_troubled = False  #: calls are lost, steps crash, and seeds are wrong
         self.is_gentle = False  #: only planned operations happen
+        self.on_step: Callable[[], None] = lambda: None  #: called around each durable step of a host
         self.numbers = count(1)  #: for hosts and addresses
         self._tell = tell
         self._former_seeds: list[list[str]] = [[]]
@@ -105,10 +107,12 @@ class World:
             self._former_seeds.append(addresses)
         return addresses
 
-    def draw_seeds(self) -> list[str]:
+    def draw_seeds(self, caller: Host) -> list[str]:
         """Return the answer to a lookup, or the list in a new host's configuration."""
         addresses = self.true_seeds()
         if not self.happens(self.plan.wrong_seeds):
+            if self.plan.split_seeds and self.is_troubled:
+                return [address for address in addresses if self.at[address].half == caller.half]
             return addresses
         kind = self.rng.choice(("outdated", "partial", "running"))
         self.met[f"seeds {kind}"] += 1

@@ -84,6 +84,11 @@ class SimMachine:
         stored = StateRecord.decode(self.disk) if self.disk is not None else StateRecord(0)
         return bool(stored.pending_views or (stored.last_primary.seq and not stored.tells_removal_of(self.id)))
 
+    @property
+    def stored_keep(self) -> int:
+        """The keep time that the next process finds. It is lost with the record."""
+        return self.keep if self.disk is not None else 0
+
     def spend_write_time(self) -> None:
         """Keep the disk busy with one more record."""
         self.written_at = max(self.written_at, self.cluster.scheduler.now) + self.write_time

@@ -1,0 +1,163 @@
+"""Bugs on purpose in the decisions of autopilot. Do the seeds find them?
+
+    python -m vsync.testing.autopilot.mutants --seeds 1..20   how many of these seeds find each
+
+Each mutant fixes some options of the plan, so that its case is frequent and no seed has to be remembered.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+from vsync.management.autopilot import rules
+from vsync.management.autopilot.rules import Absences
+from vsync.management.autopilot.seeker import Seeker
+from vsync.testing.autopilot.plan import Plan, draw
+from vsync.testing.autopilot.seeds import run_seed
+from vsync.testing.mutants import Change, Mutant
+from vsync.testing.simulator.options import SECOND
+from vsync.testing.tools.mutant_rates import print_rates
+
+__all__ = ["MUTANTS", "PlannedMutant", "broken_rule", "main"]
+
+_Options = dict[str, Any]
+
+
+class PlannedMutant(Mutant):
+    """``rule`` is the one that it must break, and ``options`` replace those that a seed draws."""
+
+    def __init__(self, name: str, rule: str, options: _Options, *changes: Change) -> None:
+        super().__init__(name, rule, *changes)
+        self._options = options
+
+    def plan(self, seed: int) -> Plan:
+        return replace(draw(seed), **self._options)
+
+
+def _founding(*faults: str, **more: Any) -> _Options:
+    usual = {"expect": 3, "seeds": 3, "others": 0, "dns": True, "split_seeds": False, "reckless": False}
+    return {**usual, "founding_faults": faults, "scaling_faults": (), **more}
+
+
+def _scaling(*faults: str, **more: Any) -> _Options:
+    calm = {"wrong_seeds": 0.0, "lost_calls": 0.0, "step_faults": 0.0, "slowest_call": 5_000}
+    usual = {"seeds": 4, "remove_after": 5 * SECOND, "scaling_interval": 3 * SECOND, "leave_on_stop": 0.0}
+    return {**_founding(), **calm, **usual, "scaling_faults": faults, **more}
+
+
+_STORM = _founding(*["kill", "partition"] * 3, seeds=4, wrong_seeds=0.6, lost_calls=0.05, slowest_call=50_000)
+_LOST_REPLIES = _scaling(*["add"] * 4, expect=1, seeds=1, lost_calls=0.4, wrong_seeds=0.6, step_faults=0.2)
+_FORGOTTEN = _scaling(*["forget"] * 4, "add", expect=1, seeds=2, reckless=True, scaling_interval=SECOND // 4)
+_LEAVING = {"leave_on_stop": 1.0, "settle": SECOND}
+
+MUTANTS = (
+    PlannedMutant("a silent seed counts as one without a cluster", "AUTO-FOUND", {**_STORM, "expect": 2},
+        (Seeker._obstacle, "return answer\n", "continue\n")),
+    PlannedMutant("a former member among the seeds does not prevent a founding", "AUTO-FOUND", _FORGOTTEN,
+        (Seeker._obstacle, "isinstance(answer, Former) and not", "False and not")),
+    PlannedMutant("a member among the seeds does not prevent a founding", "AUTO-FOUND",
+        _scaling("add", expect=1, seeds=1),
+        (Seeker.decide, "if isinstance(each, Running)}", """if isinstance(each, Running)
+            and self.pledge.founding and each.cluster == self.pledge.founding.cluster}""")),
+    PlannedMutant("fewer hosts than expected found a cluster", "AUTO-FOUND", {**_STORM, "wrong_seeds": 1.0},
+        (Seeker._obstacle, "len(hosts) < own.autopilot.expect", "False")),
+    PlannedMutant("the proposer does not wait for the commitments", "AUTO-FOUND", _STORM,
+        (Seeker._as_committed, "if all(others[host]", "if any(others[host]")),
+    PlannedMutant("a host commits although its seeds name other hosts", "AUTO-FOUND", {**_STORM, "expect": 2},
+        (Seeker._as_uncommitted, "each.sees != self._sees", "False"),
+        (Seeker._still_fits, "founding.hosts == self._sees", "{*founding.hosts} <= {*self._sees}"),
+        (Seeker._as_committed, "other.sees != founding.hosts or ", "")),
+    PlannedMutant("a former member founds a cluster", "AUTO-FORMER", _FORGOTTEN,
+        (Seeker._obstacle, "if self.pledge.former:", "if False:")),
+    PlannedMutant("a former member greets as a newcomer", "AUTO-FORMER", _LOST_REPLIES,
+        (Seeker.greeting, "self.pledge.former or ", "")),
+    PlannedMutant("a host asks to enter before it has stored that", "AUTO-FORMER", _LOST_REPLIES,
+        (Seeker._enter, "not self.pledge.host or not self.pledge.former", "False")),
+    PlannedMutant("only the proposer has a vote at first", "AUTO-FIRST", _founding(),
+        (Seeker._propose, "each.addresses))", "each.addresses, int(node == 1)))")),
+    PlannedMutant("a host gives up its commitment when the proposer is silent", "AUTO-FORMS",
+        {**_STORM, "wrong_seeds": 0.0, "lost_calls": 0.1, "seeds": 3},
+        (Seeker._as_committed, "proposer is not None and proposer", "proposer is None or proposer")),
+    PlannedMutant("a host stays committed to a proposal that was withdrawn", "AUTO-FORMS",
+        {**_STORM, "wrong_seeds": 0.0, "lost_calls": 0.1, "seeds": 3},
+        (Seeker._as_committed, "proposer.founding != founding", "False")),
+    PlannedMutant("a proposer does not withdraw when its seeds change", "AUTO-FORMS",
+        {**_STORM, "wrong_seeds": 1.0, "expect": 2, "seeds": 3},
+        (Seeker._as_committed, "not self._still_fits(own, founding):\n        return self._withdraw()",
+            "founding.hosts != self._sees:\n        return Wait('')")),
+    PlannedMutant("a renumbered node runs before its move", "AUTO-MOVE", _scaling("renumber"),
+        (Seeker._as_node, "own.addresses == stored.own.addresses", "True")),
+    PlannedMutant("a renumbered node never asks to move", "AUTO-HEALS", _scaling("renumber", remove_after=0),
+        (Seeker._as_node, "Verdict.LISTED in verdicts", "False")),
+    PlannedMutant("a clone waits for the place of its original", "AUTO-HEALS", _scaling("clone"),
+        (Seeker._as_node, "each.who == self._identity", "False")),
+    PlannedMutant("a retired node does not enter again", "AUTO-HEALS", _scaling("isolate"),
+        (Seeker._as_node, "Verdict.MAY_ENTER in verdicts", "False")),
+    PlannedMutant("a renumbered host ignores the removal of its node", "AUTO-RETURN", _scaling("expel", "expel"),
+        (Seeker._as_node, "if Verdict.REMOVED in verdicts:",
+            "if Verdict.REMOVED in verdicts:\n        return self._enter(own, running, None)\n    if False:")),
+    PlannedMutant("a host keeps the id with which it has entered", "AUTO-RETURN",
+        _scaling("expel", "expel", seeds=3, others=2),
+        (Seeker._as_node, "not pledge.former or (pledge.host and", "not pledge.former or (False and")),
+    PlannedMutant("a node that an operator has removed may enter", "AUTO-RETURN", _scaling("expel"),
+        (rules.verdict, "not was.node or is_retired", "True or is_retired")),
+    PlannedMutant("a host that has missed the reply to its move is refused", "AUTO-HEALS",
+        _scaling("renumber", "renumber", lost_calls=0.4),
+        (rules.verdict, " or has_entered", "")),
+    PlannedMutant("a removed node is not retired", "AUTO-HEALS", _scaling("isolate"),
+        (rules.next_duty, "_retiring(_with(store, stopping=rest), who)", "_with(store, stopping=rest)")),
+    PlannedMutant("a node whose address was taken is not retired", "AUTO-HEALS",
+        _scaling(*["renumber"] * 4, seeds=5, scaling_interval=SECOND // 10),
+        (rules.enter, "if old != was:", "if False:")),
+    PlannedMutant("a host does not replace the dead node at its address", "AUTO-HEALS",
+        _scaling("wipe", remove_after=0),
+        (rules.enter, "replaces = at_address or", "replaces = 0 or")),
+    PlannedMutant("a node is removed before its time", "AUTO-REMOVE", _scaling("isolate"),
+        (Absences.longer_than, "now - since >= time", "now - since >= time - 1000")),
+    PlannedMutant("a node is removed although no time is set", "AUTO-REMOVE", _scaling("isolate", remove_after=0),
+        (rules.next_duty, " if autopilot.remove_after_ms else []", "")),
+    PlannedMutant("time without a quorum counts as absence", "AUTO-REMOVE",
+        _scaling("scale_down", "isolate", scaling_interval=2 * SECOND),
+        (Absences.observe, " if is_primary}", "}")),
+    PlannedMutant("a return does not end an absence", "AUTO-REMOVE", _scaling(*["stop"] * 6),
+        (Absences.observe, "self._since = {", "self._since |= {")),
+    PlannedMutant("a node that has resigned is removed while it runs", "AUTO-REMOVE", _scaling("stop", **_LEAVING),
+        (rules._may_remove, " or who.node in standing.present", "")),
+    PlannedMutant("a removal leaves too few voters", "AUTO-FLOOR", _scaling("isolate", seeds=3),
+        (rules._may_remove, "other_voters >= least_voters", "True")),
+    PlannedMutant("a successor never gets the vote of a dead node", "AUTO-HEALS", _scaling("replace", seeds=3),
+        (rules.next_duty, "if lacks_one_voter", "if False")),
+    PlannedMutant("voters that are stopping count as staying", "AUTO-RESIGN", _scaling("stop_all", **_LEAVING),
+        (rules.resign, "peer.node not in stopping]", "peer.node != node]")),
+    PlannedMutant("absent voters count as staying", "AUTO-RESIGN",
+        _scaling("isolate", "stop", "stop", scaling_interval=SECOND, **_LEAVING),
+        (rules.resign, "in standing.members if", "in standing.node_list.peers if")),
+    PlannedMutant("a node that restarts before its removal stays without a vote", "AUTO-HEALS",
+        _scaling("stop_all", "stop_all", seeds=5, leave_on_stop=0.5, settle=1_000),
+        (rules.next_duty, "if has_restarted:", "if False:")),
+    PlannedMutant("a revoked secret stays in force", "AUTO-SECRET", _scaling("revoke"),
+        (rules.configured, "secret=secret, revoked=(*before.revoked, *former)", "revoked=('',)")),
+)  # fmt: skip
+
+
+def broken_rule(index: int, seed: int) -> str:
+    """Return the rule that this seed breaks because of ``MUTANTS[index]``; else empty."""
+    mutant = MUTANTS[index]
+    with mutant.alive():
+        rule = run_seed(mutant.plan(seed)).rule
+    return rule if rule and not run_seed(mutant.plan(seed)).rule else ""
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Print which seeds find each mutant. Return 0 if all were found."""
+    prog = "python -m vsync.testing.autopilot.mutants"
+    parser = argparse.ArgumentParser(prog=prog, description=__doc__.splitlines()[0])
+    return print_rates(parser, argv, MUTANTS, broken_rule, 20)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
