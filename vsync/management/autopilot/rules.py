@@ -236,12 +236,13 @@ def next_duty(standing: Standing, store: KeyStore, absences: Absences, now: int)
             return Draft(_without_resignation(store, row.who))
     dead = absences.longer_than(autopilot.remove_after_ms, now) if autopilot.remove_after_ms else []
     for who in (*(row.who for row in resigned), *dead):
-        if not _may_remove(standing, who, autopilot.expect):
-            continue
-        if (votes := node_list.votes[who.node]) > 1:  # one change may take only one vote
-            return Draft(store, Change("set", who.node, votes=votes - 1))
-        rest = tuple(row for row in autopilot.stopping if row.who != who and _is_listed(node_list, row.who))
-        return Draft(_retiring(_with(store, stopping=rest), who), Change("remove", who.node))
+        if _may_remove(standing, who, autopilot.expect):
+            rest = tuple(row for row in autopilot.stopping if row.who != who and _is_listed(node_list, row.who))
+            return Draft(_retiring(_with(store, stopping=rest), who), Change("remove", who.node))
+    for each in still_due(node_list, store.due):
+        died_with_extra_vote = each.gets < each.has and Identity(each.node, each.added) in dead
+        if died_with_extra_vote and not standing.overridden:  # ``next_vote`` changes only the votes of members
+            return Draft(store, Change("set", each.node, votes=each.gets))
     lacks_one_voter = any(_may_remove(standing, who, autopilot.expect - 1) for who in dead)
     return _help_successor(standing, store) if lacks_one_voter else None
 

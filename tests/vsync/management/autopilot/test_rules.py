@@ -13,7 +13,7 @@ from vsync.management.autopilot.greetings import Verdict
 from vsync.management.changes import Draft
 from vsync.management.own_node import Standing
 from vsync.node_list import NodeList, Peer
-from vsync.quorum.due_votes import next_vote
+from vsync.quorum.due_votes import Due, next_vote
 from vsync.quorum.node_changes import Change, Situation, changed
 from vsync.settings import INIT_SETTINGS
 from vsync.transport.cluster_key import ClusterKey
@@ -280,10 +280,10 @@ def test_a_successor_at_a_new_address_takes_the_place_of_one_of_three_voters():
     ]
 
 
-@fails_with(reverted(rules.next_duty, "node_list.votes[who.node]) > 1", "0)"), raises=RequestFailed)
-def test_a_dead_node_with_two_votes_loses_them_one_by_one():
+@fails_with(reverted(rules.next_duty, "if died_with_extra_vote", "if False"))
+def test_a_node_that_dies_with_an_extra_vote_loses_that_and_is_removed():
     cluster = Cluster(4)
-    cluster.apply(Draft(cluster.store, Change("set", 1, votes=2)))
+    cluster.apply(Draft(replace(cluster.store, due=(Due(1, 0, 2, 1),)), Change("set", 1, votes=2)))
     cluster.lose(1)
     cluster.wait(AFTER_MS)
     assert cluster.settle() == [{1: 1, 2: 1, 3: 1, 4: 1}, {2: 1, 3: 1, 4: 1}]
