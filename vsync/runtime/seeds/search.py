@@ -39,6 +39,7 @@ __all__ = ["Search"]
 ROUND_S = 5.0  #: for the lookups of a round, and again for its greetings
 RESTART_ROUND_S = 0.5  #: the same for a node that has its address, because kept locks are waiting for its start
 ENTER_S = 15.0
+STOP_POLL_S = 0.1  #: how soon a round notices that the host is stopped
 SHORTEST_PAUSE_S, LONGEST_PAUSE_S = 0.1, 1.0  #: between rounds; it doubles while the reason stays the same
 QUIET_S = 2.0  #: a wait is logged only after this time, because every founding has short waits
 REMIND_S = 60.0
@@ -74,6 +75,8 @@ class Search:
                 self._disk.note_waiting("" if self._seeker.stored else "the seeds have not answered yet")
                 while not self._stopped.is_set():
                     step = self._next_step(port)
+                    if self._stopped.is_set():  # the round was cut short
+                        break
                     if isinstance(step, Run):
                         return True
                     if why := step.why if isinstance(step, Wait) else self._carry_out(step):
@@ -101,7 +104,7 @@ class Search:
         self._wishes = wishes = self._read_wishes()
         is_restart = port is not None and seeker.stored is not None and self._has_address(seeker.stored)
         seconds = RESTART_ROUND_S if is_restart and not self._must_enter else ROUND_S
-        resolved = dict(_in_parallel(lookup.resolve, wishes.seeds, seconds))
+        resolved = dict(_in_parallel(lookup.resolve, wishes.seeds, seconds, self._stopped))
         seeds: dict[str, Greeting | str] = {
             seed: f"the name of the seed {seed} cannot be resolved"
             for seed in wishes.seeds
@@ -139,7 +142,7 @@ class Search:
 
     def _ask(self, addresses: Iterable[str], seconds: float) -> dict[str, Greeting | str]:
         answers: dict[str, Greeting | str] = {address: f"{address} does not respond" for address in addresses}
-        for address, answer in _in_parallel(self._greet, list(answers), seconds):
+        for address, answer in _in_parallel(self._greet, list(answers), seconds, self._stopped):
             answers[address] = answer
             if self._own is not None and self._seeker.is_enough(self._own, answer):
                 break
@@ -214,8 +217,13 @@ def _is_own(address: str, own: Own, wishes: Wishes) -> bool:
     return address in own.addresses or (is_own_name and port == own_port)
 
 
-def _in_parallel(work: Callable[[str], _T], items: Iterable[str], seconds: float) -> Iterator[tuple[str, _T]]:
-    """Yield the results as they come, until the time is over. A lookup cannot be cancelled, so it is abandoned."""
+def _in_parallel(
+    work: Callable[[str], _T], items: Iterable[str], seconds: float, stopped: threading.Event
+) -> Iterator[tuple[str, _T]]:
+    """Yield the results as they come, until the time is over or the host is stopped.
+
+    A lookup cannot be cancelled, so it is abandoned.
+    """
     results: queue.SimpleQueue[tuple[str, _T]] = queue.SimpleQueue()
     deadline, distinct = time.monotonic() + seconds, list(dict.fromkeys(items))
 
@@ -224,6 +232,12 @@ def _in_parallel(work: Callable[[str], _T], items: Iterable[str], seconds: float
 
     for item in distinct:
         threading.Thread(target=run, args=(item,), name="vsync-seed", daemon=True).start()
-    with contextlib.suppress(queue.Empty):
-        for _ in distinct:
-            yield results.get(timeout=max(deadline - time.monotonic(), 0))
+    missing = len(distinct)
+    while missing and not stopped.is_set():
+        rest = max(deadline - time.monotonic(), 0)
+        try:
+            yield results.get(timeout=min(rest, STOP_POLL_S))
+            missing -= 1
+        except queue.Empty:
+            if not rest:
+                return
