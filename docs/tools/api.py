@@ -30,6 +30,7 @@ INTERNAL = {
     "dlm.Blocker.lines", "dlm.Wait.lines", "dlm.Withheld.lines", "vsync.ClusterConfig.former_keep",
     "vsync.ClusterConfig.former_lease", "vsync.ClusterConfig.stored_peers", "vsync.Client.finish_sending",
     "vsync.ClusterConfig.messages_per_visit", "vsync.ClusterConfig.admitted_in",
+    "vsync.Node.is_running", "vsync.Node.rejoins",
     "vsync.Client.channel", "vsync.ClusterKey.derive", "vsync.ClusterKey.secret", "vsync.Group.claim",
     "vsync.Node.async_channel", "vsync.Node.channel", "vsync.TransportConfig.with_keys", "vsync.Group.report",
     "vsync.ClusterConfig.settings", "vsync.ClusterConfig.with_settings", "vsync.TransportConfig.keys", "confirms",

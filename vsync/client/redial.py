@@ -10,6 +10,7 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
+from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 from vsync.client.session_groups import SessionGroups
 from vsync.errors import VsyncError
@@ -17,22 +18,36 @@ from vsync.helpers.url import parse
 from vsync.ipc import restart_note
 from vsync.ipc.channel import Channel
 from vsync.ipc.reply import Signal
-from vsync.ipc.socket_channel import connect
+from vsync.ipc.socket_channel import connect, program_name
 
-__all__ = ["Redial", "ThreadRedial"]
+if TYPE_CHECKING:
+    from vsync.ipc.aio import LoopChannel
+
+__all__ = ["EmbeddedNode", "Redial", "ThreadRedial"]
 
 RETRY_S = 0.1  #: the longest pause between attempts to reach a local daemon
 LONGEST_RETRY_S = 1.0  #: it grows to this for remote nodes, whose many clients all try together
 
 
-class Redial(ABC):
-    """Connects to ``url`` again. Subclasses make the attempts in a thread or a task."""
+@runtime_checkable
+class EmbeddedNode(Protocol):
+    """A ``Node`` of this program."""
 
-    def __init__(self, url: str, name: str | None, first: Channel) -> None:
+    def channel(self, name: str = ...) -> Channel: ...
+
+    async def async_channel(self, name: str = ...) -> LoopChannel: ...
+
+    def is_running(self) -> bool: ...
+
+
+class Redial(ABC):
+    """Connects to a URL or an embedded node again. Subclasses make the attempts in a thread or a task."""
+
+    def __init__(self, target: str | EmbeddedNode, name: str | None, first: Channel) -> None:
         self.changed = Signal()  #: attempts continue while it has listeners
         self.closed = False  #: the program has closed the client
         self.failure = ""  #: why the last attempt has failed
-        self.url, self._name = url, name
+        self.target, self._name = target, name or program_name()
         self._cluster, self._remote = first.welcome["cluster"], first.remote
         self._session: SessionGroups | None = None
 
@@ -43,9 +58,20 @@ class Redial(ABC):
             self._start()
         return session
 
+    @property
+    def is_embedded(self) -> bool:
+        """True if the node stops together with this program."""
+        return not isinstance(self.target, str)
+
+    def has_stopped(self) -> bool:
+        """True if there will never be another session. A daemon may always come back."""
+        return not isinstance(self.target, str) and not self.target.is_running()
+
     def restart_wait_s(self) -> float:
         """Return the rest of the keep time if a local daemon has stopped for a restart, or else 0."""
-        return 0 if self._remote else restart_note.remaining_us(parse(self.url).path) / 1e6
+        if self._remote or not isinstance(self.target, str):
+            return 0
+        return restart_note.remaining_us(parse(self.target).path) / 1e6
 
     def close(self) -> None:
         """End the session and the attempts. A signal handler may call it."""
@@ -76,6 +102,11 @@ class Redial(ABC):
             if self._remote:
                 pause = min(2 * pause, LONGEST_RETRY_S)
 
+    def _failed(self, error: Exception) -> None:
+        self.failure = str(error)
+        if self.has_stopped():
+            self.changed.notify()
+
     def _connected(self, channel: Channel) -> None:
         if (cluster := channel.welcome["cluster"]) != self._cluster:
             self.failure = f"the daemon now belongs to the cluster {cluster!r}, not to {self._cluster!r}"
@@ -89,8 +120,8 @@ class Redial(ABC):
 class ThreadRedial(Redial):
     """For a ``Client``."""
 
-    def __init__(self, url: str, name: str | None, first: Channel) -> None:
-        super().__init__(url, name, first)
+    def __init__(self, target: str | EmbeddedNode, name: str | None, first: Channel) -> None:
+        super().__init__(target, name, first)
         self._dialing = threading.Lock()
 
     def _start(self) -> None:
@@ -98,12 +129,13 @@ class ThreadRedial(Redial):
             threading.Thread(target=self._dial, name="vsync-redial", daemon=True).start()
 
     def _dial(self) -> None:
+        target, name = self.target, self._name
         try:
             for pause in self._pauses():
                 time.sleep(pause)
                 try:
-                    self._connected(connect(self.url, self._name))
+                    self._connected(connect(target, name) if isinstance(target, str) else target.channel(name))
                 except (VsyncError, OSError) as error:
-                    self.failure = str(error)
+                    self._failed(error)
         finally:
             self._dialing.release()

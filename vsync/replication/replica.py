@@ -11,6 +11,7 @@ from typing import Any, Protocol, Self
 
 from vsync.client.attributes import assignable_property
 from vsync.client.group import Group
+from vsync.client.redial import EmbeddedNode, ThreadRedial
 from vsync.client.session_groups import FINISH_S
 from vsync.errors import Diverged, VsyncError
 from vsync.helpers.forked import close_in_child
@@ -54,6 +55,7 @@ class Replica:
     disconnected, a call raises :exc:`~vsync.NotConnected` when its ``timeout`` expires. A call without a timeout
     does so after the daemon has been unavailable for 10 seconds, or for the keep time during a planned restart of a
     local daemon. The replica keeps trying until you close it or its client, or open a new replica in its place.
+    With an embedded node, it reconnects for as long as that node runs, and stops when the node does.
 
     Args:
         node: A :class:`~vsync.Client` or an embedded :class:`~vsync.Node`.
@@ -89,6 +91,8 @@ class Replica:
         self.name = name  #: The name of the process group.
         group = node.join(name, REPLICA_DATA, permissions=permissions)
         machine, redial = Machine(apply, save, load), getattr(node, "redial", None)
+        if isinstance(node, EmbeddedNode):
+            redial = ThreadRedial(node, None, group._channel)
         self._calls = Calls(group, machine, redial, permissions=permissions, reconnect=reconnect, version=version)
         self._ended = Reply()
         self._thread = threading.Thread(target=self._run, name="vsync-replica", daemon=True)

@@ -15,12 +15,13 @@ from vsync.client.group import Group
 from vsync.client.session_groups import FINISH_S
 from vsync.client.watch import GroupWatch
 from vsync.config.file import load
-from vsync.errors import ConfigError, ForkedProcess, NotConnected, RequestFailed, VsyncError
+from vsync.errors import ConfigError, ForkedProcess, NotConnected, RequestFailed, StateDirectoryError, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.channel import Channel
 from vsync.ipc.portability import require_linux
 from vsync.ipc.socket_channel import program_name
-from vsync.runtime.process import NodeProcess
+from vsync.runtime.process import NodeProcess, check_settings
+from vsync.runtime.state_directory import DirectoryInUse
 from vsync.runtime.thread import LaunchSettings, NodeThread
 from vsync.service import Service
 from vsync.transport import Transport
@@ -36,6 +37,10 @@ __all__ = ["Node", "post_to_ring"]
 
 RECORDER_BYTES = 16 << 20
 JOIN_S = 120.0
+_ONE_PROCESS = (
+    "only one process can run this node: stop the other one, or, if both are workers of one server, start the "
+    "node with socket= in their parent process and connect the workers to that socket (see docs/embedding.md)"
+)
 
 
 class Node:
@@ -46,7 +51,8 @@ class Node:
     started only once. Its methods are thread-safe.
 
     With ``seeds``, the node finds its cluster by itself, as ``vsync up`` does:
-    ``vsync.Node(seeds="shop.internal", expect=3, state_dir="state")``. See ``docs/autopilot.md``.
+    ``vsync.Node(seeds="shop.internal", expect=3, state_dir="state")``. See ``docs/embedding.md``. If the
+    cluster has removed such a node, it joins again, and lock clients and replicas continue in new sessions.
 
     The ring runs in a dedicated thread, which never runs user code. CPU-bound threads of this program compete with
     that thread for the GIL, and so delay all nodes of the cluster. ``process=True`` avoids this; see
@@ -135,11 +141,14 @@ class Node:
             Path(runtime_dir) if runtime_dir is not None else None,
             recorder_bytes,
         )
+        if process and seeds is not None:  # the node is launched only after the host has joined
+            check_settings(self._settings)
         self._how = NodeProcess if process else NodeThread
         self._running: NodeThread | NodeProcess | Supervisor | None = None
         self._client: dict[None, Client] = {}  #: at most one. No mutex guards it, as a signal handler may use it
         self._joined: dict[Client, None] = {}  #: the open sessions of ``join``
         self._pid = os.getpid()  #: of the process that has started it
+        self._stopping = False  #: the program has called ``leave`` or ``stop`` since the start began
 
     @property
     def name(self) -> str:
@@ -160,7 +169,7 @@ class Node:
         """Open the state directory, the transport and the socket, and start looking for the other nodes.
 
         The call does not wait for a view. With ``seeds``, it waits until this host has founded or joined a cluster.
-        If it fails, nothing is left open.
+        If it fails, nothing is left open, and you may call it again.
 
         Returns:
             This node.
@@ -170,17 +179,36 @@ class Node:
             StateDirectoryError: The state directory cannot be used.
             TransportError: The transport or the socket cannot be opened.
             TimeoutError: The seeds have not admitted this host within ``join_timeout``. The message says why.
+            NotConnected: The node was stopped while it was waiting for the seeds.
             VsyncError: The node has been started before.
         """
         if self._running is not None:
             raise VsyncError("a Node can be started only once; create a new one")
-        self._pid = os.getpid()
+        self._pid, self._stopping = os.getpid(), False
+        try:
+            self._start()
+        except DirectoryInUse as e:
+            raise StateDirectoryError(f"{e.fact}; {_ONE_PROCESS}") from None
+        return self
+
+    def _start(self) -> None:
         if self._seeded is None:
             self._running = self._launch(self._settings)
-        else:
-            self._running = self._seeded.supervise(self._settings, self._launch)
-            self._seeded.wait_for_node(self._running)
-        return self
+            self._catch_up_with_stop()
+            return
+        self._running = supervisor = self._seeded.supervise(self._settings, self._launch)
+        try:
+            self._catch_up_with_stop()
+            self._seeded.wait_for_node(supervisor)
+        except BaseException:
+            supervisor.stop(graceful=True)
+            self._running = None  # as after any failed start, the program may try again
+            raise
+
+    def _catch_up_with_stop(self) -> None:
+        """A signal handler or another thread may have called ``stop`` before there was anything to stop."""
+        if self._stopping:
+            self.stop()
 
     def _launch(self, settings: LaunchSettings) -> NodeThread | NodeProcess:
         running = self._how(settings)
@@ -192,6 +220,7 @@ class Node:
 
         Call :meth:`~vsync.Node.stop` to wait until the node has left.
         """
+        self._stopping = True
         if self._own is not None:
             self._own.leave()
 
@@ -206,6 +235,7 @@ class Node:
         Raises:
             NotConnected: Pending messages could not be passed to the other nodes. The node stops nevertheless.
         """
+        self._stopping = True
         if (running := self._own) is None:
             return
         try:
@@ -245,6 +275,15 @@ class Node:
             ``True`` if the node is not running, or ``False`` if the timeout expired.
         """
         return self._own is None or self._own.wait(seconds_to_wait(timeout))
+
+    def is_running(self) -> bool:
+        """For clients: true if the node has been started, has not failed, and is not stopping."""
+        running = self._own
+        return running is not None and not (self._stopping or running.failure or running.wait(0))
+
+    def rejoins(self) -> bool:
+        """For clients: true if the node is running, and joins its cluster again after a removal."""
+        return self._seeded is not None and self.is_running()
 
     def channel(self, name: str = "embedded") -> Channel:
         """Open a session with this node. Raises ``NotConnected`` when it is not running."""

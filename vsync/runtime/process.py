@@ -37,7 +37,7 @@ from vsync.transport.config import TransportConfig
 if TYPE_CHECKING:
     from vsync.ipc.aio import LoopChannel
 
-__all__ = ["NodeProcess", "main"]
+__all__ = ["NodeProcess", "check_settings", "main"]
 
 START_S = 30.0
 LOOK_S = 0.2  #: between two looks whether the parent is there
@@ -55,7 +55,7 @@ class NodeProcess:
     """
 
     def __init__(self, settings: LaunchSettings) -> None:
-        _check(settings)
+        check_settings(settings)
         self._lock = threading.RLock()  # for ``_control``
         self._ended = Reply()  # with the failure
         self._killed = False
@@ -141,6 +141,8 @@ class NodeProcess:
         code = self._process.wait()
         how = f"with code {code}" if code else "unexpectedly"
         failure = None if self._killed else VsyncError(f"the node's process exited {how}")
+        if failure is not None and not told:  # otherwise the child has logged it
+            _log.critical("node_failed", error=str(failure))
         self._ended.settle(None, told[0] if told else failure)
         with self._lock:
             self._control.close()
@@ -161,7 +163,8 @@ def _start(control_fd: int) -> subprocess.Popen[bytes]:
         raise VsyncError(f"the node's process ({sys.executable}) cannot be started: {e}") from e
 
 
-def _check(settings: LaunchSettings) -> None:
+def check_settings(settings: LaunchSettings) -> None:
+    """Raise ``ConfigError`` for settings that cannot be passed to another process."""
     if settings.services is not None:
         raise ConfigError("process=True: services= cannot be given, because the node loads the installed services")
     if not isinstance(settings.transport, TransportConfig):

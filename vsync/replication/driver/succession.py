@@ -29,7 +29,7 @@ class Succession:
     def __init__(
         self,
         name: str,
-        url: str | None,
+        target: object,
         apply: Callable[[bytes], Any],
         was_disconnected: Callable[[], bool],
         wake: Callable[[], None],
@@ -39,7 +39,7 @@ class Succession:
         self.in_step = False  #: it may be in a function of the program. Set this before reading ``must_end``
         self.raised_not_connected = False  #: and no call that began afterwards has succeeded
         self.predecessors: list[Succession] = []
-        self._name, self._url, self._apply = name, url, apply
+        self._name, self._target, self._apply = name, target, apply
         self._was_disconnected, self._wake = was_disconnected, wake
         owner = getattr(apply, "__self__", None)
         self._entries = owner if isinstance(owner, Entries) else None
@@ -87,7 +87,7 @@ class Succession:
         shares_state = same_function(former._apply, self._apply)
         shares_callback = self._on_change is not None and same_function(former._on_change, self._on_change)
         seems_abandoned = former.raised_not_connected or former.superseded or shares_callback
-        return shares_state or (seems_abandoned and former._url == self._url)
+        return shares_state or (seems_abandoned and former._target == self._target)
 
     def _step_down(self) -> None:
         self.superseded = True

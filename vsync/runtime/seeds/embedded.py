@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import math
 import os
 from collections.abc import Callable, Sequence
@@ -13,6 +12,7 @@ from vsync.config import addresses
 from vsync.config.file import DEFAULT_CLUSTER, Site, load, load_site, load_without_file
 from vsync.errors import ConfigError, NotConnected
 from vsync.keystore import ports
+from vsync.keystore.autopilot import MOST_EXPECTED
 from vsync.keystore.join_secret import parse_secret, read_secret
 from vsync.keystore.wishes import Wishes, split_seeds
 from vsync.runtime.process import NodeProcess
@@ -40,6 +40,12 @@ def wishes_of(
         raise ConfigError("secret must be the text of the join secret; to use a file, pass its contents")
     if remove_after is not None and not (isinstance(remove_after, int | float) and 0 < remove_after < math.inf):
         raise ConfigError("remove_after must be a number of seconds, or None for never")
+    if expect is not None and (type(expect) is not int or not 1 <= expect <= MOST_EXPECTED):
+        raise ConfigError(
+            f"expect must be a number of hosts from 1 to {MOST_EXPECTED}, or None to found no cluster"
+        )
+    if name is not None and not isinstance(name, str):
+        raise ConfigError("name must be a string")
     full, own = with_ports(split_seeds(_texts(seeds, "seeds")), _texts(address or (), "address"))
     return Wishes(
         full,
@@ -98,14 +104,12 @@ class Seeded:
         return Supervisor(Disk(self.state_dir), self._site, lambda: self._wishes, launch_stored, may_be_new=True)
 
     def wait_for_node(self, supervisor: Supervisor) -> None:
-        """Return when the node runs. Otherwise end the search, and raise ``VsyncError`` or ``TimeoutError``."""
-        with contextlib.ExitStack() as failed:
-            failed.callback(supervisor.stop, graceful=True)
-            if not supervisor.wait_for_launch(self._timeout):
-                raise TimeoutError(f"the node has not found its cluster in time: {supervisor.why_waiting}")
-            if supervisor.wait(0):
-                raise supervisor.failure or NotConnected("the node was stopped before it had found its cluster")
-            failed.pop_all()
+        """Return when the node runs. Raises ``VsyncError`` or ``TimeoutError``."""
+        if not supervisor.wait_for_launch(self._timeout):
+            why = supervisor.why_waiting
+            raise TimeoutError(f"the node has not found its cluster within {self._timeout:g} s: {why}")
+        if supervisor.wait(0):
+            raise supervisor.failure or NotConnected("the node was stopped before it had found its cluster")
 
 
 def _site(file: str | None, transport: object) -> Site:

@@ -127,6 +127,10 @@ class Supervisor:
 
     def _running(self) -> NodeThread | NodeProcess:
         if (node := self._node) is None:
+            if self._stopping.is_set() or self._ended.settled:
+                raise NotConnected(
+                    f"the node has failed: {self.failure}" if self.failure else "the node was stopped"
+                )
             raise NotConnected(f"the node has not joined its cluster: {self.why_waiting}")
         return node
 
