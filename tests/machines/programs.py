@@ -41,14 +41,17 @@ class Span:
 
 
 class Program:
-    """The test's side of a program. It runs until its machine loses power."""
+    """The test's side of a program. It runs until its machine loses power.
 
-    def __init__(self, machine, uses):
+    ``command`` replaces the usual program with another one that calls ``record`` for these ``uses``.
+    """
+
+    def __init__(self, machine, uses, command=None):
         self.machine, self.uses = machine, uses
         self._path = machine.rig.folder / f"program-{uuid.uuid4().hex}"
         self._path.touch()
         self._offset, self._spans, self._open, self._losses = 0, [], {}, []
-        command = shlex.join([sys.executable, "-m", __name__, json.dumps(uses)])
+        command = command or shlex.join([sys.executable, "-m", __name__, json.dumps(uses)])
         self._process = machine.spawn(f"exec {command} >> {self._path} 2> {self._path}.err")
 
     def is_running(self):
@@ -117,7 +120,8 @@ def two_holders(programs):
     return pairs
 
 
-def _record(number, event, fence, before):
+def record(number, event, fence, before):
+    """In the program: report a look at the lock of a ``Use``, which began at the time ``before``."""
     os.write(1, json.dumps([number, event, fence, before, time.monotonic()]).encode() + b"\n")
 
 
@@ -126,10 +130,10 @@ def _watch(number, held, seconds):
     while True:
         now, is_valid = time.monotonic(), held.valid
         if not is_valid and held.lost.reason not in (None, "lease"):
-            return _record(number, "lost", held.fence, now)
-        _record(number, "valid" if is_valid else "suspended", held.fence, now)
+            return record(number, "lost", held.fence, now)
+        record(number, "valid" if is_valid else "suspended", held.fence, now)
         if now >= end:
-            return _record(number, "released", held.fence, now)
+            return record(number, "released", held.fence, now)
         time.sleep(SAMPLE_S)
 
 
