@@ -103,7 +103,7 @@ class Fleet:
         assert is_met, complaint
 
     def _failures(self):
-        """Return the exceptions and lost locks of all programs, including those that were stopped or killed later."""
+        """Return the exceptions and lost locks of all programs, including those that no longer run."""
         return {each: found for each in self.all if (found := each.program.errors() or each.program.losses())}
 
     @contextlib.contextmanager

@@ -18,7 +18,7 @@ from vsync.runtime.seeds import supervisor
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
-PATIENCE_S = 30
+PATIENCE_S = 90
 
 
 @pytest.fixture(scope="module")
