@@ -103,9 +103,13 @@ def main():
     options, stopping = parser.parse_args(), threading.Event()
     logging.basicConfig(filename=f"{options.dir}/vsyncd.log", level="INFO", format="%(asctime)s %(message)s")
     signal.signal(signal.SIGTERM, lambda *_: stopping.set())
-    with own_node(options) as node, dlm.connect(node, patience=None) as locks, vsync.connect(node) as client:
-        with vsync.ReplicatedDict(client, DICTIONARY) as shared:
-            Application(locks, shared, stopping).run()
+    with (
+        own_node(options) as node,
+        dlm.connect(node, patience=None) as locks,
+        vsync.connect(node) as client,
+        vsync.ReplicatedDict(client, DICTIONARY) as shared,
+    ):
+        Application(locks, shared, stopping).run()
 
 
 if __name__ == "__main__":

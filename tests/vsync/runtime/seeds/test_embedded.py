@@ -127,7 +127,8 @@ def test_a_start_that_has_timed_out_names_the_silent_seed_and_can_be_repeated(tm
 
     errors = []
     until(lambda: starts() or join_address(seed) in errors[-1], "the reason")
-    assert node.wait(0) and SECRET not in "".join(errors)
+    assert node.wait(0)
+    assert SECRET not in "".join(errors)
     with seeded(tmp_path / "a", seed):
         until(starts, "the admission")
         node.stop()
@@ -170,7 +171,8 @@ def test_a_second_worker_is_told_to_use_the_socket(process, has_seeds, tmp_path)
         worker(process=process).start()
     message = str(pickle.loads(pickle.dumps(raised.value)))
     assert f"in use by process {first.pid};" in message
-    assert "socket=" in message and "different state_dir" not in message
+    assert "socket=" in message
+    assert "different state_dir" not in message
 
 
 @fails_with(reverted(vsync.Node._catch_up_with_stop, "self.stop()", "pass"), raises=TimeoutError)
@@ -201,7 +203,8 @@ def signal_while_waiting(number):
 def run(program, state):
     command = [sys.executable, "-c", HEAD + textwrap.dedent(program), state]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=100, check=False)
-    assert done.returncode == 0 and "Traceback" not in done.stderr, done.stderr
+    assert done.returncode == 0
+    assert "Traceback" not in done.stderr, done.stderr
 
 
 @pytest.mark.long

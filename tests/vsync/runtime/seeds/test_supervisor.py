@@ -110,7 +110,8 @@ def test_all_clients_continue_after_the_node_was_removed(name, founder, tmp_path
         assert [each.get("k", timeout=PATIENCE_S) for each in dictionaries] == ["during"] * 2
         dictionaries[0].set("k", "after", timeout=PATIENCE_S)
         assert {each.generation for each in dictionaries} == {theirs.generation}
-        assert node.status()["node"] != previous and name in votes(founder)
+        assert node.status()["node"] != previous
+        assert name in votes(founder)
         finished.set()
         election.stop()
         assert (leading.result(PATIENCE_S), with_asyncio.result(PATIENCE_S)) == (None, ["after"] * 2)
@@ -153,7 +154,8 @@ def test_calls_without_a_timeout_fail_when_the_node_has_really_stopped(end, tmp_
         for call in (*waiting, pool.submit(list, locks.election("e"))):
             assert isinstance(call.exception(PATIENCE_S), dlm.NotConnected | dlm.LockLost)
         assert isinstance(pool.submit(shared.get, "k").exception(PATIENCE_S), vsync.NotConnected)
-        assert not shared.current and node.wait(PATIENCE_S)
+        assert not shared.current
+        assert node.wait(PATIENCE_S)
         has_logged = any(record.levelname == "CRITICAL" for record in caplog.records)
         assert has_logged == (node.failure is not None) == (end is end_by_kill)
 
