@@ -203,7 +203,7 @@ def signal_while_waiting(number):
 def run(program, state):
     command = [sys.executable, "-c", HEAD + textwrap.dedent(program), state]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=100, check=False)
-    assert done.returncode == 0
+    assert done.returncode == 0, done.stderr
     assert "Traceback" not in done.stderr, done.stderr
 
 
