@@ -183,6 +183,47 @@ def test_a_node_that_was_away_serves_no_revoked_key(hosts):
         assert held.valid
 
 
+def test_ensure_keeps_a_valid_client_key_and_replaces_any_other(hosts):
+    file, ensure = hosts.folder / "web.key", ("a", "clients", "add", "web", "--user", "1234", "--ensure")
+
+    def ensured():
+        hosts(*ensure)
+        return file.read_text()
+
+    def is_accepted(text):
+        (hosts.folder / "tried.key").write_text(text)
+        try:
+            vsync.connect(f"vsync://{hosts.address('a')}?key={hosts.folder}/tried.key").close()
+        except vsync.NotConnected:
+            return False
+        return True
+
+    hosts.init()
+    first = ensured()
+    assert ensured() == first
+    hosts("a", "clients", "revoke", "web")
+    second = ensured()
+    assert (is_accepted(first), is_accepted(second)) == (False, True)
+    file.write_text(first)  # an outdated copy must not bring a revoked key back
+    third = ensured()
+    file.write_text(third[:100])  # an interrupted write
+    fourth = ensured()
+    assert [is_accepted(each) for each in (first, second, third, fourth)] == [False, False, False, True]
+
+    (hosts.folder / "notes").write_text("not a key")
+    for wrong in ("--user=4321", "--operator", "--output=notes", "--output=missing/web.key", "--output=a"):
+        hosts.refusal(*ensure, wrong)
+    assert (hosts.folder / "notes").read_text() == "not a key"
+    assert file.read_text() == fourth
+    assert is_accepted(fourth)
+
+
+def test_ensure_is_refused_with_static_configuration(hosts):
+    (hosts.folder / "empty.toml").touch()
+    assert "--ensure" in hosts.refusal("a", "clients", "add", "web", "--user=1234", "--ensure", "-c", "empty.toml")
+    assert [path.name for path in hosts.folder.iterdir()] == ["empty.toml"]
+
+
 def test_no_key_is_in_a_recording_a_log_a_report_or_a_status(hosts):
     hosts.three()
     invitation = hosts.invite("a")

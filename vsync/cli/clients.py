@@ -5,6 +5,7 @@ from __future__ import annotations
 import grp
 import os
 import pwd
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -60,10 +61,23 @@ def clients() -> None:
     help="Allow the key to change the cluster. Required if USER is root or the daemon's user.",
 )
 @click.option("-o", "--output", metavar="FILE", help="Where to write the key. Default: NAME.key.")
+@click.option(
+    "--ensure",
+    is_flag=True,
+    help="Do nothing if the file has the valid key of this name. Otherwise, replace the file and revoke any "
+    "previous key of this name. This requires a managed cluster.",
+)
 @_config
 @url_option
 def add(
-    name: str, user: str, group: str | None, operator: bool, output: str | None, file: str, url: str | None
+    name: str,
+    user: str,
+    group: str | None,
+    operator: bool,
+    output: str | None,
+    ensure: bool,
+    file: str,
+    url: str | None,
 ) -> int:
     """Create a key for a remote client."""
     from vsync.config.file import key_files
@@ -72,7 +86,12 @@ def add(
     (uid, gid), target = _ids(user, group), Path(output or f"{name}.key")
     if (client := _manager(url, file)) is not None:
         with client:
-            answer = _add_to_cluster(client, name, target, uid=uid, gid=gid, operator=operator)
+            rights = {"uid": uid, "gid": gid, "operator": operator}
+            previous = _listed_key(client, name, rights) if ensure else None
+            if ensure and _keep_or_delete(target, name, previous):
+                say(f"{target} already has the valid key {name}.")
+                return 0
+            answer = _add_to_cluster(client, name, target, rights, revoke_previous=previous is not None)
             listen = client.status(brief=True).get("remote", {}).get("listen")
         hosts = [client_address(address) for address in answer["addresses"]]
         say(f"Wrote {target} for user {uid}, group {gid}. Give it to the program, and keep it secret.")
@@ -82,6 +101,8 @@ def add(
         else:  # the file of an adopted node has another port, or none
             say("In the program's URL, use the [remote] listen addresses from the nodes' configuration files.")
         return 0
+    if ensure:
+        raise ConfigError("--ensure requires a running node of a managed cluster; start the node, or omit --ensure")
     path = _key_list(file)
     like = next((each for each in (path, *key_files(file)) if os.path.exists(each)), None)
     if _may_be_operator(user, like) and not operator:
@@ -175,7 +196,39 @@ def _manager(url: str | None, file: str) -> Client | None:
     return None
 
 
-def _add_to_cluster(client: Client, name: str, target: Path, **rights: Any) -> dict[str, Any]:
+def _listed_key(client: Client, name: str, rights: Mapping[str, Any]) -> str | None:
+    """Return the fingerprint of the cluster's key of this name, if there is one. It must have these rights."""
+    row = next((row for row in manage(client, "clients")["clients"] if row["name"] == name), None)
+    if row is None:
+        return None
+    if "key_fingerprint" not in row:
+        raise ConfigError("this daemon is too old for --ensure; upgrade and restart it")
+    if any(row[key] != value for key, value in rights.items()):
+        raise ConfigError(
+            f"the client key {name} already exists with a different user, group or --operator; "
+            "revoke it, or choose another name"
+        )
+    return str(row["key_fingerprint"])
+
+
+def _keep_or_delete(target: Path, name: str, valid_fingerprint: str | None) -> bool:
+    """Return true if the file has the valid key. Delete any other key of this name: it may have been revoked."""
+    from vsync.ipc.remote.key_changes import fingerprint_of_file
+
+    try:
+        if valid_fingerprint == fingerprint_of_file(target, name):
+            return True
+        target.unlink()
+    except FileNotFoundError:
+        pass
+    except OSError as e:
+        raise ConfigError(f"{target} cannot be used: {e.strerror}; choose a different file with --output") from None
+    return False
+
+
+def _add_to_cluster(
+    client: Client, name: str, target: Path, rights: Mapping[str, Any], revoke_previous: bool
+) -> dict[str, Any]:
     """The secret is made here, and never leaves this host."""
     from vsync.ipc.remote.key_changes import check_name, write_key
 
@@ -188,6 +241,8 @@ def _add_to_cluster(client: Client, name: str, target: Path, **rights: Any) -> d
             f"{target} cannot be written: {e.strerror}; choose a different file with --output"
         ) from None
     try:
+        if revoke_previous:  # only now, so that a wrong --output does not cost a working key
+            manage(client, "revoke_client", name=name)
         return manage(client, "add_client", name=name, certificate=certificate, **rights)
     except BaseException:
         target.unlink()

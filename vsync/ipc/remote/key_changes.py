@@ -16,11 +16,14 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from vsync.errors import ConfigError
-from vsync.ipc.remote.key_list import MAX_ID, OPERATOR_MARK, ClientKey, KeyList, read_key_list
+from vsync.helpers.files import as_text, read_file
+from vsync.ipc.remote.key_list import MAX_ID, OPERATOR_MARK, ClientKey, KeyList, key_fingerprint, read_key_list
+from vsync.ipc.remote.tls import pem_parts
 from vsync.node_list import NAME
 
 __all__ = [
-    "add_key", "certificate_of", "check_name", "check_new_key", "new_pem", "revoke_key", "self_signed", "write_key",
+    "add_key", "certificate_of", "check_name", "check_new_key", "fingerprint_of_file", "new_pem", "revoke_key",
+    "self_signed", "write_key",
 ]  # fmt: skip
 
 MAX_KEYS = 1000
@@ -74,6 +77,21 @@ def write_key(output: Path, name: str, node_certificate: str, operator: bool = F
         output.unlink()
         raise
     return ssl.PEM_cert_to_DER_cert(certificate_of(pem))
+
+
+def fingerprint_of_file(path: Path, name: str) -> str:
+    """Return the fingerprint of the key that ``write_key`` has written, or nothing if it did not finish.
+
+    Raises ``OSError``, and ``ConfigError`` if the file contains anything else.
+    """
+    text = as_text(read_file(path, 1))
+    if text and not text.startswith(f"vsync client key {name}\n"):
+        raise ConfigError(f"{path} exists, and is not a client key named {name}; choose a different file")
+    try:
+        _secret, certificate, _node_certificate = pem_parts(text)
+        return key_fingerprint(ssl.PEM_cert_to_DER_cert(certificate))
+    except ValueError:
+        return ""
 
 
 def revoke_key(path: Path, name: str) -> KeyList:

@@ -17,7 +17,7 @@ from vsync.errors import ConfigError
 from vsync.helpers.files import as_text, read_file
 from vsync.ipc.remote.tls import node_context, pem_parts, reason
 
-__all__ = ["MAX_ID", "OPERATOR_MARK", "ClientKey", "KeyList", "read_key_list"]
+__all__ = ["MAX_ID", "OPERATOR_MARK", "ClientKey", "KeyList", "key_fingerprint", "read_key_list"]
 
 MAX_ID = (1 << 31) - 1  #: of a user or a group
 #: Begins the name in the certificate of an operator's key. Every release stores and passes on a certificate
@@ -26,6 +26,11 @@ OPERATOR_MARK = "vsync operator key"
 #: Never reword this, not even its comment. The fingerprint covers all of ``KeyList.text``, and nodes compare their
 #: fingerprints: during a rolling upgrade, any change makes ``vsync check`` report that equal lists differ.
 _HEAD = "# Written by vsync clients. Keep it secret, and the same on all nodes.\nversion = 1\n"
+
+
+def key_fingerprint(certificate: bytes) -> str:
+    """Return what identifies a client key in listings. ``certificate`` is DER."""
+    return hashlib.sha256(certificate).hexdigest()[:12]
 
 
 class ClientKey(NamedTuple):
@@ -44,7 +49,14 @@ class ClientKey(NamedTuple):
 
     def row(self) -> dict[str, Any]:
         """Return what listings show."""
-        return {"name": self.name, "uid": self.uid, "gid": self.gid, "made": self.made, "operator": self.operator}
+        return {
+            "name": self.name,
+            "uid": self.uid,
+            "gid": self.gid,
+            "made": self.made,
+            "operator": self.operator,
+            "key_fingerprint": key_fingerprint(self.certificate),
+        }
 
 
 class KeyList(NamedTuple):
