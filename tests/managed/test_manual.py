@@ -1,8 +1,6 @@
 """The life of a cluster by the commands of the manual, on hosts with systemd in network namespaces."""
 
-import contextlib
 import json
-import os
 import re
 import sys
 from pathlib import Path
@@ -10,10 +8,9 @@ from pathlib import Path
 import pytest
 
 from tests.frameworks.pages import ROOT
-from tests.operating.container import booted
-from tests.operating.units import DROP_INS, SOURCE
+from tests.operating.lan import lan
 from tests.waiting import until
-from vsync.testing.network_namespaces import ip, missing
+from vsync.testing.network_namespaces import missing
 
 MISSING = missing()
 pytestmark = [
@@ -42,23 +39,7 @@ def by_manual(host, command, **values):
 
 @pytest.fixture
 def new_host(tmp_path):
-    bridge, numbers = f"vsm{os.getpid()}", iter(range(1, 9))
-    with contextlib.ExitStack() as stack:
-        ip("link", "add", bridge, "up", "type", "bridge")
-        stack.callback(ip, "link", "del", bridge)
-
-        def new_host(name, installed=True):
-            number = next(numbers)
-            host = stack.enter_context(booted(tmp_path / name, f"{name}.example.org"))
-            port = f"{bridge}p{number}"
-            ip("link", "add", port, "type", "veth", "peer", "name", "e0", "netns", str(host.pid))
-            ip("link", "set", port, "master", bridge, "up")
-            host(f"ip addr add 10.0.0.{number}/24 dev e0; ip link set e0 up")
-            host.write(f"{DROP_INS}/test.conf", SOURCE)
-            if installed:
-                host(f"{Path(sys.executable).parent}/vsync install")
-            return host
-
+    with lan(tmp_path) as new_host:
         yield new_host
 
 

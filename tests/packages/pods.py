@@ -8,10 +8,9 @@ says so. Limits and seccomp are left out.
 import contextlib
 import os
 import signal
-from pathlib import Path
 
-from tests.packages.image import BORROWED
-from tests.packages.support import attempt, running
+from tests.packages.containers import Container, Mount, NameServer, User
+from tests.packages.support import attempt
 from tests.waiting import until
 
 PLACES = "abcdef"
@@ -39,47 +38,25 @@ def give_to_group(folder, group):
         path.chmod(path.stat().st_mode | (0o2770 if path.is_dir() else 0o660))
 
 
-class Container:
+class PodContainer(Container):
     def __init__(self, pod, spec):
-        self.pod, self.spec, image = pod, spec, pod.cluster.image
+        self.pod, self.spec, cluster = pod, spec, pod.cluster
         rights = pod.spec["securityContext"] | spec["securityContext"]
         assert rights["readOnlyRootFilesystem"]
-        self.env = image.env | {each["name"]: each["value"] for each in spec.get("env", ())}
-        self.as_user = ["setpriv", f"--reuid={rights['runAsUser']}", f"--regid={rights['runAsGroup']}"]
-        self.as_user += [f"--groups={pod.group or rights['runAsGroup']}", "--no-new-privs", "--pdeathsig=keep"]
-        self.as_user += ["--inh-caps=-all", "--bounding-set=-all"]
-        self.log = pod.folder / f"{pod.name}.{spec['name']}.log"
-        self.start()
-
-    def start(self):
-        pod, image = self.pod, self.pod.cluster.image
-        command = [*pod.cluster.network.inside(pod.place), "bwrap", "--die-with-parent", "--as-pid-1"]
-        command += ["--unshare-pid", "--unshare-uts", "--hostname", pod.name]
-        command += ["--bind", image.root, "/", "--proc", "/proc", "--dev", "/dev"]
-        for path in BORROWED:
-            command += ["--ro-bind", path, path]
-        for name in ("hosts", "resolv.conf"):
-            command += ["--ro-bind", pod.folder / name, f"/etc/{name}"]
-        for mount in self.spec["volumeMounts"]:
-            command += [
-                "--ro-bind" if mount.get("readOnly") else "--bind",
-                pod.volumes[mount["name"]],
-                mount["mountPath"],
-            ]
-        command += ["--remount-ro", "/", *self.as_user, *self.spec.get("command", image.config["Cmd"])]
-        self.process = pod.stack.enter_context(running(self.log, *command, env=self.env))
-        self.pid = int(until(lambda: attempt("pgrep", "-P", self.process.pid).stdout, "the container"))
-        pod.stack.callback(self.stop, signal.SIGKILL)  # it would outlive bwrap
-        until(lambda: Path(f"/proc/{self.pid}/comm").read_text() != "bwrap\n", "its own root folder")
-
-    def inside(self, *command):
-        return ["nsenter", f"--target={self.pid}", "-m", "-u", "-n", "-p", "-r", "-w", *self.as_user, *command]
-
-    def exec(self, *command):
-        return attempt(*self.inside(*command), env=self.env)
-
-    def spawn(self, name, *command):
-        return self.pod.stack.enter_context(running(self.pod.folder / name, *self.inside(*command), env=self.env))
+        super().__init__(
+            cluster.image,
+            pod.stack,
+            log=pod.folder / f"{pod.name}.{spec['name']}.log",
+            network=cluster.network.inside(pod.place),
+            hostname=pod.name,
+            user=User(rights["runAsUser"], rights["runAsGroup"], [pod.group or rights["runAsGroup"]]),
+            mounts=[
+                Mount(pod.volumes[each["name"]], each["mountPath"], each.get("readOnly", False))
+                for each in spec["volumeMounts"]
+            ],
+            env={each["name"]: each["value"] for each in spec.get("env", ())},
+            command=spec.get("command"),
+        )
 
     def probe(self, kind):
         """True if it succeeds."""
@@ -87,12 +64,6 @@ class Container:
         probe, network = self.spec[f"{kind}Probe"], self.pod.cluster.network
         url = f"http://{self.pod.address}:{probe['httpGet']['port']}{probe['httpGet']['path']}"
         return attempt(*network.inside("dns"), "curl", "-q", "-fsm", probe["timeoutSeconds"], url).returncode == 0
-
-    def stop(self, number=signal.SIGTERM):
-        """Return the exit code."""
-        if self.process.poll() is None:
-            os.kill(self.pid, number)
-        return self.process.wait(60)
 
 
 class Pod:
@@ -117,8 +88,8 @@ class Pod:
             (self.volumes[claim] / "lost+found").mkdir(parents=True, exist_ok=True)
             give_to_group(self.volumes[claim], self.group)
         cluster.network.plug(place)
-        self.sidecars = [Container(self, each) for each in self.spec.get("initContainers", ())]
-        (self.main,) = (Container(self, each) for each in self.spec["containers"])
+        self.sidecars = [PodContainer(self, each) for each in self.spec.get("initContainers", ())]
+        (self.main,) = (PodContainer(self, each) for each in self.spec["containers"])
 
     def volume(self, spec):
         folder = self.folder / spec["name"]
@@ -156,11 +127,7 @@ class Cluster:
         """``objects``: by kind and name. ``network`` has the ``PLACES`` and ``dns``."""
         self.objects, self.image, self.network, self.folder, self.stack = objects, image, network, folder, stack
         self.pods = {}
-        (folder / "names").touch()
-        options = ["--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--local=/#/"]
-        command = [*network.inside("dns"), "dnsmasq", *options, f"--addn-hosts={folder}/names"]
-        self.dns = stack.enter_context(running(folder / "dns.log", *command))
-        until(lambda: "started" in (folder / "dns.log").read_text(), "the name server")
+        self.dns = NameServer(network.inside("dns"), folder, stack)
 
     def start(self, ordinal, place):
         self.pods[ordinal] = Pod(self, self.objects["StatefulSet", "vsync"], f"vsync-{ordinal}", place)
@@ -170,8 +137,7 @@ class Cluster:
         """From now on the names lead to the present addresses."""
         always = self.objects["Service", "vsync"]["spec"].get("publishNotReadyAddresses")
         named = [pod for pod in self.pods.values() if always or pod.main.probe("readiness")]
-        (self.folder / "names").write_text("".join(f"{pod.record}\n" for pod in named))
-        self.dns.send_signal(signal.SIGHUP)
+        self.dns.publish(pod.record for pod in named)
 
     def wait(self, kind):
         for pod in self.pods.values():
