@@ -74,6 +74,11 @@ install_kubernetes() {
   conda_install kubernetes kubernetes-{server,client}=1.34
 }
 
+install_compose() {
+  need venv
+  conda_install compose docker-compose=5.5
+}
+
 install_programs() {
   local packages=(
     iproute2 nftables util-linux bubblewrap bindfs               # networks, containers and disks that fail

@@ -34,7 +34,7 @@ class Container:
         self.as_user = ["setpriv", f"--reuid={user.uid}", f"--regid={user.gid}"]
         self.as_user += [f"--groups={','.join(map(str, user.groups))}", "--no-new-privs", "--pdeathsig=keep"]
         self.as_user += ["--inh-caps=-all", "--bounding-set=-all"]
-        words = [*network, "bwrap", "--die-with-parent", "--as-pid-1"]
+        words = [*network, "bwrap", "--die-with-parent", "--as-pid-1", "--new-session"]
         words += ["--unshare-pid", "--unshare-uts", "--hostname", hostname]
         words += ["--bind", image.root, "/", "--proc", "/proc", "--dev", "/dev"]
         for path in BORROWED:

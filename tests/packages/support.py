@@ -22,10 +22,12 @@ DEBIAN_VERSION = VERSION.replace(".dev", "~dev")  #: only with a tilde does it s
 PACKAGES = PROJECT["tool"]["hatch"]["build"]["targets"]["wheel"]["packages"]
 CONTAINERFILE = "configs/container/Containerfile"
 MANIFEST = ROOT / "configs/kubernetes/vsync.yaml"
+COMPOSE_FILE = ROOT / "configs/compose/compose.yaml"
+PLAYBOOK = ROOT / "configs/ansible/vsync.yml"
 #: Nothing in it leads to this checkout, or to the settings of its user.
 PLAIN = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8"}
-#: ``.ci/run`` puts the programs of Kubernetes there.
-TOOLS = os.pathsep.join([f"{sys.prefix}/bin", f"{sys.prefix}/kubernetes/bin", os.environ["PATH"]])
+#: ``.ci/run`` puts the programs of Kubernetes and Compose there.
+TOOLS = os.pathsep.join([*(f"{sys.prefix}{at}/bin" for at in ("", "/kubernetes", "/compose")), os.environ["PATH"]])
 #: Only the libraries of optional extras may be missing.
 IMPORT_EVERY_MODULE = """
 import importlib, importlib.util, pathlib, sys

@@ -9,6 +9,7 @@ import pytest
 import dlm
 from tests.frameworks.pages import ROOT
 from tests.packages.support import (
+    COMPOSE_FILE,
     CONTAINERFILE,
     DEBIAN_VERSION,
     MANIFEST,
@@ -45,7 +46,7 @@ def installed(what, venv, offline, over=None):
 def test_all_packages_have_one_version():
     assert dlm.__version__ == VERSION
     assert (ROOT / "configs/debian/changelog").read_text().startswith(f"vsync ({DEBIAN_VERSION})")
-    for path in (*MANIFEST.parent.glob("*.yaml"), ROOT / CONTAINERFILE, ROOT / "docs/packages.md"):
+    for path in (*MANIFEST.parent.glob("*.yaml"), COMPOSE_FILE, ROOT / CONTAINERFILE, ROOT / "docs/packages.md"):
         named = re.findall(r"vsync([-:_]\d+\.\d+\.\d+(?:[.~]dev\d+)?)", path.read_text())
         assert named, path
         assert set(named) <= {f"-{VERSION}", f":{VERSION}", f"_{DEBIAN_VERSION}"}, path
