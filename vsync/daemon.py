@@ -68,6 +68,7 @@ STDERR = 2
 ENDED = "ended"
 RECORD = "SIGUSR2"  #: writes a flight recording
 RELOAD = "SIGHUP"  #: reads log level and cluster keys again, if the daemon has no terminal
+LAUNCH_S = 20.0  #: how long systemd's start waits for the stored node of a host that uses seeds
 SAME_SIGNAL_S = 0.5  #: a second signal within this time repeats the first one
 
 _log = get_logger("vsync.daemon")
@@ -186,9 +187,19 @@ class _Host:
         from vsync.runtime.seeds.disk import Disk
         from vsync.runtime.seeds.supervisor import Supervisor
 
-        systemd.notify("READY=1", "STATUS=looking for the cluster")
+        systemd.notify("STATUS=looking for the cluster")
         site, disk = load_site(self._args.config), Disk(self.daemon.state_dir, self.daemon.socket)
-        return Supervisor(disk, site, self._wishes, lambda: self._launch(self._read(), systemd))
+        has_node = Folder(self.daemon.state_dir).exists()
+        supervisor = Supervisor(disk, site, self._wishes, lambda: self._launch(self._read(), systemd))
+
+        def report_ready_without_node() -> None:
+            # Units that are ordered after this one expect the socket, so a node gets time to open it. A host that
+            # has to wait for other hosts must still become ready, or systemd would kill it.
+            if not supervisor.wait_for_launch(LAUNCH_S if has_node else 0):
+                systemd.notify("READY=1")
+
+        threading.Thread(target=report_ready_without_node, name="vsync-ready", daemon=True).start()
+        return supervisor
 
     def reload(self, node: NodeThread | Supervisor) -> None:
         def reload_keys() -> None:

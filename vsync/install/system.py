@@ -29,10 +29,10 @@ def own_folder() -> Path:
 
 
 def install_service() -> None:
-    """Do all that ``vsync install`` does, unless a package has done it. Raises ``VsyncError``."""
+    """Install the service as ``vsync install`` does, unless a package has done it. Raises ``VsyncError``."""
     if not _PACKAGE_UNIT.exists():
         write_all(None, PREFIX, own_folder())
-        set_up(own_folder())
+        set_up(own_folder(), restart_exporter=False)  # a playbook repeats this without any upgrade
 
 
 def write_all(root: str | None, prefix: Path, bin_dir: Path) -> int:
@@ -56,13 +56,14 @@ def write_all(root: str | None, prefix: Path, bin_dir: Path) -> int:
     return len(files)
 
 
-def set_up(bin_dir: Path) -> None:
+def set_up(bin_dir: Path, restart_exporter: bool = True) -> None:
     """Make the user and the folders, and tell systemd. Raises ``VsyncError``."""
     run(["systemd-sysusers", "vsync.conf"])
     run(["systemd-tmpfiles", "--create", "vsync.conf"])
     if os.path.isdir("/run/systemd/system"):
         run(["systemctl", "daemon-reload"])
-        run(["systemctl", "try-restart", "vsync-metrics*.service"])  # a pattern, as there may be no such unit
+        if restart_exporter:
+            run(["systemctl", "try-restart", "vsync-metrics*.service"])  # a pattern, as there may be no such unit
     run([f"{bin_dir}/vsyncd", "--version"], "vsync", "; put Python and the package where all users can read them")
 
 

@@ -92,7 +92,7 @@ def up(folder: str | None, foreground: bool, wait: float, as_json: bool, **optio
         changed, daemon = prepare(place, wishes, network, foreground, tell), Daemon(place)
         if foreground:
             become_daemon(place)
-        changed |= not daemon.is_running()
+        changed |= not daemon.is_running() or (place.is_system and not daemon.is_enabled())
         daemon.start()
         daemon.wait_for_process()
     try:
