@@ -3,6 +3,7 @@
 import signal
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -37,7 +38,8 @@ def test_hosts_that_start_together_found_one_cluster_and_wait_before_the_first_g
     assert [(each["changed"], each["ready"], each["node"]["votes"]) for each in outputs] == [(True, True, 1)] * 3
     assert sorted(each["node"]["id"] for each in outputs) == [1, 2, 3]
     assert len(cluster_ids(hosts, "abc")) == 1
-    assert min(seconds_until_grant(hosts, name, began) for name in "abc") >= FIRST_GRANT_S
+    with ThreadPoolExecutor(3) as pool:
+        assert min(pool.map(lambda name: seconds_until_grant(hosts, name, began), "abc")) >= FIRST_GRANT_S
 
 
 def test_a_single_host_also_waits_before_the_first_grant(hosts):
