@@ -57,18 +57,22 @@ def names(node_list: NodeList, nodes: Iterable[int]) -> str:
     return " ".join(peer.name if (peer := node_list.peer(node)) else str(node) for node in sorted(nodes))
 
 
-def judge(entries: Mapping[int, Entry], voters: Collection[int], bases: Sequence[VoterSet]) -> QuorumResult:
+def judge(
+    entries: Mapping[int, Entry], voters: Collection[int], bases: Sequence[VoterSet], unlisted: Collection[int]
+) -> QuorumResult:
     """Return whether the view is primary.
 
     ``voters``: the members that have stored a primary view. ``bases``: the votes of the last view that certainly
-    was primary, and of all later ones that may have been.
+    was primary, and of all later ones that may have been. ``unlisted``: the members whose ids belong to other
+    machines in the node list. Those machines are absent.
     """
     node_list, word = next(iter(entries.values())).node_list, word_of(entries)
     assert node_list is not None
     assert word is not None
     votes = sum(entry.votes for entry in entries.values()), max(entry.expected_votes for entry in entries.values())
     said = f"membership list {word.number} names {names(node_list, word.nodes)}"
-    absent = set(node_list.nodes) - set(entries)
+    listed = set(entries) - set(unlisted)
+    absent = set(node_list.nodes) - listed
     margin = min((_margin(base, voters) for base in bases), default=-1)
     if away := set(word.nodes) - set(entries):
         remedy, hint = _remedy(node_list, word, entries, margin > 0)
@@ -79,7 +83,7 @@ def judge(entries: Mapping[int, Entry], voters: Collection[int], bases: Sequence
         return QuorumResult(True, *votes, said)
     off = {node for each in proposals(entries, word.number) if each.word == word for node in each.off}
     if not absent <= off:
-        remedy, hint = _remedy(node_list, word, entries, False)
+        remedy, hint = _remedy(node_list, word, listed, False)
         return _unmet(votes, f"{said}; the members are not a majority of the previous list", remedy, hint)
     chained = margin == 0 or not voters  # with exactly half of the votes the others cannot have gone on either
     said += f"; an operator has declared these nodes powered off: {names(node_list, absent)}" if absent else ""

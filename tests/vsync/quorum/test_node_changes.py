@@ -16,12 +16,12 @@ from hypothesis import strategies as st
 from tests.mutation import fails_with, named, reverted
 from vsync.errors import RequestFailed
 from vsync.node_list import ADOPTING, NodeList, differences, own_addresses
-from vsync.quorum import policy
+from vsync.quorum import manual, policy
 from vsync.quorum.counted_node_list import assign_votes, node_list_of
 from vsync.quorum.node_changes import RULES, Change, Situation, changed, overlap
 from vsync.quorum.policy import ADMITTED_ASIDE, REMOVED, MemberFlags, evaluate
 from vsync.ring.state_record import PendingView, StateRecord
-from vsync.settings import QuorumConfig, Settings
+from vsync.settings import FILE_SETTINGS, QuorumConfig, Settings
 from vsync.testing.mutants import MUTANTS
 from vsync.timing import Timing
 from vsync.types import NO_RING, Entry, Member, Peer, RingId
@@ -337,26 +337,46 @@ KNOWN = {THREE.digest: THREE, FOUR.digest: FOUR}
 
 
 class TestAllPresent:
-    """Node 1 has stored version 3 of a managed list. Nodes 2 and 3 have no stored primary view."""
+    """Node 1 has stored a list of three nodes. Nodes 2 and 3 have joined, and have no stored primary view."""
+
+    MANAGED = replace(node_list(1, 1, 1), added=(0, 2, 3), key_store=bytes(16))
+    FOUNDING = NodeList.of_file(MANAGED.peers).agreed()
+    MANUAL = replace(MANAGED, settings=Settings(Timing(), QuorumConfig("manual"))).under_policy(manual=True)
 
     @staticmethod
-    def is_primary(admitted_in: int, node_1_speaks_wire_6: bool = True) -> bool:
-        old = replace(node_list(1, 1, 1), key_store=bytes(16))
-        file, wire_6 = NodeList.of_file(old.peers), {FORWARDING_ASIDE: b""}
-        said = {**wire_6, ADMITTED_ASIDE: admitted_in.to_bytes(8)}
-        entries = {node: replace(entry(node, file, 0), announcements=said) for node in (2, 3)}
-        entries[1] = replace(entry(1, old), announcements=wire_6 if node_1_speaks_wire_6 else {})
-        return evaluate(assign_votes(entries, {each.digest: each for each in (old, file)})).primary
+    def is_primary(stored: NodeList | None, *admitted_in: int, node_1_speaks_wire_6: bool = True) -> bool:
+        file, wire_6 = NodeList.of_file(node_list(1, 1, 1).peers), {FORWARDING_ASIDE: b""}
+        settings = {FILE_SETTINGS: stored.settings.encode()} if stored and stored.settings else {}
+        entries = {1: entry(1, stored, voter_sets=((RingId(5, 1), ((1, 1), (2, 1), (3, 1))),))} if stored else {}
+        entries = {node: entry(node, file, 0) for node in file.nodes} | entries
+        said = {1: wire_6 if node_1_speaks_wire_6 else {}}
+        said |= {node: {**wire_6, ADMITTED_ASIDE: each.to_bytes(8)} for node, each in enumerate(admitted_in, 2)}
+        entries = {node: replace(each, announcements=said[node] | settings) for node, each in entries.items()}
+        return evaluate(assign_votes(entries, {each.digest: each for each in (stored or file, file)})).primary
 
-    @fails_with(reverted(policy._all_present, " and not _is_outdated(node_list, entries)", ""))
+    @fails_with(reverted(policy._all_present, " and not _unlisted_machines(entries)", ""))
     def test_later_replacements_do_not_complete_an_outdated_list(self) -> None:
-        assert not self.is_primary(admitted_in=4)
+        assert not self.is_primary(self.MANAGED, 6, 7)
 
-    def test_nodes_that_the_list_has_admitted_complete_it(self) -> None:
-        assert self.is_primary(admitted_in=3)
+    def test_nor_the_list_of_a_founder_that_has_missed_the_first_key_store(self) -> None:
+        assert not self.is_primary(self.FOUNDING, 6, 7)
+
+    @fails_with(reverted(manual.judge, " - set(unlisted)", ""))
+    def test_nor_a_manual_membership_list(self) -> None:
+        assert not self.is_primary(self.MANUAL, 6, 7)
+
+    def test_machines_that_were_replaced_before_their_first_start_do_not_complete_a_later_list(self) -> None:
+        assert not self.is_primary(replace(self.MANAGED, version=7, added=(0, 6, 7)), 2, 3)
+
+    @pytest.mark.parametrize("stored", [MANAGED, MANUAL], ids=["majority", "manual"])
+    def test_nodes_that_the_list_has_admitted_complete_it(self, stored: NodeList) -> None:
+        assert self.is_primary(stored, 2, 3)
+
+    def test_nodes_that_have_all_lost_their_records_begin_again(self) -> None:
+        assert self.is_primary(None, 2, 3)
 
     def test_a_ring_with_the_last_release_decides_as_that_does(self) -> None:
-        assert self.is_primary(admitted_in=4, node_1_speaks_wire_6=False)
+        assert self.is_primary(self.MANAGED, 6, 7, node_1_speaks_wire_6=False)
 
 
 class TestCounting:
