@@ -179,6 +179,18 @@ def test_start_gives_back_the_vote_that_an_interrupted_leave_has_taken(rig):
     assert b.votes() == {"a": 1, "b": 1, "c": 0}
 
 
+def test_start_gives_back_no_vote_after_a_leave_that_was_refused(rig):
+    a, b, c = rig.cluster()
+    c.must("vsync stop --dir DIR")
+    rig.together([a, b])
+    assert b.run("vsync leave --yes --dir DIR").code != 0
+    c.must("vsync start --wait 60 --dir DIR")
+    rig.together([a, b, c])
+    a.must("vsync nodes set b --votes 0")
+    b.must("vsync start --wait 60 --dir DIR")
+    assert b.votes() == {"a": 1, "b": 0, "c": 1}
+
+
 def test_the_only_voter_leaves_its_vote_to_the_other_node_once_it_runs(rig):
     a, b = rig.cluster("ab")
     a.must("vsync stop --dir DIR")

@@ -20,7 +20,7 @@ from vsync.node_list import MAX_VOTES, NodeList
 from vsync.quorum.node_changes import Change, overlap
 from vsync.settings import QuorumConfig
 
-__all__ = ["Due", "extra_vote", "next_vote", "still_due"]
+__all__ = ["Due", "extra_vote", "lasting_votes", "next_vote", "still_due"]
 
 
 class Due(NamedTuple):
@@ -36,6 +36,11 @@ def still_due(node_list: NodeList, due: Iterable[Due]) -> tuple[Due, ...]:
     """Return those that have not happened or lapsed."""
     votes = node_list.votes
     return tuple(d for d in due if node_list.added_in(d.node) == d.added and votes[d.node] == d.has != d.gets)
+
+
+def lasting_votes(node_list: NodeList, due: Iterable[Due], node: int) -> int:
+    """Return the votes that a node has, without a temporary one."""
+    return min([node_list.votes.get(node, 0), *(d.gets for d in still_due(node_list, due) if d.node == node)])
 
 
 def next_vote(

@@ -11,6 +11,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from enum import Enum
+from functools import partial
 from pathlib import Path
 
 from vsync.client.client import Client, connect
@@ -19,6 +20,7 @@ from vsync.errors import ConfigError, RequestFailed, VsyncError
 from vsync.helpers.files import replace_file
 from vsync.management.changes import PASSING, persist
 from vsync.management.inquiry import call_as_node
+from vsync.quorum.due_votes import lasting_votes
 from vsync.setup import readiness
 from vsync.setup.place import Place, writing
 from vsync.setup.service import Daemon
@@ -207,13 +209,12 @@ def _hand_over(place: Place, host: Host, client: Client) -> None:
             "this node cannot give up its vote while the tie-breaker is enabled; "
             "first run vsync config set quorum.auto_tie_breaker=false"
         )
-    if votes := node_list.votes.get(node):
-        _note_votes(place, votes)
-    while persist(lambda: _give_up_one_vote(client, node)):
+    note_votes = partial(_note_votes, place, lasting_votes(node_list, host.stored.store.due, node))
+    while persist(lambda: _give_up_one_vote(client, node, note_votes)):
         pass
 
 
-def _give_up_one_vote(client: Client, node: int) -> bool:
+def _give_up_one_vote(client: Client, node: int, note_votes: Callable[[], None]) -> bool:
     """Return false if the node has no vote left. One change moves one vote, so that majorities overlap."""
     rows = client.nodes()["nodes"]
     votes = next(row["votes"] for row in rows if row["id"] == node)
@@ -234,6 +235,7 @@ def _give_up_one_vote(client: Client, node: int) -> bool:
             "the other members would lose the quorum; "
             f"first start {absent}, or run vsync nodes remove for each node that is permanently gone"
         )
+    note_votes()  # not before the refusal: the next start would undo later changes of the votes
     client.change_nodes("set", node, votes=votes - 1)
     return True
 

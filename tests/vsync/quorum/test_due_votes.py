@@ -10,7 +10,7 @@ import pytest
 
 from tests.vsync.key_stores import managed_list
 from vsync.node_list import NodeList
-from vsync.quorum.due_votes import Due, next_vote, still_due
+from vsync.quorum.due_votes import Due, lasting_votes, next_vote, still_due
 from vsync.quorum.node_changes import Change, Situation, changed
 from vsync.settings import QuorumConfig
 
@@ -126,6 +126,11 @@ def test_with_the_tie_breaker_a_vote_stays_due_until_that_is_switched_off(
     last = way(joined(joined(((1,), ())) if before == (1, 0) else (before, ())), quorum)[-1]
     assert last[0] == ((2, 1, 1) if before == (1, 0) else (*before, 0))
     assert way(last, QuorumConfig(quorum.policy))[-1] == ((1,) * (len(before) + 1), ())
+
+
+def test_neither_an_extra_vote_nor_one_that_is_due_is_lasting() -> None:
+    nodes, due = managed_list(2, 2, 1, 0), (Due(1, 1, 2, 1), Due(4, 1, 0, 1))
+    assert [lasting_votes(nodes, due, node) for node in nodes.nodes] == [1, 2, 1, 0]
 
 
 def test_only_a_member_with_all_state_gets_a_vote() -> None:
