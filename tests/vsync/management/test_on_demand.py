@@ -1,0 +1,72 @@
+"""What the ring's thread tells the management about views, and the status that results."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from tests.mutation import fails_with, reverted
+from tests.vsync.key_stores import STORED, WITH_AUTOPILOT, managed_list, standing
+from vsync.keystore.folder import Folder
+from vsync.management.adoption import first_store
+from vsync.management.autopilot import duties
+from vsync.management.on_demand import OnDemand
+from vsync.quorum.due_votes import Due
+from vsync.quorum.node_changes import Change
+from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
+from vsync.wire.versions import FORWARDING_ASIDE
+
+STORE = replace(WITH_AUTOPILOT, node_pem=first_store(WITH_AUTOPILOT.keys).node_pem)
+
+
+def management_of(path, store):
+    """The node has no cluster key, so no follower runs. It thus misses every view, as it does while it waits."""
+    folder = Folder(path)
+    folder.write(STORED._replace(store=store))
+    return OnDemand(SimpleNamespace(keys=SimpleNamespace(key=None)), folder)
+
+
+def view(nodes, primary=True, last_release=()):
+    members = tuple(Member(node, 1) for node in nodes)
+    said = {node: {} if node in last_release else {FORWARDING_ASIDE: b""} for node in nodes}
+    entries = {each.node: replace(Entry(each, NO_RING, 1, {}), announcements=said[each.node]) for each in members}
+    return View(RingId(9, 1), members, (), (), QuorumResult(primary), False, "", entries)
+
+
+@fails_with(reverted(OnDemand.view, "self._management.duties.observe(view, node_list)", "pass"))
+@pytest.mark.parametrize("between", [view((1, 2, 3, 4)), view((1,), primary=False)], ids=["return", "no quorum"])
+def test_a_view_that_the_follower_misses_restarts_the_time_until_a_removal(tmp_path, monkeypatch, between):
+    nodes, on_demand = managed_list(1, 1, 1, 1), management_of(tmp_path, STORE)
+
+    def set_clock(ms):
+        monkeypatch.setattr(duties, "boot_us", lambda: 1000 * ms)
+
+    def change_at(ms):
+        set_clock(ms)
+        draft = on_demand._load().duties._next_duty(standing(nodes, 4), STORE)
+        return draft and draft.beside
+
+    for ms, each in ((0, view((1, 2, 3))), (100, between), (200, view((1, 2, 3)))):
+        set_clock(ms)
+        on_demand.view(each, nodes)
+    due_at = 200 + STORE.autopilot.remove_after_ms
+    assert [change_at(due_at - 1), change_at(due_at)] == [None, Change("remove", 4)]
+
+
+@pytest.mark.parametrize(
+    ("votes", "present", "last_release", "is_settled"),
+    [
+        ((1, 1, 1, 0, 0), (1, 2, 4, 5), (1,), True),
+        ((1, 1, 1, 0, 0), (1, 2, 4, 5), (2,), False),
+        ((1, 1, 1, 0, 0), (1, 2, 3, 4, 5), (1,), False),
+        ((1, 0, 0), (1, 2, 3), (1,), False),
+    ],
+)
+def test_nobody_waits_for_an_extra_vote_that_the_last_release_does_not_give(
+    tmp_path, votes, present, last_release, is_settled
+):
+    """``vsync start``, ``join`` and ``leave`` wait until the votes have settled."""
+    due = tuple(Due(node, 1, 0, 1) for node, count in enumerate(votes, 1) if not count)
+    on_demand = management_of(tmp_path, replace(STORE, due=due))
+    on_demand.view(view(present, last_release=last_release), managed_list(*votes))
+    assert on_demand.status()["key_store"]["votes_settled"] == is_settled
