@@ -1,6 +1,7 @@
 """What a primary view decides about admissions, stops and removals, on real node lists."""
 
 from dataclasses import replace
+from itertools import combinations
 
 import pytest
 
@@ -13,7 +14,7 @@ from vsync.management.autopilot.greetings import Verdict
 from vsync.management.changes import Draft
 from vsync.management.own_node import Standing
 from vsync.node_list import NodeList, Peer
-from vsync.quorum.due_votes import Due, next_vote
+from vsync.quorum.due_votes import Due, next_vote, still_due
 from vsync.quorum.node_changes import Change, Situation, changed
 from vsync.settings import INIT_SETTINGS
 from vsync.transport.cluster_key import ClusterKey
@@ -85,10 +86,13 @@ class Cluster:
     def settle(self):
         """Give the due votes and do the duties, as the follower does. Return the votes after each change."""
         history = []
-        while self.apply(self._vote() or rules.next_duty(self.standing, self.store, self.absences, self.now)):
+        while self.step():
             history.append(self.votes)
             assert len(history) < 20
         return history
+
+    def step(self):
+        return self.apply(self._vote() or rules.next_duty(self.standing, self.store, self.absences, self.now))
 
     def _vote(self):
         step = next_vote(self.node_list, self.store.due, self.processes, self.processes)
@@ -298,6 +302,70 @@ def test_the_extra_vote_is_taken_back_if_the_successor_fails():
     cluster.apply(rules.next_duty(cluster.standing, cluster.store, cluster.absences, cluster.now))
     cluster.lose(4)
     assert cluster.settle() == [{1: 1, 2: 1, 3: 1, 4: 0}]
+
+
+# ---------------------------------------------------------------- all histories of small clusters
+
+MOST_NODES = 5
+VOTER, WAITING, EXTRA = (1, 1), (0, 1), (2, 1)  #: the votes that a node has, and those that it is to have
+
+
+def cluster_in(state, dead, expect):
+    cluster = Cluster(len(state), expect)
+    peers = tuple(replace(peer, votes=state[peer.node - 1][0]) for peer in cluster.node_list.peers)
+    cluster.node_list = replace(cluster.node_list, peers=peers)
+    due = tuple(Due(node, 0, has, gets) for node, (has, gets) in enumerate(state, 1) if has != gets)
+    cluster.store = replace(cluster.store, due=due)
+    cluster.lose(*dead)
+    cluster.wait(AFTER_MS)
+    return cluster
+
+
+def state_of(cluster):
+    gets = {each.node: each.gets for each in still_due(cluster.node_list, cluster.store.due)}
+    return tuple((has, gets.get(node, has)) for node, has in cluster.votes.items())
+
+
+def has_majority(votes, nodes):
+    return 2 * sum(votes[node] for node in nodes) > sum(votes.values())
+
+
+def primary_views(state):
+    votes = {node: has for node, (has, _) in enumerate(state, 1)}
+    views = (some for size in votes for some in combinations(votes, size))
+    return [(present, set(votes) - set(present)) for present in views if has_majority(votes, present)]
+
+
+def is_known_dead_end(members, dead):
+    """``docs/design/autopilot.md`` describes both."""
+    voters = sorted(each for each in members if each != WAITING)
+    return (voters, dead) == ([EXTRA], [VOTER]) or (sorted(members), dead) == ([VOTER, EXTRA, EXTRA], [])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("expect", [2, 3, 4])
+def test_no_change_makes_a_failure_fatal_and_enough_members_end_with_one_vote_each(expect):
+    """Between any two changes a host may join or replace a voter, and any nodes may die or return."""
+    todo = [(VOTER,) * size for size in range(expect, MOST_NODES + 1)]
+    seen = set(todo)
+    while todo:
+        state = todo.pop()
+        following = {(*state, WAITING)} if len(state) < MOST_NODES else set()
+        for present, dead in primary_views(state):
+            following |= {(*state[: n - 1], WAITING, *state[n:]) for n in dead if state[n - 1] == VOTER}
+            cluster = cluster_in(state, dead, expect)
+            before = cluster.votes
+            if cluster.step():
+                following.add(state_of(cluster))
+                for failed in (0, *present):
+                    left = set(present) - {failed}
+                    assert has_majority(cluster.votes, left) or not has_majority(before, left), (state, left)
+                cluster.settle()
+            elif len(present) >= max(expect, 3) and (dead or set(state) != {VOTER}):
+                assert is_known_dead_end([state[n - 1] for n in present], [state[n - 1] for n in dead]), state
+        todo += following - seen
+        seen |= following
+    assert {each for state in seen for each in state} == {VOTER, WAITING, EXTRA}
 
 
 # ---------------------------------------------------------------- leaving with a stop
