@@ -7,18 +7,23 @@ import ssl
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from functools import cache
 from typing import Any
 
 from vsync.errors import RequestFailed
 from vsync.helpers.url import host_and_port
+from vsync.ipc.remote.key_exchange import ClientContexts
 from vsync.ipc.remote.tls import reason
 from vsync.keystore.ports import join_address
 from vsync.management import messages
 from vsync.management.certificates import SEEKER_NAME, caller_context, pin_shown
 
-__all__ = ["HandshakeFailed", "HandshakeTimedOut", "call", "certificate_at"]
+__all__ = ["PAUSE_PER_CALL_S", "HandshakeFailed", "HandshakeTimedOut", "call", "certificate_at"]
 
 CONNECT_S = 2.0  #: for the connection, and again for the handshake
+#: A host that asks all others again and again pauses this long for each one that has answered. Otherwise the
+#: handshakes grow with the square of the cluster's size, and peak just when the ring is struggling to form.
+PAUSE_PER_CALL_S = 0.25
 
 
 class HandshakeFailed(RequestFailed):
@@ -56,19 +61,36 @@ def certificate_at(address: str) -> bytes:
 def _connection(address: str, deadline: float, server_name: str | None = None) -> Iterator[ssl.SSLSocket]:
     port = join_address(address)
     try:
-        with socket.create_connection(host_and_port(port), min(CONNECT_S, messages.time_left(deadline))) as plain:
-            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            plain.settimeout(min(CONNECT_S, messages.time_left(deadline)))
-            with _handshake(plain, port, server_name) as connection:
-                yield connection
+        with _open(port, deadline, server_name) as connection:
+            yield connection
     except (OSError, ValueError) as e:
         why = "timed out" if isinstance(e, TimeoutError) else reason(e).lower()
         raise RequestFailed("unreachable", f"{port} does not respond ({why})") from None
 
 
-def _handshake(plain: socket.socket, port: str, server_name: str | None) -> ssl.SSLSocket:
+@cache
+def _contexts() -> ClientContexts:
+    """Every change of the key store takes several handshakes with each member, so their cost matters."""
+    return ClientContexts(caller_context)
+
+
+def _open(port: str, deadline: float, server_name: str | None) -> ssl.SSLSocket:
+    context = _contexts().for_node(port)
+    with socket.create_connection(host_and_port(port), min(CONNECT_S, messages.time_left(deadline))) as plain:
+        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        plain.settimeout(min(CONNECT_S, messages.time_left(deadline)))
+        try:
+            return _handshake(context, plain, port, server_name)
+        except HandshakeFailed as e:
+            error = e.__context__
+            if not (isinstance(error, ssl.SSLError) and _contexts().fall_back(port, context, error)):
+                raise
+    return _open(port, deadline, server_name)
+
+
+def _handshake(context: ssl.SSLContext, plain: socket.socket, port: str, server_name: str | None) -> ssl.SSLSocket:
     try:
-        return caller_context().wrap_socket(plain, server_hostname=server_name)
+        return context.wrap_socket(plain, server_hostname=server_name)
     except TimeoutError:
         raise HandshakeTimedOut("unreachable", f"{port} does not respond (timed out)") from None
     except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError):  # the node has closed the connection

@@ -57,6 +57,7 @@ class Changes:
     def __init__(self, node: OwnNode, members: Members, local: LocalStore) -> None:
         self._node, self._members, self._local = node, members, local
         self._lock = threading.Lock()
+        self._confirmed = "", b""  # the last view and key store for which ``_confirm`` has succeeded
 
     def present(self) -> tuple[Standing, KeyStore]:
         """Return the primary view and its key store."""
@@ -114,6 +115,9 @@ class Changes:
 
     def _confirm(self, standing: Standing, store: KeyStore) -> None:
         """No member may be two steps behind: it would lose the others in a change of the cluster key."""
+        if self._confirmed == (standing.view, store.digest):
+            return
         for peer, state in self._members.ask_all(standing.members, "state").items():
             if state["digest"] != store.digest:
                 raise RequestFailed("busy", f"node {peer.name} has a different key store; run vsync check there")
+        self._confirmed = standing.view, store.digest

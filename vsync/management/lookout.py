@@ -7,6 +7,7 @@ import threading
 import time
 
 from vsync.errors import NotConnected, RequestFailed
+from vsync.management.calls import PAUSE_PER_CALL_S
 from vsync.management.local_store import LocalStore
 from vsync.management.members import Members
 from vsync.management.own_node import OwnNode
@@ -33,6 +34,7 @@ class Lookout:
         self._last_round: set[tuple[str, int, Sighting]] = set()  # own view, node, what was seen
         self._confirmed: set[tuple[str, int, Sighting]] = set()
         self._due: dict[Peer, float] = {}  # the members whose ports work, and when to probe each one again
+        self._rest_until = 0.0  # not even a new view starts a round before this time
         self._woken, self._closed = threading.Event(), threading.Event()
 
     def rows(self, view: str) -> list[JoinPortRow]:
@@ -55,6 +57,7 @@ class Lookout:
             self._woken.clear()
             try:
                 self._woken.wait(self._look() - CONFIRM_S)
+                self._closed.wait(self._rest_until - time.monotonic())
             except NotConnected:
                 return
             except RequestFailed:
@@ -74,6 +77,8 @@ class Lookout:
             elif seen.get(peer) == "same":
                 self._due[peer] = now + CALM_S * random.uniform(0.7, 1.3)
         running_apart = [peer for peer in standing.absent if seen.get(peer) == "same"]
+        calls = 2 * len(running_apart)  # each of them is probed, and then asked
+        self._rest_until = time.monotonic() + PAUSE_PER_CALL_S * calls - CONFIRM_S
         for peer, answer in self._members.ask(running_apart, "standing").items():
             if isinstance(answer, RequestFailed):
                 continue

@@ -85,7 +85,7 @@ class Found(NamedTuple):
 class Enter(NamedTuple):
     """Make the request ``enter`` at one of these members, and write the node that it returns."""
 
-    members: tuple[str, ...]
+    members: tuple[str, ...]  #: ascending by node id
     request: dict[str, Any]
 
 
@@ -318,8 +318,9 @@ class Seeker:
                 return Wait(_other_terms(address, each.terms, own))
         if not self.pledge.host or not self.pledge.former:  # a request can take effect even if its reply is lost
             return Store(Pledge(self.host, former=True))
+        by_id = tuple(sorted(members, key=lambda address: members[address].who))
         request = {"host": self.host, "was": was or Identity(0, 0), "name": own.name, "addresses": own.addresses}
-        return Enter(tuple(members), {**request, "cluster": next(iter(members.values())).cluster})
+        return Enter(by_id, {**request, "cluster": next(iter(members.values())).cluster})
 
 
 def _other_terms(address: str, terms: str, own: Own) -> str:

@@ -23,7 +23,7 @@ from vsync.management.adoption import first_store
 from vsync.management.autopilot import greetings
 from vsync.management.autopilot.greetings import Greeting, terms_of
 from vsync.management.autopilot.seeker import Enter, Found, Own, Run, Seeker, Step, Store, Wait
-from vsync.management.calls import call
+from vsync.management.calls import PAUSE_PER_CALL_S, call
 from vsync.management.certificates import pin_of, seeker_context, seeker_secret
 from vsync.management.messages import Request
 from vsync.management.port import JoinPort
@@ -54,6 +54,7 @@ class Search:
 
     def __init__(self, disk: Disk, site: Site, wishes: Callable[[], Wishes], stopped: threading.Event) -> None:
         self.why = ""  #: why there is no node yet
+        self.least_pause_s = 0.0  #: before the next round, because of the handshakes of the last one
         self._disk, self._site, self._read_wishes, self._stopped = disk, site, wishes, stopped
         self._wishes = wishes()
         self._seeker = Seeker(
@@ -63,6 +64,7 @@ class Search:
             lambda: first_store(Keys(ClusterKey.generate())),
         )
         self._own: Own | None = None
+        self._failed: set[str] = set()  # the members at which an entry has failed, until all have been tried
         self._must_enter = False  # the next search is no ordinary restart, so it waits for slow seeds
         self._logged = "", 0.0  # the last reason in the log, and its time
 
@@ -82,7 +84,9 @@ class Search:
                     if why := step.why if isinstance(step, Wait) else self._carry_out(step):
                         pause = min(2 * pause, LONGEST_PAUSE_S) if why == self.why else SHORTEST_PAUSE_S
                         self._tell(why)
-                        self._stopped.wait(pause * random.uniform(0.7, 1.3))
+                        self._stopped.wait(
+                            max(pause, self.least_pause_s - LONGEST_PAUSE_S) * random.uniform(0.7, 1.3)
+                        )
                 return False
             finally:
                 self._must_enter = False
@@ -146,6 +150,7 @@ class Search:
             answers[address] = answer
             if self._own is not None and self._seeker.is_enough(self._own, answer):
                 break
+        self.least_pause_s = PAUSE_PER_CALL_S * sum(not isinstance(answer, str) for answer in answers.values())
         return answers
 
     def _greet(self, address: str) -> Greeting | str:
@@ -175,10 +180,14 @@ class Search:
         elif isinstance(step, Found):
             self._become(step.node, is_founder=True)
         else:
-            member = random.choice(step.members)
+            # Hosts that ask the same member wait for each other there. Changes of different members would collide.
+            member = next((each for each in step.members if each not in self._failed), step.members[0])
             try:
                 stored = StoredNode.decode(self._call(member, "enter", step.request, ENTER_S)["stored"])
             except (RequestFailed, ValueError) as e:
+                is_contended = isinstance(e, RequestFailed) and e.code == "overtaken"
+                if not is_contended:
+                    self._failed = set() if member in self._failed else {*self._failed, member}
                 return f"the member at {member} has not admitted this host: {e}"
             self._become(stored, is_founder=False)
         return ""

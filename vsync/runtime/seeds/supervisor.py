@@ -155,7 +155,7 @@ class Supervisor:
 
     def _is_retired(self, node: NodeThread | NodeProcess) -> bool:
         """Return false when the node has ended, and true as soon as the host has to join as a different node."""
-        while not node.wait(LOOK_S):
+        while not node.wait(LOOK_S + self._search.least_pause_s):
             try:
                 if not _is_primary(node) and self._search.must_enter_again() and not self._stopping.is_set():
                     return True
