@@ -19,7 +19,7 @@ from vsync.management.admission import invited
 from vsync.management.autopilot import greetings, rules
 from vsync.management.autopilot.greetings import Running, Verdict, terms_of
 from vsync.management.certificates import seeker_secret
-from vsync.management.changes import Changes, Draft, persist
+from vsync.management.changes import PASSING, Changes, Draft, persist
 from vsync.management.local_store import LocalStore
 from vsync.management.own_node import OwnNode, Standing
 from vsync.node_list import NodeList
@@ -34,8 +34,8 @@ LOOK_S = 0.5  #: between two looks at the clock while a node is absent
 #: thus know of each other, and all of them stay members.
 SETTLE_S = 1.0
 SETTLE_POLL_S = 0.1
-STEP_S = 8.0  #: for the announcement, and again for giving up the vote
-RESIGN_S = 20.0  #: for the whole; the stop of a service may take 60 s
+STEP_S = 8.0  #: a stopping node gives up when the node list has not changed for this time
+RESIGN_S = 40.0  #: and after this time in any case; the stop of a service may take 60 s
 
 _log = get_logger("vsync.autopilot")
 
@@ -114,22 +114,35 @@ class Duties:
     def resign(self) -> bool:
         """Prepare this node's stop. Return true if the cluster will remove the node once it has stopped."""
         me, deadline = self._node.id, time.monotonic() + RESIGN_S - STEP_S
-        standing, store = self._order(partial(rules.announce_stop, node=me))
+        standing, store = self._order(partial(rules.announce_stop, node=me), deadline)
         announcements = rules.Announcements(me, SETTLE_S)
-        while (now := time.monotonic()) < deadline and not announcements.have_settled(standing, store, now):
+        while (now := time.monotonic()) < deadline and not announcements.is_turn(standing, store, now):
             time.sleep(SETTLE_POLL_S)
-            standing, store = self._order(lambda standing, store: None)
-        return rules.has_resigned(*self._order(partial(rules.resign, node=me)), me)
+            standing, store = self._order(lambda standing, store: None, deadline)
+        return rules.has_resigned(*self._order(partial(rules.resign, node=me), deadline), me)
 
-    def _order(self, next_draft: Callable[[Standing, KeyStore], Draft | None]) -> tuple[Standing, KeyStore]:
-        """A stopping node does not wait for a quorum, because the other nodes may be stopping too."""
+    def _order(
+        self, next_draft: Callable[[Standing, KeyStore], Draft | None], deadline: float
+    ) -> tuple[Standing, KeyStore]:
+        """A stopping node does not wait for a quorum, because the other nodes may be stopping too.
+
+        It does wait while the changes of other nodes overtake its own. If it stopped with its vote instead, a large
+        step down would cost the quorum.
+        """
 
         def attempt() -> tuple[Standing, KeyStore]:
             if not self._node.standing().primary:
                 raise RequestFailed("refused", "the view is not primary")
             return self._changes.make(next_draft, 0)
 
-        return persist(attempt, STEP_S)
+        while True:
+            version = self._node.standing().node_list.version
+            try:
+                return persist(attempt, STEP_S)
+            except RequestFailed as e:
+                others_make_progress = e.code in PASSING and self._node.standing().node_list.version != version
+                if not others_make_progress or time.monotonic() >= deadline:
+                    raise
 
     def configure(
         self, secret: bytes | None, revoke: bool, expect: int | None, remove_after_ms: int | None

@@ -185,6 +185,13 @@ class Announcements:
         self._known.update(stopping)
         return now >= self._settled_at
 
+    def is_turn(self, standing: Standing, store: KeyStore, now: float) -> bool:
+        """True if this member is to decide now. Members resign in the order of their ids, so no changes collide."""
+        earlier = [node for node in stopping_members(standing, store) if node < self._node]
+        return self.have_settled(standing, store, now) and not any(
+            resign(standing, store, node) for node in earlier
+        )
+
 
 def resign(standing: Standing, store: KeyStore, node: int) -> Draft | None:
     """Take the vote of a member that has announced its stop, if enough voters are members and are not stopping."""

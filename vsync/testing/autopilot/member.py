@@ -103,12 +103,12 @@ class SimMember(Process):
 
     def resign(self) -> Task[bool]:
         me, deadline = self.daemon.id, self._world.now + (duties.RESIGN_S - duties.STEP_S) * SECOND
-        state = yield from self._order(partial(rules.announce_stop, node=me), "announcement")
+        state = yield from self._order(partial(rules.announce_stop, node=me), "announcement", deadline)
         announcements = rules.Announcements(me, self._world.plan.settle / SECOND)
-        while (now := self._world.now) < deadline and not announcements.have_settled(*state, now / SECOND):
+        while (now := self._world.now) < deadline and not announcements.is_turn(*state, now / SECOND):
             yield int(duties.SETTLE_POLL_S * SECOND)
-            state = yield from self._order(lambda standing, store: None, "look")
-        state = yield from self._order(partial(rules.resign, node=me), "resignation")
+            state = yield from self._order(lambda standing, store: None, "look", deadline)
+        state = yield from self._order(partial(rules.resign, node=me), "resignation", deadline)
         return rules.has_resigned(*state, me)
 
     def change_secret(self, secret: ClusterKey) -> Task[None]:
@@ -204,13 +204,15 @@ class SimMember(Process):
             states.append(host.member._present())
         return states
 
-    def _order(self, next_draft: _NextDraft, cause: str) -> Task[_State]:
-        end = self._world.now + duties.STEP_S * SECOND
+    def _order(self, next_draft: _NextDraft, cause: str, deadline: float) -> Task[_State]:
+        end, version = self._world.now + duties.STEP_S * SECOND, self.standing.node_list.version
         while self.standing.primary:
             with suppress(RequestFailed):
                 return (yield from self._make(next_draft, 0, cause))
             if self._world.now >= end:
-                break
+                if self.standing.node_list.version == version or self._world.now >= deadline:
+                    break
+                end, version = self._world.now + duties.STEP_S * SECOND, self.standing.node_list.version
             yield self._pause()
         raise RequestFailed("refused", "the change cannot be ordered")
 

@@ -410,6 +410,26 @@ def test_a_stopping_node_waits_for_the_settle_time_after_the_last_announcement()
     assert looks == [True, False, False, False, True]
 
 
+def test_stopping_nodes_resign_in_the_order_of_their_ids():
+    cluster, waits = Cluster(5), {node: rules.Announcements(node, 0) for node in (4, 5)}
+    cluster.announce(5)
+    cluster.announce(4)
+
+    def turns():
+        return [node for node, wait in waits.items() if wait.is_turn(cluster.standing, cluster.store, 0)]
+
+    assert turns() == [4]
+    cluster.resign(4)
+    assert turns() == [4, 5]
+
+
+def test_a_stopping_node_does_not_wait_for_one_that_has_to_stay():
+    cluster = Cluster(4)
+    cluster.announce(3)
+    cluster.announce(4)
+    assert rules.Announcements(4, 0).is_turn(cluster.standing, cluster.store, 0)
+
+
 def test_a_node_that_restarts_before_its_removal_gets_its_vote_back():
     cluster = Cluster(4)
     cluster.announce(4)

@@ -1,0 +1,53 @@
+"""How long a stopping member keeps trying."""
+
+import contextlib
+from types import SimpleNamespace
+
+import pytest
+
+from tests.mutation import fails_with, reverted
+from tests.vsync.management.autopilot.test_rules import Cluster
+from vsync.errors import RequestFailed
+from vsync.management.autopilot import duties
+
+
+class Contended:
+    """Stands for the node and its ``Changes``. The first attempts fail, whether or not others succeed."""
+
+    id = 4
+
+    def __init__(self, failures, others_succeed):
+        self.cluster, self.failures, self.others_succeed = Cluster(4), failures, others_succeed
+
+    def standing(self):
+        return self.cluster.standing
+
+    def make(self, next_draft, seconds):
+        if self.failures:
+            self.failures -= 1
+            if self.others_succeed:
+                self.cluster.apply(duties.Draft(self.cluster.store))
+            raise RequestFailed("overtaken", "")
+        self.cluster.apply(next_draft(self.cluster.standing, self.cluster.store))
+        return self.cluster.standing, self.cluster.store
+
+
+@pytest.fixture(autouse=True)
+def one_attempt_for_each_step(monkeypatch):
+    monkeypatch.setattr(duties, "STEP_S", 0)
+    monkeypatch.setattr(duties, "SETTLE_S", 0)
+
+
+@fails_with(reverted(duties.Duties._order, "if not others_make_progress or", "if True or"))
+def test_a_stopping_node_keeps_trying_while_other_changes_overtake_its_own():
+    node = Contended(5, others_succeed=True)
+    with contextlib.suppress(RequestFailed):
+        duties.Duties(node, SimpleNamespace(), node).resign()
+    assert node.cluster.votes[4] == 0
+
+
+def test_a_stopping_node_gives_up_if_no_change_succeeds():
+    node = Contended(5, others_succeed=False)
+    with pytest.raises(RequestFailed):
+        duties.Duties(node, SimpleNamespace(), node).resign()
+    assert node.failures == 4
