@@ -373,7 +373,11 @@ class TestAllPresent:
         assert self.is_primary(stored, 2, 3)
 
     def test_nodes_that_have_all_lost_their_records_begin_again(self) -> None:
-        assert self.is_primary(None, 2, 3)
+        """They have static files. A node with a key store refuses to start without its record."""
+        assert self.is_primary(None, 0, 0)
+
+    def test_hosts_that_have_joined_do_not_begin_a_cluster(self) -> None:
+        assert not self.is_primary(None, 2, 3)
 
     def test_a_ring_with_the_last_release_decides_as_that_does(self) -> None:
         assert self.is_primary(self.MANAGED, 6, 7, node_1_speaks_wire_6=False)
