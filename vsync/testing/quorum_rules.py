@@ -19,11 +19,12 @@ from itertools import combinations, pairwise
 from vsync.manual_membership import PROPOSAL, Proposal
 from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import file_settings
-from vsync.quorum.policy import MemberFlags
+from vsync.quorum.policy import ADMITTED_ASIDE, MemberFlags
 from vsync.ring.state_record import StateRecord
 from vsync.testing.trace import Started, Viewed
 from vsync.testing.violation import Violation
 from vsync.types import Entry, Peer, QuorumConfig, RingId, View
+from vsync.wire.versions import FORWARDING_ASIDE
 
 __all__ = ["QuorumRules"]
 
@@ -104,7 +105,7 @@ class QuorumRules:
         node_list = self._node_list(view)
         counts = [self._count(view, node_list, quorum) for quorum in self._quorums(view, node_list)]
         counted, said = min(counts)
-        all_present = set(node_list.nodes) <= set(view.nodes)
+        all_present = set(node_list.nodes) <= set(view.nodes) and not _has_stand_in(view, node_list)
         clusters = _clusters(view)
         if len(clusters) > 1:
             if view.primary:
@@ -257,6 +258,14 @@ class QuorumRules:
 
 def _share_a_node(one: View, other: View) -> bool:
     return not set(one.nodes).isdisjoint(other.nodes)
+
+
+def _has_stand_in(view: View, node_list: NodeList) -> bool:
+    """True if all members can tell that one without a stored view is not the machine that the list means."""
+    new = [node for node, entry in view.entries.items() if not entry.last_primary.seq]
+    said = {node: view.entries[node].announcements.get(ADMITTED_ASIDE) for node in new}
+    differs = any(each and int.from_bytes(each) != node_list.added_in(node) for node, each in said.items())
+    return differs and all(FORWARDING_ASIDE in entry.announcements for entry in view.entries.values())
 
 
 def _check_word(view: View, node_list: NodeList, counted: bool) -> None:

@@ -71,7 +71,6 @@ class Daemon(SimNode):
     def __init__(self, ring: Ring, host: Host, stored: StoredNode) -> None:
         config = replace(ring._config, node=stored.node, peers=stored.node_list.peers, stored_peers=True)
         config = replace(config, admitted_in=stored.node_list.added_in(stored.node) or 0)
-        config = replace(config, admitted_in=stored.node_list.added_in(stored.node) or 0)
         assert stored.node_list.files is not None
         super().__init__(ring, config.with_settings(stored.node_list.files))
         self.ring, self.host, self.address, self.identity = ring, host, host.address, host.disk.identity
