@@ -5,8 +5,11 @@ from dataclasses import replace
 import pytest
 
 from tests.manual.desk import Desk
+from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.managed import Cluster
 from vsync.ring.state_record import StateRecord
+from vsync.services.nodes import NodesService
+from vsync.testing.simulator.host import SESSION
 
 
 def replaced_after_an_override(policy="majority"):
@@ -85,3 +88,35 @@ def test_in_a_managed_cluster_a_replaced_disk_stays_out_at_the_address_of_its_su
     sim.restart(3)
     sim.advance(1)
     assert cluster.acts((1, 2, 3))
+
+
+@fails_with(reverted(NodesService.asides, "engine.peers.added_again_in(engine.record) or ", ""))
+@pytest.mark.parametrize("has_heard_of_removal", [False, True])
+def test_a_joined_disk_that_is_added_again_after_an_override_completes_the_list(has_heard_of_removal):
+    """It ends the override and has no vote yet, so the view is primary only because all nodes are present."""
+    cluster = Cluster(3)
+    sim = cluster.sim
+    listed = sim[1].core.node_list
+    sim[2].config = replace(sim[2].config, admitted_in=listed.added_in(2))
+
+    def call(*request):
+        sim.disturbed()
+        sim[1].request(SESSION, 7, *request)
+        sim.advance(1)
+
+    sim.crash(2)
+    sim.crash(3)
+    sim.advance(1)
+    call("node", "bootstrap", {"override": True})
+    call("nodes", "remove", {"node": 3})
+    call("nodes", "remove", {"node": 2})
+    if has_heard_of_removal:
+        sim.restart(2)
+        sim.advance(1)
+        sim.crash(2)
+    cluster.stores._added[2] = sim[1].core.node_list.version + 1  # or the simulator would bring a new host
+    call("nodes", "add", {"node": 2, "name": "n2", "addresses": list(listed.peer(2).addresses)})
+    sim.restart(2)
+    sim.advance(2)
+    assert cluster.codes == ["ok"] * 4
+    assert cluster.acts((1, 2))
