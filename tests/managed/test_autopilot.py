@@ -201,3 +201,15 @@ def test_a_backup_is_restored_while_the_other_wiped_hosts_are_waiting(hosts):
     hosts.settled("abc")
     with vsync.connect(f"vsync://{hosts.address('c')}?key={hosts.folder / 'app.key'}") as client:
         assert client.status()["node"]["name"] == "c"
+
+
+def test_a_restore_is_refused_beside_a_seed_that_has_joined_since_the_backup(hosts):
+    hosts.found(names="a", expect=1)
+    hosts("a", "backup", "saved")
+    hosts.up_together("b", seeds="a", expect=1)
+    hosts.wipe("a")
+    until(lambda: not hosts.status("b")["view"]["primary"], "b without a quorum")
+    hosts.up("c", seeds="b", expect=1)
+    hosts.waits("c", "has no quorum")
+    assert hosts.address("b") in hosts.refusal("c", "restore", "saved", "--yes")
+    assert hosts.stored("c") is None

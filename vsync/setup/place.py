@@ -84,6 +84,11 @@ class Place:
         """True if ``vsync up`` has set this host up."""
         return self.config.exists() and os.path.exists(self.state_dir / wishes.FILE)
 
+    def seeds(self) -> tuple[str, ...]:
+        """Return the seeds that ``vsync up`` has stored, if any."""
+        stored = wishes.Wishes.read(self.state_dir) if self.has_seeds else None
+        return stored.seeds if stored else ()
+
     def has_only_waited(self) -> bool:
         """True if this host has seeds, and has never been a node."""
         return self.has_seeds and not disk.Disk(self.state_dir).has_been_node()

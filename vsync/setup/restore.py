@@ -21,6 +21,7 @@ from vsync.management.inquiry import ask_nodes
 from vsync.node_list import NodeList, Peer, parse_address
 from vsync.ring.membership.admission import HIGHEST_LEAP, RING_MARGIN
 from vsync.ring.state_record import StateRecord
+from vsync.runtime.seeds.lookup import resolve
 from vsync.runtime.state_directory import StateDirectory
 from vsync.settings import Settings
 from vsync.setup import readiness
@@ -61,10 +62,10 @@ def restore(
         _check_no_second_cluster(place, backup)
     else:
         _check_host(place, host, backup)
-        _check_cluster_is_gone(backup)
+        _check_cluster_is_gone(place, backup)
         own = _own_node(backup, wishes, tell)
         confirm()
-        _check_cluster_is_gone(backup)  # the question may have been open for a long time
+        _check_cluster_is_gone(place, backup)  # the question may have been open for a long time
         Daemon(place).stop()
         check_nobody_calls(Command.RESTORE, host, own, wishes)
         place.write_state(_first_node(backup, own), partial(_write_past, backup))
@@ -98,8 +99,9 @@ def _check_host(place: Place, host: Host, backup: Backup) -> None:
         decide(Command.RESTORE, HostState.FOREIGN, host.names)
 
 
-def _check_cluster_is_gone(backup: Backup) -> None:
-    if found := survivors(backup):
+def _check_cluster_is_gone(place: Place, backup: Backup) -> None:
+    """Autopilot may have replaced all nodes since the backup, so the seeds of this host are probed too."""
+    if found := survivors(backup, [address for seed in place.seeds() for address in resolve(seed)]):
         raise ConfigError(
             f"a node still responds at {', '.join(found)}, and two clusters would grant the same locks; run vsync "
             "check there to repair that cluster, or delete it with vsync leave --force on each of its hosts"

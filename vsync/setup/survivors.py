@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import socket
 import ssl
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 
 from vsync.helpers.url import host_and_port
@@ -21,8 +22,8 @@ ANSWER_S = 2.0
 _THREADS = 32
 
 
-def survivors(backup: Backup) -> list[str]:
-    """Return the addresses of the backup at which a node answers that may belong to its cluster."""
+def survivors(backup: Backup, also: Iterable[str] = ()) -> list[str]:
+    """Return where a node answers that may belong to the backup's cluster: at its addresses, or at ``also``."""
     certificate = ssl.PEM_cert_to_DER_cert(certificate_of(backup.node_pem))
 
     def may_have_survived(address: str) -> bool:
@@ -33,7 +34,7 @@ def survivors(backup: Backup) -> list[str]:
         port = join_address(address)
         return _accepts_connections(port) and not is_of_seeker(_certificate_at(port) or b"")
 
-    addresses = [address for node in backup.nodes for address in node.addresses]
+    addresses = list(dict.fromkeys([*(address for node in backup.nodes for address in node.addresses), *also]))
     with ThreadPoolExecutor(_THREADS) as pool:
         answers = list(pool.map(may_have_survived, addresses))
     return [address for address, survived in zip(addresses, answers, strict=True) if survived]
