@@ -10,6 +10,7 @@ import pytest
 import dlm
 from tests.managed.seeded import SeededHosts
 from tests.waiting import until
+from vsync.keystore.wishes import Wishes
 from vsync.settings import INIT_SETTINGS
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -157,3 +158,22 @@ def test_in_the_foreground_the_command_becomes_the_daemon(hosts):
             process.terminate()
         assert "cluster_founded" in process.communicate(timeout=90)[1]
     assert process.returncode == 0
+
+
+def test_in_the_foreground_the_command_refuses_to_run_beside_a_daemon(hosts):
+    hosts.up("a")
+    pid, wishes = hosts.pid("a"), Wishes.read(hosts.disk("a").path)
+    assert "vsync stop" in hosts.refusal("a", "up", "--seeds", hosts.address("b"), "--foreground")
+    assert (hosts.pid("a"), Wishes.read(hosts.disk("a").path)) == (pid, wishes)
+
+
+def test_in_the_foreground_the_command_names_the_log_file_of_an_earlier_run(hosts):
+    hosts.up("a")
+    hosts("a", "stop")
+    command = hosts.command("a", "up", "--seeds", hosts.address("b"), "--foreground")
+    with subprocess.Popen(command, env=hosts.env, cwd=hosts.folder, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            until(lambda: hosts.disk("a").why_waiting(), "the daemon")
+        finally:
+            process.terminate()
+        assert str(hosts.folder / "a" / "vsyncd.log") in process.communicate(timeout=90)[1]

@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import NamedTuple, NoReturn
 
 from vsync.config import addresses
-from vsync.config.file import DEFAULT_CLUSTER, load_site
+from vsync.config.file import DEFAULT_CLUSTER, load_daemon, load_site
 from vsync.errors import ConfigError
 from vsync.keystore.folder import StoredNode
 from vsync.keystore.wishes import Wishes
@@ -37,6 +37,10 @@ class Network(NamedTuple):
 
 def prepare(place: Place, wishes: Wishes, network: Network, foreground: bool, tell: Callable[[str], None]) -> bool:
     """Write the files for the daemon. Return false if they were up to date. Raises ``VsyncError``."""
+    if foreground and Daemon(place).is_running():
+        raise ConfigError(
+            f"a daemon already uses {place.state_dir}; run vsync stop{place.option} first, or omit --foreground"
+        )
     host = survey(place, ask=False)
     if host.stored is not None and network.cluster not in ("", host.stored.cluster):
         host = replace(host, state=HostState.FOREIGN)
@@ -66,6 +70,8 @@ def prepare(place: Place, wishes: Wishes, network: Network, foreground: bool, te
     if not place.config.exists():
         place.write_config(cluster, {"transport": network.transport}, listen, log_file=not foreground)
         changed = True
+    if foreground and (log_file := load_daemon(str(place.config), None).log_file):
+        tell(f"The daemon logs to {log_file}. To log to standard error, delete log_file from {place.config}.")
     return changed
 
 
