@@ -42,7 +42,9 @@ def read_secret(file: str | os.PathLike[str] | None, option: str) -> ClusterKey:
     """
     if file is None:
         if not os.environ.get(VARIABLE):
-            raise ConfigError(f"the join secret is missing; set {VARIABLE}, or specify {option}; {_CREATE}")
+            through_sudo = f" and use sudo --preserve-env={VARIABLE}" if "SUDO_USER" in os.environ else ""
+            remedy = f"set {VARIABLE}{through_sudo}, or specify {option}"
+            raise ConfigError(f"the join secret is missing; {remedy}; {_CREATE}")
         return parse_secret(os.environ[VARIABLE], VARIABLE)
     try:
         text = as_text(read_file(file, 1))

@@ -46,3 +46,10 @@ def test_a_missing_secret_is_refused_without_a_quote(monkeypatch, path):
     with pytest.raises(ConfigError) as refusal:
         read_secret(path, "--secret-file")
     assert SECRET[:4] not in str(refusal.value)
+
+
+def test_under_sudo_the_error_says_how_to_pass_the_variable(monkeypatch):
+    monkeypatch.delenv(VARIABLE, raising=False)
+    monkeypatch.setenv("SUDO_USER", "ann")
+    with pytest.raises(ConfigError, match=f"--preserve-env={VARIABLE}"):
+        read_secret(None, "--secret-file")

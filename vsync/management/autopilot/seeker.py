@@ -190,7 +190,7 @@ class Seeker:
         if self.pledge.former:
             return "this host has been a node, so it founds no cluster, and no seed is a member; start the members"
         if not own.autopilot.expect:
-            return "no seed is a member of a cluster; to found one, specify the expected number of hosts"
+            return "no seed is a member of a cluster; to found one, specify the expected number of hosts (--expect)"
         newcomers = {address: each for address, each in seeds.items() if isinstance(each, Newcomer)}
         for address, each in newcomers.items():
             if each.terms != own.terms:

@@ -110,7 +110,7 @@ class Search:
         seconds = RESTART_ROUND_S if is_restart and not self._must_enter else ROUND_S
         resolved = dict(_in_parallel(lookup.resolve, wishes.seeds, seconds, self._stopped))
         seeds: dict[str, Greeting | str] = {
-            seed: f"the name of the seed {seed} cannot be resolved"
+            seed: f"the name of the seed {seed} cannot be resolved; check its spelling and its DNS records"
             for seed in wishes.seeds
             if not resolved.get(seed)
         }
@@ -162,9 +162,12 @@ class Search:
             if e.code == "foreign":
                 return (
                     f"the host at {address} does not accept this join secret; it has a different one, "
-                    "the secret has been revoked, or its cluster does not use autopilot"
+                    "the secret has been revoked, or its cluster does not use autopilot; "
+                    "give all hosts the same secret, or run vsync autopilot show there"
                 )
-            return f"{e}; start that host, or remove it from the seeds" if e.code == "unreachable" else str(e)
+            # Dropping a silent member from the seeds could let the remaining hosts found a second cluster.
+            remedy = f"that is the join port of {address}; start that host, or correct the seeds if they are wrong"
+            return f"{e}; {remedy}" if e.code == "unreachable" else str(e)
 
     def _call(self, address: str, verb: str, args: Mapping[str, Any], seconds: float) -> dict[str, Any]:
         keys = self._seeker.trusted(self._wishes.secret)
