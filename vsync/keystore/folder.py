@@ -20,7 +20,7 @@ from vsync.errors import StateDirectoryError
 from vsync.helpers.files import read_file, replace_file
 from vsync.helpers.shapes import COUNT
 from vsync.keystore.contents import KeyStore
-from vsync.keystore.sealed import seal, unseal
+from vsync.keystore.sealed import read_with, seal, unseal
 from vsync.node_list import NodeList, Peer
 
 __all__ = ["REJOIN", "Folder", "StoredNode"]
@@ -72,18 +72,8 @@ class Folder:
 
     def read(self) -> StoredNode | None:
         """Return ``None`` if the node has no key store."""
-        try:
-            return StoredNode.decode(read_file(self.path / "present", 4))
-        except (FileNotFoundError, NotADirectoryError):
-            return None
-        except OSError as e:
-            remedy = "; run this as root, or as the daemon's user" if isinstance(e, PermissionError) else ""
-            raise StateDirectoryError(f"{self.path}/present cannot be read: {e.strerror}{remedy}") from None
-        except ValueError:
-            remedy = f"remove {self.path.parent} and {REJOIN.format(node='NODE')}"
-            raise StateDirectoryError(
-                f"{self.path}/present is corrupt, or was written by a later release; {remedy}"
-            ) from None
+        remedy = f"remove {self.path.parent} and {REJOIN.format(node='NODE')}"
+        return read_with(self.path / "present", StoredNode.decode, remedy)
 
     def write(self, stored: StoredNode) -> None:
         """Replace the file ``present``."""

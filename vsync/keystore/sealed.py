@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import msgpack
 
@@ -12,9 +13,11 @@ from vsync.errors import StateDirectoryError
 from vsync.helpers.files import read_file, replace_file
 from vsync.helpers.shapes import unpacked
 
-__all__ = ["read", "seal", "unseal", "write"]
+__all__ = ["read", "read_with", "seal", "unseal", "write"]
 
 _SUM_BYTES = 16
+
+_T = TypeVar("_T")
 
 
 def seal(magic: bytes, value: Any) -> bytes:
@@ -33,8 +36,13 @@ def unseal(data: bytes, magic: bytes, shape: Any) -> Any:
 
 def read(path: Path, magic: bytes, shape: Any, remedy: str) -> Any:
     """Return the value in a file, or ``None`` if there is no such file. Raises ``StateDirectoryError``."""
+    return read_with(path, lambda data: unseal(data, magic, shape), remedy)
+
+
+def read_with(path: Path, decode: Callable[[bytes], _T], remedy: str) -> _T | None:
+    """As ``read``. ``decode`` raises ``ValueError`` for a corrupt file, and ``remedy`` is the advice for that."""
     try:
-        return unseal(read_file(path, 4), magic, shape)
+        return decode(read_file(path, 4))
     except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError as e:
