@@ -112,9 +112,12 @@ def test_every_time_takes_units():
                 types[f"{parser.prog} {flags[0]}"] = f"{' '.join(flags)} {each.metavar}", each.type
     times = {words: (said, convert) for words, (said, convert) in types.items() if A_TIME.search(said)}
     assert {"vsync status --wait", "vsync top --interval", "dlm run --wait", "dlm record --seconds"} <= {*times}
+    without_half_second = {text: seconds for text, seconds in TIMES.items() if text != "500ms"}
     for words, (said, convert) in times.items():
         assert said.endswith(" TIME"), f"{words}: see vsync.helpers.option_types.time_type"
-        assert {text: convert(text) for text in TIMES} == TIMES, words
+        # A node is never removed within less than five seconds.
+        cases = TIMES if not words.endswith("--remove-after") else {**without_half_second, "5500ms": 5.5}
+        assert {text: convert(text) for text in cases} == cases, words
 
 
 @pytest.mark.parametrize(("text", "value"), [("3s", 3000), ("1.1s", 1100), ("250", 250), ("xs", "xs")])

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.mutation import fails_with, reverted
-from tests.vsync.management.autopilot.test_rules import Cluster
+from tests.vsync.management.autopilot.cluster import Cluster
 from vsync.errors import RequestFailed
 from vsync.management.autopilot import duties
 

@@ -1,0 +1,93 @@
+"""A node list and its key store, changed by the rules of autopilot."""
+
+from dataclasses import replace
+
+from vsync.keystore.autopilot import Autopilot, Identity
+from vsync.keystore.contents import KeyStore
+from vsync.management.autopilot import rules
+from vsync.management.changes import Draft
+from vsync.management.own_node import Standing
+from vsync.node_list import NodeList, Peer
+from vsync.quorum.due_votes import next_vote
+from vsync.quorum.node_changes import Change, Situation, changed
+from vsync.settings import INIT_SETTINGS
+from vsync.transport.cluster_key import ClusterKey
+from vsync.transport.key_change import Keys
+
+SECRET, OTHER_SECRET = ClusterKey.generate(), ClusterKey.generate()
+AFTER_MS = 5_000
+NO_NODE = Identity(0, 0)
+
+
+def address(number):
+    return f"10.0.0.{number}:7410"
+
+
+class Cluster:
+    """A node list and its key store. A draft takes effect immediately, if ``node_changes`` allows it."""
+
+    def __init__(self, nodes=3, expect=3, remove_after_ms=AFTER_MS):
+        peers = [Peer(node, f"n{node}", (address(node),)) for node in range(1, nodes + 1)]
+        self.node_list = replace(NodeList.of_file(peers).agreed(), settings=INIT_SETTINGS)
+        autopilot = Autopilot(SECRET, expect, remove_after_ms)
+        self.store = KeyStore(1, b"cluster", Keys(ClusterKey.generate()), "", autopilot=autopilot)
+        self.processes = dict.fromkeys(self.node_list.nodes, 1)
+        self.absences = rules.Absences()
+        self.primary, self.overridden, self.now = True, False, 0
+
+    @property
+    def standing(self):
+        present, processes = tuple(self.processes), tuple(self.processes.items())
+        return Standing("1", self.primary, "", present, self.node_list, True, False, 1, self.overridden, processes)
+
+    @property
+    def votes(self):
+        return self.node_list.votes
+
+    def apply(self, draft):
+        if draft is not None:
+            self.store = draft.store
+            change = draft.beside or Change("key_store", 0)
+            lone = self.node_list.settings.quorum.auto_tie_breaker
+            self.node_list = changed(self.node_list, change, Situation(tuple(self.processes), lone=lone))
+        return draft
+
+    def wait(self, ms):
+        self.absences.observe(self.node_list, self.processes, self.primary, self.now)
+        self.now += ms
+
+    def lose(self, *nodes):
+        for node in nodes:
+            del self.processes[node]
+
+    def verdict(self, was, host=b"host"):
+        return rules.verdict(self.node_list, self.store, host, was)
+
+    def enter(self, at, was=NO_NODE, host=b"host", name="new", **other):
+        request = {"host": host, "was": was, "name": name, "addresses": (address(at),), "cluster": b"cluster"}
+        return self.apply(rules.enter(self.standing, self.store, "c", request | other, self.now / 1000))
+
+    def identity(self, node):
+        return Identity(node, self.node_list.added_in(node))
+
+    def announce(self, node):
+        return self.apply(rules.announce_stop(self.standing, self.store, node))
+
+    def resign(self, node):
+        self.apply(rules.resign(self.standing, self.store, node))
+        return rules.has_resigned(self.standing, self.store, node)
+
+    def settle(self):
+        """Give the due votes and do the duties, as the follower does. Return the votes after each change."""
+        history = []
+        while self.step():
+            history.append(self.votes)
+            assert len(history) < 20
+        return history
+
+    def step(self):
+        return self.apply(self._vote() or rules.next_duty(self.standing, self.store, self.absences, self.now))
+
+    def _vote(self):
+        step = next_vote(self.node_list, self.store.due, self.processes, self.processes)
+        return step and Draft(replace(self.store, due=step[1]), step[0])
