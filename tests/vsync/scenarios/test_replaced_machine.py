@@ -7,6 +7,7 @@ import pytest
 from tests.manual.desk import Desk
 from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.managed import Cluster
+from vsync.ring.membership import node_lists
 from vsync.ring.state_record import StateRecord
 from vsync.services.nodes import NodesService
 from vsync.testing.simulator.host import SESSION
@@ -85,6 +86,31 @@ def test_in_a_managed_cluster_a_replaced_disk_stays_out_at_the_address_of_its_su
     assert sim[1].view.id == view
     sim.crash(3)
     swap_disk(sim[3], new_disk)
+    sim.restart(3)
+    sim.advance(1)
+    assert cluster.acts((1, 2, 3))
+
+
+@fails_with(reverted(node_lists.is_predecessor, " or info.node_list > 0", ""))
+def test_a_host_that_was_replaced_before_its_first_start_stays_out_at_the_address_of_its_successor():
+    cluster = Cluster(3)
+    sim, first_admission = cluster.sim, cluster.sim[3].config.admitted_in
+    sim.crash(3)
+    sim.advance(1)
+    cluster.stores.join(sim[1], 3)
+    sim.advance(1)
+    cluster.rest()
+    sim.crash(3)
+    sim.advance(1)
+    successor, view = sim[3].config, sim[1].view.id
+    new_disk = swap_disk(sim[3], StateRecord(0).encode())
+    sim[3].config = replace(successor, admitted_in=first_admission)
+    sim.restart(3)
+    sim.advance(1)
+    assert sim[1].view.id == view
+    sim.crash(3)
+    swap_disk(sim[3], new_disk)
+    sim[3].config = successor
     sim.restart(3)
     sim.advance(1)
     assert cluster.acts((1, 2, 3))

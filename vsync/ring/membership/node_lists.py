@@ -126,8 +126,12 @@ def send_to_stranger(e: EngineState, sender: Member, info: NodeInfo) -> None:
 
 
 def is_predecessor(e: EngineState, sender: Member, info: NodeInfo) -> bool:
-    """True if the sender was a member only before its id was given to the machine that has it now."""
-    if not NO_RING < info.last_primary < e.record.last_primary:
+    """True if the sender's id has been given to another machine since it was a member, or since it was admitted.
+
+    A sender without a stored view and without an admission has an empty disk, so it may be the listed machine.
+    """
+    is_known = info.last_primary > NO_RING or info.node_list > 0
+    if not is_known or info.last_primary >= e.record.last_primary:
         return False
     return info.node_list < (e.node_list.added_in(sender.node) or 0)
 
