@@ -228,7 +228,7 @@ def _settings(
     sections = _sections(root) | ({"group": groups} if groups else {}) | ({"remote": remote} if remote else {})
     root.end()
     config = ClusterConfig(name, me.node, peers, timing, history=daemon.history, quorum=quorum, sections=sections)
-    admitted_in = (joined and joined.node_list.added_in(joined.node)) or 0
+    admitted_in = (stored and stored.node_list.added_in(stored.node)) or 0
     config = replace(config, stored_peers=joined is not None, answer=answer, admitted_in=admitted_in)
     transport = replace(transport, listen=listen)
     try:
