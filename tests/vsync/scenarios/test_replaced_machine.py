@@ -8,6 +8,7 @@ from tests.manual.desk import Desk
 from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.managed import Cluster
 from vsync.ring.membership import node_lists
+from vsync.ring.membership.peers import Peers
 from vsync.ring.state_record import StateRecord
 from vsync.services.nodes import NodesService
 from vsync.testing.simulator.host import SESSION
@@ -92,7 +93,8 @@ def test_in_a_managed_cluster_a_replaced_disk_stays_out_at_the_address_of_its_su
 
 
 @fails_with(reverted(node_lists.is_predecessor, " or info.node_list > 0", ""))
-def test_a_host_that_was_replaced_before_its_first_start_stays_out_at_the_address_of_its_successor():
+def test_a_host_that_was_replaced_before_its_first_start_stays_out_at_the_address_of_its_successor(monkeypatch):
+    """The frames that would tell it the newer list are lost, so the members have to refuse it."""
     cluster = Cluster(3)
     sim, first_admission = cluster.sim, cluster.sim[3].config.admitted_in
     sim.crash(3)
@@ -105,8 +107,10 @@ def test_a_host_that_was_replaced_before_its_first_start_stays_out_at_the_addres
     successor, view = sim[3].config, sim[1].view.id
     new_disk = swap_disk(sim[3], StateRecord(0).encode())
     sim[3].config = replace(successor, admitted_in=first_admission)
-    sim.restart(3)
-    sim.advance(1)
+    with monkeypatch.context() as patch:
+        patch.setattr(node_lists, "on_node_list", lambda *_: None)
+        sim.restart(3)
+        sim.advance(1)
     assert sim[1].view.id == view
     sim.crash(3)
     swap_disk(sim[3], new_disk)
@@ -114,6 +118,27 @@ def test_a_host_that_was_replaced_before_its_first_start_stays_out_at_the_addres
     sim.restart(3)
     sim.advance(1)
     assert cluster.acts((1, 2, 3))
+
+
+@fails_with(reverted(Peers.learn, "is_admission_void or ", ""))
+def test_a_host_that_was_replaced_before_its_first_start_learns_that_and_forms_no_further_views():
+    cluster = Cluster(3)
+    sim, first_admission = cluster.sim, cluster.sim[3].config.admitted_in
+    sim.crash(3)
+    sim.advance(1)
+    cluster.stores.join(sim[1], 3)
+    sim.advance(1)
+    cluster.rest()
+    sim.crash(3)
+    sim.advance(1)
+    swap_disk(sim[3], StateRecord(0).encode())
+    sim[3].config = replace(sim[3].config, admitted_in=first_admission)
+    sim.restart(3)
+    sim.advance(1)
+    view = sim[3].view.id
+    sim.advance(1)
+    assert sim[3].view.id == view
+    assert is_replaced(sim[3])
 
 
 @fails_with(reverted(NodesService.asides, "engine.peers.added_again_in(engine.record) or ", ""))

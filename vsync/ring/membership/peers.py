@@ -37,13 +37,14 @@ def names_successor(node_list: NodeList, own: Peer, stored: NodeList | None) -> 
 class Peers:
     """Decides to which nodes this one sends. ``node_lists`` sends what follows from that."""
 
-    __slots__ = ("file", "is_replaced", "is_silent", "known", "newest_frame", "own", "sent_at")
+    __slots__ = ("admitted_in", "file", "is_replaced", "is_silent", "known", "newest_frame", "own", "sent_at")
 
     newest_frame: NodeListFrame  #: the newest list, and the primary view that it goes with
     #: Another machine has this node's id. ``newest`` then lacks that id, as after a removal, and is never sent.
     is_replaced: bool
 
-    def __init__(self, own: Peer, configured: tuple[Peer, ...], record: StateRecord) -> None:
+    def __init__(self, own: Peer, configured: tuple[Peer, ...], record: StateRecord, admitted_in: int = 0) -> None:
+        self.admitted_in = admitted_in  #: see ``ClusterConfig``
         self.own = own  #: this node, as its configuration file has it
         self.file = NodeList.of_file(configured)  #: the whole list of the file
         self.known = configured  #: the nodes to send to, and this one
@@ -70,7 +71,10 @@ class Peers:
     def learn(self, node_list: NodeList, last_primary: RingId, cluster_id: int, record: StateRecord) -> bool:
         """There is this list, which goes with ``last_primary``. True if no newer one was known."""
         age, known = (last_primary, node_list.version), (self.newest_frame.last_primary, self.newest.version)
-        is_replaced = len(node_list.peers) > 1 and names_successor(node_list, self.own, record.node_list)
+        added = node_list.added_in(self.own.node) or 0
+        is_admission_void = record.node_list is None and 0 < self.admitted_in < added
+        has_successor = is_admission_void or names_successor(node_list, self.own, record.node_list)
+        is_replaced = len(node_list.peers) > 1 and has_successor
         has_taken_listed_address = self.is_replaced and not is_replaced
         if age < known or (age == known and not has_taken_listed_address):
             return False
