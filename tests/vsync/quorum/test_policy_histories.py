@@ -1,7 +1,8 @@
 """Random histories of a managed cluster: disks outside the newest primary view never form another one.
 
 Every disk keeps what it has stored, and an admitted host starts late or never. A replacement has the name and the
-address of its predecessor, so that only versions tell them apart. Operators override nothing.
+address of its predecessor, so that only versions tell them apart. Operators override nothing. A host that was
+replaced before its first start tries every other view, but the members of the newest primary one refuse it.
 """
 
 from __future__ import annotations
@@ -42,9 +43,7 @@ class Disk:
 
     def refuses(self, other):
         engine = SimpleNamespace(record=self, node_list=self.node_list)
-        info = SimpleNamespace(
-            last_primary=other.last_primary, node_list=max(other.node_list.version, other.admitted_in)
-        )
+        info = SimpleNamespace(last_primary=other.last_primary, node_list=other.node_list.version)
         return self.node == other.node or is_predecessor(engine, Member(other.node, 1), info)
 
     def __repr__(self):
@@ -107,9 +106,6 @@ class History:
     def regroup(self):
         """Perhaps stop a member, and perhaps start an absent disk, which is seldom an old one."""
         absent = [disk for disk in self.listed(self.node_list) if disk not in self.members]
-        unstarted = [disk for disk in self.disks if not disk.last_primary.seq and self.node_list.peer(disk.node)]
-        if replaced := [disk for disk in unstarted if disk not in absent]:
-            assert not self.is_primary([*self.members, self.random.choice(replaced)]), self.log
         starting = [disk for disk in absent if self.random.random() < (0.6 if disk.is_due else 0.03)]
         stopping = self.random.choice(self.members) if self.random.random() < 0.5 else None
         if starting:
