@@ -35,6 +35,8 @@ OTHERS = [
     "vsync init --dir @", "vsync join @ --dir @", "vsync invite --replace @", "vsync adopt", "vsync keys rotate",
     "vsync view", "vsync view set @ --off @", "vsync backup @", "vsync restore @ --dir @",
     "vsync move @ --address @ --dir @", "vsync start --dir @", "vsync stop --dir @", "vsync leave --dir @",
+    "vsync up --seeds @ --dir @", "vsync up --seeds a --address @ --dir @", "vsync up --seeds a --secret-file @",
+    "vsync autopilot show", "vsync autopilot set --secret-file @", "vsync autopilot revoke",
 ]  # fmt: skip
 
 

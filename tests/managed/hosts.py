@@ -98,11 +98,12 @@ class Hosts:
 
     def pid(self, name):
         """Return that of the daemon that has this host's state directory, if there is one."""
-        with contextlib.suppress(OSError), (self.folder / name / "state/lock").open() as file:
-            try:
-                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-            except BlockingIOError:
-                return int(until(lambda: Path(file.name).read_text(), "the pid"))
+        for lock in ("lock", "host.lock"):  # a host with seeds holds only the second between two nodes
+            with contextlib.suppress(OSError), (self.folder / name / "state" / lock).open() as file:
+                try:
+                    fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+                except BlockingIOError:
+                    return int(until(Path(file.name).read_text, "the pid"))
         return None
 
     def stop(self, name, number=signal.SIGTERM):
