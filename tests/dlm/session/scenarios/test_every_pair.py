@@ -14,6 +14,7 @@ from random import Random
 import pytest
 
 import dlm
+from dlm.session.connection import Connection
 from dlm.session.conversion import Conversion
 from dlm.session.handle import LockHandle
 from dlm.session.keeping.keeper import Keeper, _run_at_exit_of_child
@@ -281,3 +282,10 @@ def test_a_waiting_request_does_not_check_every_delayed_release():
     keeper.releasing = {Delayed(): None for _ in range(100)}
     assert not keeper.has_moved_releases()
     assert len(checked) == 1
+
+
+@fails_with(reverted(Connection._dial, "self.keeper.news(self.session)", "pass"))
+def test_a_session_that_ends_before_its_attempt_to_connect_does_not_delay_the_next_one():
+    story = "remote acquire_kept: reset"
+    *_, place = (each for each in kept_events.places_of(story, "nothing") if each.function == "Connection._begin")
+    assert kept_events.faults_of(story, "reset", place) == []
