@@ -26,6 +26,20 @@ def replaced_after_an_override(policy="majority"):
     return desk
 
 
+def replaced_and_stopped():
+    """Node 3 has been replaced, and its successor is off. Also return the version that admitted the first host."""
+    cluster = Cluster(3)
+    sim, first_admission = cluster.sim, cluster.sim[3].config.admitted_in
+    sim.crash(3)
+    sim.advance(1)
+    cluster.stores.join(sim[1], 3)
+    sim.advance(1)
+    cluster.rest()
+    sim.crash(3)
+    sim.advance(1)
+    return cluster, first_admission
+
+
 def swap_disk(node, disk):
     """Return the former disk. The ring number stays, because the checkers see one machine for each id."""
     former = node.disk
@@ -95,15 +109,8 @@ def test_in_a_managed_cluster_a_replaced_disk_stays_out_at_the_address_of_its_su
 @fails_with(reverted(node_lists.is_predecessor, " or info.node_list > 0", ""))
 def test_a_host_that_was_replaced_before_its_first_start_stays_out_at_the_address_of_its_successor(monkeypatch):
     """The frames that would tell it the newer list are lost, so the members have to refuse it."""
-    cluster = Cluster(3)
-    sim, first_admission = cluster.sim, cluster.sim[3].config.admitted_in
-    sim.crash(3)
-    sim.advance(1)
-    cluster.stores.join(sim[1], 3)
-    sim.advance(1)
-    cluster.rest()
-    sim.crash(3)
-    sim.advance(1)
+    cluster, first_admission = replaced_and_stopped()
+    sim = cluster.sim
     successor, view = sim[3].config, sim[1].view.id
     new_disk = swap_disk(sim[3], StateRecord(0).encode())
     sim[3].config = replace(successor, admitted_in=first_admission)
@@ -122,15 +129,8 @@ def test_a_host_that_was_replaced_before_its_first_start_stays_out_at_the_addres
 
 @fails_with(reverted(Peers.learn, "is_admission_void or ", ""))
 def test_a_host_that_was_replaced_before_its_first_start_learns_that_and_forms_no_further_views():
-    cluster = Cluster(3)
-    sim, first_admission = cluster.sim, cluster.sim[3].config.admitted_in
-    sim.crash(3)
-    sim.advance(1)
-    cluster.stores.join(sim[1], 3)
-    sim.advance(1)
-    cluster.rest()
-    sim.crash(3)
-    sim.advance(1)
+    cluster, first_admission = replaced_and_stopped()
+    sim = cluster.sim
     swap_disk(sim[3], StateRecord(0).encode())
     sim[3].config = replace(sim[3].config, admitted_in=first_admission)
     sim.restart(3)
