@@ -7,19 +7,21 @@ that it lacks nothing. ``docs/design/replication.md`` explains the proofs.
 
 from __future__ import annotations
 
+import enum
 import logging
 from collections import deque
+from typing import NamedTuple
 
 import msgpack
 
 from vsync.client.events import Claim, Part, View
 from vsync.replication.copy import Copy
 from vsync.replication.link import Link
-from vsync.replication.messages import NO_EPOCH, RESUME, Epoch, Key
+from vsync.replication.messages import NO_EPOCH, RESUME, Epoch, Key, Place
 from vsync.replication.peers import key_of
 from vsync.types import RingId
 
-__all__ = ["CLAIM_AGAIN_S", "PROBE", "Recovery"]
+__all__ = ["CLAIM_AGAIN_S", "PROBE", "Recovery", "Stage"]
 
 YIELD_S = 0.5  #: a smaller part lets the largest one claim first, so that fewer members may need a transfer
 CLAIM_AGAIN_S = 1.0  #: a node without room drops a claim
@@ -32,20 +34,72 @@ PROBE_WITHOUT_COPY: Epoch = (0, 0, 2)
 SESSIONS_NAMED = 8
 
 
+class Stage(enum.IntEnum):
+    """How far the search for the newest copy has come. Each stage also has the invariants of those before it.
+
+    A new ring returns to ASKING. A new round, or a NEED or FETCH that finds all members in need, returns to
+    ANSWERED, because a member may have written since the answer. A claim with a proof returns to FINAL.
+    """
+
+    #: The nodes have not answered this member in this ring. Only in this stage is there no ``answer``.
+    ASKING = enum.auto()
+    #: ``answer`` is the nodes' record. A current member may have written since, so it may be out of date.
+    ANSWERED = enum.auto()
+    #: All members need the state, and did so when the answer came. None of them can have written since.
+    FINAL = enum.auto()
+    #: The final answer gives this member no proof. Its status says so.
+    GAVE_UP = enum.auto()
+    #: All members have given up, and ``_lost_at`` is set. A node expects members back from a planned restart, so
+    #: calls wait, and this member does not ask to resume.
+    EXPECTING = enum.auto()
+    #: All members have given up, and no restart is awaited. Only here does this member ask for a new generation.
+    LOST = enum.auto()
+
+
+class _Holders(NamedTuple):
+    """The other members that could apply writes when this copy last did."""
+
+    names: set[bytes | None]  #: ``None`` stands for a member that had not sent its status
+    as_of: tuple[Epoch, Place]  #: the position of this copy at that time
+
+
 class Recovery:
     """The member calls ``claim`` and ``act`` in a regular primary view, while it has no transfer."""
 
     def __init__(self, link: Link, copy: Copy) -> None:
-        self.answer: Claim | None = None  #: the nodes' record; ``None`` before their answer in this ring
-        self.lost_at: float | None = None
-        self.skipped = False  #: the interruption may lie between two messages with one position
         self._link, self._copy = link, copy
-        self._holders: set[bytes | None] = set()  #: names of those that could apply writes when this copy last did
-        self._holders_as_of = NO_EPOCH, copy.seen
-        self.former_sessions: deque[Key] = deque(maxlen=SESSIONS_NAMED)  #: the nodes may still hold their places
+        self.stage = Stage.ASKING
+        self.answer: Claim | None = None  #: the nodes' record
+        self._lost_at: float | None = None  #: outlasts rounds and primary rings, so they do not prolong the waits
+        # What the proofs need to know about the last interruption.
+        self._skipped = False  #: it may lie between two messages with one position
+        self._holders = _Holders(set(), (NO_EPOCH, copy.seen))
+        self._former_sessions: deque[Key] = deque(maxlen=SESSIONS_NAMED)  #: the nodes may still hold their places
+        # When a claim may be sent.
         self._was_expecting = False  #: the nodes' last answer named a node whose members return
         self._yield_until = self._claim_at = self._stay_empty_until = self._listen_until = 0.0
         self.begin_round()
+
+    @property
+    def gave_up(self) -> bool:
+        """True if all members need the state, and this one cannot prove that its copy is the newest."""
+        return self.stage >= Stage.GAVE_UP
+
+    @property
+    def lost(self) -> bool:
+        """True if all members have given up."""
+        return self.stage >= Stage.EXPECTING
+
+    def check(self, is_current: bool) -> None:
+        """Assert the invariants of the stage. They hold between any two events."""
+        stage = self.stage
+        assert (stage is Stage.ASKING) == (self.answer is None), stage
+        if stage >= Stage.FINAL:
+            assert self._all_in_need(), stage
+            assert not is_current, stage
+        if stage >= Stage.EXPECTING:
+            assert self._link.in_primary, stage
+            assert self._lost_at is not None, stage
 
     def begin_round(self) -> None:
         """Forget what the members have said."""
@@ -54,9 +108,7 @@ class Recovery:
         self._reconsider()
 
     def _reconsider(self) -> None:
-        self.gave_up = self.lost = False
-        self.expects_return = False  #: the state is lost only until a planned restart is over
-        self._answer_is_final = False  #: it came when all members needed the state, so nobody has written since
+        self.stage = min(self.stage, Stage.ANSWERED)
         self._last_claim: tuple[Epoch, bool] | None = None
 
     # -- events
@@ -64,20 +116,20 @@ class Recovery:
     def on_ring(self, view: View, now: float) -> None:
         """This is the first view of a ring, or of a session."""
         leads = not view.parts or self._link.group.me in max(view.parts, key=_weight).members
-        self.answer, self._yield_until = None, now if leads else now + YIELD_S
-        self._listen_until = now + YIELD_S
+        self.stage, self.answer = Stage.ASKING, None
+        self._yield_until, self._listen_until = now if leads else now + YIELD_S, now + YIELD_S
         if self._was_expecting:  # that node may have come back without its records
             self._stay_empty_until = now + GATHER_S
         if not view.primary:
-            self.lost_at = None
+            self._lost_at = None
 
     def on_claim(self, claim: Claim) -> None:
         """Take the nodes' answer to any member's claim."""
         if key_of(claim.sender) == self._link.peers.me:
-            self.answer, self._answer_is_final = claim, self._all_in_need()
-            self._was_expecting = bool(claim.returning)
-            self.former_sessions.clear()
-        elif claim.accepted and self.answer is not None:
+            self.answer, self._was_expecting = claim, bool(claim.returning)
+            self.stage = max(self.stage, Stage.FINAL if self._all_in_need() else Stage.ANSWERED)
+            self._former_sessions.clear()
+        elif claim.accepted and self.stage is not Stage.ASKING:
             self.answer = claim
         if claim.accepted:
             self._yield_until = 0.0
@@ -94,11 +146,28 @@ class Recovery:
             self._reconsider()
         self.needs.pop(sender, None)
 
+    def on_resume(self) -> None:
+        """A member accepts the loss of the state."""
+        self.asked_to_resume = True
+
+    def on_current(self) -> None:
+        """The copy follows the writes of the group."""
+        self._skipped, self._lost_at = False, None
+
+    def on_skip(self) -> None:
+        """The current copy has dropped its backlog."""
+        self._skipped = True
+
+    def on_detach(self) -> None:
+        """The connection is lost. A new round follows."""
+        self._lost_at = None
+        self._former_sessions.append(self._link.peers.me)
+
     def note_holders(self) -> None:
         """The copy stops being current now."""
         able = [peer for peer in self._link.peers.others() if not peer.lacks_state]
-        self._holders = {peer.status.name if peer.status else None for peer in able} - {self._link.name}
-        self._holders_as_of = self._copy.epoch, self._copy.seen
+        names = {peer.status.name if peer.status else None for peer in able} - {self._link.name}
+        self._holders = _Holders(names, (self._copy.epoch, self._copy.seen))
 
     # -- claims
 
@@ -110,11 +179,11 @@ class Recovery:
             self._ask(now)
             return True
         begun_in_this_ring = str(RingId(*answer.epoch[:2])) == view.ring
-        others_may_write = begun_in_this_ring and not self._answer_is_final
+        others_may_write = begun_in_this_ring and self.stage is Stage.ANSWERED
         if others_may_write or answer.epoch == NO_EPOCH or not (data := self._proven_claim(answer)):
             return False
         self._send(answer.epoch, begun_in_this_ring, data, now)
-        self.gave_up = self.lost = False
+        self.stage = min(self.stage, Stage.FINAL)
         return True
 
     def _proven_claim(self, answer: Claim) -> bytes:
@@ -132,7 +201,7 @@ class Recovery:
     def _has_seen(self, last: tuple[int, int, int] | None) -> bool:
         """True if this copy has every message up to this place, which the nodes have named."""
         seen = self._copy.seen[:3]
-        return last is not None and (last < seen if self.skipped else last <= seen)
+        return last is not None and (last < seen if self._skipped else last <= seen)
 
     def _has_whole_epoch(self, newest: Epoch) -> bool:
         """The copy is of the newest epoch, and no member has applied more of it."""
@@ -144,13 +213,13 @@ class Recovery:
     def _is_ahead_of_all_holders(self) -> bool:
         link, seen = self._link, self._copy.seen
         statuses = [peer.status for peer in link.peers.others() if peer.status and peer.status.round == link.round]
-        all_are_back = self._holders <= {status.name for status in statuses}
+        all_are_back = self._holders.names <= {status.name for status in statuses}
         none_is_ahead = all(status.seen is not None and status.seen <= seen for status in statuses)
-        return self._holders_as_of == (self._copy.epoch, seen) and all_are_back and none_is_ahead
+        return self._holders.as_of == (self._copy.epoch, seen) and all_are_back and none_is_ahead
 
     def _ask(self, now: float) -> None:
         if self._copy.interrupted:
-            self._send(PROBE, True, msgpack.packb(list(self.former_sessions)), now)
+            self._send(PROBE, True, msgpack.packb(list(self._former_sessions)), now)
         elif not self._copy.generation and self._a_copy_may_continue(now):
             self._send(PROBE_WITHOUT_COPY, True, b"", now)
         elif self._copy.generation or self._has_heard_the_others(now):
@@ -185,32 +254,38 @@ class Recovery:
         link, answer = self._link, self.answer
         if answer is None or not self._all_in_need():
             return
-        self.gave_up = self._answer_is_final
-        self.lost = self.gave_up and all(peer.status.gave_up for peer in link.peers.others() if peer.status)
-        if self.lost:
-            self.lost_at = now if self.lost_at is None else self.lost_at
-            self.expects_return = bool(answer.returning) and not link.reached(self.lost_at + RETURNING_S, now)
-            may_resume = not self._sent_resume and not self.expects_return
-            if may_resume and (resuming or self._resumes_by_itself(self.lost_at, now)):
-                self._sent_resume = True
-                link.send(RESUME, link.round)
+        if self.stage >= Stage.FINAL:
+            self.stage = self._stage_without_proof(answer, now)
+        if self.stage is Stage.LOST and not self._sent_resume and (resuming or self._resumes_by_itself(now)):
+            self._sent_resume = True
+            link.send(RESUME, link.round)
         has_best_copy = max(self.needs, key=lambda key: (self.needs[key], key)) == link.peers.me
         if self.lost and self.asked_to_resume and has_best_copy:
             self._send(answer.epoch, True, self._copy.claim_data(new_generation=True), now)
-        elif answer.returning or self.has_no_record or not self._answer_is_final:
+        elif answer.returning or self.has_no_record or self.stage is Stage.ANSWERED:
             self._ask(now)
+
+    def _stage_without_proof(self, answer: Claim, now: float) -> Stage:
+        if not all(peer.status.gave_up for peer in self._link.peers.others() if peer.status):
+            return Stage.GAVE_UP
+        if self._lost_at is None:
+            self._lost_at = now
+        return Stage.EXPECTING if answer.returning and not self._is_lost_for(RETURNING_S, now) else Stage.LOST
+
+    def _is_lost_for(self, seconds: float, now: float) -> bool:
+        return self._lost_at is not None and self._link.reached(self._lost_at + seconds, now)
 
     @property
     def has_no_record(self) -> bool:
         """True if the nodes take all members for ended, so that a new one would begin with an empty state."""
         return self.answer is not None and self.answer.epoch == NO_EPOCH
 
-    def _resumes_by_itself(self, lost_at: float, now: float) -> bool:
+    def _resumes_by_itself(self, now: float) -> bool:
         """A copy that has returned is better than an empty state."""
         if not self.has_no_record or not self._copy.generation:
             return False
         patience = RETURNING_S if self._link.peers.missing else GATHER_S
-        if not self._is_ahead_of_all_holders() and not self._link.reached(lost_at + patience, now):
+        if not self._is_ahead_of_all_holders() and not self._is_lost_for(patience, now):
             return False
         text = (
             f"the nodes have no record of {self._link.group.name!r}, so it continues in a new generation, "
@@ -235,7 +310,7 @@ class Recovery:
 
     def has_waited_enough(self, now: float) -> bool:
         """True if calls without a timeout are to fail."""
-        return self.lost_at is not None and self._link.reached(self.lost_at + ABSENT_S, now)
+        return self._is_lost_for(ABSENT_S, now)
 
 
 def _weight(part: Part) -> tuple[bool, int]:

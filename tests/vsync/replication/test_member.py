@@ -158,6 +158,29 @@ def test_the_only_member_leaves_while_it_waits_for_an_absent_copy(group):
     assert not read.settled
 
 
+def test_recovery_passes_through_its_stages_until_the_state_is_lost(group):
+    group.disconnect(group.join("absent"))
+    group.record = {"returning": ("r",)}
+    a, b, stages = group.join("a", run=False), group.join("b", run=False), []
+    group.run(until=lambda: stages.append(a.member._recovery.stage))
+    group.run(recovery.RETURNING_S, until=lambda: stages.append(a.member._recovery.stage))
+    in_order = [stage.name for stage, _ in itertools.groupby(stages)]
+    assert in_order == ["ASKING", "ANSWERED", "GAVE_UP", "EXPECTING", "LOST"]
+    b.member.resuming = True
+    group.run()
+    assert (a.member.current, a.member._recovery.stage) == (True, recovery.Stage.ANSWERED)
+
+
+@fails_with(reverted(recovery.Recovery._reconsider, "min(self.stage, Stage.ANSWERED)", "self.stage"))
+def test_a_new_round_reopens_the_question_whether_the_state_is_lost(group):
+    group.disconnect(group.join("absent"))
+    a = group.join("a")
+    assert a.member.lost
+    group.join("b", run=False)
+    group.run(until=lambda: True)
+    assert not a.member.lost
+
+
 # -- reconnecting
 
 
