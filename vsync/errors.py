@@ -67,7 +67,11 @@ class Diverged(VsyncError):
 
 
 class OutdatedMember(VsyncError):
-    """A write requires a higher ``version`` than one of the members supports. Nothing was written."""
+    """A write requires a higher ``version`` than one of the members supports. Nothing was written.
+
+    All calls of a replica raise it if the state already contains a write above that replica's own ``version``. The
+    replica has then stopped.
+    """
 
 
 class TransferFailed(VsyncError):

@@ -14,12 +14,14 @@ from vsync.client.events import Process
 from vsync.helpers.shapes import COUNT, PAIR, either, fits
 
 __all__ = [
-    "ACK", "BYTES_UNDER_WAY", "EPOCH", "FAILED", "FETCH", "KEEP", "NEED", "NO_EPOCH", "OFFER", "OUTCOME", "PIECE",
-    "RESUME", "STATUS", "WRITES", "Batch", "Epoch", "Key", "Outcome", "Place", "Raised", "Status", "backlog_limit",
-    "decode", "encode", "is_batch", "may_be_skipped", "place_of",
+    "ACK", "ANNOUNCE", "BYTES_UNDER_WAY", "EPOCH", "FAILED", "FETCH", "KEEP", "NEED", "NO_EPOCH", "OFFER",
+    "OUTCOME", "PIECE", "REQUIRES", "RESUME", "STATUS", "WRITES", "Announcement", "Batch", "Epoch", "Key",
+    "Outcome", "Place", "Raised", "Status", "backlog_limit", "decode", "encode", "is_batch", "may_be_skipped",
+    "place_of",
 ]  # fmt: skip
 
 WRITES, NEED, OFFER, FETCH, PIECE, ACK, RESUME, STATUS, KEEP, FAILED, OUTCOME = range(11)
+ANNOUNCE, REQUIRES = range(11, 13)  # the library of 0.3.0 ignores these
 
 BACKLOG_BYTES = 32_000_000  #: of unapplied writes, beyond which a slow member fetches the state instead
 BYTES_UNDER_WAY = 500_000  #: a member sends no further batch while it has so much unanswered
@@ -43,6 +45,8 @@ _SHAPES = {
     KEEP: (bytes,),  # the closing member for which the sender keeps the state
     FAILED: (str, str),  # transfer, what ``save`` has raised; empty if the sender no longer has the state
     OUTCOME: (EPOCH, int, either(None, [int]), bool, str, int),  # see ``Outcome``
+    ANNOUNCE: (EPOCH, COUNT),  # see ``Announcement``
+    REQUIRES: (str, COUNT, [(PAIR, COUNT)]),  # transfer, version of the state, ``Copy.announced``
 }
 
 
@@ -56,6 +60,16 @@ class Batch(NamedTuple):
     number: int
     answered: int  #: the writer needs no results up to this number
     writes: tuple[bytes, ...]
+    version: int = 0  #: from the announcement that preceded it
+
+
+class Announcement(NamedTuple):
+    """The version of a member's next batch. It is sent only for a version above its earlier ones in that epoch."""
+
+    sender: Key
+    seq: str
+    epoch: Epoch
+    version: int
 
 
 class Status(NamedTuple):

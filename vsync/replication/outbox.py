@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from vsync.replication.messages import BYTES_UNDER_WAY, NO_EPOCH, WRITES, Epoch, encode
+from vsync.replication.messages import ANNOUNCE, BYTES_UNDER_WAY, NO_EPOCH, WRITES, Epoch, encode
 from vsync.replication.versions import Versions
 from vsync.replication.writers import Failed, lost_result
 
@@ -59,6 +59,7 @@ class Outbox:
         self._sizes: dict[int, int] = {}  #: of their messages
         self.epoch = NO_EPOCH  #: in which those were sent
         self.must_resend = False  #: even in that epoch, because a transfer has shown that they did not count
+        self._announced = 0  #: the highest version of a batch since then
 
     def due(self, epoch: Epoch, counted: int, now: float) -> Iterator[bytes]:
         """Return the messages to send in this epoch now. Batches up to ``counted`` only wait for their results."""
@@ -66,14 +67,14 @@ class Outbox:
             again = {number: calls for number, calls in self._batches.items() if number > counted}
             if not all(self._check_version(call, now) for calls in again.values() for call in calls):
                 return
-            self.epoch, self.must_resend = epoch, False
+            self.epoch, self.must_resend, self._announced = epoch, False, 0
             for number, calls in again.items():
                 calls[:] = [call for call in calls if not call.given_up]
-                yield self._encode(number)
+                yield from self._encode(number)
         while self.waiting and self._has_room() and (calls := self._take(now)):
             self._number += 1
             self._batches[self._number] = calls
-            yield self._encode(self._number)
+            yield from self._encode(self._number)
 
     def applied(self, number: int, results: Iterable[Any]) -> None:
         """A batch has counted. So have earlier ones; those that are left have no writes."""
@@ -148,7 +149,7 @@ class Outbox:
 
     def _check_version(self, call: Call, now: float) -> bool:
         """End the call if a member is too old for it. Return ``False`` if that is not known yet."""
-        if call.given_up or call.version <= self._versions.common:
+        if call.given_up or self._versions.permits(call.version):
             return True
         if error := self._versions.refusal(call.version, now):
             call.abandon(error)
@@ -157,8 +158,13 @@ class Outbox:
     def _has_room(self) -> bool:
         return len(self._batches) < UNDER_WAY and sum(self._sizes.values()) < BYTES_UNDER_WAY
 
-    def _encode(self, number: int) -> bytes:
+    def _encode(self, number: int) -> Iterator[bytes]:
+        """A batch counts only if the earlier ones of its epoch do, so one announcement of a version is enough."""
+        version = max([call.version for call in self._batches[number]], default=0)
+        if version > self._announced:
+            self._announced = version
+            yield encode(ANNOUNCE, self.epoch, version)
         writes = [call.data for call in self._batches[number] if call.data is not None]
         message = encode(WRITES, self.epoch, self._name, number, next(iter(self._batches)) - 1, writes)
         self._sizes[number] = len(message)
-        return message
+        yield message

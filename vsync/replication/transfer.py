@@ -15,7 +15,7 @@ from itertools import chain
 from vsync.helpers.text import one_line
 from vsync.replication.copy import Copy, Event, Saved
 from vsync.replication.link import Link
-from vsync.replication.messages import ACK, FAILED, FETCH, NEED, NO_EPOCH, PIECE, Key, encode
+from vsync.replication.messages import ACK, FAILED, FETCH, NEED, NO_EPOCH, PIECE, REQUIRES, Key, encode
 from vsync.replication.peers import Peer, describe, key_of
 
 __all__ = ["Receiver", "Receiving", "Sender", "Sending"]
@@ -70,6 +70,8 @@ class Receiving:
         self.name = name
         self.sender = sender
         self.since: list[Event] = []  #: what the group has delivered behind that place
+        self.version = 0  #: of the state at that place
+        self.announced: dict[Key, int] = {}  #: ``Copy.announced`` at that place
         self._sections = BytesIO(), BytesIO()
 
     def add(self, section: int, data: bytes) -> tuple[bytes, bytes] | None:
@@ -90,8 +92,22 @@ class Sender:
 
     def on_fetch(self, receiver: Peer, name: str) -> None:
         """Begin a transfer at this place in the order."""
-        save = self._copy.prepare_save(name, receiver.status.fingerprint if receiver.status else b"")
-        self._copy.applier.add(partial(self._start, receiver, name, save))
+        copy, version = self._copy, self._copy.versions.of_state
+        if version or copy.announced:
+            requirement = encode(REQUIRES, name, version, list(copy.announced.items()))
+            self._link.group.send_buffer.put(requirement, key_of(receiver.process))
+        if receiver.version < version:
+            self._refuse(receiver, name, copy.versions.too_old(receiver.version, version))
+            return
+        save = copy.prepare_save(name, receiver.status.fingerprint if receiver.status else b"")
+        copy.applier.add(partial(self._start, receiver, name, save))
+
+    def _refuse(self, receiver: Peer, name: str, reason: str) -> None:
+        """The receiver stops when it gets REQUIRES. The library of 0.3.0 needs FAILED, and then keeps trying."""
+        if not receiver.transfer_failed:
+            receiver.transfer_failed = True
+            self._link.notices.append((logging.WARNING, f"{describe([receiver.process])} is refused: {reason}"))
+        self._link.send(FAILED, name, f"OutdatedMember: {reason}")
 
     def _start(self, receiver: Peer, name: str, save: Callable[[], Saved]) -> None:
         try:
@@ -173,6 +189,13 @@ class Receiver:
     def on_fetch(self, name: str, sender: Key, now: float) -> None:
         """This member's FETCH has found its place in the order."""
         self.receiving, self._stalled_at = Receiving(name, sender), now + self._stalled_s
+
+    def on_requires(self, sender: Key, name: str, version: int, announced: Iterable[tuple[Key, int]]) -> None:
+        """Take the version of the state, which precedes its pieces. Raises ``OutdatedMember``."""
+        receiving = self.receiving
+        if receiving is not None and (receiving.name, receiving.sender) == (name, sender):
+            self._copy.versions.require(version)
+            receiving.version, receiving.announced = version, dict(announced)
 
     def on_piece(self, sender: Key, now: float, name: str, section: int, data: bytes) -> tuple[bytes, bytes] | None:
         """Take a piece. After the last one return the head and the state."""

@@ -1,10 +1,18 @@
-"""Keeps a new kind of write away from members whose program does not know it."""
+"""Keeps a new kind of write, and a state that contains one, away from members whose program does not know it.
+
+A writer refuses a write while it sees an older member. That cannot cover members that are absent, so each copy also
+records the highest version among its writes. No member ever has a copy above its own version: it stops before it
+would load such a state or apply such a write. It therefore cannot send, save or resume one either.
+
+The library of 0.3.0 skips a batch and rejects a head with an additional field, but it ignores messages of an
+unknown kind. Versions therefore have their own messages: ANNOUNCE before a batch, and REQUIRES before a transfer.
+"""
 
 from __future__ import annotations
 
 from vsync.errors import OutdatedMember
 from vsync.replication.link import Link
-from vsync.replication.peers import describe
+from vsync.replication.peers import Peer, describe
 
 __all__ = ["Versions"]
 
@@ -17,6 +25,7 @@ class Versions:
     def __init__(self, link: Link, own: int) -> None:
         self.own = own
         self.common = 0  #: the lowest version in the view
+        self.of_state = 0  #: the highest version among the writes in this member's copy; never above ``own``
         self._link = link
         self._joined_at = 0.0
 
@@ -26,13 +35,42 @@ class Versions:
         if joined_at is not None:
             self._joined_at = joined_at
 
+    def require(self, version: int) -> None:
+        """Raise ``OutdatedMember`` if this member must not have a state of this version."""
+        if version > self.own:
+            raise OutdatedMember(self.too_old(self.own, version))
+
+    def too_old(self, program: int, state: int) -> str:
+        """Return why a program is refused, for people."""
+        return (
+            f"the state of {self._link.group.name!r} contains writes of version {state}, so a program of version "
+            f"{program} cannot be a member. Run version {state} or later"
+        )
+
+    def permits(self, version: int) -> bool:
+        """True if a write of this version may be sent.
+
+        An older member that is going to be refused does not hold up writes that the state already requires. One
+        that has the state nevertheless got it from a member with the library of 0.3.0.
+        """
+        if version <= self.common:
+            return True
+        return version <= self.of_state and not any(map(_has_state, self._older_than(version)))
+
     def refusal(self, version: int, now: float) -> OutdatedMember | None:
-        """Return the error for a write above the common version, or ``None`` while versions are still unknown."""
+        """Return the error for a write that is not permitted, or ``None`` while versions are still unknown."""
         link = self._link
         if not link.peers.all_identified() and not link.reached(self._joined_at + IDENTIFY_S, now):
             return None
-        outdated = [peer.process for peer in link.peers.others() if peer.version < version]
+        outdated = [peer.process for peer in self._older_than(version)]
         return OutdatedMember(
             f"nothing was written to {link.group.name!r}: the write needs version {version}, which is not running "
             f"at {describe(outdated or [link.group.me])}. Finish the deploy first"
         )
+
+    def _older_than(self, version: int) -> list[Peer]:
+        return [peer for peer in self._link.peers.others() if peer.version < version]
+
+
+def _has_state(peer: Peer) -> bool:
+    return peer.status is not None and peer.status.seen is None

@@ -11,9 +11,10 @@ from vsync import Diverged, NotConnected, OutdatedMember, ResultLost, StateLost,
 from vsync.client.events import Claim, Message, Process, View
 from vsync.ipc.reply import Reply
 from vsync.replication import applier, messages, recovery, transfer, verdicts, writers
-from vsync.replication.copy import Machine
+from vsync.replication.copy import Copy, Machine
 from vsync.replication.member import Member
-from vsync.replication.outbox import Call
+from vsync.replication.outbox import Call, Outbox
+from vsync.replication.versions import Versions
 from vsync.types import REPLICA_DATA
 
 
@@ -110,7 +111,7 @@ class Group:
                 program.member.handle(program.events.popleft(), self.now)
                 program.member.act(self.now)
             program.member.act(self.now)
-        except Diverged as error:
+        except (Diverged, OutdatedMember) as error:
             program.error = error
             self.disconnect(program)
 
@@ -637,3 +638,151 @@ def test_a_new_kind_of_write_is_refused_until_the_deploy_is_complete(group):
     late = new.call(b"y", version=2)
     group.run()
     assert (late.result, new.member.common_version) == (b"y", 2)
+
+
+# -- the version of the state
+
+without_refusal = fails_with(reverted(Versions.require, "version > self.own", "False"))
+
+
+def upgraded(group, name="new"):
+    """Return a member of version 2 that has written ``x`` with that version."""
+    program = group.join(name, version=2)
+    reply = program.call(b"x", version=2)
+    group.run()
+    assert (reply.settled, reply.error) == (True, None)
+    return program
+
+
+@without_refusal
+def test_an_older_joiner_is_refused_before_save_and_load(group):
+    new = upgraded(group)
+    new.can_save = False
+    old = group.join("old", version=1)
+    assert (type(old.error), old.loads, new.member.current) == (OutdatedMember, 0, True)
+    assert [level for level, _ in new.member.notices] == [logging.WARNING]
+
+
+@fails_with(reverted(Copy.load, "self.versions.of_state = version", "pass"))
+def test_the_version_is_passed_on_with_the_state(group):
+    first = upgraded(group)
+    second = group.join("second", version=3)
+    group.disconnect(first)
+    assert type(group.join("old", version=1).error) is OutdatedMember
+    assert group.join("third", version=2).state == second.state == b"x"
+
+
+def test_an_older_member_may_join_until_the_first_write_of_the_new_version(group):
+    new = group.join("new", version=2)
+    new.call(b"x", version=1)
+    group.run()
+    old = group.join("old", version=1)
+    refused = new.call(b"y", version=2)
+    group.run()
+    assert type(refused.error) is OutdatedMember
+    assert old.state == group.join("another", version=1).state == b"x"
+
+
+@without_refusal
+def test_an_older_member_that_returns_with_its_copy_is_refused(group):
+    old = group.join("old", version=1)
+    new = group.join("new", version=2)
+    in_flight = group.send_and_stop(old, b"w")
+    group.run()
+    group.disconnect(old)
+    new.call(b"x", version=2)
+    group.run()
+    group.reconnect(old)
+    assert (type(old.error), old.state, new.state) == (OutdatedMember, b"", b"wx")
+    assert type(in_flight.error) is NotConnected  # it was applied, which OutdatedMember would deny
+
+
+def overtake_a_write(group, stage, version):
+    """Let a joiner come between a writer's version check and its batch. Return the joiner."""
+    writer, sender = group.join("writer", version=2), group.join("sender", version=2)
+    reply = writer.call(b"x", version=2)
+    writer.member.act(group.now)
+    writer.stopped = True
+    delayed = [group.unordered.pop() for _ in range(1 if stage == "announced" else 2)]
+    group.run()
+    joiner = group.join("joiner", run=False, version=version)
+    group.run(until=lambda: stage == "loading" and joiner.member.state == "loading")
+    group.unordered.extendleft(delayed)
+    writer.stopped = False
+    group.run()
+    assert reply.result == sender.state == b"x"
+    return joiner
+
+
+@without_refusal
+@pytest.mark.parametrize("stage", ["announced", "loading", "current"])
+def test_an_older_member_stops_before_it_applies_a_write_that_its_join_has_overtaken(group, stage):
+    old = overtake_a_write(group, stage, version=1)
+    assert (type(old.error), old.state) == (OutdatedMember, b"")
+
+
+@pytest.mark.parametrize("stage", ["announced", "loading", "current"])
+def test_a_joiner_records_the_version_of_a_write_that_it_has_overtaken(group, stage):
+    assert overtake_a_write(group, stage, version=2).member.copy.versions.of_state == 2
+
+
+def test_an_announcement_without_its_batch_does_not_raise_the_version(group):
+    writer, other = group.join("writer", version=2), group.join("other", version=2)
+    writer.call(b"x", version=2)
+    writer.member.act(group.now)
+    group.unordered.pop()
+    group.run()
+    group.disconnect(writer)
+    assert (group.join("old", version=1).member.current, other.state) == (True, b"")
+
+
+@fails_with(reverted(Outbox.due, "self._announced = epoch, False, 0", "_ = epoch, False, 0"))
+def test_a_write_that_is_sent_again_is_announced_again(group):
+    writer, other = group.join("writer", version=2), group.join("other", version=2)
+    writer.call(b"x", version=2)
+    writer.member.act(group.now)
+    group.unordered.clear()
+    group.disconnect(writer)
+    group.reconnect(writer)
+    assert (other.state, other.member.copy.versions.of_state) == (b"x", 2)
+
+
+@fails_with(reverted(Versions.permits, "version <= self.of_state", "False"))
+def test_a_member_that_is_going_to_be_refused_does_not_hold_up_writes(group):
+    new = upgraded(group)
+    group.join("old", run=False, version=1).stopped = True
+    group.run()
+    reply = new.call(b"y", version=2)
+    group.run()
+    assert reply.result == b"xy"
+
+
+@without_refusal
+def test_an_older_member_that_resumes_is_refused_if_the_best_copy_is_too_new(group):
+    old, new = group.join("old", version=1), group.join("new", version=2)
+    group.disconnect(old)
+    new.call(b"x", version=2)
+    group.run()
+    absent = group.join("absent", version=2)
+    group.disconnect(new)
+    group.disconnect(absent)
+    group.reconnect(new)
+    group.reconnect(old)
+    assert old.member.lost
+    old.member.resuming = True
+    group.run()
+    assert (type(old.error), new.member.current, new.member.copy.versions.of_state) == (OutdatedMember, True, 2)
+
+
+def test_a_generation_that_resumes_from_an_older_copy_has_the_version_of_that_copy(group):
+    old, new = group.join("old", version=1), group.join("new", version=2)
+    group.disconnect(old)
+    new.call(b"x", version=2)
+    group.run()
+    group.disconnect(new)
+    group.reconnect(old)
+    read, old.member.resuming = new.call(), True
+    group.run()
+    group.reconnect(new)
+    assert (type(read.error), new.state, new.member.copy.versions.of_state) == (StateLost, b"", 0)
+    assert group.join("another", version=1).member.current

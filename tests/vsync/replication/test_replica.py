@@ -65,6 +65,26 @@ def test_a_new_kind_of_write_is_refused_until_the_deploy_is_finished(nodes, name
     assert applied == [b"late"]
 
 
+def test_an_older_program_is_refused_after_a_write_of_the_new_version(nodes, name):
+    loaded = []
+    functions = {"apply": len, "save": bytes, "load": loaded.append}
+
+    async def older_task():
+        async with vsync.AsyncReplica(nodes[3], name, **functions, version=1) as old:
+            await old.sync(WAIT)
+
+    with stateless(nodes[1], name, version=2) as new:
+        new.write(b"x", WAIT, version=2)
+        with vsync.Replica(nodes[2], name, **functions, version=1) as old:
+            for _ in range(2):
+                with pytest.raises(vsync.OutdatedMember):
+                    old.sync(WAIT)
+            assert not old.current
+        with pytest.raises(vsync.OutdatedMember):
+            asyncio.run(older_task())
+        assert (new.write(b"y", WAIT, version=2), loaded) == (1, [])
+
+
 def test_two_members_that_close_together_hand_the_state_to_a_joiner(nodes, name, caplog):
     caplog.set_level(logging.INFO, "vsync")
     old = [ReplicatedDict(nodes[number], name) for number in (1, 2)]

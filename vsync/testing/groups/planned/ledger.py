@@ -45,6 +45,7 @@ class Ledger:
         self._disputed: set[int] = set()  # risky writes that have had both outcomes
         self._given_up: set[bytes] = set()
         self._refused: set[int] = set()
+        self._highest_version = 0  # of the writes that were sent
         self._a_save_has_failed = False
         self._owed_an_error: set[Program] = set()  # their copies have lost writes
         self._witnesses: set[Program] = set()  # they have lived through a real loss, and have had no answer since
@@ -107,6 +108,15 @@ class Ledger:
             raise Violation("DICT-DIVERGED", f"{program} has no risky write with two outcomes, but: {error}")
         self._diverged.add(program)
 
+    def refused(self, program: Program, error: Exception) -> None:
+        """A replica stops with ``OutdatedMember``."""
+        self.interrupted(program)
+        if not self._is_outdated(program):
+            raise Violation("DICT-ORDER", f"{program} knows every write, but: {error}")
+
+    def _is_outdated(self, program: Program) -> bool:
+        return program.log.version < self._highest_version
+
     # -- calls
 
     def confirmed_lengths(self) -> dict[str, int]:
@@ -126,6 +136,7 @@ class Ledger:
         if late := sorted(self._given_up.intersection(writes)):
             raise Violation("DICT-ONCE", f"{program} sends {late} after the caller has given up")
         self._writers |= {Write.decode(data).number: program for data in writes}
+        self._highest_version = max([self._highest_version, *(Write.decode(data).version for data in writes)])
 
     def ordered(self, message: bytes, ring: RingId) -> None:
         """A node delivers the message of a member in this ring, perhaps to no replica."""
@@ -163,7 +174,7 @@ class Ledger:
 
     def _is_expected(self, program: Program, error: Exception) -> bool:
         if isinstance(error, NotConnected):  # the fate of a write may be unknown after a fault or a loss
-            return not self._planned or program in self._witnesses
+            return not self._planned or program in self._witnesses or self._is_outdated(program)
         return self._a_save_has_failed if isinstance(error, TransferFailed) else isinstance(error, TimeoutError)
 
     def _confirm(self, program: Program, request: Request, result: Any, error: Exception | None) -> None:

@@ -13,7 +13,7 @@ from vsync.client.events import Claim, Message, View
 from vsync.client.membership import Membership
 from vsync.client.send_buffer import Way
 from vsync.client.session_groups import FINISH_S
-from vsync.errors import Diverged, NotConnected, StateLost
+from vsync.errors import Diverged, NotConnected, OutdatedMember, StateLost
 from vsync.replication import messages
 from vsync.replication.copy import Machine
 from vsync.replication.driver.report import answer_surveys
@@ -275,6 +275,10 @@ class Program:
         except Diverged as error:
             self._world.note(self, "diverges", error)
             self._ledger.diverged(self, error)
+            self._leave()
+        except OutdatedMember as error:
+            self._world.note(self, "is refused", error)
+            self._ledger.refused(self, error)
             self._leave()
         if self.closing and not self.ended:
             self._continue_close()
