@@ -27,7 +27,7 @@ _LOST = object()
 class Call:
     """A write, or without ``data`` a look at the state. ``done`` is called once, with a result or an error."""
 
-    __slots__ = ("data", "done", "given_up", "has_timeout", "version")
+    __slots__ = ("_given_up", "data", "done", "has_timeout", "sent_data", "version")
 
     def __init__(
         self,
@@ -38,9 +38,26 @@ class Call:
     ) -> None:
         self.data = data
         self.done = done
-        self.given_up = False  #: nobody waits for it, so it need not be sent
+        self.sent_data: bytes | None = None  #: ``data`` as of the moment when the call was put into a batch
+        self._given_up = False
         self.version = version  #: that all members must have
         self.has_timeout = has_timeout
+
+    @property
+    def given_up(self) -> bool:
+        """True if nobody waits for it, so it need not be sent. Any thread may set it."""
+        return self._given_up
+
+    @given_up.setter
+    def given_up(self, given_up: bool) -> None:
+        self._given_up = given_up
+        if given_up:
+            self._release_data()
+
+    def _release_data(self) -> None:
+        """The caller's thread frees the memory, because the member's may be blocked in the program's functions."""
+        if self.data:
+            self.data = b""
 
     def abandon(self, error: Exception) -> None:
         """End it with an error, although it keeps its place in a queue or a batch."""
@@ -54,6 +71,7 @@ class Outbox:
     def __init__(self, name: bytes, versions: Versions) -> None:
         self.waiting: deque[Call] = deque()
         self._name, self._versions = name, versions
+        self._wanted = 0  #: the least length of ``waiting`` since it last had no call that was given up
         self._batches: dict[int, list[Call]] = {}  #: under way, by number, the oldest first
         self._number = 0
         self._sizes: dict[int, int] = {}  #: of their messages
@@ -131,9 +149,17 @@ class Outbox:
         return any(call.data is not None and not call.given_up for batch in batches for call in batch)
 
     def drop_given_up(self) -> None:
-        """Calls that time out must not pile up while none can be sent."""
-        while self.waiting and self.waiting[0].given_up:
-            self.waiting.popleft()
+        """Remove the calls that nobody waits for, so that they do not pile up while none can be sent.
+
+        The queue is searched only when it has doubled, which takes constant time for each call. Other threads may
+        append to it and read it meanwhile, so the remaining calls stay in place.
+        """
+        waiting = self.waiting
+        self._wanted = min(self._wanted, len(waiting))
+        if len(waiting) > 2 * self._wanted:
+            for index in reversed([index for index, call in enumerate(waiting.copy()) if call.given_up]):
+                del waiting[index]
+            self._wanted = len(waiting)
 
     def _take(self, now: float) -> list[Call]:
         calls: list[Call] = []
@@ -143,7 +169,9 @@ class Outbox:
             is_full = calls and size > BATCH_BYTES
             if is_full or (waiting[0].version and not self._check_version(waiting[0], now)):
                 break
-            if not (call := waiting.popleft()).given_up:
+            call = waiting.popleft()
+            call.sent_data = call.data  # before the check, because a caller that gives up releases ``data``
+            if not call.given_up:
                 calls.append(call)
         return calls
 
@@ -164,7 +192,7 @@ class Outbox:
         if version > self._announced:
             self._announced = version
             yield encode(ANNOUNCE, self.epoch, version)
-        writes = [call.data for call in self._batches[number] if call.data is not None]
+        writes = [call.sent_data for call in self._batches[number] if call.sent_data is not None]
         message = encode(WRITES, self.epoch, self._name, number, next(iter(self._batches)) - 1, writes)
         self._sizes[number] = len(message)
         yield message

@@ -2,6 +2,7 @@
 
 import itertools
 import logging
+import sys
 from collections import deque
 
 import pytest
@@ -10,7 +11,7 @@ from tests.mutation import fails_with, reverted
 from vsync import Diverged, NotConnected, OutdatedMember, ResultLost, StateLost, TransferFailed, VsyncError
 from vsync.client.events import Claim, Message, Process, View
 from vsync.ipc.reply import Reply
-from vsync.replication import applier, messages, recovery, transfer, verdicts, writers
+from vsync.replication import applier, messages, outbox, recovery, transfer, verdicts, writers
 from vsync.replication.copy import Copy, Machine
 from vsync.replication.member import Member
 from vsync.replication.outbox import Call, Outbox
@@ -786,3 +787,61 @@ def test_a_generation_that_resumes_from_an_older_copy_has_the_version_of_that_co
     group.reconnect(new)
     assert (type(read.error), new.state, new.member.copy.versions.of_state) == (StateLost, b"", 0)
     assert group.join("another", version=1).member.current
+
+
+# -- calls that are given up
+
+
+def abandon(program, write):
+    call = Call(write, lambda *_: None)
+    program.member.outbox.waiting.append(call)
+    call.given_up = True
+    return call
+
+
+@fails_with(reverted(Outbox.drop_given_up, "if call.given_up]", "if call.given_up and not index]"))
+@pytest.mark.parametrize("obstacle", ["no connection", "a full window", "an unknown version"])
+def test_abandoned_calls_are_dropped_behind_one_that_still_waits(group, obstacle):
+    a = group.join("a", version=1)
+    if obstacle == "no connection":
+        group.disconnect(a)
+    elif obstacle == "a full window":
+        for _ in range(outbox.UNDER_WAY):
+            a.call()
+            a.member.act(group.now)
+    else:
+        group.join("b", run=False, version=1).stopped = True
+        group.run()
+    replies = []
+    for write in (b"x", b"y", b"z"):
+        replies.append(a.call(write, version=1))
+        for _ in range(100):
+            abandon(a, b"?")
+            a.member.act(group.now)
+            assert len(a.member.outbox.waiting) <= 2 * len(replies)
+    for program in group.programs:
+        program.stopped = False
+    group.reconnect(a) if obstacle == "no connection" else group.run()
+    assert [reply.result for reply in replies] == [b"x", b"xy", b"xyz"]
+
+
+@fails_with(reverted(Call._release_data, "if self.data:", "if False:"))
+def test_an_abandoned_write_is_freed_while_the_member_is_blocked(group):
+    a, write = group.join("a"), bytes(1000)
+    references = sys.getrefcount(write)
+    a.call(b"x")
+    abandon(a, write)
+    assert sys.getrefcount(write) == references
+
+
+def test_a_write_that_is_abandoned_while_its_batch_is_made_is_sent_whole(group):
+    class GivesUpAnother(Call):
+        @property
+        def given_up(self):
+            first.given_up = True
+            return False
+
+    a, first = group.join("a"), Call(b"x", lambda *_: None)
+    a.member.outbox.waiting.extend([first, GivesUpAnother(b"y", lambda *_: None)])
+    group.run()
+    assert a.state == b"xy"
