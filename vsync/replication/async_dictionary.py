@@ -42,6 +42,7 @@ class AsyncReplicatedDict:
         reconnect: bool = True,
     ) -> None:
         plain(on_change=on_change)
+        self._close_was_called = False
         self._entries = entries = Entries(on_change)
         self._replica = AsyncReplica(
             client,
@@ -85,8 +86,12 @@ class AsyncReplicatedDict:
         return self._entries.get(key, default)
 
     async def copy(self, *, timeout: float | None = None) -> dict[Key, Any]:
-        """Return a snapshot of all keys and their latest values as a plain ``dict``."""
-        await self._replica.sync(timeout)
+        """Return a snapshot as a plain ``dict``, also after closing, like :meth:`vsync.ReplicatedDict.copy`."""
+        has_left = self._close_was_called and self._replica.handed_over is not None
+        if has_left and self._replica.generation:
+            self._replica.check()
+        else:
+            await self._replica.sync(timeout)
         return self._entries.copy()
 
     async def keys(self, *, timeout: float | None = None) -> KeysView[Key]:
@@ -96,13 +101,13 @@ class AsyncReplicatedDict:
 
     async def values(self, *, timeout: float | None = None) -> ValuesView[Any]:
         """Return a snapshot of the values."""
-        snapshot = await self.copy(timeout=timeout)
-        return snapshot.values()
+        await self._replica.sync(timeout)
+        return self._entries.copy().values()
 
     async def items(self, *, timeout: float | None = None) -> ItemsView[Key, Any]:
         """Return a snapshot of the ``(key, value)`` pairs."""
-        snapshot = await self.copy(timeout=timeout)
-        return snapshot.items()
+        await self._replica.sync(timeout)
+        return self._entries.copy().items()
 
     async def contains(self, key: Key, *, timeout: float | None = None) -> bool:
         """Return whether ``key`` exists. Use this method in place of the ``in`` operator."""
@@ -148,6 +153,7 @@ class AsyncReplicatedDict:
 
     async def close(self, *, timeout: float | None = FINISH_S) -> None:
         """Hand over the state and leave the group. See :meth:`vsync.Replica.close` for ``timeout``."""
+        self._close_was_called = True
         await self._replica.close(timeout=timeout)
 
     async def __getitem__(self, key: Key) -> Any:
@@ -168,4 +174,5 @@ class AsyncReplicatedDict:
         return await self.open()
 
     async def __aexit__(self, *details: object) -> None:
+        self._close_was_called = True
         await self._replica.__aexit__(*details)

@@ -58,6 +58,7 @@ class ReplicatedDict:
         reconnect: bool = True,
     ) -> None:
         plain(on_change=on_change)
+        self._close_was_called = False
         self._entries = entries = Entries(on_change)
         self._replica = Replica(
             node,
@@ -102,8 +103,19 @@ class ReplicatedDict:
         return self._entries.get(key, default)
 
     def copy(self, *, timeout: float | None = None) -> dict[Key, Any]:
-        """Return a snapshot of all keys and their latest values as a plain ``dict``."""
-        self._replica.sync(timeout)
+        """Return a snapshot of all keys and their latest values as a plain ``dict``.
+
+        After :meth:`~vsync.ReplicatedDict.close`, return the entries of the local copy without waiting. They may
+        lack the latest writes of other members. Use this to save the state if ``handed_over`` is false.
+
+        Raises:
+            NotMember: The dictionary was closed before it had received the state.
+        """
+        has_left = self._close_was_called and self._replica.handed_over is not None
+        if has_left and self._replica.generation:
+            self._replica.check()
+        else:
+            self._replica.sync(timeout)
         return self._entries.copy()
 
     def keys(self, *, timeout: float | None = None) -> KeysView[Key]:
@@ -113,13 +125,13 @@ class ReplicatedDict:
 
     def values(self, *, timeout: float | None = None) -> ValuesView[Any]:
         """Return a snapshot of the values."""
-        snapshot = self.copy(timeout=timeout)
-        return snapshot.values()
+        self._replica.sync(timeout)
+        return self._entries.copy().values()
 
     def items(self, *, timeout: float | None = None) -> ItemsView[Key, Any]:
         """Return a snapshot of the ``(key, value)`` pairs."""
-        snapshot = self.copy(timeout=timeout)
-        return snapshot.items()
+        self._replica.sync(timeout)
+        return self._entries.copy().items()
 
     def set(self, key: Key, value: Any, *, timeout: float | None = None) -> None:
         """Set ``key`` to ``value``, and wait until the write is confirmed."""
@@ -169,6 +181,7 @@ class ReplicatedDict:
 
     def close(self, *, timeout: float | None = FINISH_S) -> None:
         """Hand over the state and leave the group. See :meth:`vsync.Replica.close` for ``timeout``."""
+        self._close_was_called = True
         self._replica.close(timeout=timeout)
 
     def __getitem__(self, key: Key) -> Any:
@@ -204,4 +217,5 @@ class ReplicatedDict:
         return self
 
     def __exit__(self, *details: object) -> None:
+        self._close_was_called = True
         self._replica.__exit__(*details)

@@ -10,6 +10,7 @@ import threading
 import pytest
 
 import vsync
+from tests.mutation import fails_with, reverted
 from tests.vsync.memory_nodes import WAIT, Nodes
 from tests.waiting import until
 from vsync import MISSING, ReplicatedDict
@@ -246,6 +247,45 @@ def test_calls_in_a_minority_time_out_and_a_lost_state_needs_resume(tmp_path):
         three.resume()
         assert three.get("k") == 1
         assert three.generation != before
+
+
+@fails_with(reverted(ReplicatedDict.copy, "if has_left and", "if False and"), raises=vsync.NotMember)
+def test_the_last_copy_can_be_read_after_a_close_without_a_quorum(tmp_path):
+    log = Log()
+    with Nodes(tmp_path) as nodes:
+        with ReplicatedDict(nodes[3], "d") as shared, vsync.Replica(nodes[3], "log", **log.functions) as replica:
+            shared.set("k", [1])
+            replica.write(b"a")
+            nodes.cut(3)
+            nodes.together(3)
+            with ReplicatedDict(nodes[3], "d") as without_state:
+                pass
+        assert (shared.handed_over, shared.copy()) == (False, {"k": [1]})
+        assert (replica.handed_over, replica.check(), log.text) == (False, None, b"a")
+        for refused in (shared.items, shared.values, shared.keys, without_state.copy):
+            with pytest.raises(vsync.NotMember):
+                refused()
+
+
+@pytest.mark.parametrize("explicitly", [False, True])
+def test_a_dictionary_for_tasks_can_be_copied_after_it_is_closed(nodes, name, explicitly):
+    async def main():
+        shared = await vsync.AsyncReplicatedDict(nodes[1], name).open()
+        shared.submit("k", 1)
+        await (shared.close() if explicitly else shared.__aexit__(None, None, None))
+        return shared.handed_over, await shared.copy()
+
+    assert asyncio.run(main()) == (False, {"k": 1})
+
+
+def test_a_dictionary_that_has_stopped_gives_its_old_entries_only_after_close(nodes, name):
+    with vsync.connect(nodes[1]) as client:
+        shared = ReplicatedDict(client, name)
+        shared.set("k", 1)
+    with pytest.raises(vsync.VsyncError):
+        shared.copy()
+    shared.close()
+    assert shared.copy() == {"k": 1}
 
 
 @pytest.mark.long

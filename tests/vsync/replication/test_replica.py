@@ -45,6 +45,8 @@ def test_a_copy_at_which_alone_a_write_raises_ends_and_refuses_peek(nodes, name,
                 with pytest.raises(vsync.Diverged, match="node 1"):
                     read("k")
             assert not old.current
+        with pytest.raises(vsync.Diverged):
+            old.copy()
         assert new["k"] == 1
     assert new.peek("k") == 1
     assert "has stopped: Diverged" in caplog.text
