@@ -12,7 +12,20 @@ from vsync.client.session_groups import FINISH_S
 from vsync.helpers.timeouts import countdown
 from vsync.replication.aio import AsyncReplica
 from vsync.replication.driver.calls import MAX_WRITE, Calls, plain
-from vsync.replication.entries import DIGEST_VERSION, MISSING, Entries, Key, OnChange, change, change_if
+from vsync.replication.entries import (
+    BULK_VERSION,
+    CLEAR,
+    DIGEST_VERSION,
+    MISSING,
+    Entries,
+    Key,
+    OnChange,
+    Source,
+    change,
+    change_if,
+    changes,
+    update_arguments,
+)
 
 __all__ = ["AsyncReplicatedDict"]
 
@@ -52,7 +65,7 @@ class AsyncReplicatedDict:
             load=entries.load,
             permissions=permissions,
             reconnect=reconnect,
-            version=DIGEST_VERSION,
+            version=BULK_VERSION,
         )
 
     async def open(self) -> Self:
@@ -146,6 +159,19 @@ class AsyncReplicatedDict:
             if await self._replica.write(short, rest(), version=DIGEST_VERSION):
                 return True
         return False
+
+    async def update(
+        self, other: Source | AsyncReplicatedDict | None = None, /, *, timeout: float | None = None, **entries: Any
+    ) -> None:
+        """Set several keys, atomically if they have up to 1 MiB, like :meth:`vsync.ReplicatedDict.update`."""
+        rest = countdown(timeout)
+        source = await other.copy(timeout=rest()) if isinstance(other, AsyncReplicatedDict) else other
+        for write in changes(update_arguments(source, entries, timeout), MAX_WRITE):
+            await self._replica.write(write, rest(), version=BULK_VERSION)
+
+    async def clear(self, *, timeout: float | None = None) -> None:
+        """Atomically remove all keys, like :meth:`vsync.ReplicatedDict.clear`."""
+        await self._replica.write(CLEAR, timeout, version=BULK_VERSION)
 
     async def resume(self, *, timeout: float | None = None) -> None:
         """After :exc:`~vsync.StateLost`, continue from the best available copy, in a new generation."""

@@ -10,7 +10,20 @@ from vsync.client.attributes import assignable_property
 from vsync.client.session_groups import FINISH_S
 from vsync.helpers.timeouts import countdown
 from vsync.replication.driver.calls import MAX_WRITE, Calls, plain
-from vsync.replication.entries import DIGEST_VERSION, MISSING, Entries, Key, OnChange, change, change_if
+from vsync.replication.entries import (
+    BULK_VERSION,
+    CLEAR,
+    DIGEST_VERSION,
+    MISSING,
+    Entries,
+    Key,
+    OnChange,
+    Source,
+    change,
+    change_if,
+    changes,
+    update_arguments,
+)
 from vsync.replication.replica import Joins, Replica
 
 __all__ = ["ReplicatedDict"]
@@ -68,7 +81,7 @@ class ReplicatedDict:
             load=entries.load,
             permissions=permissions,
             reconnect=reconnect,
-            version=DIGEST_VERSION,
+            version=BULK_VERSION,
         )
 
     @property
@@ -174,6 +187,40 @@ class ReplicatedDict:
             if self._replica.write(short, rest(), version=DIGEST_VERSION):
                 return True
         return False
+
+    def update(
+        self, other: Source | ReplicatedDict | None = None, /, *, timeout: float | None = None, **entries: Any
+    ) -> None:
+        """Set several keys, like :meth:`dict.update`, and wait until the writes are confirmed.
+
+        All keys and values are validated before anything is sent. Entries of up to 1 MiB in total are set
+        atomically. A larger update is split into parts of that size, which are applied one after another. Other
+        calls can then see it half done, and after an exception its first parts may have been applied.
+
+        Args:
+            other: A mapping, or an iterable of ``(key, value)`` pairs. The value :data:`~vsync.MISSING` deletes a
+                key.
+            timeout: How many seconds to wait for the whole update. ``None`` sets no limit.
+            **entries: Further keys and their values.
+
+        Raises:
+            OutdatedMember: Another member uses the library of 0.3.0, or has not reported its version.
+            MessageTooLarge: A single entry exceeds 1 MiB.
+            TypeError: A key or value cannot be stored. Or ``timeout`` could be mistaken for a key, because the call
+                has keyword entries or lacks ``other``.
+        """
+        rest = countdown(timeout)
+        source = other.copy(timeout=rest()) if isinstance(other, ReplicatedDict) else other
+        for write in changes(update_arguments(source, entries, timeout), MAX_WRITE):
+            self._replica.write(write, rest(), version=BULK_VERSION)
+
+    def clear(self, *, timeout: float | None = None) -> None:
+        """Atomically remove all keys, and wait until the write is confirmed.
+
+        Raises:
+            OutdatedMember: Another member uses the library of 0.3.0, or has not reported its version.
+        """
+        self._replica.write(CLEAR, timeout, version=BULK_VERSION)
 
     def resume(self, *, timeout: float | None = None) -> None:
         """After :exc:`~vsync.StateLost`, continue from the best available copy, in a new generation."""

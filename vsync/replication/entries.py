@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import enum
 import hashlib
-from collections.abc import Callable, Iterator, KeysView
+from collections.abc import Callable, Iterable, Iterator, KeysView, Mapping
 from io import BytesIO
 from typing import Any
 
 import msgpack
 
+from vsync.errors import MessageTooLarge
 from vsync.ipc.channel import report
 
-__all__ = ["DIGEST_VERSION", "MISSING", "Entries", "Key", "OnChange", "change", "change_if"]
+__all__ = [
+    "BULK_VERSION", "CLEAR", "DIGEST_VERSION", "MISSING", "Entries", "Key", "OnChange", "Source", "change",
+    "change_if", "changes", "is_bulk", "update_arguments",
+]  # fmt: skip
 
 
 class _Missing(enum.Enum):
@@ -29,10 +33,18 @@ class _Missing(enum.Enum):
 MISSING = _Missing.MISSING  #: Used in place of a value when a key is absent from a replicated dictionary.
 
 DIGEST_VERSION = 1  #: the version of a dictionary's replica that knows ``Entries.change_if_unchanged``
+BULK_VERSION = 2  #: the version that knows ``changes`` and ``CLEAR``
+
+#: No msgpack value begins with this byte. An older library that meets such a write therefore raises an exception
+#: before it changes anything, and the members notice that their outcomes differ.
+_BULK = 0xC1
+_UPDATE = bytes([_BULK, 0])  #: followed by any number of writes of ``change``, for distinct keys
+CLEAR = bytes([_BULK, 1])  #: the write that removes all keys
 
 Key = str | bytes | int
 _KEYS = (str, bytes, int)
 OnChange = Callable[[Key, Any, Any], object]  #: takes the key, its old value and its new one
+Source = Mapping[Any, Any] | Iterable[tuple[Key, Any]]  #: the entries for ``update``
 
 #: Making a packer takes longer than packing. Threads may share this one for values that run no Python code in it.
 _pack_plain: Callable[[Any], bytes] = (
@@ -77,6 +89,9 @@ class Entries:
 
     def apply(self, write: bytes) -> bool:
         """Do a write. Return whether the key was there, or for a conditional one whether its value was expected."""
+        if write[0] == _BULK:
+            self._clear() if write == CLEAR else self._update(write)
+            return True
         row = msgpack.unpackb(write)
         has_digest = len(row) == 1
         key, new, *expected = row[0] if has_digest else row
@@ -92,6 +107,28 @@ class Entries:
         if self.on_change is not None:
             self._tell(key, old, new)
         return bool(expected) or old is not None
+
+    # Other threads read ``_packed`` without a mutex, so these two change it in a single step.
+
+    def _clear(self) -> None:
+        old, self._packed = self._packed, {}
+        for key, packed in old.items() if self.on_change is not None else ():
+            self._tell(key, packed, None)
+
+    def _update(self, write: bytes) -> None:
+        if not write.startswith(_UPDATE):
+            raise ValueError("unknown kind of write")
+        new = dict(msgpack.Unpacker(BytesIO(write[len(_UPDATE) :])))
+        old = {key: self._packed.get(key) for key in new} if self.on_change is not None else {}
+        if deleted := [key for key, packed in new.items() if packed is None]:
+            merged = self._packed | new
+            for key in deleted:
+                del merged[key]
+            self._packed = merged
+        else:
+            self._packed.update(new)
+        for key, packed in old.items():
+            self._tell(key, packed, new[key])
 
     def save(self) -> Iterator[bytes]:
         """Return the state as of now. It is packed while it is sent."""
@@ -119,6 +156,40 @@ def change(key: Key, value: Any) -> bytes:
 def change_if(key: Key, expected: Any, value: Any) -> bytes:
     """As ``change``, if the key has a value that equals ``expected``."""
     return _pack_plain((_checked(key), _pack(value), _pack(expected)))
+
+
+def changes(entries: Mapping[Key, Any], limit: int) -> list[bytes]:
+    """Return as few writes of at most ``limit`` bytes as do ``change`` for all entries, in their order.
+
+    Raises ``TypeError`` and ``MessageTooLarge``.
+    """
+    parts: list[list[bytes]] = []
+    room = 0
+    for key, value in entries.items():
+        write = change(key, value)
+        if len(write) > limit:
+            raise MessageTooLarge(f"the entry {key!r:.80} has {len(write)} bytes; the limit is {limit}")
+        if len(write) > room:
+            parts.append([])
+            room = limit - len(_UPDATE)
+        parts[-1].append(write)
+        room -= len(write)
+    return [part[0] if len(part) == 1 else b"".join([_UPDATE, *part]) for part in parts]
+
+
+def update_arguments(source: Any, keywords: dict[str, Any], timeout: object) -> dict[Key, Any]:
+    """Return the entries of a call to ``update``. ``source`` is ``None`` if the call has none.
+
+    ``update(retries=3, timeout=30)`` looks like two entries, so it must not silently set only one.
+    """
+    if timeout is not None and (keywords or source is None):
+        raise TypeError("timeout= could be a key or a time limit here; pass the entries as a mapping")
+    return dict(() if source is None else source, **keywords)
+
+
+def is_bulk(write: bytes) -> bool:
+    """True for a write that needs ``BULK_VERSION``."""
+    return bool(write) and write[0] == _BULK
 
 
 def _equal(one: bytes | None, other: bytes | None) -> bool:

@@ -66,11 +66,14 @@ class Call:
 
 
 class Outbox:
-    """Any thread may append to ``waiting``. All else is for the member."""
+    """Any thread may append to ``waiting``. All else is for the member.
 
-    def __init__(self, name: bytes, versions: Versions) -> None:
+    ``announces`` is false if every version can load the state, so that the copies need not record the versions.
+    """
+
+    def __init__(self, name: bytes, versions: Versions, announces: bool) -> None:
         self.waiting: deque[Call] = deque()
-        self._name, self._versions = name, versions
+        self._name, self._versions, self._announces = name, versions, announces
         self._wanted = 0  #: the least length of ``waiting`` since it last had no call that was given up
         self._batches: dict[int, list[Call]] = {}  #: under way, by number, the oldest first
         self._number = 0
@@ -189,7 +192,7 @@ class Outbox:
     def _encode(self, number: int) -> Iterator[bytes]:
         """A batch counts only if the earlier ones of its epoch do, so one announcement of a version is enough."""
         version = max([call.version for call in self._batches[number]], default=0)
-        if version > self._announced:
+        if version > self._announced and self._announces:
             self._announced = version
             yield encode(ANNOUNCE, self.epoch, version)
         writes = [call.sent_data for call in self._batches[number] if call.sent_data is not None]

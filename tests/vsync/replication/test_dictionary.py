@@ -14,6 +14,8 @@ from tests.mutation import fails_with, reverted
 from tests.vsync.memory_nodes import WAIT, Nodes
 from tests.waiting import until
 from vsync import MISSING, ReplicatedDict
+from vsync.replication import entries
+from vsync.replication.driver.calls import MAX_WRITE
 from vsync.runtime.node import post_to_ring
 
 _names = (f"dictionary {number}" for number in itertools.count())
@@ -105,6 +107,94 @@ def test_what_cannot_be_stored_is_refused_at_once(nodes, name, key, value, error
         with pytest.raises(error):
             shared.set(key, value)
         assert shared.copy() == {}
+
+
+def test_update_and_clear_behave_like_those_of_a_dict(nodes, name):
+    changes, model = [], {}
+    with (
+        ReplicatedDict(nodes[1], name) as one,
+        ReplicatedDict(nodes[2], name, on_change=lambda *change: changes.append(change)) as two,
+        ReplicatedDict(nodes[1], name + " copy") as third,
+    ):
+        two.copy()
+        for each in (one, model):
+            each.update()
+            each.update({"a": 1, b"b": [2], "timeout": 3})
+            each.update(iter([(4, "first"), ("a", 1), (4, "last")]), a=5, other=6, self=7)
+            each.update(single=None)
+        assert list(two.items()) == list(model.items())
+        assert changes[2:5] == [("timeout", MISSING, 3), (4, MISSING, "last"), ("a", 1, 5)]
+        third.update(two, timeout=WAIT)
+        assert third.copy() == model
+        changes.clear()
+        one.update({"a": MISSING, "absent": MISSING, "other": 6, "self": 8}, timeout=WAIT)
+        assert ("a" in two, "absent" in two, changes) == (False, False, [("a", 5, MISSING), ("self", 7, 8)])
+        before = two.copy()
+        changes.clear()
+        one.clear(timeout=WAIT)
+        assert (two.copy(), changes) == ({}, [(key, value, MISSING) for key, value in before.items()])
+
+
+def test_tasks_update_and_clear(nodes, name):
+    async def main():
+        async with (
+            vsync.AsyncReplicatedDict(nodes[1], name) as one,
+            vsync.AsyncReplicatedDict(nodes[2], name + " copy") as two,
+        ):
+            await one.update([("a", 1)], b=2)
+            await two.update(one, timeout=WAIT)
+            await one.clear(timeout=WAIT)
+            with pytest.raises(TypeError):
+                await one.update(a=1, timeout=30)
+            return await one.copy(), await two.copy()
+
+    assert asyncio.run(main()) == ({}, {"a": 1, "b": 2})
+
+
+@pytest.mark.parametrize(
+    ("last", "error"),
+    [
+        ((1.5, 1), TypeError),
+        (("k", object()), TypeError),
+        (("k", bytes(1 << 20)), vsync.MessageTooLarge),
+        ("k", ValueError),
+    ],
+    ids=["key", "value", "large", "no pair"],
+)
+def test_an_invalid_entry_is_refused_before_any_part_of_an_update_is_sent(nodes, name, last, error):
+    with ReplicatedDict(nodes[1], name) as shared:
+        with pytest.raises(error):
+            shared.update([*((key, bytes(600_000)) for key in range(3)), last])
+        assert shared.copy() == {}
+
+
+def test_a_timeout_that_may_be_meant_as_a_key_is_refused(nodes, name):
+    with ReplicatedDict(nodes[1], name) as shared:
+        for arguments, keywords in (((), {}), ((), {"retries": 3}), (({"a": 1},), {"retries": 3})):
+            with pytest.raises(TypeError):
+                shared.update(*arguments, **keywords, timeout=30)
+        shared.update((), timeout=30)
+        assert shared.copy() == {}
+
+
+def test_a_callback_sees_a_whole_update_or_clear(nodes, name):
+    seen = []
+    with ReplicatedDict(nodes[1], name, on_change=lambda *_: seen.append(tuple(map(shared.peek, "ab")))) as shared:
+        shared.update(a=1, b=2)
+        shared.update(a=MISSING, b=3)
+        shared.update(a=4)
+        shared.clear()
+    assert seen == [(1, 2), (1, 2), (None, 3), (None, 3), (4, 3), (None, None), (None, None)]
+
+
+def test_a_large_update_takes_one_write_for_each_mebibyte(nodes, name):
+    many = {f"key {number}": f"value {number:014}" for number in range(50_000)}
+    largest = {"largest": bytes(MAX_WRITE - len(entries.change("largest", bytes(70_000))) + 70_000)}
+    assert [len(write) <= MAX_WRITE for write in entries.changes(many | largest, MAX_WRITE)] == [True] * 3
+    with ReplicatedDict(nodes[1], name) as one, ReplicatedDict(nodes[2], name) as two:
+        two.copy()
+        one.update(many | largest)
+        assert list(two.items()) == list((many | largest).items())
 
 
 def test_a_state_of_many_messages_reaches_a_joiner(nodes, name):

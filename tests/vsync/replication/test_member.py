@@ -11,7 +11,7 @@ from tests.mutation import fails_with, reverted
 from vsync import Diverged, NotConnected, OutdatedMember, ResultLost, StateLost, TransferFailed, VsyncError
 from vsync.client.events import Claim, Message, Process, View
 from vsync.ipc.reply import Reply
-from vsync.replication import applier, messages, outbox, recovery, transfer, verdicts, writers
+from vsync.replication import applier, entries, messages, outbox, recovery, transfer, verdicts, writers
 from vsync.replication.copy import Copy, Machine
 from vsync.replication.member import Member
 from vsync.replication.outbox import Call, Outbox
@@ -845,3 +845,25 @@ def test_a_write_that_is_abandoned_while_its_batch_is_made_is_sent_whole(group):
     a.member.outbox.waiting.extend([first, GivesUpAnother(b"y", lambda *_: None)])
     group.run()
     assert a.state == b"xy"
+
+
+# -- bulk writes of a dictionary
+
+
+@fails_with(reverted(applier.Applier._execute, "self._last_bulk = self._length", "pass"))
+@pytest.mark.parametrize("write", [entries.CLEAR, *entries.changes({"a": 1, "b": 2}, 100)], ids=["clear", "update"])
+def test_a_bulk_write_is_not_confirmed_while_an_older_library_could_continue_without_it(group, write):
+    new, state = group.join("new", run=False), entries.Entries()
+    new.member = Member(new.session, Machine(state.apply, state.save, state.load), b"new", entries.BULK_VERSION)
+    group.run()
+    reply = new.call(write, version=entries.BULK_VERSION)
+    new.member.act(group.now)
+    in_flight = group.unordered.pop()
+    old = group.join("old", rejects=[write], version=entries.DIGEST_VERSION)
+    old.stopped = True
+    group.unordered.append(in_flight)
+    group.run(until=lambda: new.member.copy.own_counted)
+    assert not reply.settled
+    old.stopped = False
+    group.run()
+    assert (reply.result, type(old.error)) == (True, Diverged)
