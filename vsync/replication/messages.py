@@ -64,7 +64,7 @@ class Batch(NamedTuple):
 
 
 class Announcement(NamedTuple):
-    """The version of a member's next batch. It is sent only for a version above its earlier ones in that epoch."""
+    """The version of a member's next batch. Later batches of that epoch with this version need no announcement."""
 
     sender: Key
     seq: str

@@ -80,7 +80,7 @@ class Outbox:
         self._sizes: dict[int, int] = {}  #: of their messages
         self.epoch = NO_EPOCH  #: in which those were sent
         self.must_resend = False  #: even in that epoch, because a transfer has shown that they did not count
-        self._announced = 0  #: the highest version of a batch since then
+        self._announced = 0  #: the highest version that was announced since then
 
     def due(self, epoch: Epoch, counted: int, now: float) -> Iterator[bytes]:
         """Return the messages to send in this epoch now. Batches up to ``counted`` only wait for their results."""
@@ -96,6 +96,10 @@ class Outbox:
             self._number += 1
             self._batches[self._number] = calls
             yield from self._encode(self._number)
+
+    def announce_again(self) -> None:
+        """A member has left. If it had the library of 0.3.0, it may have sent the state without the version."""
+        self._announced = 0
 
     def applied(self, number: int, results: Iterable[Any]) -> None:
         """A batch has counted. So have earlier ones; those that are left have no writes."""

@@ -748,6 +748,17 @@ def test_a_write_that_is_sent_again_is_announced_again(group):
     assert (other.state, other.member.copy.versions.of_state) == (b"x", 2)
 
 
+@fails_with(reverted(Outbox.announce_again, "self._announced = 0", "pass"))
+def test_a_copy_that_came_without_its_version_learns_it_from_a_write_after_the_sender_has_left(group):
+    writer, sender, receiver = upgraded(group), group.join("sender", version=2), group.join("receiver", version=2)
+    receiver.member.copy.versions.of_state = 0  # as after a transfer from the library of 0.3.0
+    group.disconnect(sender)
+    group.run()
+    writer.call(b"y", version=2)
+    group.run()
+    assert receiver.member.copy.versions.of_state == 2
+
+
 @fails_with(reverted(Versions.permits, "version <= self.of_state", "False"))
 def test_a_member_that_is_going_to_be_refused_does_not_hold_up_writes(group):
     new = upgraded(group)
