@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 from collections.abc import Callable, Mapping
 from typing import Any, Literal
 
 from vsync.client.events import Claim, Message, Process, messages_of
 from vsync.client.inbox import Ended, Inbox
 from vsync.client.send_buffer import KINDS, SendBuffer, Way
-from vsync.errors import NotConnected, NotMember, RequestFailed, VsyncError
+from vsync.errors import ForkedProcess, NotConnected, NotMember, RequestFailed, VsyncError
 from vsync.ipc.channel import Channel, OnReply
 from vsync.ipc.reply import Reply
 
@@ -97,6 +98,34 @@ class Membership(Inbox):
         if self.reporter is not None:
             with contextlib.suppress(NotConnected):
                 self._channel.post("group", "report", {"group": self.name, "data": self.reporter()})
+
+    def start_leaving(self) -> Reply:
+        """Leave when all messages have been accepted. Return the reply that tells of it."""
+        buffer, left = self.send_buffer, Reply()
+        turns = itertools.count()  # two threads may find the buffer idle
+
+        def answered(_: object, error: Exception | None) -> None:
+            try:
+                self._has_left(error)
+                left.settle(None, None)
+            except VsyncError as refusal:
+                left.settle(None, refusal)
+
+        def leave_if_idle() -> None:
+            if buffer.is_idle() and next(turns) == 0:
+                buffer.changed.listeners.discard(leave_if_idle)
+                self._stop_sending()
+                try:
+                    self._channel.request("group", "leave", {"group": self.name}, answered)
+                except ForkedProcess as error:
+                    left.settle(None, error)
+
+        if self._is_left:
+            left.settle(None, None)
+        else:
+            buffer.changed.listeners.add(leave_if_idle)
+            leave_if_idle()
+        return left
 
     def _note_members(self, view: Mapping[str, Any]) -> None:
         if self._last is None and view["joined"]:

@@ -9,7 +9,6 @@ import random
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
 from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 from vsync.client.session_groups import SessionGroups
@@ -17,7 +16,7 @@ from vsync.errors import VsyncError
 from vsync.helpers.url import parse
 from vsync.ipc import restart_note
 from vsync.ipc.channel import Channel
-from vsync.ipc.reply import Signal
+from vsync.ipc.reply import Signal, run_blocking
 from vsync.ipc.socket_channel import connect, program_name
 
 if TYPE_CHECKING:
@@ -41,14 +40,18 @@ class EmbeddedNode(Protocol):
 
 
 class Redial(ABC):
-    """Connects to a URL or an embedded node again. Subclasses make the attempts in a thread or a task."""
+    """Connects to a URL or an embedded node again. Subclasses run ``_dial`` in a thread or a task.
 
-    def __init__(self, target: str | EmbeddedNode, name: str | None, first: Channel) -> None:
+    Any other ``target`` cannot be dialed, as that of a client which was made from a bare channel.
+    """
+
+    def __init__(self, target: object, name: str | None, first: Channel) -> None:
         self.changed = Signal()  #: attempts continue while it has listeners
         self.closed = False  #: the program has closed the client
         self.failure = ""  #: why the last attempt has failed
-        self.target, self._name = target, name or program_name()
-        self._cluster, self._remote = first.welcome["cluster"], first.remote
+        self.target = target if isinstance(target, str | EmbeddedNode) else None
+        self._name = name or program_name()
+        self._cluster, self._remote = first.welcome.get("cluster"), first.remote
         self._session: SessionGroups | None = None
 
     def session(self) -> SessionGroups | None:
@@ -65,7 +68,11 @@ class Redial(ABC):
 
     def has_stopped(self) -> bool:
         """True if there will never be another session. A daemon may always come back."""
-        return not isinstance(self.target, str) and not self.target.is_running()
+        return self.target is None or (not isinstance(self.target, str) and not self.target.is_running())
+
+    def was_stopped(self) -> bool:
+        """True if the program has stopped its embedded node, which has not failed."""
+        return self.target is not None and self.has_stopped() and getattr(self.target, "failure", None) is None
 
     def restart_wait_s(self) -> float:
         """Return the rest of the keep time if a local daemon has stopped for a restart, or else 0."""
@@ -90,15 +97,27 @@ class Redial(ABC):
     def _start(self) -> None:
         """Begin the attempts, unless they are in progress."""
 
+    @abstractmethod
+    async def _sleep(self, seconds: float) -> None:
+        """Pause before an attempt."""
+
+    @abstractmethod
+    async def _open(self, target: str | EmbeddedNode) -> Channel:
+        """Make one attempt."""
+
     def _open_session(self) -> SessionGroups | None:
         session = self._session
         return session if session is not None and session.channel.end_reason is None else None
 
-    def _pauses(self) -> Iterator[float]:
-        """Return the pause before each attempt, for as long as a session is needed."""
+    async def _dial(self) -> None:
+        """Make attempts for as long as a session is needed."""
         pause = RETRY_S
-        while self.changed.listeners and not self.closed and self._open_session() is None:
-            yield random.SystemRandom().uniform(pause / 2, pause)
+        while self.target is not None and self.changed.listeners and not self.closed and not self._open_session():
+            await self._sleep(random.SystemRandom().uniform(pause / 2, pause))
+            try:
+                self._connected(await self._open(self.target))
+            except (VsyncError, OSError) as error:
+                self._failed(error)
             if self._remote:
                 pause = min(2 * pause, LONGEST_RETRY_S)
 
@@ -120,22 +139,22 @@ class Redial(ABC):
 class ThreadRedial(Redial):
     """For a ``Client``."""
 
-    def __init__(self, target: str | EmbeddedNode, name: str | None, first: Channel) -> None:
+    def __init__(self, target: object, name: str | None, first: Channel) -> None:
         super().__init__(target, name, first)
         self._dialing = threading.Lock()
 
     def _start(self) -> None:
         if self._dialing.acquire(blocking=False):
-            threading.Thread(target=self._dial, name="vsync-redial", daemon=True).start()
+            threading.Thread(target=self._run, name="vsync-redial", daemon=True).start()
 
-    def _dial(self) -> None:
-        target, name = self.target, self._name
+    def _run(self) -> None:
         try:
-            for pause in self._pauses():
-                time.sleep(pause)
-                try:
-                    self._connected(connect(target, name) if isinstance(target, str) else target.channel(name))
-                except (VsyncError, OSError) as error:
-                    self._failed(error)
+            run_blocking(self._dial())
         finally:
             self._dialing.release()
+
+    async def _sleep(self, seconds: float) -> None:
+        time.sleep(seconds)
+
+    async def _open(self, target: str | EmbeddedNode) -> Channel:
+        return connect(target, self._name) if isinstance(target, str) else target.channel(self._name)

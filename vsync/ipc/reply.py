@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
-__all__ = ["Reply", "Signal", "from_c", "ring", "wait_until"]
+__all__ = ["Reply", "Signal", "from_c", "ring", "run_blocking", "wait_until"]
+
+R = TypeVar("R")
 
 
 class Signal:
@@ -75,6 +77,16 @@ def wait_until(ready: Callable[[], object], timeout: float | None, *signals: Sig
     finally:
         for signal in signals:
             signal.listeners.discard(wake)
+
+
+def run_blocking(flow: Coroutine[Any, Any, R]) -> R:
+    """Return the result of a coroutine whose waits block the calling thread instead of suspending."""
+    try:
+        flow.send(None)
+    except StopIteration as end:
+        result: R = end.value
+        return result
+    raise RuntimeError("a flow of an event loop cannot run in a thread")
 
 
 def ring(bell: threading.Lock) -> None:

@@ -4,20 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from typing import Any, Self
 
-from vsync.client.aio import AsyncClient, AsyncGroup, Embedded, until
+from vsync.client.aio import AsyncClient, AsyncGroup, Embedded
 from vsync.client.attributes import assignable_property
+from vsync.client.inbox import Inbox
 from vsync.client.session_groups import FINISH_S
 from vsync.errors import Diverged, NotMember, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
+from vsync.ipc.reply import Reply, Signal
 from vsync.replication.copy import Machine
 from vsync.replication.driver.calls import Calls, check_version, plain
-from vsync.replication.driver.succession import WAIT_S
-from vsync.replication.outbox import Call
+from vsync.replication.driver.flows import Driver
+from vsync.replication.driver.runtime import Event, ProcessRuntime
 from vsync.types import REPLICA_DATA
 
 __all__ = ["AsyncReplica"]
@@ -26,13 +27,14 @@ TURN_S = 0.005  #: after handling events for so long, the replica lets other tas
 
 
 class _Answer(asyncio.Future[Any]):
-    """The result of a call."""
+    """The result of a call, or the end of a wait."""
 
-    call: Call
+    on_cancel: Callable[[], None] | None = None
 
     def cancel(self, msg: Any = None) -> bool:
         """Withdraw the call now. The replica's task could send it before a callback of this future runs."""
-        self.call.given_up = True
+        if self.on_cancel is not None:
+            self.on_cancel()
         return super().cancel(msg)
 
     def settle(self, result: Any, error: Exception | None) -> None:
@@ -43,6 +45,59 @@ class _Answer(asyncio.Future[Any]):
             self.set_result(result) if error is None else self.set_exception(error)
 
 
+class _LoopRuntime(ProcessRuntime):
+    """Its waits suspend the calling task."""
+
+    cancellation = (asyncio.CancelledError,)
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self.tasks: list[asyncio.Task[object]] = []  #: the loop itself has only weak references to them
+        self._turn_ends = 0.0
+        self._is_drained = False  #: the last ``take`` has found no event, so no batch of messages is half read
+
+    def spawn(self, flow: Coroutine[Any, Any, object]) -> None:
+        self.tasks.append(self._loop.create_task(flow, name="vsync-replica"))
+
+    def post(self, function: Callable[[], None]) -> None:
+        with contextlib.suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(function)
+
+    async def wait(
+        self, ready: Callable[[], object], timeout: float | None, signal: Signal,
+        on_cancel: Callable[[], None] | None = None,
+    ) -> bool:  # fmt: skip
+        """``asyncio.timeout`` would not do: before Python 3.11.3, it fails in a task that has been cancelled."""
+        if ready():
+            return True
+        woken = _Answer(loop=self._loop)
+        woken.on_cancel = on_cancel
+
+        def check() -> None:
+            if ready():
+                woken.settle(True, None)
+
+        timer = None if timeout is None else self._loop.call_later(timeout, woken.settle, False, None)
+        signal.listeners.add(check)
+        try:
+            return bool(await woken or ready())
+        finally:
+            signal.listeners.discard(check)
+            if timer is not None:
+                timer.cancel()
+
+    async def take(self, inbox: Inbox, timeout: float | None) -> Event | None:
+        if self._is_drained and not inbox.has_events():
+            await self.wait(inbox.has_events, timeout, inbox.arrived)
+            self._turn_ends = self.now() + TURN_S
+        elif self.now() >= self._turn_ends:
+            await asyncio.sleep(0)
+            self._turn_ends = self.now() + TURN_S
+        event = inbox.take(0)
+        self._is_drained = event is None
+        return event
+
+
 class AsyncReplica:
     """The asyncio version of :class:`~vsync.Replica`. Open it with ``async with``.
 
@@ -51,7 +106,7 @@ class AsyncReplica:
     coroutine functions. If ``apply`` raises ``StopIteration``, the writer gets a ``RuntimeError``.
 
     Cancelling a write withdraws it. However, a write that has already left this program may still be applied, at
-    most once.
+    most once. If a shutdown cancels all tasks, as ``asyncio.run`` does, the replica closes with a handover.
     """
 
     def __init__(
@@ -72,7 +127,7 @@ class AsyncReplica:
         self._client = client
         self._permissions, self._reconnect, self._version = permissions, reconnect, version
         self._machine = Machine(apply, save, load)
-        self._running: tuple[Calls[AsyncGroup], asyncio.Task[None]] | None = None
+        self._running: Driver[AsyncGroup] | None = None
 
     async def open(self) -> Self:
         """Join the group, and return this replica. ``async with`` calls this method for you.
@@ -82,27 +137,34 @@ class AsyncReplica:
         """
         if self._running is not None:
             raise VsyncError("a replica can be opened only once; create a new one")
-        async with contextlib.AsyncExitStack() as owned:
-            client, permissions = self._client, self._permissions
-            if isinstance(client, Embedded):
-                client = await owned.enter_async_context(AsyncClient(client))
-            group = await client.join(self.name, REPLICA_DATA, permissions=permissions)
-            calls = Calls(
-                group,
-                self._machine,
-                client.redial,
-                permissions=permissions,
-                reconnect=self._reconnect,
-                version=self._version,
-                post=partial(_post, asyncio.get_running_loop()),
-            )
-            self._running = calls, asyncio.create_task(_run(calls, owned.pop_all()), name="vsync-replica")
+        owned = isinstance(self._client, Embedded)  # then the replica has a session of its own
+        client = self._client if not isinstance(self._client, Embedded) else await AsyncClient(self._client).open()
+        try:
+            group = await client.join(self.name, REPLICA_DATA, permissions=self._permissions)
+        except BaseException:
+            if owned:
+                client.disconnect()
+            raise
+        runtime = _LoopRuntime()
+        self._running = driver = Driver(
+            runtime,
+            group,
+            self._machine,
+            client.redial,
+            permissions=self._permissions,
+            reconnect=self._reconnect,
+            version=self._version,
+        )
+        if owned:
+            driver.ended.then(client.disconnect)
+        runtime.spawn(driver.run())
+        runtime.tasks[0].add_done_callback(partial(_stop_if_never_started, driver))
         return self
 
     @property
     def generation(self) -> str:
         """The identifier of the state's generation. See :attr:`vsync.Replica.generation`."""
-        return self._running[0].member.copy.generation if self._running else ""
+        return self._calls.member.copy.generation if self._running else ""
 
     @assignable_property
     def handed_over(self) -> bool | None:
@@ -126,67 +188,39 @@ class AsyncReplica:
 
     async def write(self, data: bytes, timeout: float | None = None, *, version: int = 0) -> Any:
         """Apply a write at all members and return its result, like :meth:`vsync.Replica.write`."""
-        return await self._call(Calls.checked(data), timeout, version)
+        return _result(await self._driver.call(Calls.checked(data), seconds_to_wait(timeout), version))
 
     def submit(self, data: bytes, *, version: int = 0) -> asyncio.Future[Any]:
         """Start a write, like :meth:`vsync.Replica.submit`. Cancelling the returned future withdraws the write."""
-        return self._start(Calls.checked(data), version, has_timeout=False)
+        future = _Answer(loop=asyncio.get_running_loop())
+        future.on_cancel = self._calls.start(Calls.checked(data), future.settle, version).give_up
+        return future
 
     async def sync(self, timeout: float | None = None) -> None:
         """Wait until this copy contains every confirmed write, like :meth:`vsync.Replica.sync`."""
-        await self._call(None, timeout)
+        _result(await self._driver.call(None, seconds_to_wait(timeout)))
 
     async def resume(self, timeout: float | None = None) -> None:
         """Continue from the best available copy after a loss, like :meth:`vsync.Replica.resume`."""
-        member = self._calls.member
-        member.resuming = not member.active
-        try:
-            await self.sync(timeout)
-        finally:
-            member.resuming = False
+        _result(await self._driver.resume(seconds_to_wait(timeout)))
 
     async def close(self, *, timeout: float | None = FINISH_S) -> None:
         """Hand over the state and leave the group, like :meth:`vsync.Replica.close`."""
         seconds = seconds_to_wait(timeout)
-        if self._running is None:
-            return
-        calls, task = self._running
-        try:
-            if calls.error is None and calls.member.outbox.has_writes():
-                await self.sync(FINISH_S)
-            calls.begin_hand_over()
-            answers = -1
-            while not calls.may_leave() and answers != calls.member.answers:
-                answers = calls.member.answers
-                await until(calls.may_leave, seconds, calls.stepped)
-        finally:
-            calls.begin_leaving()
-            calls.group.start_leaving()
-            await asyncio.wait([task], timeout=FINISH_S)
+        if self._running is not None:
+            await self._running.close(seconds)
 
     @property
     def _calls(self) -> Calls[AsyncGroup]:
+        return self._driver.calls
+
+    @property
+    def _driver(self) -> Driver[AsyncGroup]:
         if self._running is None:
             raise NotMember(
                 f"the replica of {self.name!r} is not open: use it in `async with`, or await its open()"
             )
-        return self._running[0]
-
-    def _start(self, data: bytes | None, version: int, has_timeout: bool) -> _Answer:
-        future = _Answer(loop=asyncio.get_running_loop())
-        future.call = self._calls.start(data, future.settle, version, has_timeout)
-        return future
-
-    async def _call(self, data: bytes | None, timeout: float | None, version: int = 0) -> Any:
-        seconds, busy = seconds_to_wait(timeout), self._calls.busy_s()
-        future, limit = self._start(data, version, seconds is not None), asyncio.timeout(seconds)
-        try:
-            async with limit:
-                return await future
-        except TimeoutError:
-            if limit.expired():
-                raise self._calls.timed_out(seconds or 0, busy) from None
-            raise
+        return self._running
 
     async def __aenter__(self) -> Self:
         return await self.open()
@@ -196,28 +230,14 @@ class AsyncReplica:
             await self.close()
 
 
-def _post(loop: asyncio.AbstractEventLoop, function: Callable[[], None]) -> None:
-    with contextlib.suppress(RuntimeError):  # the loop is closed
-        loop.call_soon_threadsafe(function)
+def _result(reply: Reply) -> Any:
+    if reply.error is not None:
+        raise reply.error
+    return reply.result
 
 
-async def _run(calls: Calls[AsyncGroup], owned: contextlib.AsyncExitStack) -> None:
-    """Drive the member. ``owned`` closes the session that was opened for this replica, if any."""
-    try:
-        while not calls.succession.may_step():
-            await asyncio.sleep(WAIT_S)
-        while True:
-            turn_ends = time.monotonic() + TURN_S
-            while (had_event := calls.step(wait=False)) and time.monotonic() < turn_ends:
-                pass
-            if had_event:
-                await asyncio.sleep(0)
-            else:
-                await until(calls.inbox.has_events, calls.patience(), calls.inbox.arrived)
-    except BaseException as cause:
-        calls.end(cause)
-        calls.group.start_leaving()
-        if not isinstance(cause, Exception):
-            raise
-    finally:
-        await owned.aclose()
+def _stop_if_never_started(driver: Driver[AsyncGroup], _: object) -> None:
+    """A task that is cancelled before its first turn runs none of its code."""
+    if not driver.ended.settled:
+        driver.stop(asyncio.CancelledError())
+        driver.ended.settle(None, None)

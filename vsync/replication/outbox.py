@@ -59,6 +59,10 @@ class Call:
         if self.data:
             self.data = b""
 
+    def give_up(self) -> None:
+        """Withdraw it, because its caller waits no longer. Any thread may call this."""
+        self.given_up = True
+
     def abandon(self, error: Exception) -> None:
         """End it with an error, although it keeps its place in a queue or a batch."""
         done, self.done, self.given_up = self.done, lambda *_: None, True

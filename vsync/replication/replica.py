@@ -4,22 +4,22 @@ from __future__ import annotations
 
 import contextlib
 import threading
-import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from concurrent.futures import Future
 from typing import Any, Protocol, Self
 
 from vsync.client.attributes import assignable_property
 from vsync.client.group import Group
-from vsync.client.redial import EmbeddedNode, ThreadRedial
+from vsync.client.inbox import Inbox
+from vsync.client.redial import ThreadRedial
 from vsync.client.session_groups import FINISH_S
 from vsync.errors import Diverged, VsyncError
-from vsync.helpers.forked import close_in_child
 from vsync.helpers.timeouts import seconds_to_wait
-from vsync.ipc.reply import Reply, wait_until
+from vsync.ipc.reply import Reply, Signal, run_blocking, wait_until
 from vsync.replication.copy import Machine
 from vsync.replication.driver.calls import Calls, check_version, plain
-from vsync.replication.driver.succession import WAIT_S
+from vsync.replication.driver.flows import Driver
+from vsync.replication.driver.runtime import Event, ProcessRuntime
 from vsync.types import REPLICA_DATA
 
 __all__ = ["Joins", "Replica"]
@@ -40,6 +40,33 @@ class _Write(Future[Any]):
 
     def settle(self, result: Any, error: Exception | None) -> None:
         self.set_result(result) if error is None else self.set_exception(error)
+
+
+class _ThreadRuntime(ProcessRuntime):
+    """Its waits block the calling thread."""
+
+    thread: threading.Thread  #: the replica's own
+
+    def spawn(self, flow: Coroutine[Any, Any, object]) -> None:
+        self.thread = threading.Thread(target=_run_quietly, args=(flow,), name="vsync-replica", daemon=True)
+        self.thread.start()
+
+    def is_own_thread(self) -> bool:
+        return threading.get_ident() == self.thread.ident
+
+    async def wait(
+        self, ready: Callable[[], object], timeout: float | None, signal: Signal,
+        on_cancel: Callable[[], None] | None = None,
+    ) -> bool:  # fmt: skip
+        return wait_until(ready, timeout, signal)
+
+    async def take(self, inbox: Inbox, timeout: float | None) -> Event | None:
+        return inbox.take(timeout)
+
+
+def _run_quietly(flow: Coroutine[Any, Any, object]) -> None:
+    with contextlib.suppress(BaseException):  # the driver has logged it, and the calls raise it
+        run_blocking(flow)
 
 
 class Replica:
@@ -90,14 +117,19 @@ class Replica:
         check_version(version)
         self.name = name  #: The name of the process group.
         group = node.join(name, REPLICA_DATA, permissions=permissions)
-        machine, redial = Machine(apply, save, load), getattr(node, "redial", None)
-        if isinstance(node, EmbeddedNode):
-            redial = ThreadRedial(node, None, group._channel)
-        self._calls = Calls(group, machine, redial, permissions=permissions, reconnect=reconnect, version=version)
-        self._ended = Reply()
-        self._thread = threading.Thread(target=self._run, name="vsync-replica", daemon=True)
-        self._thread.start()
-        close_in_child(self._on_fork)
+        redial = getattr(node, "redial", None) or ThreadRedial(node, None, group._channel)
+        self._runtime = runtime = _ThreadRuntime()
+        self._driver = Driver(
+            runtime,
+            group,
+            Machine(apply, save, load),
+            redial,
+            permissions=permissions,
+            reconnect=reconnect,
+            version=version,
+        )
+        self._calls = self._driver.calls
+        runtime.spawn(self._driver.run())
 
     @property
     def generation(self) -> str:
@@ -160,7 +192,7 @@ class Replica:
             TypeError: ``data`` is not bytes-like.
             ValueError: ``version`` is negative, or higher than this replica's own version.
         """
-        return self._call(Calls.checked(data), timeout, version)
+        return self._wait(self._driver.call, Calls.checked(data), seconds_to_wait(timeout), version)
 
     def submit(self, data: bytes, *, version: int = 0) -> Future[Any]:
         """Start a write without waiting for it. See :meth:`~vsync.Replica.write` for the arguments.
@@ -190,7 +222,7 @@ class Replica:
             NotMember: The replica is closed.
             RuntimeError: The call was made from a callback in the replica's own thread.
         """
-        self._call(None, timeout)
+        self._wait(self._driver.call, None, seconds_to_wait(timeout))
 
     def resume(self, timeout: float | None = None) -> None:
         """Accept the loss of the newest state, so that all members continue from the best available copy.
@@ -198,75 +230,32 @@ class Replica:
         Call this after :exc:`~vsync.StateLost`. In all other respects, including ``timeout``, it behaves like
         :meth:`~vsync.Replica.sync`.
         """
-        member = self._calls.member
-        member.resuming = not member.active
-        try:
-            self.sync(timeout)
-        finally:
-            member.resuming = False
+        self._wait(self._driver.resume, seconds_to_wait(timeout))
 
     def close(self, *, timeout: float | None = FINISH_S) -> None:
         """Finish the submitted writes, hand over the state, and leave the group.
 
         The call waits until a remaining member has the state; :attr:`~vsync.Replica.handed_over` reports the
         outcome. When called from a callback, it leaves without waiting. If the submitted writes fail, the replica
-        leaves the group and then raises their error. Calling this method again has no effect.
+        still hands over and leaves, and then raises their error. Calling this method again has no effect.
 
         Args:
-            timeout: Abandon the handover after this many seconds without progress. ``None`` waits forever.
+            timeout: Abandon the writes or the handover after this many seconds without progress. The writes get at
+                least 10 seconds. ``None`` waits forever.
         """
         seconds = seconds_to_wait(timeout)
-        own_thread = threading.get_ident() == self._thread.ident
-        try:
-            if not own_thread and self._calls.error is None and self._calls.member.outbox.has_writes():
-                self.sync(FINISH_S)
-            if not own_thread:
-                self._hand_over(seconds)
-        finally:
-            self._calls.begin_leaving()
-            self._leave()
-            if not own_thread:
-                wait_until(self._ended.done, FINISH_S, self._ended)
+        if self._runtime.is_own_thread():
+            self._driver.leave()
+        else:
+            run_blocking(self._driver.close(seconds))
 
-    def _hand_over(self, seconds: float | None) -> None:
-        calls, answers = self._calls, -1
-        calls.begin_hand_over()
-        while not calls.may_leave() and answers != calls.member.answers:
-            answers = calls.member.answers
-            wait_until(calls.may_leave, seconds, calls.stepped)
-
-    def _call(self, data: bytes | None, timeout: float | None, version: int = 0) -> Any:
-        if threading.get_ident() == self._thread.ident:
+    def _wait(self, flow: Callable[..., Coroutine[Any, Any, Reply]], *args: object) -> Any:
+        if self._runtime.is_own_thread():
             raise RuntimeError("this call would deadlock the replica's own thread: use submit() in a callback")
-        seconds, reply, busy = seconds_to_wait(timeout), Reply(), self._calls.busy_s()
-        call = self._calls.start(data, reply.settle, version, seconds is not None)
-        try:
-            if not wait_until(reply.done, seconds, reply):
-                raise self._calls.timed_out(seconds or 0, busy)
-        finally:
-            call.given_up = True
+        reply = run_blocking(flow(*args))
         if reply.error is not None:
             raise reply.error
         return reply.result
-
-    def _run(self) -> None:
-        try:
-            while not self._calls.succession.may_step():
-                time.sleep(WAIT_S)
-            while True:
-                self._calls.step(wait=True)
-        except BaseException as cause:  # noqa: BLE001 - the program's functions may raise anything; calls get it
-            self._calls.end(cause)
-            self._leave()
-        finally:
-            self._ended.settle(None, None)
-
-    def _leave(self) -> None:
-        with contextlib.suppress(VsyncError):  # each write has an answer of its own
-            self._calls.group.leave()
-
-    def _on_fork(self) -> None:
-        self._ended.settle(None, None)
 
     def __enter__(self) -> Self:
         return self

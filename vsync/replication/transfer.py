@@ -150,6 +150,7 @@ class Receiver:
     """Asks for the state, and takes one offer after another until a transfer succeeds."""
 
     def __init__(self, link: Link, copy: Copy) -> None:
+        self.pieces = 0  #: how many have arrived
         self.receiving: Receiving | None = None
         self._link, self._copy = link, copy
         self._stalled_s, self._stalled_at, self._retry_at = STALLED_S, 0.0, 0.0
@@ -202,6 +203,7 @@ class Receiver:
         receiving = self.receiving
         if receiving is None or (receiving.name, receiving.sender) != (name, sender):
             return None
+        self.pieces += 1
         self._stalled_at, whole = now + self._stalled_s, receiving.add(section, data)
         if whole is None:
             self._link.send(ACK, name, True)

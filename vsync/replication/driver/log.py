@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 
 from vsync.replication.member import Member
 
@@ -11,15 +12,13 @@ __all__ = ["ReplicaLog"]
 QUIET_S = 2.0  #: a copy that is current again within this time, as after a view change, is not worth a line
 REPEAT_S = 60.0  #: between warnings of a member that keeps falling behind
 
-_log = logging.getLogger("vsync")
-
 
 class ReplicaLog:
     """Logs each interruption once."""
 
-    def __init__(self, name: str, member: Member) -> None:
+    def __init__(self, name: str, member: Member, log: Callable[[int, str], None]) -> None:
         self.due: float | None = None  #: when an interruption that still lasts is logged
-        self._name, self._member = name, member
+        self._name, self._member, self._log = name, member, log
         self._was_current = self._warned = False
         self._next_too_slow = 0.0
 
@@ -75,8 +74,7 @@ class ReplicaLog:
 
     def _log_notices(self) -> None:
         while self._member.notices:
-            level, text = self._member.notices.popleft()
-            _log.log(level, "%s", text)
+            self._log(*self._member.notices.popleft())
 
     def _write(self, level: int, text: str) -> None:
-        _log.log(level, "the replica of %r %s", self._name, text)
+        self._log(level, f"the replica of {self._name!r} {text}")

@@ -20,7 +20,6 @@ __all__ = ["WAIT_S", "Succession", "same_function"]
 WAIT_S = 0.01  #: between calls of ``may_step``; the predecessor may run in any thread or event loop
 
 _IMMUTABLE = (type(None), int, float, str, bytes, tuple, frozenset)
-_open: set[Succession] = set()  #: the replicas of this process. No mutex guards it, as signal handlers may use it
 
 
 class Succession:
@@ -28,6 +27,7 @@ class Succession:
 
     def __init__(
         self,
+        open_replicas: set[Succession],
         name: str,
         target: object,
         apply: Callable[[bytes], Any],
@@ -39,7 +39,7 @@ class Succession:
         self.in_step = False  #: it may be in a function of the program. Set this before reading ``must_end``
         self.raised_not_connected = False  #: and no call that began afterwards has succeeded
         self.predecessors: list[Succession] = []
-        self._name, self._target, self._apply = name, target, apply
+        self._open, self._name, self._target, self._apply = open_replicas, name, target, apply
         self._was_disconnected, self._wake = was_disconnected, wake
         owner = getattr(apply, "__self__", None)
         self._entries = owner if isinstance(owner, Entries) else None
@@ -47,10 +47,10 @@ class Succession:
 
     def begin(self) -> None:
         """Supersede the replicas that this one replaces."""
-        self.predecessors = [former for former in _open.copy() if self._replaces(former)]
+        self.predecessors = [former for former in self._open.copy() if self._replaces(former)]
         for former in self.predecessors:
             former._step_down()
-        _open.add(self)
+        self._open.add(self)
 
     def may_step(self) -> bool:
         """True when no predecessor can change the program's state any more."""
@@ -79,7 +79,7 @@ class Succession:
 
     def forget(self) -> None:
         """Hide this replica from later ones."""
-        _open.discard(self)
+        self._open.discard(self)
 
     def _replaces(self, former: Succession) -> bool:
         if former._name != self._name or not former._was_disconnected():

@@ -1,0 +1,188 @@
+"""The life of a replica, written once for threads, asyncio and the simulator: running, calling and closing.
+
+These coroutines wait only through their ``Runtime``. The runtime of threads blocks and never suspends them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
+from vsync.client.membership import Membership
+from vsync.client.redial import Redial
+from vsync.client.session_groups import FINISH_S
+from vsync.errors import NotConnected
+from vsync.helpers.forked import close_in_child
+from vsync.ipc.reply import Reply, Signal
+from vsync.replication.copy import Machine
+from vsync.replication.driver.calls import Calls
+from vsync.replication.driver.runtime import Runtime
+from vsync.replication.driver.succession import WAIT_S
+
+__all__ = ["Driver"]
+
+G = TypeVar("G", bound=Membership)
+
+
+class Driver(Generic[G]):
+    """Drives the member of a joined ``group``. Spawn ``run`` once; any other thread or task may call the rest."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        group: G,
+        machine: Machine,
+        redial: Redial,
+        *,
+        permissions: int | None,
+        reconnect: bool,
+        version: int,
+    ) -> None:
+        self._runtime = runtime
+        self.calls = Calls(
+            runtime, group, machine, redial, permissions=permissions, reconnect=reconnect, version=version
+        )
+        # The member has not acted yet, so this is where it can be given a copy to start from.
+        self.ended = Reply()  #: settled when ``run`` has returned; its result is the exception that stopped it
+        self._is_closing = self._was_cancelled = False
+        self._close_timeout: float | None = FINISH_S  #: that of the program's latest ``close``
+        self._writes_done: Reply | None = None  #: the answer to a read that follows the last submitted write
+        close_in_child(self._on_fork)
+
+    # -- running
+
+    async def run(self) -> None:
+        """Pass the events to the member until it stops. Only this flow calls the program's functions."""
+        calls, runtime = self.calls, self._runtime
+        try:
+            while not calls.succession.may_step():
+                await runtime.wait(calls.succession.may_step, WAIT_S, Signal())
+            while True:
+                try:
+                    event = await runtime.take(calls.inbox, calls.patience())
+                except NotConnected as error:
+                    event = None
+                    calls.reconnect(error)
+                except runtime.cancellation:
+                    if self._was_cancelled:
+                        raise
+                    event = None
+                    self._close_after_cancellation()
+                calls.step(event)
+        except Exception as cause:  # noqa: BLE001 - the program's functions may raise anything; its calls get it
+            left = self.stop(cause)
+            await runtime.wait(left.done, FINISH_S, left)
+        except BaseException as cause:
+            self.stop(cause)
+            raise
+        finally:
+            self.ended.settle(self.calls.cause, None)
+
+    def stop(self, cause: BaseException) -> Reply:
+        """Fail all calls and leave the group. Return the reply to the leave. ``run`` must not step any more."""
+        self.calls.end(cause)
+        # The copy is final now. If ``calls.is_closed``, the handover is over, and this is where it can be saved.
+        return self.calls.leave()
+
+    def _close_after_cancellation(self) -> None:
+        """A shutdown cancels all tasks, including this one, and the program's ``close`` still needs it.
+
+        The shutdown also waits for this task, and the program may never call ``close``, so the replica closes by
+        itself. The task was waiting for an event, so the copy is intact.
+        """
+        self._was_cancelled = True
+        if not self._is_closing:
+            self._runtime.spawn(self._finish_and_leave())
+
+    def _on_fork(self) -> None:
+        self.calls.on_fork()
+        self.ended.settle(None, None)
+
+    # -- calls
+
+    async def call(self, data: bytes | None, timeout: float | None, version: int = 0) -> Reply:
+        """Write, or without ``data`` wait until the copy is up to date. Raises if ``timeout`` expires.
+
+        The answer is returned even if it is an error, because a coroutine cannot raise ``StopIteration``.
+        """
+        calls, reply = self.calls, Reply()
+        busy_s = calls.busy_s()
+        call = calls.start(data, reply.settle, version, timeout is not None)
+        try:
+            if not await self._runtime.wait(reply.done, timeout, reply, call.give_up):
+                raise calls.timed_out(timeout or 0, busy_s, is_write=data is not None)
+        finally:
+            if not reply.settled:
+                call.give_up()
+        return reply
+
+    async def resume(self, timeout: float | None) -> Reply:
+        """As a read, but continue from the best copy if the state is lost."""
+        member = self.calls.member
+        member.resuming = not member.active
+        try:
+            return await self.call(None, timeout)
+        finally:
+            member.resuming = False
+
+    # -- closing
+
+    async def close(self, timeout: float | None) -> None:
+        """Finish the submitted writes, hand over and leave. Then raise the error that has failed those writes."""
+        self._close_timeout = timeout
+        try:
+            error = await self._finish_and_hand_over()
+        finally:
+            left = self.leave()
+            if await self._runtime.wait(self.ended.done, FINISH_S, self.ended):
+                await self._runtime.wait(left.done, FINISH_S, left)
+        if error is not None:
+            raise error
+
+    def leave(self) -> Reply:
+        """Close without a handover and without waiting. Return the reply to the leave."""
+        self.calls.begin_leaving()
+        return self.calls.leave()
+
+    async def _finish_and_leave(self) -> None:
+        try:
+            await self._finish_and_hand_over()
+        finally:
+            self.leave()
+
+    async def _finish_and_hand_over(self) -> Exception | None:
+        """The copy is worth handing over even if the last writes have failed."""
+        calls, self._is_closing = self.calls, True
+        if calls.error is not None:
+            return None
+        error = await self._finish_writes()
+        calls.begin_hand_over()
+        await self._while_progressing(calls.may_leave, lambda: calls.member.answers, lambda: self._close_timeout)
+        return error
+
+    async def _finish_writes(self) -> Exception | None:
+        calls = self.calls
+        if self._writes_done is None:
+            if not calls.member.outbox.has_writes():
+                return None
+            self._writes_done = Reply()
+            calls.start(None, self._writes_done.settle)
+        done, busy_s = self._writes_done, calls.busy_s()
+        if await self._while_progressing(done.done, lambda: calls.member.progress, self._writes_timeout):
+            return done.error
+        return calls.timed_out(self._writes_timeout() or 0, busy_s, is_write=True)
+
+    def _writes_timeout(self) -> float | None:
+        """A short timeout only shortens the handover. It is no reason to drop writes."""
+        return None if self._close_timeout is None else max(self._close_timeout, FINISH_S)
+
+    async def _while_progressing(
+        self, ready: Callable[[], bool], progress: Callable[[], int], timeout: Callable[[], float | None]
+    ) -> bool:
+        """Wait until ``ready()``. Return ``False`` if ``progress()`` stays the same for a whole ``timeout()``."""
+        while True:
+            before = progress(), timeout()
+            if await self._runtime.wait(ready, timeout(), self.calls.stepped):
+                return True
+            if (progress(), timeout()) == before:
+                return False
