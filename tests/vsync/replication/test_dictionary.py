@@ -299,8 +299,11 @@ def test_tasks_and_threads_share_a_dictionary(nodes, name):
             assert await shared.get("k") == 1
             won = await asyncio.gather(*(shared.compare_and_set("k", 1, 2 + n) for n in range(5)))
             assert (won.count(True), await shared.delete("k"), await shared.copy()) == (1, True, {})
-            with pytest.raises(TimeoutError, match="may still be applied"):
+            with pytest.raises(TimeoutError, match="has not answered") as read:
                 await shared.get("k", timeout=0)
+            assert "may still be applied" not in str(read.value)
+            with pytest.raises(TimeoutError, match="may still be applied"):
+                await shared.delete("absent", timeout=0)
             await shared.resume()
             await shared.set("a", 1)
             shared.submit("last", True)

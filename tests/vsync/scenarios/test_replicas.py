@@ -3,48 +3,67 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
 from vsync import MISSING, ResultLost, StateLost
 from vsync.ipc.reply import Reply
 from vsync.replication import transfer
-from vsync.replication.entries import change, change_if
-from vsync.replication.outbox import Call
+from vsync.replication.copy import Machine
+from vsync.replication.entries import Entries, change, change_if
 from vsync.testing import SimCluster, quiet
-from vsync.testing.groups.replicas import ReplicaPlugin
+from vsync.testing.groups.replicas.program import Habits, Program
+from vsync.testing.groups.replicas.state import Log
+from vsync.testing.groups.replicas.workload import ReplicaPlugin
 from vsync.types import QuorumConfig
 
 FOR_EVER = 10**12
+WORLDS = []
+
+
+class Dictionary(Program):
+    """Its state is a plain dictionary of the library."""
+
+    def _machine(self):
+        self.entries = Entries()
+        return Machine(self.entries.apply, self.entries.save, self._load)
+
+    def _load(self, state):
+        self.note("loads the state")
+        self.entries.load(state)
 
 
 class World(ReplicaPlugin):
-    """Programs do what the test says."""
+    """Programs do what the test says, and the test judges them."""
 
     def __init__(self, nodes=3, policy="majority"):
-        super().__init__(1, FOR_EVER)
+        super().__init__(1, "faults")
+        self.ledger = Mock()
         options = replace(quiet(1, nodes), quorum=QuorumConfig(policy=policy))
         SimCluster(options=options, plugins=[self]).__enter__().advance(3)
+        WORLDS.append(self)
 
     def begin(self, cluster):
-        self.cluster = cluster
+        self.cluster, self.hop = cluster, 1
 
-    def _look(self, program, member):
-        """The tests look at generations themselves."""
+    def call(self, program, writes=0):
+        """No program calls by itself."""
 
     def join(self, node, wait=1):
-        program = self._start(self.cluster[node], "north")
+        program = Dictionary(self, len(self._programs) + 1, self.cluster[node], Habits(reconnects=False), Log())
+        self._programs.append(program)
+        program.connect()
         self.cluster.advance(wait)
         return program
 
     def end(self, program):
-        self.disconnect(program.session)
+        program.end()
         self.cluster.advance(0.5)
 
     def post(self, program, write=None):
         reply = Reply()
-        program.member.outbox.waiting.append(Call(write, reply.settle))
-        self._wake(program, 0)
+        program.driver.calls.start(write, reply.settle)
         return reply
 
     def ask(self, program, write=None):
@@ -63,7 +82,7 @@ class World(ReplicaPlugin):
         return program.entries.copy()
 
     def resume(self, program):
-        self._resume(program)
+        program.resume()
         return self.copy(program)
 
     def divide(self, *parts):
@@ -73,6 +92,13 @@ class World(ReplicaPlugin):
     def heal(self):
         self.cluster.heal()
         self.cluster.advance(4)
+
+
+@pytest.fixture(autouse=True)
+def _close_worlds():
+    yield
+    while WORLDS:
+        WORLDS.pop().close()
 
 
 @pytest.fixture
@@ -104,7 +130,7 @@ def test_a_member_that_has_missed_nothing_needs_no_transfer(world):
     world.divide({1, 2}, {3})
     assert world.copy(a) == {"x": 1}
     world.heal()
-    assert (world.copy(c), world.met["transfers"]) == ({"x": 1}, 1)
+    assert (world.copy(c), world.met["program loads the state"]) == ({"x": 1}, 1)
 
 
 @pytest.mark.parametrize("after_us", range(0, 12_000, 750))
@@ -227,7 +253,7 @@ def test_a_transfer_outlives_its_sender(world, monkeypatch, fate):
     (sender,) = (node for node, program in programs.items() if program.member.sending)
     other = programs[3 - sender]
     if fate == "dies":
-        world.disconnect(programs[sender].session)
+        programs[sender].end()
     elif fate == "stops":
         programs[sender].stalled_until = FOR_EVER
     else:
@@ -243,7 +269,7 @@ def test_a_joiner_whose_only_sender_dies_is_told(world, monkeypatch):
     world.set(a, big="x" * 3000)
     late = world.join(2, wait=0)
     world.cluster.run_until(lambda: a.member.sending, 5)
-    world.disconnect(a.session)
+    a.end()
     with pytest.raises(StateLost):
         world.copy(late)
     assert world.resume(late) == {}

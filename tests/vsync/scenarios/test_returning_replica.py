@@ -9,9 +9,9 @@ import pytest
 from tests.mutation import fails_with, reverted
 from vsync.services.groups.epochs import Epochs
 from vsync.testing import SimCluster, quiet
-from vsync.testing.groups.planned.program import Habits, Program
-from vsync.testing.groups.planned.state import Log, Write
-from vsync.testing.groups.planned.workload import PlannedPlugin
+from vsync.testing.groups.replicas.program import Habits, Program
+from vsync.testing.groups.replicas.state import Log, Write
+from vsync.testing.groups.replicas.workload import ReplicaPlugin
 from vsync.testing.simulator.options import LinkOptions
 
 pytestmark = pytest.mark.long
@@ -19,11 +19,11 @@ pytestmark = pytest.mark.long
 WRITE = Write(1, "plain", 0)
 
 
-class World(PlannedPlugin):
+class World(ReplicaPlugin):
     """``other`` ends with node 1, and ``returning`` outlives node 3."""
 
     def __init__(self):
-        super().__init__(1, planned=True)
+        super().__init__(1, "planned")
         self.active = False
         SimCluster(options=replace(quiet(1, 3), links=LinkOptions(2000, 2000)), plugins=[self]).__enter__()
         self.other, self.returning = self.join(1, reconnects=False), self.join(3)

@@ -146,14 +146,18 @@ def test_further_seeds_break_no_rule_and_meet_all_that_matters():
         "merged views",
         "messages of lost members",
         "sends that are not safe",
-        "transfers",
-        "StateLost",
-        "resumes",
+        "program loads the state",
+        "program gets StateLost",
+        "program resumes",
         "flushes",
         "program reconnects",
         "program loses events",
         "program hands over",
         "program skips writes",
+        "program is cut off as slow",
+        "program cancels a call",
+        "program cancels its tasks",
+        "operator will close with many writes",
         "program fails to save",
         "program diverges",
         "program gets OutdatedMember",
@@ -175,7 +179,7 @@ def test_a_mutant_is_found(index):
 
 def test_every_rule_has_a_mutant():
     rules = {rule for rule, _, _ in BAD.values()} | {"DICT-ORDER", "DICT-KEPT", "DICT-EQUAL"}
-    rules |= {"DICT-ONCE", "DICT-DIVERGED", "DICT-PLANNED", "DICT-HANDOVER"}
+    rules |= {"DICT-ONCE", "DICT-DIVERGED", "DICT-PLANNED", "DICT-HANDOVER", "DICT-FINISH"}
     assert {mutant.origin for mutant in MUTANTS} == rules
 
 

@@ -16,9 +16,9 @@ from vsync.testing import SimCluster
 from vsync.testing.faults.nemesis import Traffic
 from vsync.testing.faults.node_changes import NodeChanges
 from vsync.testing.faults.setting_changes import SettingChanges
-from vsync.testing.groups.planned.ledger import Ledger
-from vsync.testing.groups.planned.program import Request
-from vsync.testing.groups.planned.state import Write
+from vsync.testing.groups.replicas.ledger import Ledger
+from vsync.testing.groups.replicas.program import Request
+from vsync.testing.groups.replicas.state import Write
 from vsync.testing.mutants import FIRST
 from vsync.testing.quorum_rules import QuorumRules
 from vsync.testing.simulator.host import SESSION, SimNode

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 
 from vsync.replication.applier import Applier
 from vsync.replication.copy import Copy
+from vsync.replication.driver.flows import Driver
 from vsync.replication.entries import Entries
 from vsync.replication.handover import Handover
 from vsync.replication.outbox import Outbox
@@ -80,6 +81,10 @@ MUTANTS = (
         (Recovery._proven_claim, FIRST, 'if self._copy.interrupted: return b""')),
     Mutant("the copies of a node count as ended when it begins to stop", "DICT-PLANNED",
         (Epochs.farewell, "self._farewells[node] = set(staying)", "self.node_ends(node)")),
+    Mutant("close waits for the submitted writes for a fixed time", "DICT-FINISH",
+        (Driver._finish_writes, "lambda: calls.member.progress", "int")),
+    Mutant("a replica whose task is cancelled leaves without a handover", "DICT-HANDOVER",
+        (Driver.run, "if self._was_cancelled:", "if True:")),
 )  # fmt: skip
 
 

@@ -13,10 +13,13 @@ from unittest.mock import patch
 
 from vsync.helpers.option_types import SEED
 from vsync.ring.ordering import token_hold
+from vsync.services.groups.epochs import Epochs
 from vsync.testing.groups.divisions import Divisions
-from vsync.testing.groups.planned.operations import Operations
-from vsync.testing.groups.planned.workload import PlannedPlugin
-from vsync.testing.groups.replicas import ReplicaPlugin
+from vsync.testing.groups.replicas.churn import Churn
+from vsync.testing.groups.replicas.operations import Operations
+from vsync.testing.groups.replicas.runtime import SECOND
+from vsync.testing.groups.replicas.thresholds import thresholds
+from vsync.testing.groups.replicas.workload import ReplicaPlugin
 from vsync.testing.groups.workload import GroupPlugin
 from vsync.testing.simulator.options import LinkOptions, Options, draw
 from vsync.testing.simulator.plugin import Plugin
@@ -79,23 +82,30 @@ def _with_faults(seed: int) -> Options:
 
 
 def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
-    """Run one seed. ``trace`` gets a line for each step of a planned or mixed one."""
+    """Run one seed. ``trace`` gets a line for each step of a replica's program."""
     chosen, kind = options(seed), kind_of(seed)
     has_divisions = kind != "planned" and chosen.seed % 3 > 0
-    workloads: list[GroupPlugin | ReplicaPlugin | PlannedPlugin]
-    drivers: list[Plugin] = []
+    workloads: list[GroupPlugin | ReplicaPlugin]
+    drivers: list[Plugin]
     if kind == "faults":
         interval = chosen.chaos // (ACTIONS // 4 if has_divisions else ACTIONS)
-        workloads = [GroupPlugin(chosen.seed, interval), ReplicaPlugin(chosen.seed, interval)]
+        groups = GroupPlugin(chosen.seed, interval)
+        worlds = [ReplicaPlugin(seed, kind, trace, name) for name in ("north", "south")]
+        churns = [Churn(seed, world, len(worlds) * interval) for world in worlds]
+        workloads, drivers, bursts = [groups, *worlds], [*churns], [groups.burst, *(each.burst for each in churns)]
     else:
-        world = PlannedPlugin(seed, kind == "planned", trace)
-        workloads, drivers = [world], [Operations(seed, world)]
+        world = ReplicaPlugin(seed, kind, trace)
+        workloads, drivers, bursts = [world], [Operations(seed, world)], [world.burst]
     if has_divisions:
-        drivers.append(Divisions(chosen.seed, [workload.burst for workload in workloads]))
+        drivers.append(Divisions(chosen.seed, bursts))
     # These workloads seldom reach the true threshold. With 0, even a single message in an idle ring is a series.
     lowest = 1 if kind == "faults" else 0
     series = lowest if seed % 5 == 0 else token_hold.SERIES
-    with patch.object(token_hold, "SERIES", series):
+    with (
+        patch.object(token_hold, "SERIES", series),
+        patch.object(Epochs, "sent", Epochs.sent),  # restores it, in whichever order the workloads undo theirs
+        thresholds(seed, chosen.timing.token / SECOND, short_timers=kind == "faults"),
+    ):
         result = run(chosen, (*workloads, *drivers), 1)
     found, met = result.violation, sum((workload.met for workload in workloads), Counter[str]())
     return Outcome(seed, found.rule if found else "", str(found or ""), met, result.cpu)
@@ -107,7 +117,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     add_seed_options(parser, 200)
     parser.add_argument("--seed", type=SEED, metavar="N", help="run this seed alone, and show its options")
     parser.add_argument("--kind", choices=sorted(set(KINDS)), help="run only the seeds of this kind")
-    parser.add_argument("--trace", action="store_true", help="show each step of planned and mixed seeds")
+    parser.add_argument("--trace", action="store_true", help="show each step of the programs with replicas")
     args = parser.parse_args(argv)
     seeds = args.seeds if args.seed is None else [args.seed]
     seeds = [seed for seed in seeds if args.kind in (None, kind_of(seed))]

@@ -3,9 +3,11 @@
 DICT-ORDER      The copies of a generation are prefixes of one history, and each call has its place in it.
 DICT-ONCE       No write is applied twice. One that was given up is not sent again, and a refused one never counts.
 DICT-DIVERGED   Confirmed calls agree on which writes have raised. ``Diverged`` needs a write with two outcomes.
-DICT-KEPT       A program whose copy loses writes gets ``StateLost`` before its next answer.
+DICT-KEPT       A program whose copy loses writes gets ``StateLost`` before its next answer. A generation begins
+                only by ``resume``, or when all copies of the last one have ended or were interrupted.
 DICT-PLANNED    Without faults there is no ``StateLost`` and no new generation while an open replica has all writes.
 DICT-HANDOVER   Without faults, a replica that closes beside one that stays passes the state on, and does not hang.
+DICT-FINISH     ``close`` does not give up on submitted writes while they are being answered.
 """
 
 from __future__ import annotations
@@ -14,15 +16,18 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from vsync.client.events import View
+from vsync.client.session_groups import FINISH_S
 from vsync.errors import Diverged, NotConnected, OutdatedMember, ResultLost, StateLost, TransferFailed
 from vsync.replication import messages
+from vsync.replication.driver.rejoin import PATIENCE_S
 from vsync.testing.groups.histories import generation_order
-from vsync.testing.groups.planned.state import Rejected, Write
+from vsync.testing.groups.replicas.runtime import SECOND
+from vsync.testing.groups.replicas.state import Rejected, Write
 from vsync.testing.violation import Violation
 from vsync.types import RingId
 
 if TYPE_CHECKING:
-    from vsync.testing.groups.planned.program import Program, Request
+    from vsync.testing.groups.replicas.program import Program, Request
 
 __all__ = ["Ledger"]
 
@@ -40,6 +45,9 @@ class Ledger:
         self._programs, self._planned = programs, planned
         self._generations: dict[str, _Generation] = {}
         self._newest = ""
+        self.nodes_are_replaced = False  #: a removed node may continue to run, with a copy that nobody knows of
+        self._may_resume = False  # a call of ``resume`` may still begin a generation
+        self._resumed_in = ""  # the newest generation that it may have begun
         self._seen: dict[Program, tuple[str, list[int]]] = {}  # generation and entries at the last look
         self._outcomes: set[int] = set()  # every entry that ``apply`` has made
         self._disputed: set[int] = set()  # risky writes that have had both outcomes
@@ -50,7 +58,7 @@ class Ledger:
         self._owed_an_error: set[Program] = set()  # their copies have lost writes
         self._witnesses: set[Program] = set()  # they have lived through a real loss, and have had no answer since
         self._beside: dict[Program, set[Program]] = {}  # for an undisturbed close: who was there when it began
-        self._interrupted: set[Program] = set()  # at any time
+        self._interrupted: dict[Program, float] = {}  # with the time of the first interruption
         self._heirs: set[Program] = set()  # they stayed at the last close, so they must get the state
         self._writers: dict[int, Program] = {}  # by the number of a write that was sent
         self._diverged: set[Program] = set()
@@ -89,12 +97,28 @@ class Ledger:
 
     def _begin_generation(self, program: Program) -> None:
         name = program.generation
+        self._check_abandoned_copies(name)
         if generation_order(name) > generation_order(self._newest):
             self.check_loss(f"{program} begins the generation {name}")
             self._witnesses = set(self._programs) if self._newest else set()
             self._newest = name
             self._heirs.clear()
         self._generations[name] = _Generation()
+
+    def resumes(self) -> None:
+        """A program calls ``resume``."""
+        self._may_resume = True
+
+    def _check_abandoned_copies(self, name: str) -> None:
+        """A generation begins. Unless a program has asked for that, no intact copy of an earlier one may exist."""
+        if self._may_resume:
+            self._resumed_in = max(name, self._resumed_in, key=generation_order)
+            self._may_resume = any(each.has_joined and each.member.resuming for each in self._programs)
+        for other, (its_name, _) in self._seen.items() if not self.nodes_are_replaced else ():
+            is_earlier = generation_order(self._resumed_in) <= generation_order(its_name) < generation_order(name)
+            is_intact = other.group is not None and other not in self._interrupted and not other.node.leaving
+            if is_earlier and is_intact:
+                raise Violation("DICT-KEPT", f"the generation {name} begins, while {other} has a copy")
 
     def lag(self, program: Program) -> int:
         """Return how many writes of its generation another copy has applied, and this one has not."""
@@ -169,13 +193,19 @@ class Ledger:
                 raise Violation("DICT-ONCE", f"{write} was applied, but {program} gets {error!r}")
         elif isinstance(error, Diverged):
             self.diverged(program, error)
-        elif not self._is_expected(program, error):
+        elif not self._is_expected(program, request, error):
             raise Violation("DICT-ORDER", f"{write or 'a read'} of {program} has raised {error!r}")
 
-    def _is_expected(self, program: Program, error: Exception) -> bool:
+    def _is_expected(self, program: Program, request: Request, error: Exception) -> bool:
+        is_reconnecting = isinstance(error, NotConnected) and program.group is None
+        if is_reconnecting and (request.has_timed_out or self._is_overdue(program)):
+            return True
         if isinstance(error, NotConnected):  # the fate of a write may be unknown after a fault or a loss
             return not self._planned or program in self._witnesses or self._is_outdated(program)
         return self._a_save_has_failed if isinstance(error, TransferFailed) else isinstance(error, TimeoutError)
+
+    def _is_overdue(self, program: Program) -> bool:
+        return program.runtime.now() >= self._interrupted[program] + PATIENCE_S
 
     def _confirm(self, program: Program, request: Request, result: Any, error: Exception | None) -> None:
         name, entries, write = program.generation, program.log.entries, request.write
@@ -233,14 +263,22 @@ class Ledger:
         beside = self._beside.pop(program, None)
         has_everything = self._has_everything(program)
         stayers = {each for each in beside or () if not each.closing and not each.ended}
-        may_await_a_return = not stayers and any(each.habits.reconnects for each in self._interrupted - {program})
+        may_await_a_return = not stayers and any(
+            each.habits.reconnects for each in self._interrupted.keys() - {program}
+        )
         must_finish = self._planned and beside is not None and has_everything and not may_await_a_return
-        if must_finish and handed_over is None:
+        if must_finish and handed_over is None and program.close_timeout >= FINISH_S:
             raise Violation("DICT-HANDOVER", f"the close of {program} hangs: {program.member.waits_for()}")
         if has_everything:
             self._heirs = stayers
         elif program.generation or program in self._heirs:
             self._heirs &= stayers
+
+    def gives_up_writes(self, program: Program) -> None:
+        """``close`` stops waiting for the submitted writes, some of which have no answer yet."""
+        idle_s = program.runtime.now() - program.answered_at / SECOND
+        if idle_s < program.close_timeout:
+            raise Violation("DICT-FINISH", f"{program} gives up its writes {idle_s:.3f} s after an answer")
 
     def viewed(self, program: Program, view: View) -> None:
         """Without a quorum, a member that closes cannot reach anybody."""
@@ -252,9 +290,13 @@ class Ledger:
         self._a_save_has_failed = True
         self._beside.pop(program, None)
 
+    def was_interrupted(self, program: Program) -> bool:
+        """True if a program has ever lost its connection or missed events."""
+        return program in self._interrupted
+
     def interrupted(self, program: Program) -> None:
         """A program ends or misses events. It may be the one to which the state was handed."""
-        self._interrupted.add(program)
+        self._interrupted.setdefault(program, program.runtime.now())
         self._heirs.clear()
         self._beside.pop(program, None)
         for beside in self._beside.values():

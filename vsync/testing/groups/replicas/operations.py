@@ -6,8 +6,9 @@ from collections.abc import Callable, Iterator, Sequence
 from random import Random
 
 from vsync.service import Service
-from vsync.testing.groups.planned.program import Program
-from vsync.testing.groups.planned.workload import PlannedPlugin
+from vsync.testing.groups.replicas.program import Program
+from vsync.testing.groups.replicas.runtime import SECOND
+from vsync.testing.groups.replicas.workload import ReplicaPlugin
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SimNode
 from vsync.testing.simulator.plugin import Plugin
@@ -48,8 +49,8 @@ class _SlowStop(Service):
 class Operations(Plugin):
     """The seed draws the number of programs and a few kinds of operations."""
 
-    def __init__(self, seed: int, world: PlannedPlugin) -> None:
-        rng = self._rng = Random(f"planned/operations/{seed}")
+    def __init__(self, seed: int, world: ReplicaPlugin) -> None:
+        rng = self._rng = Random(f"replicas/operations/{seed}")
         self._world = world
         self._size = rng.choice((1, 1, 2, 2, 3, 3, 4))
         planned: list[Callable[[], Steps]] = [
@@ -59,10 +60,12 @@ class Operations(Plugin):
             self._deploy,
             self._close_together,
             self._stall_a_program,
+            self._close_with_many_writes,
         ]
         self._kinds = rng.sample(planned, rng.randint(1, 4))
         if not world.planned:
-            self._kinds += rng.sample([self._crash_nodes, self._break_a_connection, self._kill_a_program], 2)
+            faults = [self._crash_nodes, self._break_a_connection, self._cut_off_a_reader, self._kill_a_program]
+            self._kinds += rng.sample(faults, 2)
             self._kinds += [self._isolate_the_first_to_apply] * rng.choice((0, 4))
 
     def begin(self, cluster: SimCluster) -> None:
@@ -165,10 +168,23 @@ class Operations(Plugin):
             yield from self._until(lambda: joiner.has_joined)
         for program in programs:
             yield self._moment()
-            program.close()
+            if program.habits.has_reader or self._rng.random() < 0.5:
+                program.close()
+            else:
+                program.cancel_all_tasks(then_closes=self._rng.random() < 0.7)
         yield from self._until(lambda: all(program.ended for program in programs))
         if not starts_first:
             world.start()
+
+    def _close_with_many_writes(self) -> Steps:
+        """The writes take longer than the timeout of ``close``, but they make steady progress."""
+        world = self._world
+        for program in self._one_program():
+            if program.has_joined:
+                program.close_timeout, program.answer_time = world.token / SECOND, world.token // 4
+                for _ in range(8):
+                    program.call(world.new_write())
+            yield from self._replace([program], starts_first=False)
 
     def _stall_a_program(self) -> Steps:
         world = self._world
@@ -177,12 +193,11 @@ class Operations(Plugin):
             yield self._moment()
             duration = self._rng.randrange(world.token // 4, 3 * world.token)
             world.note(program, "stalls", duration)
-            program.stalled_until = self.cluster.scheduler.now + duration
+            program.stall(duration)
             world.burst()
             yield duration // 2
-            # A backlog exceeds the library's bound only if another member keeps applying writes.
-            if not program.ended and program.backlog and world.ledger.lag(program):
-                program.drop_backlog()
+            program.overflows_until = program.stalled_until + 1
+            world.burst()
 
     # -- faults
 
@@ -215,9 +230,20 @@ class Operations(Plugin):
         yield self._moment()
         for program in self._one_program():
             silence = 20 * self._world.hop  # what the node sends meanwhile may never arrive
-            program.stalled_until = self.cluster.scheduler.now + silence
+            program.deaf_until = self.cluster.scheduler.now + silence
             yield silence - 1
             self._world.interrupt(program, "disconnected")
+
+    def _cut_off_a_reader(self) -> Steps:
+        """A program reads nothing for a while, so its node closes the session. It notices that only later."""
+        world = self._world
+        for program in self._one_program():
+            duration = self._rng.randrange(world.token // 4, 2 * world.token)
+            program.stalled_until = program.deaf_until = self.cluster.scheduler.now + duration
+            world.burst()
+            yield duration // 2
+            world.note(program, "is cut off as slow")
+            world.interrupt(program, "slow")
 
     def _kill_a_program(self) -> Steps:
         self._world.burst()

@@ -1,11 +1,18 @@
-"""The state that the programs replicate: the list of all writes, so that a copy shows its whole history."""
+"""The state that the programs replicate: the list of all writes, so that a copy shows its whole history.
+
+Each successful write also changes one of the library's dictionaries, which is compared with a plain ``dict``.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from vsync.replication.entries import MISSING, Entries, Key, change, change_if
+
 __all__ = ["Log", "Rejected", "Write"]
+
+KEYS = 3
 
 
 class Rejected(Exception):
@@ -43,6 +50,12 @@ class Log:
         self.version = version
         self.failing_saves = 0  #: how many of the next calls of ``save`` fail
         self._fragile = fragile
+        self._dictionary, self._model = Entries(), dict[Key, int]()
+        self._had_wrong_result = False
+
+    def is_intact(self) -> bool:
+        """True if its dictionary has the contents and has given the results that follow from its writes."""
+        return not self._had_wrong_result and self._dictionary.copy() == self._model
 
     def numbers(self) -> list[int]:
         """Return the writes in their order, whatever their outcome was."""
@@ -55,11 +68,13 @@ class Log:
             self.entries.append(-write.number)
             raise Rejected(f"write {write.number}")
         self.entries.append(write.number)
+        change_of_dictionary, result = _change(self._model, write.number)
+        self._had_wrong_result |= self._dictionary.apply(change_of_dictionary) != result
         return len(self.entries) - 1
 
     def save(self) -> bytes | Iterator[bytes]:
         """Return the state. Failures alternate between the call itself and the middle of the transfer."""
-        state = " ".join(map(str, self.entries)).encode()
+        state = b"|".join((" ".join(map(str, self.entries)).encode(), b"".join(self._dictionary.save())))
         if not self.failing_saves:
             return state
         self.failing_saves -= 1
@@ -69,7 +84,27 @@ class Log:
 
     def load(self, state: bytes) -> None:
         """Replace the state."""
-        self.entries = list(map(int, state.split()))
+        numbers, _, dictionary = state.partition(b"|")
+        self.entries, self._model = list(map(int, numbers.split())), {}
+        self._dictionary.load(dictionary)
+        for number in self.entries:
+            if number > 0:
+                _change(self._model, number)
+
+
+def _change(model: dict[Key, int], number: int) -> tuple[bytes, bool]:
+    """Apply a write to the model. Return the same write for a dictionary, and the result that it must have."""
+    key, verb = number % KEYS, ("set", "compare_and_set", "set", "delete")[number // KEYS % 4]
+    was_present = key in model
+    if verb == "delete":
+        model.pop(key, None)
+        return change(key, MISSING), was_present
+    if verb == "set":
+        model[key] = number
+        return change(key, number), was_present
+    if is_expected := model.get(key) == number - KEYS:
+        model[key] = number
+    return change_if(key, number - KEYS, number), is_expected
 
 
 def _first_half(state: bytes) -> Iterator[bytes]:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from random import Random
 from typing import Any
 from unittest.mock import patch
@@ -12,44 +12,57 @@ from unittest.mock import patch
 import msgpack
 
 from vsync.client.events import Claim, Message, Process, View
-from vsync.replication import messages, outbox, transfer
+from vsync.replication import messages
+from vsync.replication.driver import backlog
 from vsync.services.groups.epochs import Epochs
-from vsync.testing.groups.planned.ledger import Ledger
-from vsync.testing.groups.planned.program import GROUP, SECOND, Habits, Program
-from vsync.testing.groups.planned.state import Log, Write
+from vsync.testing.groups.replicas.connection import Connection
+from vsync.testing.groups.replicas.ledger import Ledger
+from vsync.testing.groups.replicas.program import Habits, Program
+from vsync.testing.groups.replicas.runtime import SECOND
+from vsync.testing.groups.replicas.state import Log, Write
 from vsync.testing.groups.sessions import SessionsPlugin, SimSession
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SimNode
 from vsync.testing.violation import Violation
 from vsync.types import RingId
 
-__all__ = ["PlannedPlugin"]
+__all__ = ["ReplicaPlugin"]
 
-FIRST_SESSION = 100
+FIRST_SESSIONS = {"north": 500_000, "south": 600_000}  #: by the name of the state
 CALM_S = 60  #: for stalls, closes, and transfers that are tried again
 
 
-class PlannedPlugin(SessionsPlugin):
-    """The seed draws the habits of the programs. ``planned``: there are no faults. ``trace`` gets each step."""
+class ReplicaPlugin(SessionsPlugin):
+    """The programs of one replicated state. The seed draws their habits. ``trace`` gets each step.
+
+    ``kind`` is that of the seed. With ``planned`` there are no faults. With ``faults`` no program reconnects,
+    because nodes may be replaced or removed.
+    """
 
     falls_silent = False  # members that wait repeat their claims, and nodes give up the places that they hold
 
-    def __init__(self, seed: int, planned: bool, trace: Callable[[str], None] | None = None) -> None:
-        super().__init__(FIRST_SESSION)
+    def __init__(
+        self, seed: int, kind: str, trace: Callable[[str], None] | None = None, name: str = "north"
+    ) -> None:
+        super().__init__(FIRST_SESSIONS[name])
+        self.name = name
         self.met = Counter[str]()  #: how often each situation has come
-        self.planned = planned
+        self.planned = planned = kind == "planned"
         self.active = True
         self.version = 0  #: of the programs that start from now on
         self._programs: list[Program] = []
         self.ledger = Ledger(self._programs, planned)
         self._trace = trace
-        rng = self._rng = Random(f"planned/workload/{seed}")
-        self._is_busy = rng.random() < 0.6
-        self._reconnecting = rng.choice((1, 1, 1, 0.6, 0))  # this and the following are shares
+        rng = self._rng = Random(f"replicas/workload/{name}/{seed}")
+        self._is_busy = rng.random() < 0.6 or kind == "faults"
+        self._reconnecting = rng.choice((1, 1, 1, 0.6, 0)) * (kind != "faults")  # this and the following are shares
         self._moving = rng.choice((0, 0, 0.5, 1))
-        self._failing_saves = rng.choice((0, 0, 0, 0.4))
+        self._failing_saves = rng.choice((0, 0, 0, 0.4)) * (kind != "faults")
         self._impatient = rng.choice((0, 0.3))
-        self._kinds = ["plain"] * 8 + rng.choice(([], [], [], ["invalid"], ["invalid", "risky"]))
+        raising = rng.choice(([], [], [], ["invalid"], ["invalid", "risky"]))
+        self._kinds = ["plain"] * 8 + raising
+        self.is_dictionary = not raising and rng.random() < (0.8 if kind == "faults" else 0.3)
+        self.chained_writes = Counter[Program]()  #: how many of its next answers make a program write again
         self._writes = 0
         self._stopping: set[SimNode] = set()  # these have been asked to leave
         self._patches = ExitStack()
@@ -57,13 +70,7 @@ class PlannedPlugin(SessionsPlugin):
     def begin(self, cluster: SimCluster) -> None:
         self.cluster = cluster
         self.hop, self.token = cluster.options.links.delay_high, cluster.options.timing.token
-        for module, name, values in (
-            (transfer, "PIECE_BYTES", (100, 128_000)),
-            (transfer, "UNDER_WAY", (1, 4)),
-            (outbox, "BATCH_CALLS", (1, 1000)),
-            (outbox, "UNDER_WAY", (1, 4)),
-        ):
-            self._patches.enter_context(patch.object(module, name, self._rng.choice(values)))
+        self.ledger.nodes_are_replaced = bool(cluster.options.nodes_interval)
         self._watch_ordered_batches()
         self._keep_calling()
 
@@ -72,7 +79,7 @@ class PlannedPlugin(SessionsPlugin):
         record_batch = Epochs.sent
 
         def sent(epochs: Epochs, group: str, batch: bytes, ring: RingId, *more: Any) -> None:
-            for message in msgpack.unpackb(batch) if group == GROUP else ():
+            for message in msgpack.unpackb(batch) if group == self.name else ():
                 self.ledger.ordered(message, ring)
             record_batch(epochs, group, batch, ring, *more)
 
@@ -80,6 +87,11 @@ class PlannedPlugin(SessionsPlugin):
 
     def close(self) -> None:
         self._patches.close()
+        for program in self._programs:
+            program.ended = True
+            if program.session is not None:
+                program.session.is_open = False  # the nodes take no more input
+            program.runtime.halt()
 
     # -- programs and their connections
 
@@ -100,6 +112,7 @@ class PlannedPlugin(SessionsPlugin):
             retry=self.token // rng.choice((50, 10, 10, 1)),
             latency=self.hop * rng.choice((0, 0, 1, 5)),
             resumes=rng.random() < 0.4,
+            has_reader=rng.random() < 0.6,
         )
         log = Log(self.version, fragile=rng.random() < 0.4)
         log.failing_saves = rng.randint(1, 2) if rng.random() < self._failing_saves else 0
@@ -132,11 +145,33 @@ class PlannedPlugin(SessionsPlugin):
         if program.session is not None:  # unless the node has crashed in that
             self.disconnect(program.session)
 
+    def connect_program(self, program: Program) -> Connection:
+        """Open a session with the program's node."""
+        self._number += 1
+        session = self.sessions[self._number] = Connection(program, self._number)
+        return session
+
     def disconnect(self, session: SimSession) -> None:
-        program = next(program for program in self._programs if program.session is session)
+        assert isinstance(session, Connection)
         is_orderly = self.planned or session.node in self._stopping
-        program.disconnected(0 if is_orderly else self._rng.randint(0, len(program.backlog)))
-        super().disconnect(session)
+        lost_frames = 0 if is_orderly else self._rng.randint(0, len(session.unread))
+        del self.sessions[session.number]
+        session.program.disconnected(lost_frames)
+        session.hang_up(lost_frames)
+
+    @contextmanager
+    def receiving(self, program: Program) -> Iterator[None]:
+        """A program handles frames. Its backlog may have no room for them.
+
+        The true bound is exceeded only if another member keeps applying writes, so the same holds here.
+        """
+        if program.overflows_until <= self.cluster.scheduler.now or not self.ledger.lag(program):
+            yield
+            return
+        with patch.object(backlog, "backlog_limit", lambda members: 0):
+            yield
+        if program.driver.calls.backlog.overflowed:
+            self.ledger.interrupted(program)
 
     # -- calls
 
@@ -151,17 +186,24 @@ class PlannedPlugin(SessionsPlugin):
         for program in self.living() * 2 if self._is_busy else ():
             self.cluster.scheduler.after(self._rng.randrange(12 * self.hop), self.call, program)
 
-    def call(self, program: Program) -> None:
-        """Let a program write or read, if it can."""
+    def call(self, program: Program, writes: float = 0.7) -> None:
+        """Let a program write or read, if it can. ``writes`` is the probability of a write."""
         rng = self._rng
         can_call = program.has_joined and program in self.living() and len(program.calls) < 4
         if not self.active or not can_call:
             return
         timeout = rng.choice((4 * self.hop, self.token // 2)) if rng.random() < self._impatient else None
-        version = rng.choice((0, 0, program.log.version))
-        program.call(self._write(rng.choice(self._kinds), version) if rng.random() < 0.7 else None, timeout)
+        version = 0 if self.is_dictionary else rng.choice((0, 0, program.log.version))
+        program.call(self.new_write(rng.choice(self._kinds), version) if rng.random() < writes else None, timeout)
 
-    def _write(self, kind: str, version: int) -> Write:
+    def answered(self, program: Program) -> None:
+        """A call has succeeded."""
+        if self.chained_writes[program] and program.view and not program.view.transitional:
+            self.chained_writes[program] -= 1
+            self.call(program, writes=1)
+
+    def new_write(self, kind: str = "plain", version: int = 0) -> Write:
+        """Return a write that no program has made yet."""
         self._writes += 1
         return Write(self._writes, kind, version)
 
@@ -192,6 +234,7 @@ class PlannedPlugin(SessionsPlugin):
         if not self._passes(lambda program: program.member.current, 5):
             if not any(program.member.current for program in self.living()):  # otherwise it is being transferred
                 self.ledger.check_loss(f"the state does not come back ({self._states()})")
+                self._check_cause_of_loss()
             for program in self.living():
                 program.resume()
         self._wait(lambda program: program.member.current and not program.calls)
@@ -202,10 +245,18 @@ class PlannedPlugin(SessionsPlugin):
         copies = {(program.generation, *program.log.entries) for program in self.living()}
         if len(copies) > 1:
             raise Violation("DICT-EQUAL", f"the copies are {sorted(copies)}")
+        for program in self._programs:
+            if not program.log.is_intact():
+                raise Violation("DICT-EQUAL", f"the dictionary of {program} does not match {program.log.entries}")
         lowest = min((program.log.version for program in self.living()), default=0)
         for program in self.living():
             if (common := program.member.common_version) != lowest:
                 raise Violation("DICT-EQUAL", f"{program} takes {common} for the common version, not {lowest}")
+
+    def _check_cause_of_loss(self) -> None:
+        has_lost_a_program = any(each.ended or self.ledger.was_interrupted(each) for each in self._programs)
+        if not has_lost_a_program and not any(node.stops for node in self.cluster.nodes.values()):
+            raise Violation("DICT-KEPT", f"{self.name} is lost, although no program and no node has stopped")
 
     def _is_at_rest(self, program: Program) -> bool:
         if program.group is None or program.closing or program.stalled_until > self.cluster.scheduler.now:
