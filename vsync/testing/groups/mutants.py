@@ -58,7 +58,7 @@ MUTANTS = (
         (Copy.claim_data, "self._marks()[-1]", "self._marks()[0]")),
     Mutant("a write counts in any ring", "DICT-ORDER",
         (Copy.follow, ' and event.seq.partition(":")[0] == self.ring', "")),
-    Mutant("writes that came with a transfer are sent again", "DICT-ORDER",
+    Mutant("writes that came with a transfer are sent again", "DICT-ONCE",
         (Copy.own_results, FIRST, "return []")),
     Mutant("any copy may go on", "DICT-ORDER",
         (Epochs.claim, "newest.ring <= held.ring and", "(held != NO_EPOCH or newest == NO_EPOCH) and")),
