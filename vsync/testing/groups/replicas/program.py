@@ -59,8 +59,8 @@ class _DictionaryMachine(Machine):
     """The library treats these functions as those of its own dictionary, whose writes need no verdict."""
 
     @property
-    def may_differ(self) -> bool:
-        return False
+    def is_dictionary(self) -> bool:
+        return True
 
 
 class _Group(Membership):

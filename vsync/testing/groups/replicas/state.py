@@ -8,11 +8,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from vsync.replication.entries import MISSING, Entries, Key, change, change_if
+from vsync.replication.entries import CLEAR, MISSING, Entries, Key, change, change_if, changes
 
 __all__ = ["Log", "Rejected", "Write"]
 
 KEYS = 3
+VERBS = ("set", "compare_and_set", "update", "delete", "set", "compare_and_set", "clear")
 
 
 class Rejected(Exception):
@@ -94,8 +95,15 @@ class Log:
 
 def _change(model: dict[Key, int], number: int) -> tuple[bytes, bool]:
     """Apply a write to the model. Return the same write for a dictionary, and the result that it must have."""
-    key, verb = number % KEYS, ("set", "compare_and_set", "set", "delete")[number // KEYS % 4]
+    key, verb = number % KEYS, VERBS[number // KEYS % len(VERBS)]
     was_present = key in model
+    if verb == "clear":
+        model.clear()
+        return CLEAR, True
+    if verb == "update":
+        entries: dict[Key, int] = {key: number, KEYS: number}
+        model.update(entries)
+        return changes(entries, 1000)[0], True
     if verb == "delete":
         model.pop(key, None)
         return change(key, MISSING), was_present
