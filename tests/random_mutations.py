@@ -25,7 +25,7 @@ AREAS = {
     "keeping": """dlm/session/keeping/*.py dlm/node/restarts/*.py dlm/node/requests/keep_requests.py
         dlm/*/*/kept_locks.py dlm/node/locks/parked_locks.py dlm/replication/keep_time.py""",
     "leases": """dlm/replication/lease.py dlm/replication/*_holders.py vsync/ipc/lease_page.py
-        vsync/runtime/leases.py vsync/ipc/remote/lease.py vsync/ipc/remote/channel.py:_renew
+        vsync/runtime/loop/leases.py vsync/ipc/remote/lease.py vsync/ipc/remote/channel.py:_renew
         vsync/ring/ordering/token_visit.py:_accept vsync/core/core.py:lease_basis""",
     "replies": "dlm/node/locks/*replies.py",
     "quorum": "vsync/quorum/*.py",

@@ -79,7 +79,8 @@ class OrderedInputs:
         after = before.after(())
         counted = after.enter(installed)
         self._change_lease(installed, before, after.departed)
-        node.kept.tell(bool(node.drain.by))  # before the grants of this view
+        node.full_stop.view(view)
+        node.kept.tell()  # before the grants of this view
         backlog.add_ordered(installed, partial(self.enter, installed))
         if node.replica.installing:  # else the table has decided already
             for message in filter(is_forced_release, counted):

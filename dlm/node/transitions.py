@@ -12,6 +12,7 @@ from functools import partial
 
 from dlm.modes import NL
 from dlm.node.node import LockNode
+from dlm.node.restarts.origin import origin_of
 from dlm.replication.backlog import Delivered, Installed
 from dlm.replication.catch_up import MissedMessages
 from dlm.replication.forecast import Forecast
@@ -55,7 +56,7 @@ class Transitions:
             self._freeze(State.CATCHING_UP)
             replica.fall_behind(view)
         else:
-            self._begin_anew(view, decision.full)
+            self._begin_anew(view, decision)
         node.resume_lease()
         replica.backlog.then(partial(self._entered, view, decision))
 
@@ -64,14 +65,14 @@ class Transitions:
         node = self._node
         replica, me, said = node.replica, node.replica.me, summaries_of(view)
         replica.entered(view, decision, said)
-        leads = me == min(decision.full or said)
+        leads = me == min(decision.with_table or said)
         node.lockspaces.entered(view)
-        node.default_answer.entered(view)
+        node.default_answer.entered(view, is_restored=leads and me in decision.restored)
         node.recovery.entered(leads)
         node.fencing.entered(decision, {member: summary.agents for member, (_, summary) in said.items()})
         if leads and decision.full and said.keys() - decision.full and not replica.former_holders.waits:
             node.report_no_holders(bodies.Cause(0, *view.id, 0))
-        if said.keys() - decision.continuing and leads and decision.full:
+        if leads and decision.with_table and said.keys() - decision.continuing - decision.restored:
             replica.donor = Donor(view.id, replica.table, replica.now)
         if replica.complete and replica.state is State.JOINING:
             self._run()
@@ -100,15 +101,29 @@ class Transitions:
             for key in keys_of(message) if origin == node.host.me else ():
                 node.private.note_use(key)
 
-    def _begin_anew(self, view: View, full: frozenset[int]) -> None:
-        """Start a new membership, with the table of the nodes in ``full``, or with an empty one."""
+    def _begin_anew(self, view: View, decision: ViewDecision) -> None:
+        """Start a new membership with the table of other nodes, this node's saved table, or an empty one."""
         node = self._node
+        replica, saved, is_empty = node.replica, node.saving.table, not decision.with_table
         node.recorders.over("the node has begun a new life")
-        table = Table(node.replica.me) if full else empty_view(node.replica.me, view)
-        table.now = node.replica.now
-        self._end_membership("evicted", view, table, "" if full else "table_lost")
-        node.replica.state = State.JOINING
-        node.replica.join(view, full=not full)
+        self._report_origin(view, decision)
+        node.saving.table, node.saving.problem = None, ""
+        table = empty_view(replica.me, view) if is_empty else Table(replica.me)
+        table.now = replica.now
+        self._end_membership("evicted", view, table, "table_lost" if is_empty else "")
+        replica.state = State.JOINING
+        replica.join(view, full=decision.is_complete(replica.me))
+        if replica.me in decision.restored:
+            assert saved is not None, "this node has announced it, and has not been in a primary view since"
+            replica.backlog.start(replica.restore(view, saved))
+
+    def _report_origin(self, view: View, decision: ViewDecision) -> None:
+        node = self._node
+        origin = node.table_origin = origin_of(view, decision, node.host.config.name, node.saving.problem)
+        if decision.restored:
+            node.host.event("dlm.table_restored", what=f"the lock table {origin['text']}")
+        elif not decision.full and origin["code"] != "new" and node.replica.keep.setting:
+            node.host.event("dlm.table_lost", code=origin["code"], what=f"the lock table {origin['text']}")
 
     def _end_membership(self, reason: str, view: View | None, table: Table, cause: str = "") -> None:
         """All held locks are lost. Waiting requests will be sent again.

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 
 from dlm.replication.backlog import Delivered, Installed
 from dlm.replication.replica import Replica
+from dlm.replication.saved_table import saved_summaries
 from dlm.replication.surviving_state import HeldMessage, decide_view, ended_members
 from dlm.table.members import Membership
 from dlm.table.messages import Kind, Message
@@ -83,7 +84,9 @@ class Forecast:
             return self.carry(view, prefix + rest)
         self.departed, self.lagging = self._said_goodbye(), self.me in decision.lagging
         if not self.lagging:
-            self._begin_anew(view, complete=not decision.full)
+            self._begin_anew(view, decision.is_complete(self.me))
+            if self.me in decision.restored:
+                self.applied += saved_summaries(view)[self.me].applied
         return []
 
     def carry(self, view: View, held: Iterable[HeldMessage]) -> list[Message]:
@@ -92,6 +95,7 @@ class Forecast:
         for node in ended_members(self.members.values(), view, decide_view(view).continuing):
             del self.members[node]
         self._begin_epoch(view)
+        self.admitted = self.members[self.me].ring  # it changes if this node has said goodbye
         return counted
 
     def present(self) -> tuple[Member, ...]:

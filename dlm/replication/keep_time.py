@@ -14,6 +14,7 @@ from collections.abc import Iterable, Sequence
 import msgpack
 
 from dlm.replication.lease import Lease, stretched
+from dlm.replication.saved_table import saved_summaries
 from dlm.replication.surviving_state import ViewDecision, decide_view
 from dlm.table.messages import TAG
 from vsync.helpers.shapes import COUNT, unpacked
@@ -48,9 +49,9 @@ class KeepTime:
 
     def report(self, attempts: Sequence[View], now: int) -> dict[int, bytes]:
         """Return the aside of this node, as if it had also installed these pending views."""
-        longest, rest = self.longest, max(self._empty_until - now, 0)
+        longest, rest = self.longest, self.empty_wait(now)
         for view in attempts:
-            longest = max(longest, _setting(view), _reported(view)[0])
+            longest = max(longest, self._setting_in(view), _reported(view)[0])
             if view.primary:
                 rest = max(rest, self._wait_in(view, decide_view(view), now))
         return {KEEP_ASIDE: msgpack.packb((longest, rest))} if longest or rest else {}
@@ -58,13 +59,17 @@ class KeepTime:
     def installed(self, view: View, decision: ViewDecision, now: int) -> None:
         """A regular view has come, and the lease has taken it in."""
         if view.primary:
-            self.setting = _setting(view) if self._host.config.quorum.excludes else 0
+            self.setting = self._setting_in(view) if self._host.config.quorum.excludes else 0
             if self._host.me.node not in decision.full and (wait := self._wait_in(view, decision, now)):
                 self._empty_until = max(self._empty_until, now + wait)
                 self._why = WHY_EMPTY_DISKS if newest_primary(view.entries.values()) == NO_RING else WHY
                 self._lease.wait_for_all(self._empty_until, now, self._why)
                 self._host.event("dlm.grants_wait", ms=(self._empty_until - now) // 1000, why=self._why)
         self._store(max(self.longest, self.setting, _reported(view)[0]), now)
+
+    def empty_wait(self, now: int) -> int:
+        """Return how long grants still wait because a table has started empty."""
+        return max(self._empty_until - now, 0)
 
     def table_was_lost(self, now: int) -> bool:
         """True while programs may still hold kept locks of a former table."""
@@ -83,17 +88,20 @@ class KeepTime:
     def _wait_in(self, view: View, decision: ViewDecision, now: int) -> int:
         """Return how long a member of this primary view waits that does not bring the table along."""
         longest, rest = _reported(view)
-        if decision.full:
+        if decision.with_table:
+            saved = saved_summaries(view)
+            rest = max([rest, *(saved[node].empty_wait for node in decision.restored)])  # M20
             return rest and stretched(rest)
         if newest_primary(view.entries.values()) != NO_RING:  # a node may have crashed before it stored the time
-            longest = max(longest, _setting(view))
+            longest = max(longest, self._setting_in(view))
         return longest and self._lease.all_over(now) - now + stretched(longest)
 
-
-def _setting(view: View) -> int:
-    """Return the agreed keep time. A cluster of one node loses its table with each restart, so it keeps nothing."""
-    nodes = node_list_of(view.entries)
-    return nodes.settings.timing.keep if nodes and nodes.settings and len(nodes.peers) > 1 else 0
+    def _setting_in(self, view: View) -> int:
+        """Return the agreed keep time. A single node without a disk loses its table at each restart (M21)."""
+        nodes = node_list_of(view.entries)
+        if nodes is None or nodes.settings is None:
+            return 0
+        return nodes.settings.timing.keep if len(nodes.peers) > 1 or self._host.has_disk else 0
 
 
 def _reported(view: View) -> tuple[int, int]:

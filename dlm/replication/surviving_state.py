@@ -15,6 +15,7 @@ from functools import lru_cache
 import msgpack
 
 from dlm.replication.present_rules import all_know_rules
+from dlm.replication.saved_table import newest_saved
 from dlm.table.budget import ITEM_COST, Start
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.table.messages import TAG, Message
@@ -102,12 +103,23 @@ class ViewDecision:
     """Which members' state continues, by node number.
 
     ``full`` members have it at the view. ``lagging`` ones have a prefix of it and get the rest from ``source``, a
-    full member (0 if nobody lags).
+    full member (0 if nobody lags). If no member is full, ``restored`` ones may load the table that they have saved.
+    No membership continues then.
     """
 
     full: frozenset[int] = frozenset()
     lagging: frozenset[int] = frozenset()
     source: int = 0
+    restored: frozenset[int] = frozenset()
+
+    @property
+    def with_table(self) -> frozenset[int]:
+        """The nodes that bring the table into the view. If there are none, all begin with an empty one."""
+        return self.full or self.restored
+
+    def is_complete(self, node: int) -> bool:
+        """True if this node has the whole table at the view, so that it needs nothing from the others."""
+        return node in self.with_table or not self.with_table
 
     @property
     def continuing(self) -> frozenset[int]:
@@ -116,8 +128,8 @@ class ViewDecision:
 
 
 def decide_view(view: View) -> ViewDecision:
-    """Decide whose state and memberships continue in this primary view. If nobody's do, all begin with an empty
-    table.
+    """Decide whose state and memberships continue in this primary view. If nobody's do, a saved table
+    continues, or all begin with an empty one.
 
     The state with the highest primary view wins, then the one with the highest position. Members that come
     directly from that primary ring count together and all continue: recovery brings all of them to the highest
@@ -129,12 +141,15 @@ def decide_view(view: View) -> ViewDecision:
     A state older than a primary view that any member has stored was overtaken by one that nobody here has. It must
     not come back.
     """
-    states = {node: pair for node, pair in summaries_of(view).items() if pair[1].complete}
-    if not states or (view.primary and not view.quorum.chained):
+    if view.primary and not view.quorum.chained:
         return ViewDecision()
-    best_ring = max(summary.ring for _, summary in states.values())
-    if best_ring < newest_primary(view.entries.values()):
-        return ViewDecision()
+    summaries = summaries_of(view)
+    states = {node: pair for node, pair in summaries.items() if pair[1].complete}
+    best_ring = max((summary.ring for _, summary in states.values()), default=NO_RING)
+    if not states or best_ring < newest_primary(view.entries.values()):
+        # If two parts of the cluster can act at once, the stored views do not prove which table is the newest.
+        may_split = any(summary.split for _, summary in summaries.values())
+        return ViewDecision(restored=frozenset(newest_saved(view) if view.primary and not may_split else ()))
     candidates = {node: pair for node, pair in states.items() if pair[1].ring == best_ring}
     best = max(summary.applied for _, summary in candidates.values())
     full = frozenset(node for node, (entry, _) in candidates.items() if entry.old_ring == best_ring)
@@ -157,7 +172,7 @@ def summary_if_installed(summary: StateSummary, view: View, me: int) -> StateSum
     decision = decide_view(view)
     if me in decision.lagging:
         return replace(summary, waiting=True)  # it has not yet received any of what it misses
-    complete = me in decision.full or not decision.full
+    complete = decision.is_complete(me)
     admitted = summary.admitted if me in decision.full else view.id
     ring = view.id if complete else NO_RING
     members = view.members if complete else ()

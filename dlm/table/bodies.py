@@ -12,7 +12,8 @@ from typing import Any, NamedTuple, TypeVar
 __all__ = [
     "Answer", "Break", "Broken", "CancelAll", "CatchUp", "Cause", "Chunk", "Cleared", "ClearedUpTo", "End",
     "FenceTried", "GiveBack", "LockAll", "Look", "Mark", "Operation", "Ownership", "Pin", "Publish", "Purge",
-    "Question", "RefillSome", "SpaceAnswer", "SpaceCreate", "SpaceRelease", "SpaceSet", "UnlockAll", "read",
+    "Question", "RefillSome", "SpaceAnswer", "SpaceCreate", "SpaceRelease", "SpaceSet", "Stop", "UnlockAll",
+    "read",
 ]  # fmt: skip
 
 Body = TypeVar("Body", bound=NamedTuple)
@@ -279,6 +280,16 @@ class Answer(NamedTuple):
     ticket: int
     time: int  #: by the sender's clock
     answers: Any  #: key, row or nil, times; deflated while they travel
+
+
+class Stop(NamedTuple):
+    """STOP (``dlm.node.restarts.full_stop``): where the sender stands in a view in which members are stopping."""
+
+    view_seq: int
+    view_rep: int
+    is_stopping: bool
+    has_table: bool
+    is_ready: bool  #: it is paused, and its clients have had their locks kept
 
 
 class Break(NamedTuple):

@@ -81,6 +81,9 @@ def _kept(locks: Mapping[str, Any]) -> None:
     keep = f"a lock can outlive its daemon by {keep_s:g} s" if keep_s else "no new locks are kept"
     parked = f", {locks['parked']} of them parked until their programs reconnect" if locks["parked"] else ""
     say(f"Kept    {keep}; kept now: {locks['kept']}{parked}")
+    origin = locks.get("table_origin")
+    if origin and origin["code"] not in ("running", "new"):
+        say(f"Table   {origin['text']}")
 
 
 def _key_store(store: Mapping[str, Any], answer: Mapping[str, Any]) -> None:

@@ -5,7 +5,8 @@ primary view assumes that locks with the keep time of its configuration exist, u
 
 A program that creates all nodes of a cluster declares it new in the environment of their first processes. The
 declaration is never stored, so no restored directory has it. It expires, so it is useless in a unit or a manifest.
-``vsync init`` needs no variable: it creates a cluster of one node, and nodes that join receive its lock table.
+``vsync init`` needs no variable: it creates a managed cluster of one node, whose keys would have been lost with a
+disk. Nodes that join receive its lock table.
 """
 
 from __future__ import annotations
@@ -35,13 +36,16 @@ def take_declaration(environment: MutableMapping[str, str], wall_time: int) -> b
     return 0 <= age < VALID_US
 
 
-def keep_at_start(config: ClusterConfig, record: bytes | None, stored_keep: int, declared_new: bool) -> int:
+def keep_at_start(
+    config: ClusterConfig, record: bytes | None, stored_keep: int, declared_new: bool, has_disk: bool = True
+) -> int:
     """Return the longest keep time that a lock from before this start may have. The caller must store it.
 
     Raises ``ValueError`` if the record cannot be read.
     """
     remembers_cluster = record is not None and StateRecord.decode(record).last_primary.seq > 0
-    keeps_nothing = len(config.peers) == 1
-    if declared_new or remembers_cluster or keeps_nothing:
+    is_single = len(config.peers) == 1
+    is_founded_now, keeps_nothing = is_single and config.stored_peers, is_single and not has_disk
+    if declared_new or remembers_cluster or is_founded_now or keeps_nothing:
         return stored_keep
     return max(stored_keep, config.timing.keep)

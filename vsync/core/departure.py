@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from vsync.ring import Engine
-from vsync.ring.states import OPERATIONAL
+from vsync.ring.states import OPERATIONAL, State
 from vsync.service import Service
 
 __all__ = ["Departure"]
@@ -31,7 +31,18 @@ class Departure:
         """Let the services send their last messages. A service may extend the deadline."""
         for service in self._services:
             service.leaving(now)
-            self.deadline = max(self.deadline, service.waits_to_leave() + LEAVE_PATIENCE)
+        self._extend_deadline()
+
+    def is_overdue(self, now: int) -> bool:
+        """True if the node must leave although it is not ready. A later view may give a service more to do."""
+        if now >= self.deadline:
+            self._extend_deadline()
+        return now >= self.deadline
+
+    def _extend_deadline(self) -> None:
+        self.deadline = max(
+            self.deadline, *(service.waits_to_leave() + LEAVE_PATIENCE for service in self._services)
+        )
 
     def own_packet_delivered(self, seq: int) -> None:
         """Note a packet that may contain the last message of a service."""
@@ -50,9 +61,18 @@ class Departure:
 
         A view change cancels the wait for the members, because the next view would admit this node again.
         """
-        if not self.services_are_done():
+        if not self.services_are_done() or self._is_between_views():
             return False
         if self._awaited_seq is None:  # later messages of clients must not prolong the wait
             self._awaited_seq = self._last_own_seq
         is_in_flight = self._engine.state is OPERATIONAL and self._engine.ring.stable < self._awaited_seq
         return not is_in_flight
+
+    def _is_between_views(self) -> bool:
+        """True if the node has stored a pending view that other members may install.
+
+        After a restart that view would count as the newest, and make all saved lock tables look outdated (M19).
+        """
+        engine = self._engine
+        is_forming = engine.state in (State.COMMIT, State.RECOVERY)
+        return bool(engine.config.timing.keep) and (is_forming or bool(engine.recovered))

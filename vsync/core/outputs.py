@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
+from vsync.core.saved_state import SaveState
 from vsync.ring.outputs import LogEvent, Persist, Send, SendOnce, Stopped, StoreKeep, StoreLease, UpdatePeers
 from vsync.service import Kill, Spawn
 from vsync.services.groups.stored import StoreReplicas
@@ -49,5 +50,5 @@ class StoreIncarnation:
 
 CoreOutput = (
     Send | SendOnce | UpdatePeers | Persist | StoreLease | StoreKeep | StoreIncarnation | LogEvent | Stopped
-    | Reply | Push | Spawn | Kill | WriteRecording | StoreReplicas
+    | Reply | Push | Spawn | Kill | WriteRecording | StoreReplicas | SaveState
 )  # fmt: skip

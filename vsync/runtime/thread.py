@@ -105,6 +105,8 @@ class NodeThread:
                     f"state directory {settings.state_dir}: the record cannot be used: {e}"
                 ) from e
             core.restore_replicas(storage.former_replicas())
+            if isinstance(storage, StateDirectory):
+                core.restore_services(storage.saved.read())
             core.ring_clock = first_ring_seq
             core.reload_keys = partial(_reload_keys, settings.transport, transport)
             self._core = core
@@ -206,7 +208,8 @@ class NodeThread:
 
     def _former_keep(self, storage: Storage) -> int:
         stored = storage.former_keep()
-        keep = keep_at_start(self.config, storage.record, stored, take_declaration(os.environ, wall_us()))
+        is_new, has_disk = take_declaration(os.environ, wall_us()), isinstance(storage, StateDirectory)
+        keep = keep_at_start(self.config, storage.record, stored, is_new, has_disk)
         if keep != stored:
             storage.store_keep(keep)
         return keep

@@ -6,7 +6,10 @@ from typing import NotRequired, TypedDict
 
 from vsync.status.rows import Blocker, RecipeWait, WaitReason
 
-__all__ = ["Draining", "FencingRow", "LockStatus", "LongestWait", "ServiceFinding", "Waiting", "longest_blocked"]
+__all__ = [
+    "Draining", "FencingRow", "LockStatus", "LongestWait", "ServiceFinding", "TableOrigin", "Waiting",
+    "longest_blocked",
+]  # fmt: skip
 
 
 class ServiceFinding(TypedDict):
@@ -23,6 +26,15 @@ class ServiceFinding(TypedDict):
 class Draining(TypedDict):
     since_us: int
     by: str
+
+
+class TableOrigin(TypedDict):
+    """Where this node's lock table came from."""
+
+    #: ``running``, ``saved`` or ``new``; or why it started empty: ``not_saved``, ``outdated``, ``old_release``,
+    #: ``no_proof``
+    code: str
+    text: str
 
 
 class FencingRow(TypedDict):
@@ -95,6 +107,8 @@ class LockStatus(Waiting):
     generation: int
     lease_left_ms: int
     grants_wait_ms: int
+    #: ``None`` before the first primary view. A daemon of 0.3.0 lacks it.
+    table_origin: NotRequired[TableOrigin | None]
 
 
 def longest_blocked(locks: Waiting) -> LongestWait | None:

@@ -80,7 +80,7 @@ class Fencing:
 
     def entered(self, decision: ViewDecision, agents: Mapping[int, tuple[int, ...]]) -> None:
         """A primary view; ``agents``: for which nodes its members have agents. Who has the table is asked first."""
-        full = sorted(node for node in agents if node in decision.full or not decision.full)
+        full = sorted(node for node in agents if decision.is_complete(node))
         members = [*full, *sorted(set(agents) - set(full))]
         targets = sorted({target for mine in agents.values() for target in mine})
         if self._me not in decision.full:

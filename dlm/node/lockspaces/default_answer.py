@@ -28,11 +28,18 @@ class DefaultAnswer:
         """What this node proposes for ``default`` if the table begins empty."""
         return self._configured.options(DEFAULT.name, self._answer)
 
-    def entered(self, view: View) -> None:
+    def entered(self, view: View, *, is_restored: bool = False) -> None:
         """The table is in this primary view.
 
         A node that gets the table from others stays silent: an operator may have set the option since the change.
+        ``is_restored``: this node leads those that have loaded a saved table. Operators rely on the file's options
+        for ``default`` taking effect whenever the whole cluster starts, so it sets them.
         """
+        self._follow_setting(view)
+        if is_restored and self._replica.table.spaces.by_name[DEFAULT.name].options != self.options:
+            self._replica.send(Kind.SPACE_SET_IN_VIEW, (DEFAULT.name, 0, 0, tuple(self.options), *view.id))
+
+    def _follow_setting(self, view: View) -> None:
         node_list = node_list_of(view.entries)
         if node_list is None or node_list.settings is None:
             return

@@ -70,6 +70,7 @@ def status(service: LockNode) -> LockStatus:
         "generation": service.replica.lease.generation,
         "lease_left_ms": max(0, service.replica.lease.deadline - service.replica.now) // 1000,
         "grants_wait_ms": max(0, service.replica.lease.grace_until - service.replica.now) // 1000,
+        "table_origin": service.table_origin,
     }
 
 

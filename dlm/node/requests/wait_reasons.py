@@ -59,6 +59,10 @@ def _node(service: LockNode) -> Iterator[WaitReason]:
     elif drain := service.drain.status():
         text = f"draining for {_span(drain['since_us'])}, requested by {drain['by']}: this node grants no new locks"
         yield _row("draining", text, "restart vsyncd as planned, or: vsync drain --undo", drain["since_us"])
+    elif service.replica.paused and state == "running":
+        names = ", ".join(sorted(service.host.config.name(each.node) for each in service.full_stop.stopping))
+        text = f"no new locks, because the stop of {names} will take the quorum; held locks are being kept"
+        yield _row("quorum", text, "start enough nodes for a quorum within the keep time")
 
 
 def _grace_period(service: LockNode, key: bytes | None) -> Iterator[WaitReason]:

@@ -66,13 +66,24 @@ class GracefulStop:
 
     def queue_move(self, session: int, rid: int) -> None:
         """A client has had its locks kept. Reply when it is its turn to move to another node."""
-        if session in self._unready and session not in self._queued and session not in self._moving:
+        if self._replica.paused:
+            self._refuse_move(session, rid)
+        elif session in self._unready and session not in self._queued and session not in self._moving:
             self._queued[session] = rid
             self._keeping.discard(session)
             self._note_progress()
             self.run()
         else:
             self._replica.host.reply(session, rid, {})
+
+    def refuse_moves(self) -> None:
+        """The quorum is about to end, so no other node would serve the clients that wait for their turn."""
+        queued, self._queued = self._queued, {}
+        for session, rid in queued.items():
+            self._refuse_move(session, rid)
+
+    def _refuse_move(self, session: int, rid: int) -> None:
+        self._replica.host.refuse(session, rid, "no_quorum", "the cluster is about to lose its quorum")
 
     def ready(self, session: int) -> None:
         """A client needs nothing more from this node. After its turn, this means that it found no other node."""

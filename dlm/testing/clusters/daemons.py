@@ -14,7 +14,7 @@ from dlm.testing.clusters.cluster import LOG_LINES, NO_ANSWER, NO_TIMING, Cluste
 from vsync.helpers.clock import boot_us
 from vsync.ipc import socket_channel
 from vsync.ipc.portability import require_linux
-from vsync.runtime.leases import STEP_US
+from vsync.runtime.loop.leases import STEP_US
 from vsync.testing.local_cluster import LocalCluster, LocalNode
 
 __all__ = ["DaemonCluster"]

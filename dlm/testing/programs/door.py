@@ -15,7 +15,7 @@ from dlm.node.service import DlmService
 from dlm.testing.programs.wire import END, Frame
 from vsync.ipc.remote.lease import Answer, Promise
 from vsync.ipc.sessions import Session
-from vsync.runtime.leases import Leases
+from vsync.runtime.loop.leases import Leases
 from vsync.service import Credentials
 from vsync.testing.simulator.host import SimNode
 

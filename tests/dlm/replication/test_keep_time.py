@@ -86,7 +86,9 @@ def test_locks_are_kept_from_when_the_cluster_gets_a_keep_time() -> None:
     stage.outlives(held, waiter, at=2)
 
 
-def test_a_cluster_of_one_node_keeps_nothing() -> None:
+def test_a_cluster_of_one_node_keeps_locks_only_with_a_disk() -> None:
     stage = KeepStage(nodes=1)
-    _, held = stage.holder()
-    assert not held.kept
+    assert stage.holder()[1].kept
+    stage.cluster[1].core.has_disk = False
+    stage.cluster[1].reform()
+    stage.until(lambda: stage.locks.lockers[1].replica.keep.setting == 0)

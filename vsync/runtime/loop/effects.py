@@ -13,6 +13,7 @@ from typing import Any
 
 from vsync.core.core import Core
 from vsync.core.outputs import CoreOutput, StoreIncarnation, WriteRecording
+from vsync.core.saved_state import SaveState
 from vsync.errors import NotConnected
 from vsync.helpers.clock import boot_us
 from vsync.helpers.logs import get_logger
@@ -60,6 +61,8 @@ class Effects:
         if isinstance(output, _Write):
             with self._vitals.disk.writing() if self._vitals else contextlib.nullcontext():
                 self._store(output)
+        elif isinstance(output, SaveState):
+            self._storage.save_state(output.service, output.pieces)
         elif isinstance(output, LogEvent):
             self._log(output)
         elif isinstance(output, WriteRecording):

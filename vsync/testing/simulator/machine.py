@@ -30,6 +30,7 @@ class SimMachine:
         self.disk: bytes | None = None  #: the state record
         self.leases: list[list[int]] = []  #: the leases that the state directory remembers
         self.replicas: bytes | None = None  #: the file of that name in the state directory
+        self.saved: dict[str, bytes] = {}  #: the file that each service has saved at a graceful stop
         self.keep = 0  #: the longest keep time that the state directory remembers
         self.write_time = 0  #: µs that the disk takes to write a record
         self.writes_end_by: int | None = None  #: the true time at which a slow disk recovers
@@ -113,6 +114,7 @@ class SimMachine:
         if self._longest_stored() <= max(others, default=0):
             self.leases = []
         self.disk = self.replicas = None
+        self.saved = {}
         node_list, hosts = self.cluster.checkers.quorum.node_list, self.cluster.nodes
         remembered = any(hosts[peer.node].may_be_primary for peer in self.config.peers if peer.node in hosts)
         if node_list is not None and node_list.peer(self.id) is not None and not remembered:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.mutation import fails_with, reverted
-from vsync.runtime.leases import PASS_US, Leases
+from vsync.runtime.loop.leases import PASS_US, Leases
 from vsync.timing import Timing
 
 

@@ -1,0 +1,50 @@
+"""Says where the lock table of a new membership comes from, for the status and the log."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from dlm.replication.saved_table import all_know_saved_tables, saved_summaries
+from dlm.replication.surviving_state import ViewDecision
+from vsync.quorum.policy import newest_primary
+from vsync.status.locks import TableOrigin
+from vsync.types import NO_RING, View
+
+__all__ = ["origin_of"]
+
+
+def origin_of(view: View, decision: ViewDecision, name: Callable[[int], str], own_problem: str) -> TableOrigin:
+    """Describe the table of this primary view. ``own_problem`` says why this node's file was of no use."""
+    if decision.full:
+        return _origin("running", f"received from {_names(decision.full, name)}")
+    if decision.restored:
+        view_id = saved_summaries(view)[min(decision.restored)].ring
+        return _origin(
+            "saved", f"continued from the copy that {_names(decision.restored, name)} saved in view {view_id}"
+        )
+    if newest_primary(view.entries.values()) == NO_RING:
+        return _origin("new", "started empty, because no node remembers an earlier primary view")
+    code, why = _why_empty(view, name)
+    return _origin(code, f"started empty, because {why}" + (f"; {own_problem}" if own_problem else ""))
+
+
+def _why_empty(view: View, name: Callable[[int], str]) -> tuple[str, str]:
+    saved, newest = saved_summaries(view), newest_primary(view.entries.values())
+    if not saved:
+        return "not_saved", "no member had the table or a saved copy of it"
+    if not all_know_saved_tables(view):
+        return "old_release", "a member runs release 0.3.0, which cannot use a saved table"
+    if all(each.ring != newest for each in saved.values()):
+        return "outdated", f"the copy that {_names(frozenset(saved), name)} saved is older than view {newest}"
+    return (
+        "no_proof",
+        "absent nodes may have had a newer one, as this view does not rest on a majority of the votes",
+    )
+
+
+def _names(nodes: frozenset[int], name: Callable[[int], str]) -> str:
+    return ", ".join(map(name, sorted(nodes)))
+
+
+def _origin(code: str, text: str) -> TableOrigin:
+    return {"code": code, "text": text}

@@ -1,0 +1,61 @@
+"""Saves the lock table when the node has left the ring, and holds a saved table until the first primary view."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+import msgpack
+
+from dlm.replication.replica import Replica, State
+from dlm.replication.saved_table import SavedTable, table_pieces
+from dlm.table.messages import BATCHABLE_STARTS, Kind, Message, decode
+from dlm.table.table import Table
+from vsync.service import Undelivered
+
+__all__ = ["Saving"]
+
+
+class Saving:
+    """The saved table of one node."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self.table: SavedTable | None = None  #: from the start until the first primary view
+        self.problem = ""  #: why the file that the node found at its start is of no use
+
+    def found(self, content: bytes | None, problem: str) -> None:
+        """The node has started with a file. ``problem`` says why there is no content."""
+        try:
+            self.table = None if content is None else SavedTable(content)
+        except ValueError as error:
+            problem = str(error)
+        if problem:
+            self.problem = f"the saved lock table of {self._replica.host.config.name(self._replica.me)} {problem}"
+            self._replica.host.event("dlm.saved_table_unusable", what=self.problem)
+
+    def pieces(self, undelivered: Sequence[Undelivered]) -> Iterator[bytes] | None:
+        """Return the content of the next file, or ``None``. Afterwards the node has no table."""
+        replica = self._replica
+        replica.backlog.run()
+        if self.table is not None:  # its file became invalid with the first ring (M18)
+            return iter([self.table.content])
+        if not replica.has_table or not replica.keep.setting:
+            return None
+        # The clients must not hear what the remaining messages decide, so the table leaves the replica first.
+        table, replica.table = replica.table, Table(replica.me)
+        replica.state, replica.complete = State.NO_QUORUM, False
+        for each in undelivered:
+            for message in _operations(each.payload) if each.ring == table.ring else ():
+                table.apply(each.origin, message)
+        return table_pieces(table, replica.keep.empty_wait(replica.now))
+
+
+def _operations(payload: bytes) -> list[Message]:
+    """Return the messages in a payload that can change the table, as ``DlmService.deliver`` finds them."""
+    try:
+        message = decode(payload)
+    except (ValueError, TypeError, msgpack.exceptions.UnpackException):
+        return []
+    if message.kind == Kind.BATCH:
+        return [inner for part in message.body[0] if part[:3] in BATCHABLE_STARTS for inner in _operations(part)]
+    return [message] if message.serial else []
