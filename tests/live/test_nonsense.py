@@ -18,7 +18,7 @@ from tests.waiting import until
 from vsync.client import client
 from vsync.errors import RequestFailed
 from vsync.ipc.framing import MAX_IPC_FRAME, Decoder, encode
-from vsync.ipc.server import MAX_UNSENT
+from vsync.ipc.sessions import MAX_UNSENT
 from vsync.ipc.socket_channel import connect
 from vsync.testing.local_cluster import LocalCluster
 
@@ -129,7 +129,13 @@ WRONG += [msgpack.Timestamp(1), msgpack.ExtType(7, b"")]
 #: for every verb: arguments that are right, of which one at a time is made wrong
 VERBS: dict[tuple[str, str], dict[str, Any]] = {
     ("dlm", "lock"): {
-        "h": 1, "name": b"n", "mode": 5, "no_quorum": "wait", "space": "default", "value": b"", "timeout_us": 0,
+        "h": 1,
+        "name": b"n",
+        "mode": 5,
+        "no_quorum": "wait",
+        "space": "default",
+        "value": b"",
+        "timeout_us": 0,
     },
     ("dlm", "space_create"): {"space": "web", "permissions": 0o600, "value_limit": 9, "no_quorum": "wait"},
     ("dlm", "space_open"): {"space": "default", "no_quorum": "fail"},
@@ -221,9 +227,11 @@ def test_many_connections_opened_and_dropped(others: LocalCluster) -> None:
 
 def test_a_client_that_does_not_read_is_put_out(others: LocalCluster) -> None:
     join = encode([1, "group", "join", {"group": "flood"}])
-    with raw(others, hello=HELLO + join), client.connect(others["a"].url) as talker, client.connect(
-        others["b"].url
-    ) as reader:
+    with (
+        raw(others, hello=HELLO + join),
+        client.connect(others["a"].url) as talker,
+        client.connect(others["b"].url) as reader,
+    ):
         until(lambda: len(talker.groups().get("flood", ())) == 1, "the deaf member")
         group, listening = talker.join("flood"), reader.join("flood")
         for _ in range(MAX_UNSENT // 1_000_000 + 2):

@@ -84,6 +84,17 @@ class LoopChannel(Channel):
             if not isinstance(e, ProtocolError):
                 self.loop.call_exception_handler({"message": f"a handler of {self!r} failed", "exception": e})
             self._end(self._broken(e))
+        except BaseException:
+            self._interrupted()
+            raise
+
+    def _interrupted(self) -> None:
+        """A signal handler has raised an exception, so a frame may be lost, and the loop may still run again.
+
+        The members of a group must not continue behind a gap: a replica would hand over a copy that lacks a write.
+        """
+        if "group" in self._push_handlers:
+            self._end("an exception from a signal handler has interrupted the reading of events")
 
 
 class SocketLoopChannel(ipc.SocketBase, LoopChannel):
@@ -176,7 +187,11 @@ class SocketLoopChannel(ipc.SocketBase, LoopChannel):
             self._sent.set()
 
     def _readable(self) -> None:
-        self._receive()
+        try:
+            self._receive()
+        except BaseException:
+            self._interrupted()
+            raise
         self._handle_all(self._decoder.next)
 
     def _release(self) -> None:
@@ -211,6 +226,8 @@ class LocalLoopChannel(LoopChannel, LocalBase):
         if self.loop.is_closed():
             self._inbox.clear()
             return
+        if not self._has_room_for(frame):
+            return
         self._inbox.append(frame)
         if not self._called:
             self._called = True
@@ -221,4 +238,11 @@ class LocalLoopChannel(LoopChannel, LocalBase):
         self._called = False  # first: what is put from now on calls again
         if self._inbox and not self._opened.done():
             self._opened.set_result(self._inbox.popleft())
-        self._handle_all(lambda: self._inbox.popleft() if self._inbox else None)
+        self._handle_all(self._next_frame)
+
+    def _next_frame(self) -> list[Any] | None:
+        if not self._inbox:
+            return None
+        frame: list[Any] = self._inbox.popleft()
+        self._note_read(frame)
+        return frame

@@ -4,6 +4,8 @@ Requests go to the node's thread through its queue. The node's thread calls quic
 a wake-up. Everything else goes to the channel's reader thread, so the node's thread runs no code of the program.
 Frames are handled in their order either way. What is passed are Python objects, not copies: treat them as
 read-only.
+
+Frames that wait for a blocked reader are limited as those of a socket are, and the session is then closed as slow.
 """
 
 from __future__ import annotations
@@ -16,10 +18,12 @@ from typing import Any
 
 from vsync.errors import NotConnected
 from vsync.ipc.channel import Channel, ThreadChannel
-from vsync.ipc.sessions import LocalHost, Session
+from vsync.ipc.sessions import MAX_UNSENT, LocalHost, Session
 from vsync.service import Credentials, SharedMemory
 
 __all__ = ["LocalBase", "LocalChannel", "LocalHost", "LocalSession"]
+
+FRAME_BYTES = 128  #: counted for each push of a group besides its messages; about what it takes in a socket
 
 
 class LocalSession(Session):
@@ -36,16 +40,23 @@ class LocalSession(Session):
         self._put = self._held.append
 
     def lease(self, generation: int, deadline: int) -> None:
-        self.deadline = (generation, deadline)
+        if not self.end_code:
+            self.deadline = (generation, deadline)
 
     def flush(self) -> None:
         for frame in self._held:
-            self._hand_over(frame)
+            if not self.end_code:
+                self._hand_over(frame)
         self._held.clear()
 
     def end(self, code: str, text: str) -> None:
         self.flush()
         self._hand_over(["error", code, text])
+
+    def cut_off(self) -> None:
+        """Send a last frame and nothing else. The lease ends first, because the node will release the locks."""
+        self.end_code, self.deadline = "slow", (0, 0)
+        self._hand_over(["error", "slow", f"this client is too slow: it has left over {MAX_UNSENT} bytes unread"])
 
 
 class LocalBase(Channel):
@@ -54,6 +65,7 @@ class LocalBase(Channel):
     local = True
     _loop: LocalHost
     _session: LocalSession
+    _queued = _read_bytes = 0  # so far; the node's thread writes the first, and the reader the second
 
     def _attach(self, loop: LocalHost, name: str, put: Callable[[list[Any]], None]) -> None:
         """Open a session with the node that runs ``loop``. Its first frame is the welcome, or an error.
@@ -71,6 +83,22 @@ class LocalBase(Channel):
         if self._closed is not None or self._forked:
             return 0, 0
         return self._session.deadline
+
+    def _has_room_for(self, frame: list[Any]) -> bool:
+        """Count a frame that is about to wait for the reader, or close the session. For the node's thread."""
+        if not (size := _size(frame)):
+            return True
+        if self._queued - self._read_bytes <= MAX_UNSENT:
+            self._queued += size
+            return True
+        loop, number = self._loop, self._session.number
+        self._session.cut_off()
+        with contextlib.suppress(NotConnected):  # the node is stopping
+            loop.post(lambda: loop.session_closed(number, "slow"))
+        return False
+
+    def _note_read(self, frame: list[Any]) -> None:
+        self._read_bytes += _size(frame)
 
     def _welcome(self, frame: Any) -> None:
         """The first frame. Raises ``NotConnected`` if the node has ended."""
@@ -115,6 +143,8 @@ class LocalChannel(LocalBase, ThreadChannel):
                 return
             except Exception as e:  # noqa: BLE001 - it ends the session; the node's thread must go on
                 left = e
+        elif not self._has_room_for(frame):
+            return
         self._passed += 1
         self._inbox.put(left)
 
@@ -128,9 +158,18 @@ class LocalChannel(LocalBase, ThreadChannel):
         if frame is None:  # the session is closed
             self._inbox.put(None)
         else:
+            self._note_read(frame)
             self._handle(frame)
             self._handled += 1
 
     def _release(self) -> None:
         self._inbox.put(None)
         super()._release()
+
+
+def _size(frame: list[Any]) -> int:
+    """Only the events of groups count. Other programs can cause any number of them, unlike replies and grants."""
+    if frame[0] != 0 or frame[1] != "group":
+        return 0
+    event = frame[3]
+    return FRAME_BYTES + len(event.get("batch") or event.get("data") or b"")
