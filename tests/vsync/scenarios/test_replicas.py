@@ -195,8 +195,9 @@ def test_an_older_copy_does_not_go_on_when_the_newest_has_ended(world):
     world.set(a, x=1)
     world.end(a)
     world.heal()
-    with pytest.raises(StateLost):
+    with pytest.raises(StateLost, match="resume") as raised:
         world.copy(c)
+    assert "wait" not in str(raised.value), "no member can return"
 
 
 def test_an_older_copy_does_not_go_on_when_the_witness_has_restarted(world):
@@ -219,7 +220,7 @@ def test_a_joiner_does_not_begin_empty_while_a_member_is_out_of_sight(world):
     world.set(c, x=1)
     world.divide({1, 2}, {3})
     a = world.join(1)
-    with pytest.raises(StateLost):
+    with pytest.raises(StateLost, match="wait until"):
         world.copy(a)
     world.heal()
     assert world.copy(a) == {"x": 1}
