@@ -1,8 +1,10 @@
-"""A new replica supersedes one that its program has abandoned without closing it.
+"""A program opens a new replica after a lost connection, and forgets to close the previous one.
 
-A program may react to a lost connection by opening another replica. The former one reconnects, too, and both would
-apply each write to the program's state. So the former one stops before the new one begins. A dictionary has its own
-entries, which may be the only copy: it stops calling ``on_change``, and stays until its successor is current.
+The previous one reconnects, too, and both would apply each write to the program's state. So it stops before the new
+one begins. A wrong guess could cost the only copy, so a current replica stops only if the two share their state.
+
+A dictionary has entries of its own, so it never has to stop. It only suspends ``on_change`` while its successor is
+open, so that the program does not hear of each change twice.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ from types import FunctionType
 from typing import Any
 
 from vsync.errors import NotConnected
+from vsync.replication.copy import Machine
 from vsync.replication.entries import Entries
 
 __all__ = ["WAIT_S", "Succession", "same_function"]
@@ -23,38 +26,52 @@ _IMMUTABLE = (type(None), int, float, str, bytes, tuple, frozenset)
 
 
 class Succession:
-    """One replica, as a successor and as a predecessor. Any thread may call ``was_disconnected`` and ``wake``."""
+    """One replica, as a successor and as a predecessor. Any thread may call the functions that it is given."""
 
     def __init__(
         self,
         open_replicas: set[Succession],
         name: str,
         target: object,
-        apply: Callable[[bytes], Any],
+        machine: Machine,
+        *,
         was_disconnected: Callable[[], bool],
+        is_current: Callable[[], bool],
         wake: Callable[[], None],
     ) -> None:
-        self.superseded = False
-        self.must_end = False
-        self.in_step = False  #: it may be in a function of the program. Set this before reading ``must_end``
+        self.superseded = False  #: it must stop
+        self.in_step = False  #: it may be in a function of the program. Set this before reading ``superseded``
         self.raised_not_connected = False  #: and no call that began afterwards has succeeded
-        self.predecessors: list[Succession] = []
-        self._open, self._name, self._target, self._apply = open_replicas, name, target, apply
-        self._was_disconnected, self._wake = was_disconnected, wake
-        owner = getattr(apply, "__self__", None)
+        self.predecessors: list[Succession] = []  #: those that it has superseded, until they have stopped stepping
+        self.has_doubt = False  #: it has left a replica running that the program may have abandoned
+        self._open, self._name, self._target, self._machine = open_replicas, name, target, machine
+        self._was_disconnected, self._is_current, self._wake = was_disconnected, is_current, wake
+        owner = getattr(machine.apply, "__self__", None)
         self._entries = owner if isinstance(owner, Entries) else None
         self._on_change = None if self._entries is None else self._entries.on_change
+        self._suspended_by: set[Succession] = set()
 
     def begin(self) -> None:
-        """Supersede the replicas that this one replaces."""
-        self.predecessors = [former for former in self._open.copy() if self._replaces(former)]
-        for former in self.predecessors:
-            former._step_down()
+        """Take the place of the replicas that this one replaces."""
+        for previous in self._open.copy():
+            if previous._name != self._name or not previous._was_disconnected():
+                continue
+            if previous._entries is not None:
+                if self._takes_over_callback(previous):
+                    previous._suspended_by.add(self)
+                    previous._entries.on_change = None
+            elif self._replaces(previous):
+                self.predecessors.append(previous)
+                previous.superseded = True
+                previous._wake()
+            else:
+                self.has_doubt |= self._follows_error_of(previous)
         self._open.add(self)
 
     def may_step(self) -> bool:
         """True when no predecessor can change the program's state any more."""
-        return not any(former.must_end and former.in_step for former in self.predecessors)
+        self.predecessors = [previous for previous in self.predecessors if previous.in_step]
+        return not self.predecessors
 
     def answer(
         self, done: Callable[[Any, Exception | None], None], is_retry: bool, result: Any, error: Exception | None
@@ -66,39 +83,30 @@ class Succession:
             self.raised_not_connected = False
         done(result, error)
 
-    def end_predecessors(self) -> None:
-        """This replica needs their copies no longer."""
-        while self.predecessors:
-            self.predecessors.pop()._request_end()
-
     def end(self) -> None:
-        """This replica has ended."""
-        self.forget()
-        self.in_step = False
-        self.end_predecessors()
-
-    def forget(self) -> None:
-        """Hide this replica from later ones."""
+        """This replica has stopped."""
         self._open.discard(self)
+        self.in_step = False
+        for previous in self._open.copy():
+            if previous._entries is not None and self in previous._suspended_by:
+                previous._suspended_by.discard(self)
+                previous._entries.on_change = None if previous._suspended_by else previous._on_change
 
-    def _replaces(self, former: Succession) -> bool:
-        if former._name != self._name or not former._was_disconnected():
+    def _replaces(self, previous: Succession) -> bool:
+        if same_function(previous._machine.apply, self._machine.apply):
+            return True
+        shares_state = same_function(previous._machine.load, self._machine.load)
+        return self._follows_error_of(previous) and (shares_state or not previous._is_current())
+
+    def _takes_over_callback(self, previous: Succession) -> bool:
+        if self._on_change is None or previous._target != self._target:
             return False
-        shares_state = same_function(former._apply, self._apply)
-        shares_callback = self._on_change is not None and same_function(former._on_change, self._on_change)
-        seems_abandoned = former.raised_not_connected or former.superseded or shares_callback
-        return shares_state or (seems_abandoned and former._target == self._target)
+        seems_abandoned = previous.raised_not_connected and not previous._is_current()
+        return seems_abandoned or same_function(previous._on_change, self._on_change)
 
-    def _step_down(self) -> None:
-        self.superseded = True
-        if self._entries is None:
-            self._request_end()
-        else:
-            self._entries.on_change = None
-
-    def _request_end(self) -> None:
-        self.must_end = True
-        self._wake()
+    def _follows_error_of(self, previous: Succession) -> bool:
+        """True if the program may have opened this replica because a call of the previous one failed."""
+        return previous.raised_not_connected and previous._target == self._target
 
 
 def same_function(one: object, other: object) -> bool:

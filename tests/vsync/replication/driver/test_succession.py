@@ -140,9 +140,45 @@ def test_an_abandoned_dictionary_passes_on_the_only_copy_even_if_it_returns_late
         with pytest.raises(TimeoutError):
             new.copy(timeout=0.3)
     assert new.compare_and_set("k", 1, 2, timeout=WAIT)
-    observer = connect()
-    until(lambda: len(observer.groups()["only"]) == 1)
-    assert (changes, new.generation, former.current) == ([1, 2], former.generation, False)
+    assert (changes, new.generation) == ([1, 2], former.generation)
+
+
+def test_a_visitor_does_not_end_a_member_that_has_recovered_from_a_failed_call(cluster, connect):
+    changes, state = [], Counter()
+
+    def on_change(key, old, new):
+        changes.append(new)
+
+    main = ReplicatedDict(connect(), "visited", on_change=on_change)
+    replica = Replica(connect(), "visited replica", **state.functions())
+    main.set("k", 1, timeout=WAIT)
+    replica.write(b"", WAIT)
+    with stopped(cluster):
+        until(lambda: is_disconnected(main.copy) and is_disconnected(replica.sync))
+    until(lambda: main.current and replica.current, "both have recovered", WAIT)
+    for callback in (None, on_change):
+        with ReplicatedDict(connect(), "visited", on_change=callback) as visitor:
+            assert visitor.get("k", timeout=WAIT) == 1
+    with Replica(connect(), "visited replica", **Counter().functions()) as visitor:
+        visitor.sync(WAIT)
+    changes.clear()
+    main.set("k", 2, timeout=WAIT)
+    assert (changes, replica.write(b"", WAIT)) == ([2], 2)
+
+
+def test_a_disconnected_replica_whose_call_has_failed_is_superseded_whatever_its_functions(
+    cluster, connect, monkeypatch
+):
+    client = connect()
+    former = Replica(client, "away", **Counter().functions())
+    former.write(b"", WAIT)
+    Replica(connect(1), "away", **Counter().functions()).sync(WAIT)
+    monkeypatch.setattr(client.redial, "session", lambda: None)
+    with stopped(cluster):
+        until(lambda: is_disconnected(former.sync))
+    assert Replica(connect(), "away", **Counter().functions()).write(b"", WAIT) == 2
+    with pytest.raises(vsync.NotConnected, match="in place of this one"):
+        former.sync(WAIT)
 
 
 def test_members_that_are_still_in_use_are_not_superseded(cluster, connect):
