@@ -161,6 +161,7 @@ def test_further_seeds_break_no_rule_and_meet_all_that_matters():
         "program fails to save",
         "program diverges",
         "program gets OutdatedMember",
+        "program is refused",
         "program gets TimeoutError",
     )
     assert all(met[name] for name in wanted), met
@@ -180,6 +181,7 @@ def test_a_mutant_is_found(index):
 def test_every_rule_has_a_mutant():
     rules = {rule for rule, _, _ in BAD.values()} | {"DICT-ORDER", "DICT-KEPT", "DICT-EQUAL"}
     rules |= {"DICT-ONCE", "DICT-DIVERGED", "DICT-PLANNED", "DICT-HANDOVER", "DICT-FINISH"}
+    rules |= {"DICT-VERSION", "DICT-QUEUE"}
     assert {mutant.origin for mutant in MUTANTS} == rules
 
 

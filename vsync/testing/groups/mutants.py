@@ -85,6 +85,15 @@ MUTANTS = (
         (Driver._finish_writes, "lambda: calls.member.progress", "int")),
     Mutant("a replica whose task is cancelled leaves without a handover", "DICT-HANDOVER",
         (Driver.run, "if self._was_cancelled:", "if True:")),
+    Mutant("a copy does not record the version of a write", "DICT-VERSION",
+        (Copy._apply, "self.versions.of_state = batch.version", "pass")),
+    Mutant("a transfer does not pass on the version of the state", "DICT-VERSION",
+        (Copy.load, "self.versions.of_state = version", "pass")),
+    Mutant("an older member applies a write that its join has overtaken", "DICT-VERSION",
+        (Copy._apply, "self.versions.require(batch.version)", "pass")),
+    Mutant("abandoned calls are dropped only from the head of the queue", "DICT-QUEUE",
+        (Outbox.drop_given_up, FIRST, """while self.waiting and self.waiting[0].given_up: self.waiting.popleft()
+    return""")),
 )  # fmt: skip
 
 

@@ -8,6 +8,8 @@ DICT-KEPT       A program whose copy loses writes gets ``StateLost`` before its 
 DICT-PLANNED    Without faults there is no ``StateLost`` and no new generation while an open replica has all writes.
 DICT-HANDOVER   Without faults, a replica that closes beside one that stays passes the state on, and does not hang.
 DICT-FINISH     ``close`` does not give up on submitted writes while they are being answered.
+DICT-VERSION    No copy has a write above the version of its program. A refusal needs such a write.
+DICT-QUEUE      Calls that were given up do not pile up in a member's queue.
 """
 
 from __future__ import annotations
@@ -53,7 +55,7 @@ class Ledger:
         self._disputed: set[int] = set()  # risky writes that have had both outcomes
         self._given_up: set[bytes] = set()
         self._refused: set[int] = set()
-        self._highest_version = 0  # of the writes that were sent
+        self._versions: dict[int, int] = {}  # by the number of a write that was ordered
         self._a_save_has_failed = False
         self._owed_an_error: set[Program] = set()  # their copies have lost writes
         self._witnesses: set[Program] = set()  # they have lived through a real loss, and have had no answer since
@@ -88,6 +90,8 @@ class Ledger:
         numbers, history = program.log.numbers(), self._generations[name].applied
         if len(set(numbers)) < len(numbers) or self._refused.intersection(numbers):
             raise Violation("DICT-ONCE", f"{program} has the writes {numbers}; refused: {sorted(self._refused)}")
+        if too_new := [number for number in numbers if self._versions.get(number, 0) > program.log.version]:
+            raise Violation("DICT-VERSION", f"{program} of version {program.log.version} has the writes {too_new}")
         if not _extend(history, numbers):
             raise Violation("DICT-ORDER", f"{program} has {numbers} in {name}, and another copy had {history}")
         if numbers[: len(former)] != list(map(abs, former)):
@@ -136,10 +140,10 @@ class Ledger:
         """A replica stops with ``OutdatedMember``."""
         self.interrupted(program)
         if not self._is_outdated(program):
-            raise Violation("DICT-ORDER", f"{program} knows every write, but: {error}")
+            raise Violation("DICT-VERSION", f"{program} knows every write, but: {error}")
 
     def _is_outdated(self, program: Program) -> bool:
-        return program.log.version < self._highest_version
+        return program.log.version < max(self._versions.values(), default=0)
 
     # -- calls
 
@@ -152,6 +156,12 @@ class Ledger:
         if request.write is not None:
             self._given_up.add(request.write.encode())
 
+    def look_at_queue(self, program: Program) -> None:
+        """Check the unsent calls of a member that has just acted."""
+        if (queued := len(program.member.outbox.waiting)) > 2 * program.most_calls:
+            text = f"{program} has {queued} calls in its queue, but never waited for over {program.most_calls}"
+            raise Violation("DICT-QUEUE", text)
+
     def sent(self, program: Program, message: bytes) -> None:
         """A member sends a message."""
         if not messages.is_batch(message) or (decoded := messages.decode(message)) is None:
@@ -160,7 +170,6 @@ class Ledger:
         if late := sorted(self._given_up.intersection(writes)):
             raise Violation("DICT-ONCE", f"{program} sends {late} after the caller has given up")
         self._writers |= {Write.decode(data).number: program for data in writes}
-        self._highest_version = max([self._highest_version, *(Write.decode(data).version for data in writes)])
 
     def ordered(self, message: bytes, ring: RingId) -> None:
         """A node delivers the message of a member in this ring, perhaps to no replica."""
@@ -173,7 +182,8 @@ class Ledger:
             return  # the batch does not count, and its writer sends it again
         self._ordered.add(message)
         earlier_calls = {call for each in self._programs for call in each.calls}
-        for number in (Write.decode(data).number for data in writes):
+        for number, _, version in map(Write.decode, writes):
+            self._versions[number] = version
             if not self._outcomes & {number, -number}:
                 self._unapplied[number] = earlier_calls
 

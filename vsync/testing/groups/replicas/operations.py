@@ -67,6 +67,9 @@ class Operations(Plugin):
             faults = [self._crash_nodes, self._break_a_connection, self._cut_off_a_reader, self._kill_a_program]
             self._kinds += rng.sample(faults, 2)
             self._kinds += [self._isolate_the_first_to_apply] * rng.choice((0, 4))
+        if Random(f"replicas/versions/{seed}").random() < 0.15:
+            versioned = [self._restart_an_old_version, self._deploy_while_one_is_away]
+            self._kinds += [self._abandon_many_calls, *([] if world.is_dictionary else 2 * versioned)]
 
     def begin(self, cluster: SimCluster) -> None:
         self.cluster = cluster
@@ -155,6 +158,57 @@ class Operations(Plugin):
         for program in self._world.living():
             yield from self._replace([program], starts_first)
             yield self._pause()
+
+    def _restart_an_old_version(self) -> Steps:
+        """A supervisor starts the previous version again, shortly before or after a write of the new one."""
+        world = self._world
+        yield from self._deploy()
+        yield from self._until(lambda: all(each.has_joined and each.member.current for each in world.living()))
+        writer_is_slow = self._rng.random() < 0.5
+        for program in self._one_program():
+            self.cluster.scheduler.after(self._moment() + writer_is_slow * self._moment(), self._write, program)
+            if writer_is_slow:  # it writes without having seen the join
+                program.deaf_until = self.cluster.scheduler.now + world.token // 2
+        if self._rng.random() < 0.5:
+            yield self._pause()
+            yield from self._replace(self._one_program(), starts_first=True)
+        yield self._moment()
+        world.start(version=world.version - 1)
+
+    def _deploy_while_one_is_away(self) -> Steps:
+        """The node of an old program restarts, so the program returns with its copy."""
+        world = self._world
+        for away in self._one_program():
+            world.version += 1
+            others = [each for each in world.living() if each is not away]
+            node = away.node
+            new = world.start(next(each for each in self._shuffled_nodes() if each is not node))
+            yield from self._until(lambda: new.has_joined and new.member.current)  # noqa: B023 - it is awaited here
+            for program in others:
+                program.close()
+            yield from self._stop([node])
+            for _ in range(3):
+                yield self._pause()
+                self._write(new)
+            yield from self._start([node])
+
+    def _write(self, program: Program, timeout: int | None = None) -> None:
+        """Let a program write with its own version, if it can."""
+        world = self._world
+        if world.active and program.has_joined and program in world.living():
+            program.call(world.new_write(version=0 if world.is_dictionary else program.log.version), timeout)
+
+    def _abandon_many_calls(self) -> Steps:
+        """While its node is away, one call of a program waits, and many behind it time out."""
+        for program in self._one_program():
+            node = program.node
+            yield from self._stop([node])
+            yield from self._until(lambda: not node.up)  # noqa: B023 - it is awaited here
+            self._write(program)
+            for _ in range(20):
+                self._write(program, timeout=self._world.hop)
+                yield 2 * self._world.hop
+            yield from self._start([node])
 
     def _close_together(self) -> Steps:
         yield from self._replace(self._world.living(), starts_first=True)

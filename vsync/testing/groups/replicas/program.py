@@ -92,6 +92,7 @@ class Program:
         self.session: Connection | None = None  #: while it is open at the node
         self.view: View | None = None  #: the last one that the member has handled through its connection
         self.calls: dict[Request, Task | None] = {}  #: without an answer
+        self.most_calls = 0  #: the largest size of ``calls``
         self.has_joined = self.closing = self.ended = False
         self.stalled_until = 0  #: its replica handles no event before that
         self.deaf_until = 0  #: it reads no frame before that
@@ -204,6 +205,7 @@ class Program:
             self._last_group, self.view = group, None
         if not self.ended:
             self._judge(self._ledger.look_at, self)
+            self._judge(self._ledger.look_at_queue, self)
 
     def reads(self, event: Event) -> None:
         """The member is about to handle an event."""
@@ -302,6 +304,7 @@ class Program:
     def _start_call(self, write: Write | None, flow: Callable[[], Any]) -> None:
         request = Request(write, self._ledger.confirmed_lengths())
         self.calls[request] = None
+        self.most_calls = max(self.most_calls, len(self.calls))
         task = self.runtime.start(self._call(request, flow))
         if request in self.calls:
             self.calls[request] = task

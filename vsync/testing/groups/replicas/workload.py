@@ -103,8 +103,8 @@ class ReplicaPlugin(SessionsPlugin):
         """Draw a node."""
         return self._rng.choice(list(self.cluster.nodes.values()))
 
-    def start(self, node: SimNode | None = None) -> Program:
-        """Start a program."""
+    def start(self, node: SimNode | None = None, version: int | None = None) -> Program:
+        """Start a program, by default of the version that is being deployed."""
         rng = self._rng
         habits = Habits(
             reconnects=rng.random() < self._reconnecting,
@@ -114,7 +114,7 @@ class ReplicaPlugin(SessionsPlugin):
             resumes=rng.random() < 0.4,
             has_reader=rng.random() < 0.6,
         )
-        log = Log(self.version, fragile=rng.random() < 0.4)
+        log = Log(self.version if version is None else version, fragile=rng.random() < 0.4)
         log.failing_saves = rng.randint(1, 2) if rng.random() < self._failing_saves else 0
         program = Program(self, len(self._programs) + 1, node or self.any_node(), habits, log)
         self._programs.append(program)
