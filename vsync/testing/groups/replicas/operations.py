@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from random import Random
 
+from vsync.replication.applier import SILENT_S
 from vsync.service import Service
 from vsync.testing.groups.replicas.program import Program
 from vsync.testing.groups.replicas.runtime import SECOND
@@ -63,6 +64,7 @@ class Operations(Plugin):
             self._close_with_many_writes,
         ]
         self._kinds = rng.sample(planned, rng.randint(1, 4))
+        self._kinds += [self._silence_all_successes] * (2 * world.has_risky_writes)
         if not world.planned:
             faults = [self._crash_nodes, self._break_a_connection, self._cut_off_a_reader, self._kill_a_program]
             self._kinds += rng.sample(faults, 2)
@@ -252,6 +254,20 @@ class Operations(Plugin):
             yield duration // 2
             program.overflows_until = program.stalled_until + 1
             world.burst()
+
+    def _silence_all_successes(self) -> Steps:
+        """The programs at which a write succeeds stall before they can report that, so the others overrule them."""
+        world = self._world
+        robust = [each for each in world.living() if each.has_joined and not each.log.fragile]
+        if not robust:
+            return
+        writer, write = robust[0], world.new_write("risky")
+        duration = round(SILENT_S * SECOND) + world.token
+        for program in robust[1:]:
+            program.stall(duration)
+        writer.stall_after = write, duration
+        writer.call(write)
+        yield duration
 
     # -- faults
 

@@ -97,6 +97,7 @@ class Program:
         self.stalled_until = 0  #: its replica handles no event before that
         self.deaf_until = 0  #: it reads no frame before that
         self.overflows_until = 0  #: before that, its backlog has no room
+        self.stall_after: tuple[Write, int] | None = None  #: applying this write stalls it for so long
         self.answer_time = 0  #: how long each successful write stalls it
         self.answered_at = 0  #: when a write last succeeded
         self.close_timeout = FINISH_S
@@ -263,6 +264,8 @@ class Program:
 
     def _apply(self, data: bytes) -> int:
         write = Write.decode(data)
+        if self.stall_after is not None and self.stall_after[0] == write:
+            self.stall(self.stall_after[1])
         try:
             return self.log.apply(write)
         finally:

@@ -50,7 +50,7 @@ class Log:
         self.entries: list[int] = []  #: the numbers of the writes; negative if ``apply`` has raised
         self.version = version
         self.failing_saves = 0  #: how many of the next calls of ``save`` fail
-        self._fragile = fragile
+        self.fragile = fragile
         self._dictionary, self._model = Entries(), dict[Key, int]()
         self._had_wrong_result = False
 
@@ -64,7 +64,7 @@ class Log:
 
     def apply(self, write: Write) -> int:
         """Append a write, and return its index. Raises ``Rejected``."""
-        is_too_risky = write.kind == "risky" and self._fragile
+        is_too_risky = write.kind == "risky" and self.fragile
         if write.kind == "invalid" or is_too_risky or write.version > self.version:
             self.entries.append(-write.number)
             raise Rejected(f"write {write.number}")

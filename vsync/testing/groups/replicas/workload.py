@@ -61,6 +61,7 @@ class ReplicaPlugin(SessionsPlugin):
         self._impatient = rng.choice((0, 0.3))
         raising = rng.choice(([], [], [], ["invalid"], ["invalid", "risky"]))
         self._kinds = ["plain"] * 8 + raising
+        self.has_risky_writes = "risky" in raising
         self.is_dictionary = not raising and rng.random() < (0.8 if kind == "faults" else 0.3)
         self.chained_writes = Counter[Program]()  #: how many of its next answers make a program write again
         self._writes = 0
