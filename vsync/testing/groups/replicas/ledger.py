@@ -277,7 +277,10 @@ class Ledger:
             each.habits.reconnects for each in self._interrupted.keys() - {program}
         )
         must_finish = self._planned and beside is not None and has_everything and not may_await_a_return
-        if must_finish and handed_over is None and program.close_timeout >= FINISH_S:
+        if handed_over is None and program.close_timeout < FINISH_S:
+            self._heirs.clear()  # the program has chosen not to wait for them
+            return
+        if must_finish and handed_over is None:
             raise Violation("DICT-HANDOVER", f"the close of {program} hangs: {program.member.waits_for()}")
         if has_everything:
             self._heirs = stayers
