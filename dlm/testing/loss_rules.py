@@ -74,7 +74,8 @@ def watch_freezes(node: int, locker: DlmService) -> None:
             primary = locker.table.ring  # else its table was incomplete when the view was decided
         life = locker.replica.outbox.ring
         inner(view, now)
-        if view.primary and primary != NO_RING and locker.replica.outbox.ring != life:
+        has_lost_locks = locker.replica.outbox.ring != life and not locker.leaving_now  # a goodbye has ended them
+        if view.primary and primary != NO_RING and has_lost_locks:
             _check_new_membership(node, primary, view)
         frozen = not view.primary
         primary = NO_RING if view.primary else primary

@@ -145,6 +145,16 @@ class KeepStage(Stage):
         self.cluster[node].leave()
         self.until(lambda: not self.cluster[node].up)
 
+    def stop_together(self, *nodes: int) -> None:
+        """Ask these daemons to leave at the same moment, and wait for their end."""
+        for node in nodes:
+            self.cluster[node].leave()
+        self.until(lambda: not any(self.cluster[node].up for node in nodes))
+
+    def origin(self, node: int) -> str:
+        """The code that says where the table of a node came from."""
+        return self.locks.lockers[node].status()["table_origin"]["code"]
+
     def start(self, *nodes: int) -> None:
         """Start daemons, and wait until they have the table."""
         for node in nodes:

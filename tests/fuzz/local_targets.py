@@ -15,11 +15,13 @@ import msgpack
 from msgpack import packb
 
 from dlm.replication import recording
+from dlm.replication.saved_table import SavedTable, table_pieces
 from tests.fuzz.mutation import BYTES, NUMBERS, ODD, TEXTS, at_each_place
 from tests.fuzz.target import Target
 from tests.fuzz.traffic import KEEPING, LAST_REQUESTS, MANAGING, NAME, REQUESTS, ROOT, USER, Cluster, story
 from vsync.core import flight_recorder
 from vsync.core.core import Push, Reply
+from vsync.core.saved_state import Stamp, content_of, file_pieces
 from vsync.errors import ConfigError, ProtocolError, RecordingError, StateDirectoryError
 from vsync.ipc import server
 from vsync.ipc.channel import Channel
@@ -160,6 +162,21 @@ class StateRecords(Target):
             cluster.start(1)
             cluster.cores[1].fire(cluster.now * 2)
         return True
+
+
+class SavedTables(Target):
+    """A case is a file without its hash, which is added. A node takes it as far as its commit entry."""
+
+    inputs, errors, msgpack_at = 100_000, (ValueError,), None
+    stamp = Stamp(NAME, 7, 1, 9)
+
+    def prepare(self):
+        table = pickle.loads(story().prepared).cores[1].by_name["dlm"].table
+        self.seeds = [b"".join(list(file_pieces(self.stamp, table_pieces(table, 5)))[:-1])]
+
+    def take(self, data):
+        content = content_of(data + hashlib.blake2b(data, digest_size=16).digest(), self.stamp)
+        return bool(SavedTable(content).summary.encode())
 
 
 class StateFiles(Target):

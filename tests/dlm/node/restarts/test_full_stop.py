@@ -1,0 +1,177 @@
+"""A stop that takes the quorum first makes all members keep their locks (M15, M16)."""
+
+from itertools import permutations
+
+import pytest
+
+from dlm.node.locks import deferred_replies
+from dlm.node.restarts.full_stop import FullStop
+from dlm.node.restarts.graceful_stop import GracefulStop
+from dlm.node.restarts.pause import Pause
+from dlm.replication.replica import Replica
+from dlm.table.messages import TAG, Kind, decode
+from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
+from tests.mutation import fails_with, reverted
+
+NO_PAUSE = reverted(FullStop._review_pause, "not evaluate_without(view, *nodes).primary", "False")
+
+
+def holders(stage, remote=False):
+    """Give a program at each node an ordinary lock of its own."""
+    programs = [stage.program(node.id, remote) for node in stage.cluster]
+    return [stage.call(each, lambda each=each: each.client.acquire(f"of {each.goes_to}")) for each in programs]
+
+
+def is_chunk(payload):
+    return payload[0] == TAG and decode(payload).kind == Kind.CHUNK
+
+
+def survive(stage, handles):
+    """The handles stay valid for longer than a parked lock could, with their tokens."""
+    fences = [held.fence for held in handles]
+    stage.cluster.advance(KEEP_S + 3 * LEASE_S)
+    assert [(held.valid, held.fence) for held in handles] == [(True, fence) for fence in fences]
+
+
+@pytest.mark.parametrize("remote", [False, True])
+@pytest.mark.parametrize("nodes", [1, 2, 3, 5])
+def test_locks_survive_a_stop_of_all_nodes_at_once(nodes, remote):
+    stage, everybody = KeepStage(nodes), range(1, nodes + 1)
+    handles = holders(stage, remote)
+    stage.stop_together(*everybody)
+    stage.cluster.advance(KEEP_S / 2)
+    stage.start(*everybody)
+    survive(stage, handles)
+    assert "saved" in map(stage.origin, everybody)
+
+
+@pytest.mark.parametrize("order", list(permutations((1, 2, 3))), ids=str)
+def test_any_quorum_continues_the_table_after_a_stop_in_order(order):
+    stage = KeepStage()
+    handles = holders(stage)
+    for node in order:
+        stage.stop(node)
+    stage.start(1, 2)
+    survive(stage, handles[:2])
+
+
+@fails_with(NO_PAUSE)
+def test_the_last_node_keeps_its_locks_although_it_has_no_quorum_when_it_stops():
+    stage = KeepStage()
+    handles = holders(stage)
+    for node in (1, 2, 3):
+        stage.stop(node)
+    stage.start(1, 2, 3)
+    survive(stage, handles)
+
+
+@fails_with(NO_PAUSE)
+def test_a_node_that_stays_up_retains_its_locks_while_the_others_restart():
+    stage = KeepStage()
+    held = holders(stage)[2]
+    stage.stop_together(1, 2)
+    stage.cluster.advance(KEEP_S / 2)
+    assert held.valid
+    stage.start(1, 2)
+    survive(stage, [held])
+    assert not held.kept, "the pause has ended"
+
+
+@fails_with(reverted(deferred_replies.why_deferred, "replica.paused and handle.mode == NONE", "False"))
+def test_a_paused_node_grants_a_new_lock_only_when_the_quorum_is_back():
+    stage = KeepStage()
+    stalled, _ = stage.holder(remote=False, keep=None, node=1)
+    stalled.lag = FOREVER
+    program = stage.program(3)
+    stage.call(program, lambda: program.client.acquire("first"))
+    stage.cluster[1].leave()
+    stage.cluster[2].leave()
+    stage.until(lambda: stage.locks.lockers[3].replica.paused)
+    call = stage.begin(program, lambda: program.client.acquire("second"))
+    stage.until(lambda: not stage.cluster[1].up and not stage.cluster[2].up)
+    assert not call.ended()
+    stage.start(1, 2)
+    assert stage.result(call).valid
+
+
+@fails_with(reverted(Pause.clients_are_ready, "now - self._progress_at >= lease", "False"))
+def test_a_lock_that_cannot_be_kept_delays_the_stop_by_one_lease_only():
+    stage = KeepStage()
+    stage.holder(remote=False, keep=False, node=3)
+    began = stage.cluster.now
+    stage.stop_together(1, 2)
+    assert stage.cluster.now - began < 2 * LEASE_S
+
+
+@fails_with(reverted(GracefulStop.queue_move, "self._replica.paused", "False"))
+def test_a_remote_client_does_not_move_to_a_node_that_is_about_to_lose_the_quorum():
+    stage = KeepStage()
+    program, held = stage.holder(remote=True)
+    program.goes_to, program.lag, channel = 3, int(LEASE_S / 8 * 1e6), program.channel
+    stage.cluster[1].leave()
+    stage.cluster[2].leave()
+    stage.until(lambda: not stage.locks.lockers[1].graceful_stop._unready)
+    assert program.channel is channel
+    stage.until(lambda: not stage.cluster[1].up and not stage.cluster[2].up)
+    stage.start(1, 2)
+    survive(stage, [held])
+
+
+@fails_with(reverted(FullStop.leaves_quorum_behind, "return self._is_announced and", "return False and"))
+def test_a_rolling_restart_writes_no_file_and_pauses_nobody():
+    stage = KeepStage()
+    held = holders(stage)[2]
+    stage.stop(1)
+    assert not stage.cluster[1].saved
+    assert not held.kept
+
+
+@fails_with(
+    reverted(FullStop.lets_leave, "return bool(self._with_table -", "return True or bool(self._with_table -")
+)
+def test_the_last_node_with_the_table_waits_until_quicker_nodes_have_received_it():
+    stage = KeepStage()
+    held = stage.holder(remote=False, keep=None, node=1)[1]
+    stage.stop_together(1, 2)
+    stage.cluster[1].saved = stage.cluster[2].saved = {}
+    host, chunks = stage.locks.lockers[3].host, []
+    submit = host.submit
+    host.submit = lambda data, **more: chunks.append(data) if is_chunk(data) else submit(data, **more)
+    stage.cluster.restart(1)
+    stage.cluster.restart(2)
+    stage.until(lambda: len(stage.cluster[3].view.members) == 3 and chunks)
+    stage.cluster[3].leave()
+    stage.cluster.advance(LEASE_S / 2)
+    del host.submit
+    for chunk in chunks if stage.cluster[3].up else ():
+        submit(chunk)
+    stage.until(lambda: not stage.cluster[3].up)
+    survive(stage, [held])
+
+
+@fails_with(reverted(FullStop.awaits_goodbyes, "if not (replica.paused and replica.open):", "if True:"))
+def test_a_node_that_is_slow_to_say_goodbye_does_not_count_as_failed():
+    stage = KeepStage()
+    program = stage.program(3)
+    stage.call(program, lambda: program.client.create_space("disks", recovery=True))
+    space = stage.open(program, "disks")
+    stage.call(program, lambda: space.acquire("r"))
+    program.lag = FOREVER  # its node waits for its lease before it says goodbye
+    stage.stop_together(1, 2, 3)
+    stage.start(1, 2)
+    assert stage.result(stage.waiter(node=1, space="disks")).valid
+
+
+@fails_with(reverted(Replica._continued, "self.outbox.begin(admitted)", "pass"))
+def test_a_node_that_a_view_admits_again_after_its_goodbye_repeats_it():
+    stage = KeepStage()
+    leaver = stage.locks.lockers[1]
+    leaver.full_stop.awaits_goodbyes = lambda: True
+    stage.cluster[1].leave()
+    stage.until(lambda: leaver.table.members[1].said_goodbye)
+    before = stage.cluster[1].view.id
+    stage.cluster[2].reform()
+    stage.until(lambda: stage.cluster[1].view.id != before)
+    del leaver.full_stop.awaits_goodbyes
+    stage.until(lambda: len(stage.cluster[2].view.members) == 2)
+    assert stage.grants(), "no grace period follows a goodbye"

@@ -1,0 +1,156 @@
+"""Which saved table continues, and what it waits for (M17 to M21)."""
+
+import pytest
+
+from dlm.node.lockspaces.default_answer import DefaultAnswer
+from dlm.node.restarts.saving import Saving
+from dlm.replication import saved_table
+from dlm.replication.keep_time import KeepTime
+from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
+from tests.mutation import fails_with, reverted
+
+
+def absent_holder(stage):
+    """Return a kept lock whose program will reach no node again."""
+    program, held = stage.holder(remote=True)
+    program.cut_off()
+    return held
+
+
+def test_the_first_grant_waits_only_for_the_grace_period():
+    stage = KeepStage()
+    stage.stop_together(1, 2, 3)
+    stage.start(1, 2, 3)
+    began, waiter = stage.cluster.now, stage.waiter()
+    assert stage.result(waiter).valid
+    assert LEASE_S * 0.9 < waiter.ended_at - began < LEASE_S * 1.2
+
+
+def test_a_lock_that_is_not_resumed_expires_before_its_successor_gets_it():
+    stage = KeepStage()
+    held = absent_holder(stage)
+    stage.stop_together(1, 2, 3)
+    stage.start(1, 2, 3)
+    assert stage.parked()
+    stage.takes_over(stage.waiter(), held)
+
+
+def test_a_period_stays_recorded_however_long_the_stop_lasts():
+    stage, runs = KeepStage(), []
+    program = stage.program(1)
+
+    async def job(held):
+        runs.append(held.fence)
+
+    def run():
+        return stage.call(program, lambda: program.client.once_per("nightly", 1, job, clock=lambda: 7))
+
+    assert run()
+    stage.stop_together(1, 2, 3)
+    stage.cluster.advance(3 * KEEP_S)
+    stage.start(1, 2, 3)
+    assert run() is False
+    assert len(runs) == 1
+
+
+@fails_with(reverted(Saving.pieces, "if self.table is not None:", "if False:"))
+def test_a_node_that_is_stopped_again_before_a_quorum_has_formed_saves_its_table_again():
+    stage = KeepStage()
+    _, held = stage.holder(remote=False)
+    stage.stop_together(1, 2, 3)
+    for node in (1, 2, 3):
+        stage.cluster.restart(node)
+        stage.until(lambda node=node: stage.cluster[node].view is not None)
+        assert not stage.cluster[node].saved
+        stage.stop(node)
+    stage.start(1, 2, 3)
+    stage.outlives(held, stage.waiter(), at=1)
+
+
+@fails_with(reverted(saved_table.newest_saved, "saved.ring == newest and ", ""))
+def test_a_table_that_a_later_view_has_overtaken_does_not_continue():
+    stage = KeepStage()
+    stage.stop_together(1, 2, 3)
+    stage.start(1, 2)
+    stage.until(stage.grants)
+    held = absent_holder(stage)
+    stage.crash(1, 2)
+    stage.start(2, 3)
+    stage.takes_over(stage.waiter(), held)
+    assert stage.origin(3) == "outdated"
+
+
+@pytest.mark.parametrize("damage", [lambda file: file[:-1], lambda file: file[:40] + b"x" + file[41:]])
+def test_one_intact_file_is_enough_and_none_means_an_empty_table(damage):
+    stage = KeepStage()
+    _, held = stage.holder(remote=False)
+    for damaged, origin in [((1, 2), "saved"), ((1, 2, 3), "not_saved")]:
+        stage.stop_together(1, 2, 3)
+        for node in damaged:
+            stage.cluster[node].saved = {"dlm": damage(stage.cluster[node].saved["dlm"])}
+        stage.start(1, 2, 3)
+        stage.until(lambda: all(stage.locks.lockers[node].table_origin for node in (1, 2, 3)))
+        stage.cluster.advance(2 * LEASE_S)
+        assert (stage.origin(3), held.valid) == (origin, origin == "saved")
+    assert "corrupt" in stage.locks.lockers[3].table_origin["text"]
+
+
+def test_a_file_that_is_put_back_after_its_node_has_run_is_refused():
+    stage = KeepStage(nodes=1)
+    stage.stop(1)
+    old = stage.cluster[1].saved.copy()
+    stage.start(1)
+    stage.until(stage.grants)
+    held = absent_holder(stage)
+    stage.crash(1)
+    stage.cluster[1].saved = old
+    stage.start(1)
+    assert "outdated" in stage.locks.lockers[1].table_origin["text"]
+    stage.takes_over(stage.waiter(node=1), held)
+
+
+@fails_with(reverted(KeepTime._wait_in, "saved[node].empty_wait", "0"))
+def test_the_wait_of_an_empty_table_outlasts_a_graceful_restart():
+    stage = KeepStage()
+    held = absent_holder(stage)
+    stage.crash(1, 2, 3)
+    stage.start(1, 2, 3)
+    stage.stop_together(1, 2, 3)
+    stage.start(1, 2, 3)
+    assert stage.origin(1) == "saved"
+    stage.takes_over(stage.waiter(), held)
+
+
+@pytest.mark.parametrize("loses_disk", [False, True])
+def test_a_single_node_waits_for_kept_locks_after_an_empty_start(loses_disk):
+    stage = KeepStage(nodes=1)
+    held = absent_holder(stage)
+    stage.crash(1)
+    if loses_disk:
+        stage.cluster[1].lose_disk()
+    stage.start(1)
+    stage.takes_over(stage.waiter(node=1), held)
+
+
+@fails_with(reverted(saved_table.newest_saved, "if not all_know_saved_tables(view):", "if False:"))
+def test_all_members_start_empty_beside_a_node_of_the_last_release():
+    stage = KeepStage()
+    held = absent_holder(stage)
+    stage.stop_together(1, 2, 3)
+    stage.cluster[3].former = True
+    stage.start(2, 3)
+    assert stage.origin(2) == "old_release"
+    stage.takes_over(stage.waiter(), held)
+
+
+@fails_with(reverted(DefaultAnswer.entered, "if is_restored and", "if False and"))
+def test_lockspaces_continue_but_default_gets_the_options_of_the_file_again():
+    stage = KeepStage()
+    program = stage.program(1)
+    stage.call(program, lambda: program.client.create_space("billing", lock_delay=0.25))
+    stage.call(program, lambda: program.client.set_space("default", lock_delay=0.5))
+    stage.stop_together(1, 2, 3)
+    stage.start(2, 3)
+    stage.until(stage.grants)
+    spaces = stage.locks.lockers[3].table.spaces.by_name
+    assert {name: space.options.lock_delay_ms for name, space in spaces.items()} == {"default": 0, "billing": 250}
