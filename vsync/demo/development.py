@@ -41,7 +41,8 @@ class DevelopmentCluster(LocalCluster):
         self.directory, self.key = directory, directory / _KEY
         self.listen = host_text(host, port)
         self.remote_url = f"vsync://{host_text(_LOOPBACK.get(host, host), port)}"
-        super().__init__(1, folder=directory / _NODE, name="demo")
+        # The next run starts with an empty directory and grants immediately, so no lock may outlive this one.
+        super().__init__(1, folder=directory / _NODE, name="demo", timing={"keep_ms": 0})
 
     def _node(self, index: int, port: int, links: int) -> LocalNode:
         return replace(super()._node(index, port, links), socket=self.directory / _SOCKET)
