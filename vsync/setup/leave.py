@@ -16,7 +16,7 @@ from pathlib import Path
 
 from vsync.client.client import Client, connect
 from vsync.client.events import View
-from vsync.errors import ConfigError, RequestFailed, VsyncError
+from vsync.errors import ConfigError, NotConnected, RequestFailed, VsyncError
 from vsync.helpers.files import replace_file
 from vsync.management.changes import PASSING, persist
 from vsync.management.inquiry import call_as_node
@@ -31,6 +31,7 @@ __all__ = ["Outcome", "leave", "take_votes_back"]
 
 REMOVAL_S = 10.0
 LOOK_S = 0.1
+CLOCK_MARGIN = 1.03  #: the clocks of this host and of a remote client may each drift by 1 %
 QUEUE = "vsync.leave"  #: the process group of all commands that are leaving, or waiting to leave
 _BY_FORCE = "run vsync leave --force{option} here, and vsync nodes remove {node} on a member"
 
@@ -45,7 +46,9 @@ class Outcome(Enum):
     GAVE_UP = "gave_up"  #: it was waiting for a cluster, and has never been a node
 
 
-def leave(place: Place, force: bool, seconds: float, confirm: Callable[[str], None]) -> Outcome:
+def leave(
+    place: Place, force: bool, seconds: float, tell: Callable[[str], None], confirm: Callable[[str], None]
+) -> Outcome:
     """``confirm`` gets a question, and raises if the answer is no. Raises ``VsyncError``."""
     daemon = Daemon(place)
     if force and (place.config.exists() or place.directories_with_keys()):
@@ -58,7 +61,11 @@ def leave(place: Place, force: bool, seconds: float, confirm: Callable[[str], No
     if outcome is Outcome.NOTHING:
         daemon.stop_orphan()
     else:
+        valid_s = _locks_outlive_daemon_s(place) if outcome is Outcome.ENDED else 0
         daemon.stop()
+        if valid_s:  # a new cluster on this host would grant these locks immediately
+            tell(f"Waiting {valid_s:.0f} s until the locks that programs hold have expired.")
+            time.sleep(valid_s)
         daemon.disable()
         if place.has_only_waited():  # the daemon could have become a node until it stopped
             outcome = Outcome.GAVE_UP
@@ -68,6 +75,18 @@ def leave(place: Place, force: bool, seconds: float, confirm: Callable[[str], No
         if outcome in (Outcome.ENDED, Outcome.GAVE_UP):
             place.note_no_cluster()
     return outcome
+
+
+def _locks_outlive_daemon_s(place: Place) -> float:
+    """Return for how long the kept locks of the only node can be valid after it has stopped."""
+    try:
+        with connect(place.socket, "vsync") as client:
+            locks, settings = client.status()["services"].get("dlm", {}), client.settings()["settings"]
+    except (NotConnected, RequestFailed):
+        return 0
+    if not (locks.get("keep_ms") and (locks["handles"] or locks["kept"])):
+        return 0
+    return float(settings["timing.lease_ms"] + locks["keep_ms"]) / 1000 * CLOCK_MARGIN
 
 
 def take_votes_back(place: Place, tell: Callable[[str], None]) -> None:

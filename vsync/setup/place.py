@@ -192,7 +192,7 @@ class Place:
             contextlib.closing(StateDirectory(self.state_dir, stored.cluster, stored.node)) as directory,
         ):
             if directory.record is not None:
-                directory.write(StateRecord.decode(directory.record).moved(moves).encode())
+                directory.write(StateRecord.decode(directory.record).moved(moves).encode(), is_same_ring=True)
             latest = self.stored() or stored  # the daemon may have stored new keys before it ended
             Folder(self.state_dir).write(latest._replace(node_list=latest.node_list.moved(moves)))
             if (before := wishes.Wishes.read(self.state_dir)) and before.addresses and stored.node in moves:

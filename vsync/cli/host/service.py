@@ -93,9 +93,11 @@ def stop(folder: str | None, as_json: bool) -> int:
         raise
     except VsyncError:
         pass  # a mistake in the configuration must not keep a daemon running
-    stranded = _members_that_need_this_node(place)
+    stranded, keep_s = _members_that_need_this_node(place)
     if stranded:
         tell(f"Warning: without this node, {', '.join(stranded)} will have no quorum and grant no locks.")
+        if keep_s:
+            tell(f"Locks that can be kept stay valid if the quorum returns within {keep_s:g} s.")
         if _is_watched():
             tell(f"Stopping in {CANCEL_S:g} s. Press Ctrl-C to cancel.")
             time.sleep(CANCEL_S)
@@ -107,8 +109,8 @@ def stop(folder: str | None, as_json: bool) -> int:
     return 0
 
 
-def _members_that_need_this_node(place: Place) -> list[str]:
-    """Return the other members if they lose the quorum when this node stops."""
+def _members_that_need_this_node(place: Place) -> tuple[list[str], float]:
+    """Return the other members if they lose the quorum when this node stops, and the keep time in seconds."""
     from vsync.client.probe import probe
     from vsync.health.finding import is_primary
     from vsync.health.margin import needed_members
@@ -116,10 +118,11 @@ def _members_that_need_this_node(place: Place) -> list[str]:
     try:
         status = probe(place.socket, timeout=STATUS_S).status
     except (VsyncError, OSError):
-        return []
+        return [], 0
     if status is None or not is_primary(status) or status["node"]["name"] not in needed_members(status):
-        return []
-    return [row["name"] for row in status["nodes"] if row["member"] and not row["local"]]
+        return [], 0
+    others = [row["name"] for row in status["nodes"] if row["member"] and not row["local"]]
+    return others, status["services"].get("dlm", {}).get("keep_ms", 0) / 1000
 
 
 def _is_watched() -> bool:
@@ -148,7 +151,7 @@ def leave(folder: str | None, yes: bool, force: bool, wait: float, as_json: bool
             click.confirm(question, abort=True, err=True)
 
     with Place.of(folder).opened(create=False, any_config=force) as place:
-        outcome = leave(place, force, wait, confirm).value
+        outcome = leave(place, force, wait, tell, confirm).value
     if as_json:
         print_json({"outcome": outcome})
     else:

@@ -1,0 +1,48 @@
+"""What the commands do to the locks of a single node, which keeps them."""
+
+import json
+
+import pytest
+
+import dlm
+from tests.dlm.session.restarts.site import KEEP_MS, LONG_S, Watch
+from tests.managed.hosts import Hosts
+from tests.waiting import until
+
+pytestmark = [pytest.mark.live, pytest.mark.long]
+
+
+@pytest.fixture
+def hosts():
+    with Hosts() as hosts:
+        yield hosts
+
+
+def locks_of(hosts, name):
+    return hosts.status(name)["services"]["dlm"]
+
+
+def test_a_lock_survives_stop_move_and_the_first_join(hosts):
+    hosts.init()
+    hosts("a", "config", "set", f"timing.keep_ms={KEEP_MS}")
+    with dlm.connect(hosts.url("a")) as locks, locks.lock("job", timeout=LONG_S) as held, Watch([held]):
+        hosts("a", "stop")
+        hosts("a", "start", "--wait", "60")
+        until(lambda: not locks_of(hosts, "a")["parked"])
+        hosts("a", "move", "--address", hosts.address("z"), "--wait", "60")
+        assert locks_of(hosts, "a")["table_origin"]["code"] == "saved"
+        until(lambda: not locks_of(hosts, "a")["parked"])
+        hosts("b", "join", hosts.invite("a"))
+        with dlm.connect(hosts.url("b")) as other:
+            other.acquire("new", timeout=LONG_S).release()
+            assert other.try_lock("job") is None
+
+
+def test_no_lock_is_valid_when_the_only_node_has_left(hosts):
+    """``vsync init`` may follow, and its cluster grants immediately."""
+    hosts.init()
+    hosts("a", "config", "set", "timing.keep_ms=4000")
+    with dlm.connect(hosts.url("a")) as locks:
+        held = locks.acquire("job", timeout=LONG_S)
+        assert json.loads(hosts("a", "leave", "--yes", "--json"))["outcome"] == "ended"
+        assert not held.valid
