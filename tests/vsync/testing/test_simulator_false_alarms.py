@@ -139,7 +139,12 @@ LAST_BATCH = messages.encode(messages.WRITES, (1, 1, 1), b"writer", 1, 0, (LAST_
 def ledger_after_a_divergence():
     """Return a ledger and its healthy program. The other program has sent ``LAST_BATCH`` before it diverged."""
     healthy, diverged = (
-        Mock(generation="1.1:1", log=Mock(entries=[outcome], numbers=lambda: [1]), calls={}, ended=outcome < 0)
+        Mock(
+            generation="1.1:1",
+            log=Mock(entries=[outcome], numbers=lambda: [1], version=0),
+            calls={},
+            ended=outcome < 0,
+        )
         for outcome in (1, -1)
     )
     ledger = Ledger([healthy, diverged], planned=True)
