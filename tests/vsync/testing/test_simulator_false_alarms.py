@@ -188,7 +188,7 @@ def test_only_an_ordered_write_that_no_replica_has_applied_excuses_a_loss():
 
     ledger, healthy = ledger_after_a_divergence()
     ledger.ordered(LAST_BATCH, RingId(1, 1))
-    healthy.log = Mock(entries=[1, 2], numbers=lambda: [1, 2])
+    healthy.log = Mock(entries=[1, 2], numbers=lambda: [1, 2], version=0)
     ledger.applied(LAST_WRITE, 2)
     ledger.look_at(healthy)
     assert not is_loss_excused(ledger)
