@@ -6,7 +6,6 @@ code, in which an exception of a signal handler would be lost.
 
 from __future__ import annotations
 
-import _thread
 import logging
 import queue
 import threading
@@ -15,6 +14,7 @@ from collections.abc import Callable
 from typing import Any
 
 from vsync.helpers.forked import call_in_child
+from vsync.ipc.thread_start import start_thread
 
 __all__ = ["Note", "do", "janitor"]
 
@@ -50,7 +50,7 @@ class Janitor:
         if not self._running.locked():
             if type(self._chores) is not queue.SimpleQueue:  # patched by gevent: the old one would block its loop
                 self._reset()
-            _thread.start_new_thread(self._run, ())  # ``Thread.start`` takes a mutex
+            start_thread(self._run)
 
     def _reset(self) -> None:
         self._chores: queue.SimpleQueue[Any] = queue.SimpleQueue()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import _thread
 import itertools
 import os
 import threading
@@ -15,6 +14,7 @@ from dlm.session.janitor import janitor
 from dlm.session.owners.contexts import ThreadOwners
 from dlm.session.owners.surroundings import spawned_greenlet
 from vsync.ipc.reply import Signal, ring, wait_until
+from vsync.ipc.thread_start import start_thread
 
 __all__ = ["ThreadDriver"]
 
@@ -60,7 +60,7 @@ class ThreadDriver:
         return True
 
     def spawn(self, flow: Callable[[], Flow[None]]) -> None:
-        _thread.start_new_thread(lambda: run(flow()), ())
+        start_thread(lambda: run(flow()))
 
     def worker(self, name: str, step: Callable[[], float | None]) -> Callable[[], None]:
         return _Worker(name, step).wake

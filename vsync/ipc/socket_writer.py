@@ -7,7 +7,6 @@ Other systems may cut any frame, so there that thread writes all of them.
 
 from __future__ import annotations
 
-import _thread
 import contextlib
 import socket
 import threading
@@ -16,6 +15,7 @@ from collections import deque
 
 from vsync.ipc.portability import IS_LINUX, NO_SIGPIPE
 from vsync.ipc.reply import Reply, from_c, ring, wait_until
+from vsync.ipc.thread_start import start_thread
 
 __all__ = ["SocketWriter", "hang_up"]
 
@@ -62,7 +62,7 @@ class SocketWriter:
     def _enqueue(self, data: bytes) -> None:
         written = Reply()
         if not self._running.locked():
-            _thread.start_new_thread(self._run, ())  # ``Thread.start`` takes a mutex
+            start_thread(self._run)
         try:
             self._queue.append((data, written))
             ring(self._bell)
