@@ -118,13 +118,14 @@ def test_majority_gone_for_good(rig):
 def test_no_override_is_offered_while_a_node_that_was_added_later_calls(rig, transport):
     a, b = rig.cluster("ab", f"--transport {transport}")
     b.power_off()
+    rig.together([a])
     c = rig.add("c")
     c.must(f"{a.invite()} --dir DIR")
     a.must("vsync leave --yes --dir DIR")
     a.power_off()
     c.must("vsync keys rotate --force")
     b.boot()
-    assert eventually(lambda: has_looked(b.status()), 60)
+    assert eventually(lambda: has_looked(b.answer()), 60)
     assert not steps_of(diagnosed(b, "no_quorum", "critical", "no quorum"), "gone")
     assert "seems to be running" in b.run("vsync bootstrap --override", typed="n\n").err
     follow(c, diagnosed(c, "missed_key", "warning", "b is absent"))

@@ -10,6 +10,7 @@ import shutil
 import pytest
 
 from tests.machines.rig import MARKS, ROOT, Rig, eventually
+from tests.views import disturbance
 from vsync.keystore.folder import Folder
 from vsync.status.lifecycle import TABLE, Command, HostState
 
@@ -209,7 +210,7 @@ def expect_run(stage, command):
         assert "is in use" in stage.host.log()
     else:
         assert stage.host.boot()
-    assert eventually(stage.host.status, 60)["node"]["name"] == "b"
+    assert stage.host.answer()["node"]["name"] == "b"
     if before is not None:
         assert stage.stored().store.cluster == before.store.cluster
         stage.rig.together([stage.host] if stage.state in ON_A_NEW_HOST else [stage.first, stage.host])
@@ -244,11 +245,11 @@ def expect_seek(stage, command):
 def expect_idle(stage, command):
     view = stage.first.status()["view"]["id"]
     assert stage.host.boot()
-    assert eventually(lambda: stage.host.status()["view"], 60)
+    assert eventually(lambda: stage.host.answer()["view"], 60)
     if stage.state is not S.RENUMBERED:
-        assert eventually(lambda: stage.state.value in stage.host.status()["quorum"]["why"], 60)
+        assert eventually(lambda: stage.state.value in stage.host.answer()["quorum"]["why"], 60)
     assert "not primary" in stage.host.run("vsync config set timing.lease_ms=3000").said
-    assert stage.first.status()["view"]["id"] == view
+    assert not disturbance(stage.first.status(), view)
 
 
 def expect_move(stage, command):

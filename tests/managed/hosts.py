@@ -14,6 +14,7 @@ import threading
 from pathlib import Path
 
 import vsync
+from tests.views import is_at_rest
 from tests.waiting import until
 
 VSYNC = [sys.executable, "-P", "-m", "vsync"]
@@ -119,15 +120,19 @@ class Hosts:
         except (vsync.NotConnected, vsync.RequestFailed):
             return {}
 
+    def answer(self, name):
+        """Return the status as soon as there is one. A host with seeds has none between two nodes."""
+        return until(lambda: self.status(name), f"the status of {name}")
+
     def votes(self, at):
-        return {row["name"]: row["votes"] for row in self.status(at)["nodes"]}
+        return {row["name"]: row["votes"] for row in self.answer(at)["nodes"]}
 
     def together(self, names):
-        """Wait until exactly these are in one primary view, and have its key store."""
+        """Wait until exactly these are in one primary view, have its key store, and form no other."""
 
         def alike():
             found = [self.status(name) for name in names]
-            if not all(status.get("key_store", {}).get("present") for status in found):
+            if not all(is_at_rest(status) and status.get("key_store", {}).get("present") for status in found):
                 return False
             views = [status["view"] for status in found]
             return len({view["id"] for view in views}) == 1 and len(views[0]["members"]) == len(names)

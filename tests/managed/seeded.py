@@ -51,9 +51,8 @@ class SeededHosts(Hosts):
         """Wait until exactly these hosts are the nodes and the members, and all of them vote."""
         self.together(names)
         for name in names:
-            until(
-                lambda at=name: self.status(at) and self.votes(at) == dict.fromkeys(names, 1), f"votes of {names}"
-            )
+            until(lambda at=name: self.votes(at) == dict.fromkeys(names, 1), f"votes of {names}")
+        self.together(names)  # again, because a change of the votes shows before its view
 
     def ask(self, name, *words):
         """Return the JSON output without its version."""

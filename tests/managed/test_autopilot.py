@@ -1,5 +1,6 @@
 """A cluster with autopilot on real daemons: removal, return, stops, the join secret, and the older commands."""
 
+import contextlib
 import json
 import re
 import signal
@@ -45,6 +46,7 @@ def test_dead_nodes_are_removed_after_the_time_but_never_below_the_expected_numb
     hosts.kill("d")
     until(lambda: "d" not in hosts.votes("a"), "the removal")
     assert time.monotonic() - began >= REMOVE_AFTER_S
+    hosts.settled("abc")
 
     hosts.kill("c")
     hosts.together("ab")
@@ -78,10 +80,15 @@ def test_a_removal_by_the_operator_is_final(hosts):
     grow(hosts, "d")
     before = added(hosts, "d")
     hosts("a", "nodes", "remove", "d", "--yes")
-    until(lambda: hosts.status("d")["services"]["nodes"]["outside"], "the notice")
+    until(lambda: hosts.answer("d")["services"]["nodes"]["outside"], "the notice")
     hosts.stop("d")
-    code, output = hosts.up("d", wait="6s")  # the daemon asks its seeds at the start, and then every two seconds
-    assert (code, "removed" in output["why"]) == (3, True)
+
+    def waits_because_of_the_removal():
+        code, output = hosts.up("d", wait="6s")  # the daemon asks its seeds at the start, then every two seconds
+        assert code == 3
+        return "removed" in output["why"]
+
+    until(waits_because_of_the_removal, "the reason")
     assert (added(hosts, "d"), sorted(hosts.votes("a"))) == (before, list("abc"))
 
     hosts("d", "leave", "--yes")
@@ -199,7 +206,12 @@ def test_a_backup_is_restored_while_the_other_wiped_hosts_are_waiting(hosts):
     hosts.waits("b", NOT_ACCEPTED)  # a backup has no join secret
     hosts("a", "autopilot", "set", "--expect", "3", "--secret-variable")
     hosts.settled("abc")
-    with vsync.connect(f"vsync://{hosts.address('c')}?key={hosts.folder / 'app.key'}") as client:
+
+    def connect():  # the client port gets the keys a moment after the node
+        with contextlib.suppress(vsync.NotConnected):
+            return vsync.connect(f"vsync://{hosts.address('c')}?key={hosts.folder / 'app.key'}")
+
+    with until(connect, "the restored client key") as client:
         assert client.status()["node"]["name"] == "c"
 
 
@@ -208,7 +220,7 @@ def test_a_restore_is_refused_beside_a_seed_that_has_joined_since_the_backup(hos
     hosts("a", "backup", "saved")
     hosts.up_together("b", seeds="a", expect=1)
     hosts.wipe("a")
-    until(lambda: not hosts.status("b")["view"]["primary"], "b without a quorum")
+    until(lambda: not hosts.answer("b")["view"]["primary"], "b without a quorum")
     hosts.up("c", seeds="b", expect=1)
     hosts.waits("c", "has no quorum")
     assert hosts.address("b") in hosts.refusal("c", "restore", "saved", "--yes")

@@ -13,6 +13,7 @@ import dlm
 import vsync
 from tests.managed.seeded import SeededHosts
 from tests.waiting import until
+from vsync.ipc.restart_note import why_waiting
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -63,6 +64,7 @@ def test_stop_and_start_do_not_wait_for_the_cluster(hosts):
     assert hosts.ask("a", "stop")["needed"]
     assert hosts.pid("a") is None
     assert hosts.ask("a", "start") == {"node": None, "primary": False, "url": hosts.url("a")}
+    until(lambda: REASON in why_waiting(hosts.url("a")), "the first round")
     done = hosts.attempt("a", "start", "--wait", "1s")
     assert (done.returncode, REASON in done.stderr) == (3, True)
 
