@@ -124,6 +124,7 @@ def test_no_override_is_offered_while_a_node_that_was_added_later_calls(rig, tra
     a.must("vsync leave --yes --dir DIR")
     a.power_off()
     c.must("vsync keys rotate --force")
+    c.must("ip neighbour flush dev e0")  # datagrams with the old key may be queued, and would tell b about c
     b.boot()
     assert eventually(lambda: has_looked(b.answer()), 60)
     assert not steps_of(diagnosed(b, "no_quorum", "critical", "no quorum"), "gone")

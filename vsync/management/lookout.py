@@ -70,7 +70,8 @@ class Lookout:
             return CONFIRM_S
         now, members = time.monotonic(), standing.members
         self._due = {peer: due for peer, due in self._due.items() if peer in members and now < due}
-        seen = sight_all([peer for peer in standing.node_list.peers if peer not in self._due], stored)
+        known = (*standing.node_list.peers, *standing.added_since)  # ``vsync check`` waits for all of them
+        seen = sight_all([peer for peer in known if peer not in self._due], stored)
         for peer in members:
             if peer in self._due:
                 seen[peer] = "same"

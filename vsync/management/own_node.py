@@ -39,6 +39,7 @@ class Standing(NamedTuple):
     ring_seq: int = 0  #: of the view
     overridden: bool = False  #: an operator has made the view primary, which lasts until its members change
     processes: tuple[tuple[int, int], ...] = ()  #: id and incarnation of each member
+    added_since: tuple[Peer, ...] = ()  #: nodes of a newer list, which this node has heard of but not stored
 
     @property
     def members(self) -> list[Peer]:
@@ -69,6 +70,7 @@ def standing_of(core: Core) -> Standing:
         view.id.seq,
         overridden,
         view.members,
+        tuple(peer for peer in core.config.peers if core.node_list.peer(peer.node) is None),
     )
 
 

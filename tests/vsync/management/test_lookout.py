@@ -19,13 +19,13 @@ class Scene:
 
     def __init__(self):
         self.now, self.view, self.present, self.closed_ports = 0.0, "first", NODES, set()
-        self.probed = []
+        self.probed, self.added_since = [], ()
         self.answers = {}  # to ``standing``, by the node at whose address they are given
         members = SimpleNamespace(ask=lambda peers, verb: {peer: self.answers[peer.node] for peer in peers})
         self.lookout = Lookout(self, members, SimpleNamespace(stored=True))
 
     def standing(self):
-        return Standing(self.view, True, "", self.present, NODE_LIST, True, False)
+        return Standing(self.view, True, "", self.present, NODE_LIST, True, False, added_since=self.added_since)
 
     def sight_all(self, peers, stored):
         others = [peer for peer in peers if peer.node != 1]
@@ -64,6 +64,14 @@ def test_a_node_is_probed_as_soon_as_it_is_absent(scene):
     scene.look(scene.look(CONFIRM_S))
     assert scene.probed == [16, 16]
     assert scene.reported() == dict.fromkeys(NODES[1:-1], "same") | {16: "closed"}
+
+
+@fails_with(reverted(Lookout._look, ", *standing.added_since", ","))
+def test_a_node_that_is_known_only_from_a_newer_list_is_probed(scene):
+    """Otherwise ``vsync check`` on a node that was away would advise waiting for the result forever."""
+    scene.added_since, scene.closed_ports = (Peer(17, "n17", ("192.0.2.17:7410",), 1),), {17}
+    scene.look(scene.look(CONFIRM_S))
+    assert scene.reported().get(17) == "closed"
 
 
 @pytest.mark.parametrize("has_view_changes", [False, True])
