@@ -51,6 +51,7 @@ class HealthRules(Plugin):
         self._beside_stall: dict[int, _Cover] = {}  #: the nodes that have kept running during the latest stall
         self._stall_began = 0
         self._has_stall = False
+        self._interrupted_at: int | None = None  #: by an outage or a stall
         self._counted: Counter[str] = Counter()
 
     def begin(self, cluster: SimCluster) -> None:
@@ -68,6 +69,12 @@ class HealthRules(Plugin):
         """Return since when HEALTHY has applied to this node; ``None`` if it does not apply now."""
         self._update()
         return self._covers[node].since if node in self._covers else None
+
+    def last_fault(self) -> int | None:
+        """Return when a node or a link last had a fault. Unlike for PROBATION, outages and stalls count."""
+        return max(
+            (time for time in (self._health.last_fault, self._interrupted_at) if time is not None), default=None
+        )
 
     def carried_out(self, node: SimNode) -> None:
         """Check the lease of a node. The previous deadline shows a lapse that a renewal has just ended."""
@@ -103,6 +110,8 @@ class HealthRules(Plugin):
         health.observe()
         self._follow_outage()
         self._follow_stall()
+        if self._has_outage or self._has_stall:
+            self._interrupted_at = self._cluster.scheduler.now
         staying = health.healthy() & self._covers.keys()
         applies = health.is_majority(staying) and not self._is_damaged()
         self._covers = {node: self._covers[node] for node in staying} if applies else {}

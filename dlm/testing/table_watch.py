@@ -25,6 +25,7 @@ class Entered(NamedTuple):
     view: RingId
     kept: RingId | None  #: the last view of the table that it has kept; ``None`` if it has dropped its table
     empty: bool  #: it has begun an empty table, and waits for no other
+    restored: RingId | None = None  #: the last view of the saved table that it has loaded
 
 
 def watch_table(node: int, locker: DlmService, *onlookers: Callable[[Entered], None]) -> None:
@@ -32,11 +33,14 @@ def watch_table(node: int, locker: DlmService, *onlookers: Callable[[Entered], N
     inner = locker.inputs.enter
 
     def enter(installed: Installed) -> None:
-        table, last_view = locker.table, locker.table.ring
+        table, last_view, saved = locker.table, locker.table.ring, locker.saving.table
         inner(installed)
         if installed.view.primary:
             kept = last_view if locker.table is table else None
-            seen = Entered(node, installed.view.id, kept, kept is None and locker.replica.complete)
+            begins = kept is None and locker.replica.complete
+            is_loaded = begins and locker.table_origin is not None and locker.table_origin["code"] == "saved"
+            restored = saved.summary.ring if is_loaded and saved is not None else None
+            seen = Entered(node, installed.view.id, kept, begins and restored is None, restored)
             for onlooker in onlookers:
                 onlooker(seen)
 

@@ -38,6 +38,11 @@ class Loss:
         since = self._incidents.healthy_since(self._node)
         return since is not None and not self._is_recent(since, self._lease // 2)
 
+    def _has_met_only_graceful_stops(self) -> bool:
+        """Nothing has failed since the grant, so any stop should have had this lock kept in time (M15)."""
+        trouble = max(self._incidents.unrecovered, self._incidents.hindered(self._program))
+        return self._is_keepable and trouble < self._granted - self._lease
+
     def was_closed(self) -> bool:
         """The program has ended the handle itself."""
         if self._reason == "space_closed":
@@ -70,13 +75,14 @@ class Loss:
 
     def node_has_failed(self) -> bool:
         """The node has failed since the grant. One that is cut off still grants for the rest of its lease."""
-        return not self._is_kept and self._incidents.node_failed[self._node] >= self._granted - self._lease
+        has_failed = self._incidents.node_failed[self._node] >= self._granted - self._lease
+        return not self._is_kept and has_failed and not self._has_met_only_graceful_stops()
 
     def ring_was_disturbed(self) -> bool:
         """The lease ran out during a fault. A remote client also leaves a node that gives it no lease."""
         is_lapse = self._reason == "lease" or self._program.node is None
         was_affected = self._is_recent(self._incidents.ring_disturbed) and not self._node_was_healthy()
-        return not self._is_kept and is_lapse and was_affected
+        return not self._is_kept and is_lapse and was_affected and not self._has_met_only_graceful_stops()
 
     def remote_was_silent(self) -> bool:
         """A remote program could not renew its lease."""
@@ -94,7 +100,7 @@ class Loss:
         """The node has stopped while the program or the ring could not keep the lock."""
         incidents = self._incidents
         hindered = max(incidents.hindered(self._program), incidents.ring_disturbed)
-        return self._has_met_a_stop() and self._is_recent(hindered)
+        return self._has_met_a_stop() and self._is_recent(hindered) and not self._has_met_only_graceful_stops()
 
     def keep_time_is_over(self) -> bool:
         """The keep time has run out, and the program has not had enough time to resume the lock."""
@@ -102,7 +108,7 @@ class Loss:
         has_run_out = self._belief.is_kept() and program.clock() >= self._belief.kept_until
         hindered = max(incidents.hindered(program), incidents.unserved[program])
         had_no_time = self._is_recent(hindered, program.time_to_resume()) and not self._stall_left_time()
-        return has_run_out and had_no_time
+        return has_run_out and had_no_time and not incidents.is_short_stop
 
     def _stall_left_time(self) -> bool:
         """A short stall is no excuse, unless a daemon of the last release may shut out the program's only node.

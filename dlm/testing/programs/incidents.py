@@ -11,7 +11,8 @@ from itertools import permutations
 from typing import TYPE_CHECKING, Any
 
 from dlm.testing.table_watch import Entered
-from vsync.testing.trace import Crashed, Viewed
+from vsync.testing.simulator.former_release import FormerCore
+from vsync.testing.trace import Crashed, Started, Viewed
 
 if TYPE_CHECKING:
     from dlm.testing.programs.plugin import Programs
@@ -35,10 +36,17 @@ class Incidents:
         self.ring_disturbed = NEVER  #: A link or a process was faulty, or the membership changed.
         #: Since when a node has belonged to a healthy majority, if it does.
         self.healthy_since: Callable[[int], int | None] = lambda node: None
+        #: When a node or a link last had a fault. Graceful stops do not count. Without this, anything may be one.
+        self.last_fault: Callable[[], int | None] = lambda: self.now
+        self.unrecovered = NEVER  #: There had been a fault, and not all nodes had served together since.
+        self.all_served = NEVER
+        self._disk_lost = NEVER
         self.table_lost = NEVER
         self.table_damaged = False
         #: The only recent fault is a stall that leaves ample time to resume kept locks.
         self.is_short_stall = False
+        #: Nothing has failed, and all nodes were restarted within half of the keep time.
+        self.is_short_stop = False
         self.node_failed = _times()  #: By node: it crashed, or the others installed a primary view without it.
         self.node_stopping = _times()
         self.stalled = _times()  #: By program.
@@ -52,6 +60,7 @@ class Incidents:
         self._pending: dict[tuple[int, int], tuple[str, int]] = {}  #: The verb and handle, by session and request.
         cluster.trace.subscribe(Viewed, self._viewed)
         cluster.trace.subscribe(Crashed, self._ended)
+        cluster.trace.subscribe(Started, self._started)
         cluster.network.changed = self._links_changed
 
     @property
@@ -68,6 +77,10 @@ class Incidents:
             if door.node.leaving:
                 self.node_stopping[door.node.id] = now
         serving = {node for node, door in doors.items() if door.serves()}
+        if self._has_had_fault():
+            self.unrecovered = now
+        if len(serving) == len(self._cluster.nodes) and self.ring_disturbed < now:
+            self.all_served = now
         for program in self._world.running:
             channel = program.channel
             is_connected = channel is not None and channel.is_open
@@ -76,6 +89,14 @@ class Incidents:
                 self.cut_off[program] = now
             is_served = bool(serving) if program.roams and not is_connected else program.home.id in serving
             (self.served if is_served else self.unserved)[program] = now
+
+    def _has_had_fault(self) -> bool:
+        """A node of the last release counts as a fault, because it neither pauses nor saves its table."""
+        fault = self.last_fault()
+        if self.table_damaged or max(self._disk_lost, NEVER if fault is None else fault) > self.all_served:
+            return True
+        nodes = self._cluster.nodes.values()
+        return any(node.former or (node.up and isinstance(node.core, FormerCore)) for node in nodes)
 
     def _is_ring_disturbed(self) -> bool:
         network, nodes = self._cluster.network, self._cluster.nodes
@@ -98,6 +119,10 @@ class Incidents:
                 if node.up and node.id not in event.view.nodes:
                     self.node_failed[node.id] = self.now
 
+    def _started(self, event: Started) -> None:
+        if not event.kept and event.who.incarnation > 1:
+            self._disk_lost = self.now
+
     def _ended(self, event: Crashed) -> None:
         if event.how.startswith("crashed"):
             self.ring_disturbed = self.node_failed[event.who.node] = self.now
@@ -105,7 +130,7 @@ class Incidents:
             self.node_stopping[event.who.node] = self.now
 
     def entered(self, seen: Entered) -> None:
-        """A node has entered a primary view. The rules FREEZE and CHAIN-K8 judge whether it may drop its table."""
+        """A node has entered a primary view. FREEZE, CHAIN-K8 and RESTORE judge whether it may drop its table."""
         if seen.empty:
             self.table_lost = self.now
         if seen.kept is None:

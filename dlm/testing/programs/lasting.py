@@ -103,6 +103,7 @@ class Counting(RandomCalls):
             raise
         if total <= self._sum:
             raise Violation("COUNTER", f"{program}: {counter!r} has gone from {self._sum} to {total}")
+        self._world.met["counter continued from a restored table"] += self._world.is_restored and self._sum > 0
         self._sum = total
         self._world.met["counter with keep=True" if program.client.connection.keep else "counter"] += 1
 

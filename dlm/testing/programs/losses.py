@@ -17,7 +17,6 @@ from dlm.testing.programs.beliefs import Belief
 from dlm.testing.programs.excuses import CLOSED, EXCUSES, Loss
 from dlm.testing.programs.incidents import Incidents
 from dlm.testing.programs.plugin import Programs
-from dlm.testing.table_watch import watch_table
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SimNode
 from vsync.testing.simulator.plugin import Plugin
@@ -39,17 +38,13 @@ class LossRules(Plugin):
         self.incidents = Incidents(world)
         if health is not None:
             self.incidents.healthy_since = health.covered_since
+            self.incidents.last_fault = health.last_fault
         world.on_belief = self._check_held
+        world.on_entered.append(self.incidents.entered)
 
     def begin(self, cluster: SimCluster) -> None:
         """Start sampling."""
-        for door in self._world.doors.values():
-            self.started(door.node)
         self._sample()
-
-    def started(self, node: SimNode) -> None:
-        """Watch whether the new process begins an empty table."""
-        watch_table(node.id, self._world.doors[node.id].locker, self.incidents.entered)
 
     def asked(
         self, node: SimNode, session: int, rid: int, service: str, verb: str, args: Mapping[str, Any]

@@ -72,5 +72,6 @@ class Periodic(RandomCalls):
         )
         has_run = await self._make("once_per()", call)
         world.met["periodic job ran" if has_run else "periodic job skipped"] += 1
+        world.met["period skipped with a restored table"] += world.is_restored and not has_run
         for fence in fences:
             world.runs.confirmed(period, fence)

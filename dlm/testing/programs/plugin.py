@@ -19,7 +19,7 @@ from dlm.testing.programs.lasting import Counting, Holding
 from dlm.testing.programs.periodic import ConfirmedRuns, Periodic
 from dlm.testing.programs.program import Program
 from dlm.testing.rules import FenceRules, HolderRules, ValueRules
-from dlm.testing.table_watch import watch_table
+from dlm.testing.table_watch import Entered
 from dlm.types.locks import Mode
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SimNode
@@ -53,6 +53,7 @@ class Programs(Plugin):
         self.met: Counter[str] = Counter()  #: how often rare things happened, by name
         self.granted = 0
         self.runs = ConfirmedRuns()
+        self.is_restored = False  #: the present table was loaded from a file at some time
         self.over = False  #: the faults have ended
         self.doors: dict[int, Door] = {}  #: by node: that of its latest process
         self.ports: dict[int, ClientPort] = {}  #: the same, if handshakes take time
@@ -61,6 +62,7 @@ class Programs(Plugin):
         self.orphans: list[tuple[SimNode, str, bytes, Mode]] = []  #: what programs may have left
         self.breaking: list[bytes] = []  #: the name of each ``break_lock`` in progress
         self.on_belief: Callable[[Belief], object] = bool  #: called with each handle that may have changed
+        self.on_entered: list[Callable[[Entered], None]] = [self.runs.entered]
         self._holders = holders
         self._number = FIRST_NUMBER
         self._peopled: list[SimNode] = []
@@ -79,6 +81,11 @@ class Programs(Plugin):
             self._holders.granted(belief)
         if belief.fence != known:
             self.fences.granted(belief)
+
+    def entered(self, seen: Entered) -> None:
+        """A node has entered a primary view. A single node does so before ``started`` is called."""
+        for onlooker in self.on_entered:
+            onlooker(seen)
 
     # -- programs
 
@@ -149,7 +156,6 @@ class Programs(Plugin):
         self.doors[node.id] = Door(node, locker)
         if self.habits.handshake:
             self.ports[node.id] = ClientPort(self.doors[node.id], self.habits.handshake, self.met)
-        watch_table(node.id, locker, self.runs.entered)
         locker.graceful_stop.moving_together = self.habits.moving_together
         if node not in self._peopled:
             self._peopled.append(node)

@@ -158,6 +158,9 @@ class Program:
             for belief in self.beliefs:
                 for state in belief.news():
                     self.world.met[state] += 1
+                    if state == "resumed" and self.world.is_restored:
+                        kind = "term" if belief.name.endswith(b"/leader") else "lock"
+                        self.world.met[f"{kind} resumed from a restored table"] += 1
                 self.world.on_belief(belief)
             self.beliefs = [belief for belief in self.beliefs if not belief.over]
             for belief in self.beliefs:

@@ -2,6 +2,7 @@
 
     python -m dlm.testing.swarm --seeds 1..2000 --jobs 2     hunt
     python -m dlm.testing.swarm --seed 7                     repeat one seed, and show its plan
+    python -m dlm.testing.swarm --full-stops --seeds 1..2000 each seed restarts all nodes, or a majority
     python -m dlm.testing.swarm.coverage                     the statements that 300 seeds do not reach
     python -m dlm.testing.swarm.mutants                      how often seeds find known faults
 

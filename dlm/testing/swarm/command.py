@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from functools import partial
 
 from dlm.testing.swarm import rare_states
-from dlm.testing.swarm.plan import draw_plan
-from dlm.testing.swarm.run import run_seed
+from dlm.testing.swarm.plan import draw_full_stop, draw_plan
+from dlm.testing.swarm.run import run_full_stop, run_seed
 from vsync.helpers.option_types import SEED
 from vsync.testing.tools.seeds import counts
 from vsync.testing.tools.spread import add_seed_options, spread
@@ -24,15 +24,20 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog=PROG, description="Run short simulations of everything around locks.")
     add_seed_options(parser, 200)
     parser.add_argument("--seed", type=SEED, metavar="N", help="run this seed alone, and show its plan")
-    parser.add_argument("--kept", action="store_true", help="give each seed a keep time")
+    kind = parser.add_mutually_exclusive_group()
+    kind.add_argument("--kept", action="store_true", help="give each seed a keep time")
+    kind.add_argument("--full-stops", action="store_true", help="restart all nodes, or a majority, in each seed")
     parser.add_argument("--health", action="store_true", help="count sick hosts and healthy time")
     args = parser.parse_args(argv)
     seeds = args.seeds if args.seed is None else [args.seed]
     if args.seed is not None:
-        print("\n".join(draw_plan(args.seed, args.kept).lines()))
+        plan = draw_full_stop(args.seed) if args.full_stops else draw_plan(args.seed, args.kept)
+        print("\n".join(plan.lines()))
     failed, cpu, events, granted, met = [], 0.0, 0, 0, Counter[str]()
     counted = Counter[str]()
-    for outcome in spread(partial(run_seed, kept=args.kept), seeds, args.jobs):
+    for outcome in spread(
+        run_full_stop if args.full_stops else partial(run_seed, kept=args.kept), seeds, args.jobs
+    ):
         cpu, events, granted = cpu + outcome.cpu, events + outcome.events, granted + outcome.granted
         met += outcome.met
         counted += outcome.counted
@@ -42,9 +47,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     if args.health:
         print("\n".join(counts(counted)))
     gaps = rare_states.gaps(met)
-    if met[rare_states.KEPT_SEED]:
+    if met[rare_states.KEPT_SEED] or met[rare_states.FULL_STOP_SEED]:
         print("\n".join(rare_states.report(met) + gaps))
-    again = f"{PROG}{' --kept' * args.kept} --seed"
+    again = f"{PROG}{' --kept' * args.kept}{' --full-stops' * args.full_stops} --seed"
     verdict = f"{len(failed)} with a violation; repeat one: {again} {failed[0]}" if failed else "no violation"
     work = f"{events} events, {granted} grants, {cpu / len(seeds):.3f} s CPU per seed"
     print(f"{len(seeds)} seeds, {work}, {verdict}")

@@ -9,11 +9,12 @@ from dlm.table.lockspace_options import Options as SpaceOptions
 from dlm.testing.programs.habits import CACHING, CONVERTING, HEALTHY, Habits
 from dlm.testing.random_clients import LockOptions
 from dlm.testing.swarm.budgets import Budgets, draw_budgets
+from dlm.testing.swarm.full_stops.scripts import Script, draw_script
 from vsync.testing.faults.health import LEAST_LEASE, ROTATIONS
 from vsync.testing.simulator.options import LinkOptions, Options, scaled
 from vsync.types import QuorumConfig
 
-__all__ = ["ACTS", "KEEP_TIMES", "LEASE", "TIMING", "TOKEN", "Plan", "draw_plan"]
+__all__ = ["ACTS", "KEEP_TIMES", "LEASE", "TIMING", "TOKEN", "Plan", "draw_full_stop", "draw_plan"]
 
 #: Few rotations of an idle token and a short lease: a run spends its time on requests, not on waiting.
 TIMING = replace(scaled(0.1), hold=22_000, lease=150_000)
@@ -36,6 +37,7 @@ _OPTS_IN = 7  #: ``locks.answer`` changes in one of so many seeds
 _MIXED = 5  #: one of so many seeds with a keep time has a node of the last release
 _SICK = 0.08  #: the share of seeds without episodes that have sick hosts
 _STALLS = 0.1  #: the share of seeds with a keep time in which a majority stalls, and nothing else fails
+_FULL_STOPS = 0.03  #: the share of all seeds in which all nodes, or a majority, are stopped
 _RANDOM_FAULTS, _PLANNED = 0.2, 0.35  #: shares of those seeds; the others have disasters
 _TAKE_OVER = 0.6  #: the share of seeds with the focus "force" that get the act "take_over" instead
 #: The share of seeds that have an act, if it is not the usual one.
@@ -43,6 +45,8 @@ _SHARES = {"damage": 0.1, "restart": 0.05, "stop": 0.2, "crash": 0.2, "look": 0.
 _USUAL = 0.3
 #: With these budgets a node has no room for the locks of another one, or needs the keep time to fetch the table.
 _TOO_TIGHT = ("vsync.limits.", "dlm.replication.state_transfer.", "dlm.replication.catch_up.")
+#: With these a small table takes several rotations of the token to transfer.
+_SLOW_TRANSFER = {"dlm.replication.state_transfer.CHUNK_SIZE": 64, "dlm.replication.state_transfer.WINDOW": 1}
 #: A short run has about ten acts. If all were equally likely, two that matter together would seldom meet.
 _FOCUSES = (
     (), ("odd", "look"), ("release",), ("force",), ("crash", "tighten"), ("crash", "release"), ("loosen",),
@@ -78,6 +82,7 @@ class Plan:
     planned: bool = False  #: nothing fails, so no lock may be lost
     opts_in: bool = False  #: operators change the setting ``locks.answer``, and lockspace ``default`` follows it
     mixed: bool = False  #: the last node runs the last release, so batches depend on whether it is in the view
+    full_stop: Script | None = None  #: it replaces the random faults and acts
 
     @property
     def names(self) -> int:
@@ -91,6 +96,8 @@ class Plan:
 
 def draw_plan(seed: int, kept: bool = False) -> Plan:
     """Return the plan of a seed. Some have a keep time; with ``kept`` all."""
+    if Random(f"swarm/full stop/{seed}").random() < _FULL_STOPS:
+        return draw_full_stop(seed)
     rng = Random(f"swarm/keep/{seed}")
     if rng.random() >= _KEPT and not kept:
         return _with_sick_hosts(_draw(seed))
@@ -100,6 +107,35 @@ def draw_plan(seed: int, kept: bool = False) -> Plan:
     if kind < _RANDOM_FAULTS:
         return _with_sick_hosts(plan)
     return _with_episodes(plan, rng, planned=kind < _RANDOM_FAULTS + _PLANNED)
+
+
+def draw_full_stop(seed: int) -> Plan:
+    """Return a short run in which a few programs hold locks while all nodes, or a majority, are restarted."""
+    rng = Random(f"swarm/full stop/plan/{seed}")
+    script = draw_script(rng)
+    plan = _with_episodes(_with_kept_locks(_draw(seed), rng), rng, planned=False)
+    hop = TOKEN // (script.nodes * rng.choice([10, 20, 40]))
+    # Most of the time the nodes only wait. An idle token then rests for as long as the lease allows.
+    timing = replace(plan.ring.timing, hold=36_000, token_retransmit=49_000, keep=LEASE * script.keep_leases)
+    ring = replace(
+        plan.ring, nodes=script.nodes, timing=timing,
+        links=LinkOptions(hop // 2, hop), quorum=QuorumConfig(auto_tie_breaker=script.nodes == 2 and seed % 3 == 0),
+    )  # fmt: skip
+    assert plan.locks.programs is not None
+    programs = replace(
+        plan.locks.programs, programs=1, holders=rng.choice([1, 2, 3]), interval=TOKEN // 2, staying=0.8,
+        periodic=rng.random() < 0.4, end=0.0, remote=rng.choice([0.0, 0.0, 0.0, 0.4]),
+        keeping=rng.choice([0.0, 0.0, 0.5]), spaces=rng.choice([("default",), ("default", "s")]),
+    )  # fmt: skip
+    if script.has_healthy_programs:
+        programs = replace(programs, **HEALTHY)
+    delay = rng.choice([0, 0, 0, TOKEN // 1000])
+    space = plan.locks.space._replace(fencing=script.has_fencing, lock_delay_ms=delay)
+    return replace(
+        plan, ring=ring, locks=replace(plan.locks, programs=programs, space=space), episodes=(), full_stop=script,
+        budgets={**plan.budgets, **(_SLOW_TRANSFER if script.has_slow_transfers else {})}, mixed=False,
+        agents=script.has_fencing, remote=bool(programs.remote), opts_in=False, owned=False,
+    )  # fmt: skip
 
 
 def _with_sick_hosts(plan: Plan) -> Plan:

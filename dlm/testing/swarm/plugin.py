@@ -21,9 +21,11 @@ from dlm.testing.rules import Believed, contents_of
 from dlm.testing.simulated_clients import Client, Handle, Operation, split_name
 from dlm.testing.swarm.clients import SwarmClients
 from dlm.testing.swarm.episodes import Episodes
+from dlm.testing.swarm.full_stops.operator import FullStop
+from dlm.testing.swarm.full_stops.rules import FullStopRules
 from dlm.testing.swarm.operators import Operators
 from dlm.testing.swarm.plan import Plan
-from dlm.testing.swarm.rare_states import KEPT_SEED
+from dlm.testing.swarm.rare_states import FULL_STOP_SEED, KEPT_SEED
 from dlm.testing.swarm.recordings import Recordings
 from dlm.testing.workload import LockPlugin
 from vsync.service import Service
@@ -64,12 +66,21 @@ class SwarmPlugin(LockPlugin):
         cluster.trace.subscribe(Noted, self._noted)
         assert self.programs is not None
         self._losses = LossRules(self.programs, self.plan.planned, self.health_rules)
-        self.episodes = Episodes(self.plan, self.programs, self._losses.incidents)
+        incidents = self._losses.incidents
+        stop_rules = FullStopRules(self.programs, incidents)
+        if self.plan.full_stop is None:
+            self.episodes = Episodes(self.plan, self.programs, incidents)
+        else:
+            self.episodes = FullStop(self.plan, self.programs, incidents, stop_rules)
         cluster.add(self.health_rules)
         cluster.add(self._losses)
-        if self.plan.episodes:
+        if self.plan.ring.timing.keep:
+            cluster.add(stop_rules)
+        if self.episodes.running:
             cluster.add(self.episodes)
-        self.programs.met[KEPT_SEED] += bool(self.plan.ring.timing.keep)
+        self.programs.met[KEPT_SEED if self.plan.full_stop is None else FULL_STOP_SEED] += bool(
+            self.plan.ring.timing.keep
+        )
         self.programs.met["seed with planned operations only"] += self.plan.planned
 
     def _draw_clients(self, options: LockOptions) -> RandomClients:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections import Counter
 
-__all__ = ["ENOUGH_SEEDS", "KEPT_SEED", "RARE_STATES", "gaps", "report"]
+__all__ = ["ENOUGH_SEEDS", "FULL_STOP_SEED", "FULL_STOP_STATES", "KEPT_SEED", "RARE_STATES", "gaps", "report"]
 
 KEPT_SEED = "seed with a keep time"
+FULL_STOP_SEED = "seed with a full stop"
 ENOUGH_SEEDS = 300  #: With fewer seeds that have a keep time, a state may be missed by chance.
 RARE_STATES = (
     KEPT_SEED,
@@ -46,19 +47,45 @@ RARE_STATES = (
     "counter",
     "counter with keep=True",
 )
+FULL_STOP_STATES = (
+    FULL_STOP_SEED,
+    "table restored",
+    "table restored by a single node",
+    "table restored beside a member without the file",
+    "table restored with the rest of an empty wait",
+    "table saved again without a primary view",
+    "table lost: not_saved",
+    "table lost: outdated",
+    "table lost: old_release",
+    "saved table unusable",
+    "pause",
+    "stop during a state transfer",
+    "short stop that may cost no lock",
+    "simultaneous stop with fencing",
+    "first grant in time",
+    "lock resumed from a restored table",
+    "term resumed from a restored table",
+    "counter continued from a restored table",
+    "period skipped with a restored table",
+)
 
 
 def report(met: Counter[str]) -> list[str]:
     """Return a line for each rare state, and for each excuse that a loss has needed."""
     losses = sorted(what for what in met if what.startswith("loss: "))
-    return [f"{met[what]:8} {what}" for what in (*RARE_STATES, *losses)]
+    states = (*(RARE_STATES if met[KEPT_SEED] else ()), *(FULL_STOP_STATES if met[FULL_STOP_SEED] else ()))
+    return [f"{met[what]:8} {what}" for what in (*states, *losses)]
 
 
 def gaps(met: Counter[str]) -> list[str]:
     """Return what the seeds have not exercised, although there were enough of them."""
-    if met[KEPT_SEED] < ENOUGH_SEEDS:
-        return []
-    found = [f"never reached: {what}" for what in RARE_STATES if not met[what]]
-    if 3 * met["resumed"] < met["kept"]:
-        found.append("less than a third of the kept locks were resumed")
+    found = []
+    if met[KEPT_SEED] >= ENOUGH_SEEDS:
+        found += [f"never reached: {what}" for what in RARE_STATES if not met[what]]
+        if 3 * met["resumed"] < met["kept"]:
+            found.append("less than a third of the kept locks were resumed")
+    if met[FULL_STOP_SEED] >= ENOUGH_SEEDS:
+        found += [f"never reached: {what}" for what in FULL_STOP_STATES if not met[what]]
+        if 2 * met["table restored"] < met[FULL_STOP_SEED]:
+            found.append("the table was restored in less than half of the seeds")
     return found

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
 from dlm.testing.swarm.budgets import SHORT_PAUSES, shrunk
-from dlm.testing.swarm.plan import Plan, draw_plan
+from dlm.testing.swarm.plan import Plan, draw_full_stop, draw_plan
 from dlm.testing.swarm.plugin import SwarmPlugin
 from vsync.testing.faults.nemesis import Nemesis
 from vsync.testing.simulator.cluster import SimCluster
@@ -20,7 +20,7 @@ from vsync.testing.simulator.deadline import Deadline
 from vsync.testing.simulator.run import seldom_collected
 from vsync.testing.violation import Violation
 
-__all__ = ["Outcome", "run_plan", "run_seed"]
+__all__ = ["Outcome", "run_full_stop", "run_plan", "run_seed"]
 
 SECOND = 1_000_000
 MAX_EVENTS = 200_000  #: a run with more is taken for one that spins; the usual one has a thousand
@@ -47,6 +47,11 @@ class Outcome:
 def run_seed(seed: int, kept: bool = False) -> Outcome:
     """Run a seed, in the main thread. A broken rule or an exception ends the run and is in the outcome."""
     return run_plan(draw_plan(seed, kept))
+
+
+def run_full_stop(seed: int) -> Outcome:
+    """The same for a seed of ``--full-stops``."""
+    return run_plan(draw_full_stop(seed))
 
 
 def run_plan(plan: Plan) -> Outcome:

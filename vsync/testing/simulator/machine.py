@@ -31,6 +31,7 @@ class SimMachine:
         self.leases: list[list[int]] = []  #: the leases that the state directory remembers
         self.replicas: bytes | None = None  #: the file of that name in the state directory
         self.saved: dict[str, bytes] = {}  #: the file that each service has saved at a graceful stop
+        self.is_disk_full = False  #: such a file cannot be written
         self.keep = 0  #: the longest keep time that the state directory remembers
         self.write_time = 0  #: µs that the disk takes to write a record
         self.writes_end_by: int | None = None  #: the true time at which a slow disk recovers

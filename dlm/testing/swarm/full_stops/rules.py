@@ -1,0 +1,127 @@
+"""The rules for what becomes of the lock table when nodes stop. They apply to all seeds with a keep time.
+
+RESTORE  If nothing has failed since all nodes last served, a primary view does not begin with an empty table. If
+         only saved files were lost, that still holds for a view in which one member has a current, intact file.
+SAVED    A saved table has every operation that a member of its view has seen to be stable.
+STEP     No table is restored in a view with a node of the last release, which would begin an empty one.
+SPARED   If all nodes are stopped at the same time and nothing fails, none of them is fenced.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from dlm.replication.saved_table import SavedSummary, SavedTable
+from dlm.testing.programs.incidents import NEVER, Incidents
+from dlm.testing.programs.plugin import Programs
+from dlm.testing.table_watch import Entered
+from vsync.core.saved_state import Stamp, content_of
+from vsync.testing.simulator.cluster import SimCluster
+from vsync.testing.simulator.former_release import FormerCore
+from vsync.testing.simulator.host import SimNode
+from vsync.testing.simulator.plugin import Plugin
+from vsync.testing.trace import Noted, Started
+from vsync.testing.violation import Violation
+from vsync.types import RingId, View
+
+__all__ = ["FILE", "FullStopRules"]
+
+FILE = "dlm"  #: the key of the saved table in ``SimMachine.saved``
+
+
+class _Written(NamedTuple):
+    file: bytes
+    summary: SavedSummary
+
+
+class FullStopRules(Plugin):
+    """Checks the four rules, and counts what has happened to the table."""
+
+    def __init__(self, world: Programs, incidents: Incidents) -> None:
+        self._world, self._cluster, self._incidents = world, world.cluster, incidents
+        self.file_lost = NEVER  #: when a saved file was last damaged, or could not be written
+        self.is_simultaneous = False  #: all nodes were asked to stop at the same time, and none since
+        self._written: dict[int, _Written] = {}  #: by node, until its next start
+        self._found: dict[int, bytes | None] = {}  #: by node: the file with which its process has started
+        self._loaded: dict[int, SavedSummary] = {}  #: the same, if that file is intact
+        self._stable: dict[RingId, int] = {}  #: by primary view: the highest stable position
+        self._views: set[RingId] = set()  #: the primary ones
+        self._judged: set[RingId] = set()
+
+    def begin(self, cluster: SimCluster) -> None:
+        """Start watching."""
+        self._world.on_entered.append(self._entered)
+        cluster.trace.subscribe(Noted, self._noted)
+        cluster.trace.subscribe(Started, self._starts)
+        cluster.checkers.quorum.on_primary.append(lambda view: self._views.add(view.id))
+
+    def _starts(self, event: Started) -> None:
+        node = event.who.node
+        file = self._found[node] = self._cluster[node].saved.get(FILE)
+        if (written := self._written.pop(node, None)) is not None and file == written.file:
+            self._loaded[node] = written.summary
+
+    def carried_out(self, node: SimNode) -> None:
+        """Note how much of the table is stable."""
+        if (door := self._world.doors.get(node.id)) and door.locker.replica.open:
+            replica = door.locker.replica
+            ring = replica.table.ring
+            if not replica.backlog.busy and replica.replay_log.stable > self._stable.get(ring, 0):
+                self._stable[ring] = replica.replay_log.stable
+
+    def stopped(self, node: SimNode) -> None:
+        """SAVED. Raises ``Violation``."""
+        loaded, file = self._loaded.pop(node.id, None), node.saved.get(FILE)
+        if file is None or file is self._found[node.id]:
+            return
+        summary = SavedTable(content_of(file, Stamp.of(node.core.config, node.core.engine.record))).summary
+        self._written[node.id] = _Written(file, summary)
+        self._world.met["table saved again without a primary view"] += summary == loaded
+        if summary.applied < (stable := self._stable.get(summary.ring, 0)):
+            text = f"has saved the table of view {summary.ring} at position {summary.applied}"
+            raise Violation("SAVED", f"node {node.id} {text}, but position {stable} was stable")
+
+    def _entered(self, seen: Entered) -> None:
+        if (seen.empty or seen.restored) and seen.view not in self._judged:
+            self._judged.add(seen.view)
+            self._world.is_restored = seen.restored is not None
+            view = self._cluster[seen.node].core.view
+            assert view is not None
+            if seen.restored:
+                self._check_restored(seen, view)
+            else:
+                self._check_empty(seen, view)
+
+    def _check_restored(self, seen: Entered, view: View) -> None:
+        members = [self._cluster[node] for node in view.nodes]
+        if any(node.me in view.members and isinstance(node.core, FormerCore) for node in members):
+            raise Violation("STEP", f"view {seen.view} restores a table beside a node of the last release")
+        met, own = self._world.met, self._loaded.get(seen.node)
+        met["table restored"] += 1
+        met["table restored by a single node"] += len(self._cluster.nodes) == 1
+        met["table restored beside a member without the file"] += not self._loaded.keys() >= set(view.nodes)
+        met["table restored with the rest of an empty wait"] += own is not None and own.empty_wait > 0
+
+    def _check_empty(self, seen: Entered, view: View) -> None:
+        incidents = self._incidents
+        incidents.sample()
+        previous = max((ring for ring in self._views if ring < seen.view), default=None)
+        may_keep_locks = self._cluster[seen.node].core.config.timing.keep and view.quorum.chained
+        if previous is None or incidents.unrecovered == incidents.now or not may_keep_locks:
+            return
+        has_file = any(node in self._loaded and self._loaded[node].ring == previous for node in view.nodes)
+        if has_file or self.file_lost < incidents.all_served:
+            raise Violation(
+                "RESTORE", f"view {seen.view} begins an empty table, although that of {previous} exists"
+            )
+
+    def _noted(self, event: Noted) -> None:
+        met = self._world.met
+        if event.name == "dlm.paused":
+            met["pause"] += 1
+        elif event.name == "dlm.saved_table_unusable":
+            met["saved table unusable"] += 1
+        elif event.name == "dlm.table_lost":
+            met[f"table lost: {event.fields['code']}"] += 1
+        elif event.name == "dlm.fencing" and self.is_simultaneous and self._incidents.unrecovered == NEVER:
+            raise Violation("SPARED", f"{event.fields['target']} is fenced after a graceful stop of all nodes")

@@ -1,0 +1,75 @@
+"""What a seed with a full stop draws. Each word is the end of the name of a method of ``operator.FullStop``."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from random import Random
+from typing import Any
+
+__all__ = ["Script", "draw_script"]
+
+_NODES = (1, 1, 2, 2, 3, 3, 3, 3, 3, 3, 3, 5)
+_ORDERS = ("together", "together", "close", "close", "spread", "one_by_one")
+_BEFORE = ("crash_all", "crash_all", "crash_one", "break", "force", "restart_one", "older_file")
+_DURING = ("crash", "crash_at_save", "partition", "loss", "deaf", "full_disk", "former")
+_BETWEEN = ("damage_files", "damage_files", "crash_at_start", "lose_disk", "former")
+_AGAIN = ("without_quorum", "while_forming", "while_forming", "during_transfer", "during_grace")
+#: Independent choices seldom give all that these need.
+_FOCUSES: tuple[dict[str, Any], ...] = (
+    {"before": "restart_one", "has_slow_transfers": True},
+    {"before": "crash_one", "order": "together", "is_eager": True, "nodes": 3},
+    {"order": "together", "has_fencing": True, "has_latecomers": True},
+    {"order": "close", "is_eager": True, "has_slow_transfers": True},
+    {"after": "crash_all", "has_latecomers": True, "nodes": 3},
+    {"during": "deaf", "is_majority_only": True},
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Script:
+    """One full stop. An empty word means that nothing happens at that point."""
+
+    nodes: int
+    order: str  #: in which the nodes get SIGTERM
+    is_majority_only: bool = False  #: the other nodes keep running, without a quorum
+    is_eager: bool = False  #: each node starts again immediately, while others may still be stopping
+    is_long: bool = False  #: the nodes are down for longer than half of the keep time
+    has_latecomers: bool = False  #: a minority stays away until the others grant locks
+    before: str = ""  #: just before the stop
+    during: str = ""  #: a fault during the stop
+    between: str = ""  #: a fault while the nodes are down
+    again: str = ""  #: when the nodes are stopped a second time
+    after: str = ""  #: before the latecomers start
+    keep_leases: int = 3  #: the keep time
+    has_fencing: bool = False  #: lockspace ``default`` demands it, so its locks cannot be kept
+    has_slow_transfers: bool = False
+    has_healthy_programs: bool = True  #: they neither stall nor break locks, and their cables are not cut
+
+
+def draw_script(rng: Random) -> Script:
+    """Draw a script. About half of them have no fault, because those allow the strictest judgement."""
+
+    def sometimes(share: float, words: tuple[str, ...]) -> str:
+        return rng.choice(words) if rng.random() < share else ""
+
+    script = Script(
+        nodes=rng.choice(_NODES),
+        order=rng.choice(_ORDERS),
+        is_majority_only=rng.random() < 0.25,
+        is_eager=rng.random() < 0.3,
+        is_long=rng.random() < 0.12,
+        has_latecomers=rng.random() < 0.2,
+        again=sometimes(0.25, _AGAIN),
+        keep_leases=rng.choice([3, 3, 3, 4]),
+        has_fencing=rng.random() < 0.06,
+        has_slow_transfers=rng.random() < 0.15,
+    )
+    kind = rng.random()
+    if kind < 0.3:
+        return replace(script, **rng.choice(_FOCUSES))
+    if kind < 0.55:
+        return script
+    return replace(
+        script, before=sometimes(0.45, _BEFORE), during=sometimes(0.45, _DURING),
+        between=sometimes(0.4, _BETWEEN), has_healthy_programs=rng.random() < 0.6,
+    )  # fmt: skip
