@@ -15,8 +15,8 @@ from dlm.replication.replica import Replica
 
 __all__ = ["Pause"]
 
-#: As a share of the lease. A lock that looks kept may not be: its client gives up the keep time before it tells the
-#: node (M11). That message must have time to arrive.
+#: As a share of the lease. A lock that looks kept may not be: its client has yet to read the reply to KEEP, or it
+#: has given up the keep time before telling the node (M11). Those messages must have time to arrive.
 SETTLING = 1 / 8
 
 
@@ -28,25 +28,27 @@ class Pause:
         self._sessions = sessions
         self._replies = replies
         self._kept = kept
-        self._began = self._progress_at = 0
+        self._progress_at = 0
+        self._unsettled_at = 0  #: when a lock was last seen to be unkept, or to await the reply to KEEP
         self._keeps = 0  #: ``Replies.keeps`` at the time of the last progress
 
     def begin(self) -> None:
         """The clients are about to hear of the pause."""
-        self._began = self._progress_at = self._replica.now
+        self._progress_at = self._unsettled_at = self._replica.now
         self._keeps = self._replies.keeps
 
     def clients_are_ready(self) -> bool:
         """True if their locks are kept and they have the replies, or if waiting for that is pointless."""
         now, lease = self._replica.now, self._replica.host.config.timing.lease
         if self._keeps != self._replies.keeps:
-            self._keeps, self._progress_at = self._replies.keeps, now
+            self._keeps, self._progress_at, self._unsettled_at = self._replies.keeps, now, now
         if now - self._progress_at >= lease:
             return True
         holders = [self._sessions[number] for number in self._kept.watching if self._sessions[number].handles]
-        if holders and now - self._began < SETTLING * lease:
+        if self._replies.deferred.writes or not all(map(_has_only_kept_locks, holders)):
+            self._unsettled_at = now
             return False
-        return not self._replies.deferred.writes and all(map(_has_only_kept_locks, holders))
+        return not holders or now - self._unsettled_at >= SETTLING * lease
 
 
 def _has_only_kept_locks(session: Session) -> bool:

@@ -1,7 +1,9 @@
 """Faults that the seeds of ``python -m dlm.testing.swarm --full-stops`` have found."""
 
+from dlm.node.restarts.pause import Pause
 from dlm.node.service import DlmService
 from dlm.replication.backlog import PORTION
+from dlm.testing.programs.beliefs import would_be_valid
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 
@@ -23,3 +25,19 @@ def test_a_single_node_answers_a_resume_that_is_delivered_during_long_work():
     locker.operations.resume = resume_before_long_work
     stage.cluster.advance(KEEP_S + 3 * LEASE_S)
     assert held.valid
+
+
+@fails_with(
+    reverted(Pause.clients_are_ready, "now - self._unsettled_at >=", "now - self._replica.lease.entered >=")
+)
+def test_a_paused_node_gives_a_late_client_time_to_read_the_reply_to_keep():
+    """The node reported that it was ready as soon as it had sent the reply, and the lease ended first."""
+    stage = KeepStage()
+    program, held = stage.holder(remote=False, keep=None, node=3)
+    program.stop(round(LEASE_S / 4 * 1e6))
+    for node in (1, 2):
+        stage.cluster[node].leave()
+    stage.until(lambda: stage.kept(3))
+    program.stop(round(LEASE_S / 10 * 1e6))
+    stage.until(lambda: not stage.cluster[3].view.primary)
+    assert would_be_valid(held)
