@@ -12,6 +12,7 @@ from dlm.testing.programs.incidents import Incidents
 __all__ = ["CLOSED", "EXCUSES", "Excuse", "Loss"]
 
 NOTICE_LEASES = 2  #: An incident explains the loss of an ordinary lock for this long.
+PROMPT = 1 / 15  #: Of a lease. A program that needs longer to read a frame counts as stalled during a stop.
 RESUME_FRAMES = 6  #: A slow program reads about this many frames in turn before it has resumed a lock.
 
 
@@ -41,7 +42,8 @@ class Loss:
     def _has_met_only_graceful_stops(self) -> bool:
         """Nothing has failed since the grant, so any stop should have had this lock kept in time (M15)."""
         trouble = max(self._incidents.unrecovered, self._incidents.hindered(self._program))
-        return self._is_keepable and trouble < self._granted - self._lease
+        is_prompt = self._program.longest_lag <= PROMPT * self._lease
+        return self._is_keepable and is_prompt and trouble < self._granted - self._lease
 
     def was_closed(self) -> bool:
         """The program has ended the handle itself."""

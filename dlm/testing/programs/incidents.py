@@ -11,7 +11,6 @@ from itertools import permutations
 from typing import TYPE_CHECKING, Any
 
 from dlm.testing.table_watch import Entered
-from vsync.testing.simulator.former_release import FormerCore
 from vsync.testing.trace import Crashed, Started, Viewed
 
 if TYPE_CHECKING:
@@ -40,7 +39,8 @@ class Incidents:
         self.last_fault: Callable[[], int | None] = lambda: self.now
         self.unrecovered = NEVER  #: There had been a fault, and not all nodes had served together since.
         self.all_served = NEVER
-        self._disk_lost = NEVER
+        self._other_fault = NEVER  #: A node started with an empty disk, or ran the last release.
+        self._former: set[int] = set()  #: The nodes whose latest process is of that release.
         self.table_lost = NEVER
         self.table_damaged = False
         #: The only recent fault is a stall that leaves ample time to resume kept locks.
@@ -79,7 +79,7 @@ class Incidents:
         serving = {node for node, door in doors.items() if door.serves()}
         if self._has_had_fault():
             self.unrecovered = now
-        if len(serving) == len(self._cluster.nodes) and self.ring_disturbed < now:
+        if len(serving) == len(self._cluster.nodes) and max(self.ring_disturbed, self._other_fault) < now:
             self.all_served = now
         for program in self._world.running:
             channel = program.channel
@@ -92,11 +92,10 @@ class Incidents:
 
     def _has_had_fault(self) -> bool:
         """A node of the last release counts as a fault, because it neither pauses nor saves its table."""
+        if any(node.up and node.id in self._former for node in self._cluster.nodes.values()):
+            self._other_fault = self.now
         fault = self.last_fault()
-        if self.table_damaged or max(self._disk_lost, NEVER if fault is None else fault) > self.all_served:
-            return True
-        nodes = self._cluster.nodes.values()
-        return any(node.former or (node.up and isinstance(node.core, FormerCore)) for node in nodes)
+        return self.table_damaged or max(self._other_fault, NEVER if fault is None else fault) > self.all_served
 
     def _is_ring_disturbed(self) -> bool:
         network, nodes = self._cluster.network, self._cluster.nodes
@@ -120,8 +119,10 @@ class Incidents:
                     self.node_failed[node.id] = self.now
 
     def _started(self, event: Started) -> None:
-        if not event.kept and event.who.incarnation > 1:
-            self._disk_lost = self.now
+        node = self._cluster[event.who.node]
+        self._former = self._former | {node.id} if node.former else self._former - {node.id}
+        if node.former or (not event.kept and event.who.incarnation > 1):
+            self._other_fault = self.now
 
     def _ended(self, event: Crashed) -> None:
         if event.how.startswith("crashed"):

@@ -9,19 +9,19 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 from dlm.replication.lease import stretched
 from dlm.testing.programs.calls import EXPECTED
 from dlm.testing.programs.incidents import NEVER, Incidents
 from dlm.testing.programs.plugin import Programs
+from dlm.testing.programs.process import SECOND
 from dlm.testing.swarm.episodes import Episodes, Steps
 from dlm.testing.swarm.full_stops.rules import FILE, FullStopRules
 from dlm.testing.swarm.plan import LEASE, TIMING, TOKEN, Plan
-from vsync.testing.frame_faults import TYPE_AT
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.violation import Violation
-from vsync.wire.frames import TOKEN as TOKEN_FRAME
 
 __all__ = ["FullStop"]
 
@@ -29,6 +29,7 @@ __all__ = ["FullStop"]
 STOP_LIMIT = 3 * LEASE
 #: The last node may start just too late for a view, so that two are formed. The table is then transferred.
 GRANT_LIMIT = stretched(LEASE) + 2 * (TIMING.merge + TIMING.consensus) + TOKEN
+_MOST_MESSAGES = 24
 
 
 class FullStop(Episodes):
@@ -171,9 +172,9 @@ class FullStop(Episodes):
 
     def _repair(self) -> None:
         cluster = self._cluster
-        if self._script.during:
+        if self._script.during not in ("", "traffic", "full_disk"):
             cluster.heal()
-            cluster.network.drop, cluster.network.options = None, cluster.options.links
+            cluster.network.options = cluster.options.links
         for node in self._nodes:
             node.is_disk_full = False
             node.spare()
@@ -290,18 +291,30 @@ class FullStop(Episodes):
         network.options = replace(network.options, loss=self._rng.choice([0.05, 0.2]))
         self._cluster.disturbed()
 
-    def _during_deaf(self) -> Steps:
-        """SAFE messages delay deliveries, and then one node misses the token. So it has undelivered messages."""
-        deaf, stops = self._rng.choice(self._nodes), sum(node.stops for node in self._nodes)
-        doors = self._world.doors
-        for _ in range(TOKEN // self._cluster.options.links.delay_high):
-            if sum(node.stops for node in self._nodes) > stops:
+    def _during_traffic(self) -> Steps:
+        """Operations follow SAFE messages, which delay their delivery. So nodes leave with undelivered messages."""
+        doors, stops = self._world.doors, sum(node.stops for node in self._nodes)
+        yield from self._soon(lambda: any(door.locker.leaving_now for door in doors.values()))
+        staying = [node for node in self._nodes if node.up and not node.leaving]
+        program = self._world.start(staying[0]) if staying else None
+
+        async def ask(name: bytes) -> None:
+            assert program is not None
+            with suppress(*EXPECTED):
+                await (await program.client.acquire(name, timeout=TOKEN / SECOND)).release()
+
+        for number in range(_MOST_MESSAGES):
+            if sum(node.stops for node in self._nodes) > stops + 1:
                 return
             self._rng.choice(self._nodes).send(safe=True)
-            if deaf.id in doors and doors[deaf.id].locker.leaving_now and self._rng.random() < 0.2:
-                self._cluster.network.drop = lambda src, dst, frame: (dst, frame[TYPE_AT]) == (deaf.id, TOKEN_FRAME)
-                return
-            yield self._cluster.options.links.delay_high
+            if program is not None:
+                program.process.spawn(partial(ask, b"traffic%d" % number))
+            yield self._rng.randint(1, 2 * self._cluster.options.links.delay_high)
+
+    def _during_traffic_and_partition(self) -> Steps:
+        self._play_aside(self._during_traffic())
+        yield from self._soon(lambda: any(door.locker.leaving_now for door in self._world.doors.values()))
+        yield from self._during_partition()
 
     def _during_full_disk(self) -> None:
         self._rules.file_lost = self._now

@@ -20,7 +20,7 @@ from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.former_release import FormerCore
 from vsync.testing.simulator.host import SimNode
 from vsync.testing.simulator.plugin import Plugin
-from vsync.testing.trace import Noted, Started
+from vsync.testing.trace import Noted, Started, Viewed
 from vsync.testing.violation import Violation
 from vsync.types import RingId, View
 
@@ -53,7 +53,11 @@ class FullStopRules(Plugin):
         self._world.on_entered.append(self._entered)
         cluster.trace.subscribe(Noted, self._noted)
         cluster.trace.subscribe(Started, self._starts)
-        cluster.checkers.quorum.on_primary.append(lambda view: self._views.add(view.id))
+        cluster.trace.subscribe(Viewed, self._viewed)
+
+    def _viewed(self, event: Viewed) -> None:
+        if event.view.primary and not event.view.transitional:
+            self._views.add(event.view.id)
 
     def _starts(self, event: Started) -> None:
         node = event.who.node
@@ -62,24 +66,30 @@ class FullStopRules(Plugin):
             self._loaded[node] = written.summary
 
     def carried_out(self, node: SimNode) -> None:
-        """Note how much of the table is stable."""
+        """Note how much of the table is stable. A node can still learn that after another one has left."""
         if (door := self._world.doors.get(node.id)) and door.locker.replica.open:
             replica = door.locker.replica
             ring = replica.table.ring
             if not replica.backlog.busy and replica.replay_log.stable > self._stable.get(ring, 0):
                 self._stable[ring] = replica.replay_log.stable
+                self._check_saved(ring)
 
     def stopped(self, node: SimNode) -> None:
-        """SAVED. Raises ``Violation``."""
+        """Note the file that the node has saved."""
         loaded, file = self._loaded.pop(node.id, None), node.saved.get(FILE)
         if file is None or file is self._found[node.id]:
             return
         summary = SavedTable(content_of(file, Stamp.of(node.core.config, node.core.engine.record))).summary
         self._written[node.id] = _Written(file, summary)
         self._world.met["table saved again without a primary view"] += summary == loaded
-        if summary.applied < (stable := self._stable.get(summary.ring, 0)):
-            text = f"has saved the table of view {summary.ring} at position {summary.applied}"
-            raise Violation("SAVED", f"node {node.id} {text}, but position {stable} was stable")
+        self._check_saved(summary.ring)
+
+    def _check_saved(self, ring: RingId) -> None:
+        stable = self._stable.get(ring, 0)
+        for node, (_, saved) in self._written.items():
+            if saved.ring == ring and saved.applied < stable:
+                text = f"has saved the table of view {ring} at position {saved.applied}"
+                raise Violation("SAVED", f"node {node} {text}, but position {stable} is stable")
 
     def _entered(self, seen: Entered) -> None:
         if (seen.empty or seen.restored) and seen.view not in self._judged:
