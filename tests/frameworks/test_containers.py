@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.frameworks.pages import PATIENCE_S, ROOT, Page, needs, restart
+from tests.frameworks.pages import PATIENCE_S, ROOT, Page, needs
 from tests.waiting import until
 
 pytestmark = [pytest.mark.long, pytest.mark.live]
@@ -41,7 +41,7 @@ def container(cluster):
     return command
 
 
-def test_one_container_is_active_across_its_end_and_a_restart(container, cluster, locks, programs, tmp_path):
+def test_one_container_is_active_across_its_end_and_a_crash(container, cluster, locks, programs, tmp_path):
     Page("containers").write_files()
     options = ["--as-pid-1", "--cap-drop", "ALL", "--ro-bind", tmp_path / "app", "/app"]
 
@@ -60,7 +60,8 @@ def test_one_container_is_active_across_its_end_and_a_restart(container, cluster
 
     first.kill()
     until(lambda: fences(second), "the takeover")
-    restart(cluster)
+    cluster.kill("a")  # the lock would survive a graceful restart
+    cluster.restart("a")
     until(lambda: len(fences(second)) > 1, "a new session")
     # Another thread logs the loss, and its line can land in the middle of the program's.
     _, between, _ = re.split(r"active \d+\n", second.log.read_text())

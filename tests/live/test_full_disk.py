@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import shutil
-import subprocess
 
 import pytest
 
 import vsync
-from tests.live.disks import fill
+from tests.live.disks import fill, small_disk
 from tests.live.helpers import configuration, run, vsyncd
 from tests.waiting import until
 from vsync.errors import NotConnected
@@ -25,16 +24,8 @@ def file(tmp_path):
 
 @pytest.fixture
 def small(tmp_path):
-    """A file system of 256 KiB."""
-    folder = tmp_path / "small"
-    folder.mkdir()
-    mounted = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", "size=256k", "tmpfs", folder], capture_output=True, check=False
-    )
-    if mounted.returncode:
-        pytest.skip("no file system can be mounted: that takes root")
-    yield folder
-    subprocess.run(["umount", "--lazy", folder], check=True)
+    with small_disk(tmp_path / "small") as folder:
+        yield folder
 
 
 def test_no_room_for_the_lease_of_a_client(file, small):

@@ -177,3 +177,17 @@ def test_in_the_foreground_the_command_names_the_log_file_of_an_earlier_run(host
         finally:
             process.terminate()
         assert str(hosts.folder / "a" / "vsyncd.log") in process.communicate(timeout=90)[1]
+
+
+def test_a_lock_survives_a_restart_of_all_hosts(hosts):
+    hosts.found()
+    with dlm.connect(hosts.url("a")) as locks, locks.lock("job", timeout=90) as held:
+        hosts("a", "config", "set", "timing.keep_ms=60s")
+        hosts.settled("abc")
+        for name in "abc":
+            hosts.stop(name)
+        hosts.up_together("abc")
+        hosts.settled("abc")
+        until(lambda: not hosts.status("a")["services"]["dlm"]["parked"])
+        assert held.valid
+        assert "saved" in [hosts.status(name)["services"]["dlm"]["table_origin"]["code"] for name in "abc"]

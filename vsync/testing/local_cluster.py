@@ -161,13 +161,15 @@ class LocalCluster:
 
     def leave(self, name: str) -> int:
         """SIGTERM, a graceful leave; returns the exit code. Raises ``ClusterError`` if it takes too long."""
-        node = self[name]
-        assert node.process is not None
-        node.process.terminate()
-        try:
-            return node.process.wait(LEAVE_S)
-        except subprocess.TimeoutExpired:
-            raise ClusterError(f"node {name} has not left within {LEAVE_S:g} s{self._logs([node])}") from None
+        return self.leave_together([name])[0]
+
+    def leave_together(self, names: Iterable[str]) -> list[int]:
+        """Like ``leave``, but all these nodes get the signal before the first is waited for."""
+        nodes = [self[name] for name in names]
+        for node in nodes:
+            assert node.process is not None
+            node.process.terminate()
+        return [self._exit_code(node) for node in nodes]
 
     def restart(self, name: str) -> None:
         """Start a node that is not running any more; does not wait for a view."""
@@ -313,6 +315,13 @@ class LocalCluster:
 
     def _start(self, node: LocalNode) -> None:
         node.process = start_child(self._command(node), node.log, self._next_environment(node))
+
+    def _exit_code(self, node: LocalNode) -> int:
+        assert node.process is not None
+        try:
+            return node.process.wait(LEAVE_S)
+        except subprocess.TimeoutExpired:
+            raise ClusterError(f"node {node.name} has not left within {LEAVE_S:g} s{self._logs([node])}") from None
 
     def _logs(self, nodes: Sequence[LocalNode]) -> str:
         parts = []

@@ -205,6 +205,14 @@ class Faults:
         for name in self.chance.sample(names, len(names)):
             self._start(name)
 
+    def leave_all(self) -> None:
+        """Stop all daemons gracefully, together or one after another, and start them again."""
+        names = self.chance.sample(self.cluster.names, len(self.cluster.names))
+        for together in self.chance.choice(([names], [[name] for name in names])):
+            self._leave(*together)
+        for name in self.chance.sample(names, len(names)):
+            self._start(name)
+
     # -- corosync
 
     def stop_corosync(self) -> None:
@@ -352,12 +360,14 @@ class Faults:
         self.down.add(name)
         self.cluster.kill(name)
 
-    def _leave(self, name: str) -> None:
-        self.storm.note(What.LEAVING, name=name)
-        self.down.add(name)
-        code = self.cluster.leave(name)
-        if code not in (0, -signal.SIGTERM):  # the latter if it had no handler yet
-            raise ClusterError(f"node {name} was asked to leave and ended with {code}: {self.cluster[name].log}")
+    def _leave(self, *names: str) -> None:
+        for name in names:
+            self.storm.note(What.LEAVING, name=name)
+        self.down.update(names)
+        for name, code in zip(names, self.cluster.leave_together(names), strict=True):
+            if code not in (0, -signal.SIGTERM):  # the latter if it had no handler yet
+                log = self.cluster[name].log
+                raise ClusterError(f"node {name} was asked to leave and ended with {code}: {log}")
 
     def _start(self, name: str) -> None:
         self.cluster.restart(name)
@@ -388,6 +398,7 @@ FAULTS: dict[str, Fault] = {
         Fault("kill client", 3, 1, False, Faults.kill_client),
         Fault("leave", 3, 1, False, Faults.leave),
         Fault("restart all", 1, 1, False, Faults.restart_all),
+        Fault("leave all", 2, 1, False, Faults.leave_all),
         Fault("configure", 2, 1, False, Faults.configure),
         Fault("other file", 2, 1, False, Faults.other_file),
         Fault("wipe", 2, 2, False, Faults.wipe),

@@ -242,4 +242,6 @@ def test_the_shipped_stop_timeouts_cover_the_longest_stop():
     manifest = (ROOT / "configs/kubernetes/vsync.yaml").read_text()
     drain = int(re.search(r'drain, --timeout, "(\d+)"', manifest)[1])
     assert longest <= int(re.search(r"TimeoutStopSec=(\d+)", unit)[1])
+    compose = (ROOT / "configs/compose/compose.yaml").read_text()
+    assert longest <= int(re.search(r"stop_grace_period: (\d+)s", compose)[1])
     assert longest + drain <= int(re.search(r"terminationGracePeriodSeconds: (\d+)", manifest)[1])
