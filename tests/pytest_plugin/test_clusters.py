@@ -282,3 +282,27 @@ def test_the_config_takes_precedence_over_the_settings_of_init(config, lease_ms,
     with MemoryCluster(1, config=config, init_settings=True), vsync.connect() as session:
         settings = session.settings()["settings"]
         assert (settings["timing.lease_ms"], settings["timing.keep_ms"]) == (lease_ms, keep_ms)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_locks_survive_a_stop_of_all_nodes(nodes):
+    with MemoryCluster(nodes, init_settings=True) as cluster:
+        held = [cluster.connect(node).acquire(node) for node in cluster.nodes]
+        for node in cluster.nodes:
+            cluster.stop(node)
+        for node in cluster.nodes:
+            cluster.restart(node)
+        cluster.settle()
+        cluster.wait_until(lambda: not cluster._status("a")["services"]["dlm"]["parked"])
+        cluster.advance(60)
+        assert all(each.valid for each in held)
+
+
+def test_the_restart_of_a_killed_single_node_lets_the_keep_time_pass():
+    with MemoryCluster(1, init_settings=True) as cluster, cluster.frozen():
+        held = cluster.connect().acquire("job", keep=True)
+        cluster.restart("a")
+        cluster.advance(3)
+        assert cluster.connect().try_lock("job")
+        assert not held.valid

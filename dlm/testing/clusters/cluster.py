@@ -86,6 +86,7 @@ class Cluster(ABC):
         self._clients: list[tuple[str, dlm.Client]] = []
         self._faults: list[str] = []
         self._used = self._open = False
+        self._was_killed = False  #: the node that went down last
 
     def __enter__(self) -> Self:
         if self._used:
@@ -170,6 +171,7 @@ class Cluster(ABC):
             ClusterError: The node is already down.
         """
         self._begin("kill", node, "running", "paused")
+        self._was_killed = True
         self._end(node, self._kill)
 
     def stop(self, node: str) -> None:
@@ -179,15 +181,23 @@ class Cluster(ABC):
             ClusterError: The node is down or paused.
         """
         self._begin("stop", node, "running")
+        self._was_killed = False
         self._end(node, self._stop)
 
     def restart(self, node: str) -> None:
-        """Restart ``node``, killing it first unless it is down, and wait until clients can connect."""
+        """Restart ``node``, killing it first unless it is down, and wait until clients can connect.
+
+        If the only node of a cluster was killed, the call also lets the keep time pass, during which that node
+        grants no locks.
+        """
         self._check(node)
         if self._up(node):
             self.kill(node)
         self._note(f"restart {node}")
         self._restart(node)
+        keep_s = self._configs[node].timing.keep / 1e6
+        if keep_s and self._was_killed and len(self.nodes) == 1:  # tests for release 0.3.0 do not expect this wait
+            self._advance(keep_s)
 
     def pause(self, node: str) -> None:
         """Pause ``node``, as SIGSTOP does, so that it responds to neither nodes nor clients.
