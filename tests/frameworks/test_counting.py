@@ -25,7 +25,8 @@ PERIOD_S = 5
 #: The team whose daemon is restarted, the signal that ends it, and the team of which a holder is killed.
 ROUNDS = [(0, signal.SIGKILL, 1), (1, signal.SIGTERM, 0)]
 EVENTS = {"kill -9", "fork", "time limit", "loss", "lock after a loss", "daemon SIGKILL", "daemon SIGTERM"}
-#: A node that starts grants nothing for a lease. That would be half of each period.
+#: A node that starts grants nothing for a lease. That would be half of each period. After a crash, a single node
+#: would wait for the keep time too, so only the larger cluster has one.
 SHORT = {
     "token_ms": 300,
     "token_retransmit_ms": 70,
@@ -33,6 +34,7 @@ SHORT = {
     "consensus_ms": 120,
     "join_ms": 20,
     "lease_ms": 800,
+    "keep_ms": 0,
 }
 
 
