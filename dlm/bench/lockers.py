@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import secrets
 import threading
 import time
 from collections import deque
@@ -123,6 +124,19 @@ class Holder:
             under_way.append(self._channel.start("dlm", "lock", args))
             self._h += 1
             if len(under_way) == BATCH:
+                under_way.popleft().result(WAIT_S)
+        for request in under_way:
+            request.result(WAIT_S)
+
+    def lock_kept(self, names: Sequence[str]) -> None:
+        """Lock these names, and have the locks kept. Nobody will resume them."""
+        first = self._h
+        self.lock(names, EX, shared=True)  # which is cheaper than a handover of each name
+        pins = range(first, self._h, BATCH + 1)
+        under_way: deque[Future[Any]] = deque()
+        for h in (h for h in range(first, self._h) if h not in pins):
+            under_way.append(self._channel.start("dlm", "keep", {"h": h, "secret": secrets.token_bytes(16)}))
+            if len(under_way) == BATCH * UNDER_WAY:
                 under_way.popleft().result(WAIT_S)
         for request in under_way:
             request.result(WAIT_S)

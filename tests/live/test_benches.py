@@ -206,6 +206,16 @@ def test_the_load_table_of_holders(capsys, monkeypatch, part, sizes) -> None:
     assert large["note"].endswith(f"{large['seconds'] / small['seconds']:.1f} times as long as 1")
 
 
+def test_the_load_table_of_a_stop_of_all_nodes(capsys, monkeypatch) -> None:
+    for name, value in {"KEPT": (300,), "HELD": ((6,),), "PROGRAMS": (3,), "KEEP_MS": 60_000}.items():
+        monkeypatch.setattr(f"dlm.bench.load.full_stop.{name}", value)
+    assert dlm_main([*SMALL, "--only", "load-full-stop", "--only", "load-full-restart"]) == 0
+    *stops, restart = json.loads(capsys.readouterr().out)["rows"]
+    assert [row["size"] for row in stops] == [30] * 4 + [300] * 4
+    assert all(row["seconds"] > 0 for row in stops)
+    assert restart["note"].startswith("0 of 6 locks lost")
+
+
 @pytest.mark.alone
 def test_the_load_table_of_waiters(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     """The bench itself checks that all requests wait, and how each one ends."""

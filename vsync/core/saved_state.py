@@ -20,7 +20,7 @@ from vsync.helpers.shapes import COUNT, unpacked
 from vsync.ring.state_record import StateRecord
 from vsync.types import ClusterConfig
 
-__all__ = ["VERSION", "SaveState", "Stamp", "UnusableFile", "content_of", "file_pieces"]
+__all__ = ["VERSION", "SaveState", "Stamp", "UnusableFile", "content_of", "file_pieces", "stamp_and_content"]
 
 VERSION = 1  #: of the stored format
 _MAGIC = b"vsync-saved\n"
@@ -67,8 +67,8 @@ def file_pieces(stamp: Stamp, content: Iterable[bytes]) -> Iterator[bytes]:
     yield digest.digest()
 
 
-def content_of(file: bytes, expected: Stamp) -> bytes:
-    """Return the content of a file. Raises ``UnusableFile`` unless it is intact and has the expected stamp."""
+def stamp_and_content(file: bytes) -> tuple[Stamp, bytes]:
+    """Reverse ``file_pieces``. Raises ``UnusableFile`` unless the file is intact."""
     body, digest = memoryview(file)[:-_HASH_BYTES], file[-_HASH_BYTES:]
     if len(body) < _START.size or hashlib.blake2b(body, digest_size=_HASH_BYTES).digest() != digest:
         raise UnusableFile("is corrupt or truncated")
@@ -80,10 +80,16 @@ def content_of(file: bytes, expected: Stamp) -> bytes:
         stamp = Stamp(*unpacked(bytes(body[_START.size : end]), (str, COUNT, COUNT, COUNT)))
     except ValueError as error:
         raise UnusableFile("is corrupt or truncated") from error
+    return stamp, bytes(body[end:])
+
+
+def content_of(file: bytes, expected: Stamp) -> bytes:
+    """Return the content of a file. Raises ``UnusableFile`` unless it is intact and has the expected stamp."""
+    stamp, content = stamp_and_content(file)
     if (stamp.cluster, stamp.cluster_id) != (expected.cluster, expected.cluster_id):
         raise UnusableFile("belongs to another cluster")
     if stamp.node != expected.node:
         raise UnusableFile("belongs to another node")
     if stamp.ring_seq != expected.ring_seq:
         raise UnusableFile("is outdated: this node has run since it was written")
-    return bytes(body[end:])
+    return content

@@ -53,17 +53,18 @@ class Programs(Opened):
         """Connect, and begin to wait for the first lock of each program. Another client must hold these locks."""
         self._in_turn("wait")
 
-    def wait_until_moved_from(self, node: str) -> None:
-        """Return when each lock that was acquired at this node has been resumed, or is no longer valid."""
-        until(lambda: self._parent.ask(0, "have_moved_from", node), "locks are still parked", POLL_S)
+    def wait_until_moved_from(self, *nodes: str) -> None:
+        """Return when each lock that was acquired at these nodes has been resumed, or is no longer valid."""
+        until(lambda: self._parent.ask(0, "have_moved_from", nodes), "locks are still parked", POLL_S)
 
-    def restart(self, cluster: LocalCluster, node: str) -> tuple[float, float]:
-        """Restart a node gracefully. Return the seconds until it has stopped, and until its locks have moved."""
+    def restart(self, cluster: LocalCluster, *nodes: str) -> tuple[float, float]:
+        """Restart nodes gracefully. Return the seconds until they have stopped, and until the locks have moved."""
         began = time.monotonic()
-        cluster.leave(node)
+        cluster.leave_together(nodes)
         stop_s = time.monotonic() - began
-        cluster.restart(node)
-        self.wait_until_moved_from(node)
+        for node in nodes:
+            cluster.restart(node)
+        self.wait_until_moved_from(*nodes)
         return stop_s, time.monotonic() - began
 
     def count_lost(self) -> int:
@@ -100,9 +101,9 @@ class _Parent:
     def each(self, verb: str, which: Sequence[int]) -> list[Any]:
         return self._programs.each(verb, which=which)
 
-    def have_moved_from(self, node: str) -> bool:
+    def have_moved_from(self, nodes: Sequence[str]) -> bool:
         """Ask only until one program says no, because waking all of them would disturb the measurement."""
-        while self._unmoved and self._programs.ask(self._unmoved[-1], "has_moved_from", node):
+        while self._unmoved and self._programs.ask(self._unmoved[-1], "has_moved_from", nodes):
             self._unmoved.pop()
         return not self._unmoved
 
@@ -139,8 +140,8 @@ class _Program:
         locks = dlm.connect(self._url, name="waiter")
         threading.Thread(target=locks.acquire, args=(lock_name(self._numbers[0]),), daemon=True).start()
 
-    def has_moved_from(self, node: str) -> bool:
-        if self._first_session.channel.welcome["node"]["name"] != node:
+    def has_moved_from(self, nodes: Sequence[str]) -> bool:
+        if self._first_session.channel.welcome["node"]["name"] not in nodes:
             return True
         while self._unmoved and not (self._unmoved[-1]._session is self._first_session and self._unmoved[-1].valid):
             self._unmoved.pop()

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import asdict
 
 from dlm.bench.load.clients import many_clients, overload
+from dlm.bench.load.full_stop import full_restart, full_stop
 from dlm.bench.load.groups import many_groups, many_members
 from dlm.bench.load.holders import local_holders, remote_holders
 from dlm.bench.load.locks import many_locks, many_permits
@@ -33,6 +34,8 @@ PARTS: dict[str, Callable[[Bench], Iterator[LoadRow]]] = {
     "load-restart": restart,
     "load-holders": local_holders,
     "load-remote-holders": remote_holders,
+    "load-full-stop": full_stop,
+    "load-full-restart": full_restart,
     "load-overload": overload,
     "load-groups": many_groups,
     "load-members": many_members,
