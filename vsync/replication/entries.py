@@ -140,6 +140,11 @@ class Entries:
         for key in old | self._packed if self.on_change is not None else ():
             self._tell(key, old.get(key), self._packed.get(key))
 
+    def tell_since(self, earlier: Mapping[Key, Any]) -> None:
+        """Tell of each key whose value differs from its ``earlier`` one."""
+        for key, value in earlier.items():
+            self._tell(key, _pack(value), self._packed.get(key))
+
     def _tell(self, key: Key, old: bytes | None, new: bytes | None) -> None:
         try:
             if old != new and (on_change := self.on_change) is not None:  # another thread may remove it

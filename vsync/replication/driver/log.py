@@ -67,13 +67,6 @@ class ReplicaLog:
             logging.WARNING, "supersedes an earlier replica that had lost its connection and was not closed"
         )
 
-    def may_be_duplicate(self) -> None:
-        """Log that an earlier replica continues to run beside it."""
-        self._write(
-            logging.WARNING,
-            "was opened while an earlier one is still running; close that one if both change the same state",
-        )
-
     def ended(self, level: int, cause: BaseException) -> None:
         """Log any other end."""
         self._log_notices()

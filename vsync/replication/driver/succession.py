@@ -1,10 +1,11 @@
 """A program opens a new replica after a lost connection, and forgets to close the previous one.
 
 The previous one reconnects, too, and both would apply each write to the program's state. So it stops before the new
-one begins. A wrong guess could cost the only copy, so a current replica stops only if the two share their state.
+one begins. Different functions may wrap the same state, so a failed last call is reason enough.
 
 A dictionary has entries of its own, so it never has to stop. It only suspends ``on_change`` while its successor is
-open, so that the program does not hear of each change twice.
+open, so that the program does not hear of each change twice. An abandoned dictionary ends with its process and without
+a handover, so its successor does not count on it to keep the state.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from typing import Any
 
 from vsync.errors import NotConnected
 from vsync.replication.copy import Machine
-from vsync.replication.entries import Entries
+from vsync.replication.entries import MISSING, Entries, Key
 
 __all__ = ["WAIT_S", "Succession", "same_function"]
 
@@ -36,36 +37,42 @@ class Succession:
         machine: Machine,
         *,
         was_disconnected: Callable[[], bool],
-        is_current: Callable[[], bool],
+        member_name: bytes,
         wake: Callable[[], None],
     ) -> None:
         self.superseded = False  #: it must stop
         self.in_step = False  #: it may be in a function of the program. Set this before reading ``superseded``
         self.raised_not_connected = False  #: and no call that began afterwards has succeeded
         self.predecessors: list[Succession] = []  #: those that it has superseded, until they have stopped stepping
-        self.has_doubt = False  #: it has left a replica running that the program may have abandoned
-        self._open, self._name, self._target, self._machine = open_replicas, name, target, machine
-        self._was_disconnected, self._is_current, self._wake = was_disconnected, is_current, wake
+        self.abandoned: set[bytes] = set()  #: the member names of the dictionaries that this one seems to replace
+        self.must_resume = False  #: a successor has stopped, so ``resume_callback`` is due
+        self._open, self._name, self._target, self._apply = open_replicas, name, target, machine.apply
+        self._was_disconnected, self._member_name, self._wake = was_disconnected, member_name, wake
         owner = getattr(machine.apply, "__self__", None)
         self._entries = owner if isinstance(owner, Entries) else None
         self._on_change = None if self._entries is None else self._entries.on_change
         self._suspended_by: set[Succession] = set()
+        self._missed: dict[Key, Any] = {}  #: the last value that a suspended ``on_change`` knows, if it has changed
 
     def begin(self) -> None:
         """Take the place of the replicas that this one replaces."""
         for previous in self._open.copy():
             if previous._name != self._name or not previous._was_disconnected():
                 continue
-            if previous._entries is not None:
-                if self._takes_over_callback(previous):
+            is_same_node = previous._target == self._target
+            follows_error = is_same_node and previous.raised_not_connected
+            if previous._entries is None:
+                if follows_error or same_function(previous._apply, self._apply):
+                    self.predecessors.append(previous)
+                    previous.superseded = True
+                    previous._wake()
+                continue
+            shares_callback = self._on_change is not None and same_function(previous._on_change, self._on_change)
+            if follows_error or (is_same_node and shares_callback):
+                self.abandoned.add(previous._member_name)
+                if self._on_change is not None:
                     previous._suspended_by.add(self)
-                    previous._entries.on_change = None
-            elif self._replaces(previous):
-                self.predecessors.append(previous)
-                previous.superseded = True
-                previous._wake()
-            else:
-                self.has_doubt |= self._follows_error_of(previous)
+                    previous._entries.on_change = None if shares_callback else previous._note_missed
         self._open.add(self)
 
     def may_step(self) -> bool:
@@ -88,25 +95,26 @@ class Succession:
         self._open.discard(self)
         self.in_step = False
         for previous in self._open.copy():
-            if previous._entries is not None and self in previous._suspended_by:
+            if self in previous._suspended_by:
                 previous._suspended_by.discard(self)
-                previous._entries.on_change = None if previous._suspended_by else previous._on_change
+                previous.must_resume = True
+                previous._wake()
 
-    def _replaces(self, previous: Succession) -> bool:
-        if same_function(previous._machine.apply, self._machine.apply):
-            return True
-        shares_state = same_function(previous._machine.load, self._machine.load)
-        return self._follows_error_of(previous) and (shares_state or not previous._is_current())
+    def resume_callback(self) -> None:
+        """Report the changes that ``on_change`` has missed, unless another successor is open. For its own step."""
+        self.must_resume = False
+        if self._entries is None or self._on_change is None or self._suspended_by:
+            return
+        self._entries.on_change = self._on_change
+        if self._suspended_by:  # another thread has opened a successor just now
+            self._entries.on_change = self._note_missed
+            return
+        missed, self._missed = self._missed, {}
+        self._entries.tell_since(missed)
 
-    def _takes_over_callback(self, previous: Succession) -> bool:
-        if self._on_change is None or previous._target != self._target:
-            return False
-        seems_abandoned = previous.raised_not_connected and not previous._is_current()
-        return seems_abandoned or same_function(previous._on_change, self._on_change)
-
-    def _follows_error_of(self, previous: Succession) -> bool:
-        """True if the program may have opened this replica because a call of the previous one failed."""
-        return previous.raised_not_connected and previous._target == self._target
+    def _note_missed(self, key: Key, old: Any, new: Any) -> None:
+        if self._missed.setdefault(key, old) is MISSING and new is MISSING:
+            del self._missed[key]
 
 
 def same_function(one: object, other: object) -> bool:

@@ -143,6 +143,64 @@ def test_an_abandoned_dictionary_passes_on_the_only_copy_even_if_it_returns_late
     assert (changes, new.generation) == ([1, 2], former.generation)
 
 
+def test_a_recovered_replica_and_its_successor_do_not_both_apply_a_write_through_wrappers(cluster, connect):
+    class Wrapper:
+        def apply(self, data):
+            return state.apply(data)
+
+        def load(self, data):
+            state.load(data)
+
+    def open_replica():
+        wrapper = Wrapper()
+        return Replica(connect(), "wrapped", apply=wrapper.apply, save=state.functions()["save"], load=wrapper.load)
+
+    state = Counter()
+    previous = open_replica()
+    previous.write(b"", WAIT)
+    with stopped(cluster):
+        until(lambda: is_disconnected(previous.sync))
+    until(lambda: previous.current, "it has recovered", WAIT)
+    new = open_replica()
+    assert [new.write(b"", WAIT) for _ in range(3)] == [2, 3, 4]
+    with pytest.raises(vsync.NotConnected):
+        previous.sync(WAIT)
+
+
+def test_a_recovered_dictionary_is_silent_beside_its_successor_and_then_reports_what_it_has_missed(
+    cluster, connect
+):
+    earlier, later = [], []
+    previous = ReplicatedDict(connect(), "missed", on_change=lambda *change: earlier.append(change))
+    previous.update({"changed": 1, "deleted": 1, "restored": 1}, timeout=WAIT)
+    with stopped(cluster):
+        until(lambda: is_disconnected(previous.copy))
+    until(lambda: previous.current, "it has recovered", WAIT)
+    earlier.clear()
+    with ReplicatedDict(connect(), "missed", on_change=lambda *change: later.append(change)) as new:
+        new.update({"changed": 2, "restored": 2}, timeout=WAIT)
+        new.update({"changed": 3, "restored": 1, "deleted": vsync.MISSING}, timeout=WAIT)
+        previous.copy(timeout=WAIT)
+        assert (len(earlier), len(later)) == (0, 8)
+    until(lambda: len(earlier) == 2, "the missed changes", WAIT)
+    assert earlier == [("changed", 1, 3), ("deleted", 1, vsync.MISSING)]
+
+
+def test_a_dictionary_does_not_hand_over_to_one_that_its_program_may_have_abandoned(cluster, connect):
+    previous = ReplicatedDict(connect(), "forgotten")
+    previous.set("k", 1, timeout=WAIT)
+    with stopped(cluster):
+        until(lambda: is_disconnected(previous.copy))
+    until(lambda: previous.current, "it has recovered", WAIT)
+    with ReplicatedDict(connect(), "forgotten") as last:
+        assert last.get("k", timeout=WAIT) == 1
+    assert (last.handed_over, last.copy()) == (False, {"k": 1})
+    ReplicatedDict(connect(1), "forgotten").copy(timeout=WAIT)
+    with ReplicatedDict(connect(), "forgotten") as relieved:
+        relieved.copy(timeout=WAIT)
+    assert relieved.handed_over
+
+
 def test_a_visitor_does_not_end_a_member_that_has_recovered_from_a_failed_call(cluster, connect):
     changes, state = [], Counter()
 
@@ -156,6 +214,7 @@ def test_a_visitor_does_not_end_a_member_that_has_recovered_from_a_failed_call(c
     with stopped(cluster):
         until(lambda: is_disconnected(main.copy) and is_disconnected(replica.sync))
     until(lambda: main.current and replica.current, "both have recovered", WAIT)
+    replica.sync(WAIT)  # without a successful call, nothing tells it from an abandoned one
     for callback in (None, on_change):
         with ReplicatedDict(connect(), "visited", on_change=callback) as visitor:
             assert visitor.get("k", timeout=WAIT) == 1
