@@ -71,7 +71,8 @@ class Driver(Generic[G]):
                 calls.step(event)
         except Exception as cause:  # noqa: BLE001 - the program's functions may raise anything; its calls get it
             left = self.stop(cause)
-            await runtime.wait(left.done, FINISH_S, left)
+            if not calls.is_closed:  # then it has waited already
+                await runtime.wait(left.done, FINISH_S, left)
         except BaseException as cause:
             self.stop(cause)
             raise
@@ -133,9 +134,9 @@ class Driver(Generic[G]):
         try:
             error = await self._finish_and_hand_over()
         finally:
-            left = self.leave()
+            left, deadline = self.leave(), self._runtime.now() + FINISH_S
             if await self._runtime.wait(self.ended.done, FINISH_S, self.ended):
-                await self._runtime.wait(left.done, FINISH_S, left)
+                await self._runtime.wait(left.done, max(deadline - self._runtime.now(), 0), left)
         if error is not None:
             raise error
 
