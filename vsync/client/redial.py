@@ -131,6 +131,7 @@ class Redial(ABC):
             self.failure = f"the daemon now belongs to the cluster {cluster!r}, not to {self._cluster!r}"
             channel.close()
             return
+        channel.is_replaceable = True
         self._session, self.failure = SessionGroups(channel, self.close_if_unused), ""
         self.close_if_unused()
         self.changed.notify()

@@ -5,7 +5,8 @@ a wake-up. Everything else goes to the channel's reader thread, so the node's th
 Frames are handled in their order either way. What is passed are Python objects, not copies: treat them as
 read-only.
 
-Frames that wait for a blocked reader are limited as those of a socket are, and the session is then closed as slow.
+Frames that wait for a blocked reader are limited as those of a socket are, but only in a session that its replicas
+can replace. It is then closed as slow. Any other session would lose messages, so its frames wait without a limit.
 """
 
 from __future__ import annotations
@@ -88,7 +89,7 @@ class LocalBase(Channel):
         """Count a frame that is about to wait for the reader, or close the session. For the node's thread."""
         if not (size := _size(frame)):
             return True
-        if self._queued - self._read_bytes <= MAX_UNSENT:
+        if self._queued - self._read_bytes <= MAX_UNSENT or not self.is_replaceable:
             self._queued += size
             return True
         loop, number = self._loop, self._session.number

@@ -140,7 +140,8 @@ class AsyncReplica:
         owned = isinstance(self._client, Embedded)  # then the replica has a session of its own
         client = self._client if not isinstance(self._client, Embedded) else await AsyncClient(self._client).open()
         try:
-            group = await client.join(self.name, REPLICA_DATA, permissions=self._permissions)
+            joiner = await client.for_reconnecting_replicas(is_private=owned) if self._reconnect else client
+            group = await joiner.join(self.name, REPLICA_DATA, permissions=self._permissions)
         except BaseException:
             if owned:
                 client.disconnect()

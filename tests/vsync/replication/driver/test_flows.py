@@ -138,11 +138,68 @@ def test_a_blocked_event_loop_queues_a_bounded_amount_from_a_thread_node_and_cat
                 stayer.set("large", bytes(10_000), timeout=WAIT)
             stayer.set("k", "new", timeout=WAIT)
             queued = len(channel._inbox)
+            await (await client.join("the client is still open")).leave()
             return queued, await shared.get("k", timeout=WAIT), channel.end_code, channel.lease_deadline()
 
     queued, *outcome = asyncio.run(main())
     assert queued < 25
     assert outcome == ["new", "slow", (0, 0)]
+
+
+def test_a_blocked_event_loop_keeps_what_cannot_reconnect_to_a_thread_node(node, stayer, monkeypatch):
+    monkeypatch.setattr(local, "MAX_UNSENT", 100_000)
+
+    async def main():
+        async with (
+            vsync.AsyncClient(node) as client,
+            AsyncReplicatedDict(node, "d", reconnect=False) as shared,
+        ):
+            await shared.copy(timeout=WAIT)
+            reader = await client.join("g")
+            with node.join("g") as sender:
+                for number in range(30):  # this blocks the event loop
+                    sender.send(bytes(10_000), wait=True, timeout=WAIT)
+                    stayer.set("k", [number, bytes(10_000)], timeout=WAIT)
+            events = [await reader.receive(WAIT) for _ in range(32)]
+            return sum(isinstance(event, vsync.Message) for event in events), (await shared.get("k"))[0]
+
+    assert asyncio.run(main()) == (30, 29)
+
+
+def test_closing_a_client_of_a_thread_node_stops_its_replicas(node):
+    async def main():
+        async with vsync.AsyncClient(node) as client:
+            shared = await AsyncReplicatedDict(client, "d").open()
+            await shared.set("k", 1, timeout=WAIT)
+            with pytest.raises(vsync.RequestFailed) as refusal:
+                await AsyncReplicatedDict(client, "d").open()
+            assert refusal.value.code == "exists"
+        with pytest.raises(vsync.NotConnected):
+            await shared.get("k", timeout=WAIT)
+        with pytest.raises(vsync.NotConnected):
+            await AsyncReplicatedDict(client, "other").open()
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("closes", [True, False], ids=["closed", "never closed"])
+def test_a_shutdown_ends_although_the_node_does_not_answer(node, monkeypatch, closes):
+    monkeypatch.setattr(flows, "FINISH_S", 0.05)
+    monkeypatch.setattr("vsync.replication.driver.calls.FINISH_S", 0.2)
+
+    async def main():
+        shared = await AsyncReplicatedDict(node, "d").open()
+        await shared.copy(timeout=WAIT)
+        monkeypatch.setattr(shared._replica._calls.group._channel, "_transmit", lambda *_: None)
+        if closes:
+            await shared.close(timeout=0.05)
+        tasks = asyncio.all_tasks() - {asyncio.current_task()}
+        for task in tasks:
+            task.cancel()
+        _, pending = await asyncio.wait(tasks, timeout=WAIT)
+        assert not pending
+
+    asyncio.run(main())
 
 
 def test_the_last_member_hands_over_to_an_embedded_one_that_was_cut_off_as_slow(node, stayer, monkeypatch):
