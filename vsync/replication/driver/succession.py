@@ -4,8 +4,8 @@ The previous one reconnects, too, and both would apply each write to the program
 one begins. Different functions may wrap the same state, so a failed last call is reason enough.
 
 A dictionary has entries of its own, so it never has to stop. It only suspends ``on_change`` while its successor is
-open, so that the program does not hear of each change twice. An abandoned dictionary ends with its process and without
-a handover, so its successor does not count on it to keep the state.
+open, so that the program does not hear of each change twice. An abandoned dictionary ends with its process and
+without a handover, so its successor does not count on it to keep the state.
 """
 
 from __future__ import annotations
