@@ -19,14 +19,15 @@ from vsync.status.problem import Problem
 from vsync.timing import Timing
 
 __all__ = [
-    "INDEX_BITS", "MAX_MESSAGE", "MAX_PAYLOAD", "NO_RING", "POLICIES", "REPLICA_DATA", "ClusterConfig", "Entry",
-    "Member", "Peer", "QuorumConfig", "QuorumResult", "RingId", "Timing", "View", "VoterSet", "VoterSets",
+    "FILE_IDS", "INDEX_BITS", "MAX_MESSAGE", "MAX_PAYLOAD", "NO_RING", "POLICIES", "REPLICA_DATA", "ClusterConfig",
+    "Entry", "Member", "Peer", "QuorumConfig", "QuorumResult", "RingId", "Timing", "View", "VoterSet", "VoterSets",
     "position",
 ]  # fmt: skip
 
 MAX_MESSAGE = 1 << 20  #: bytes; the largest message of a program
 MAX_PAYLOAD = MAX_MESSAGE + (1 << 14)  #: the largest that ``submit`` accepts: with what a service adds to it
 REPLICA_DATA = b"vsync replica 1"  #: the data of a group's member that is a replica; it names their format
+FILE_IDS = range(1 << 50, 1 << 51)  #: the random numbers that identify the snapshot files of replicas
 INDEX_BITS = 16  #: so a packet holds at most 65,536 messages
 
 

@@ -23,7 +23,7 @@ INTERNAL = {
     "kept_until", "lease_rest_s", "loss_error", "loss_now", "mark_granted", "mark_lost", "mark_withdrawn",
     "may_be_kept", "note_blocking", "on_close", "on_fork", "on_push", "remark_with", "send_buffer", "serial",
     "start_leaving", "still_suspended", "take", "take_blocking", "tell", "wake", "who_with",
-    "admit", "has_lost_session", "members_with_data", "reconnects", "redial", "reporter",
+    "admit", "has_lost_session", "members_with_data", "reconnects", "redial", "reporter", "saves",
     "vsync.AsyncClient.disconnect",
     "dlm.CancelOnLost.start", "dlm.CancelOnLost.stop", "vsync.Group.permissions",
     "dlm.Client.over", "dlm.Client.session", "dlm.Client.watch", "dlm.Flag.args", "dlm.Held.again",

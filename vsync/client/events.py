@@ -167,6 +167,7 @@ class Claim(NamedTuple):
     nodes whose replicas are expected back after a restart, and ``absent`` the others that may have the state.
     ``began_with`` is the data of the claim that began the newest epoch, if no copy has changed since.
     ``last_change`` is an upper bound for the place of the last message that may have changed a copy.
+    ``cluster`` is the name and the id of the cluster. It is empty from a daemon of release 0.3.0.
     """
 
     sender: Process
@@ -178,6 +179,7 @@ class Claim(NamedTuple):
     absent: tuple[str, ...] = ()
     began_with: bytes = b""
     last_change: tuple[int, int, int] | None = None
+    cluster: str = ""
 
     @classmethod
     def from_dict(cls, data: Mapping[str, Any]) -> Claim:
@@ -187,7 +189,7 @@ class Claim(NamedTuple):
         last_write = tuple(data["last_write"]) if data.get("last_write") else None
         last_change = tuple(data["last_change"]) if data.get("last_change") else None
         nodes = tuple(data.get("returning", ())), tuple(data.get("absent", ()))
-        return cls(*verdict, last_write, *nodes, data.get("began_with", b""), last_change)
+        return cls(*verdict, last_write, *nodes, data.get("began_with", b""), last_change, data.get("cluster", ""))
 
 
 def messages_of(data: Mapping[str, Any]) -> Iterator[Message]:

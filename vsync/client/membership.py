@@ -93,6 +93,13 @@ class Membership(Inbox):
         args = {"group": self.name, "ring": ring, "epoch": list(epoch), "force": bool(force), "data": data}
         self._channel.post("group", "claim", args)
 
+    def saves(self, file: int, is_newest: bool, on_reply: OnReply) -> None:
+        """For replicas: tell the node about the snapshot file, and whether it may get the newest copy."""
+        with contextlib.suppress(NotConnected):
+            self._channel.request(
+                "group", "saves", {"group": self.name, "file": file, "newest": is_newest}, on_reply
+            )
+
     def report(self) -> None:
         """For replicas: tell the node what ``reporter`` returns."""
         if self.reporter is not None:

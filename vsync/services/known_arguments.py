@@ -37,6 +37,7 @@ GROUP = {
     **dict.fromkeys(("leave", "accepted", "reconnects"), Arguments("group")),
     **dict.fromkeys(("ls", "replicas"), Arguments("after")),
     "report": Arguments("group data"),
+    "saves": Arguments("group file", "newest"),
     "flush": Arguments(),
     "watch": Arguments("group watch", "changes"),
     "unwatch": Arguments("group watch"),

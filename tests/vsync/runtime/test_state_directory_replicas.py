@@ -19,6 +19,12 @@ VERSION_1 = bytes.fromhex(
     "7673796e632d310a00000042397fcd5893a16301c43c95019192a167000c94920c019204029103919292080192040291"
     "96a167930c0105930c0109920203910294930c0105c405636c61696d930c01079102"
 )
+FILES = (("g", (1 << 48) + (1 << 50) + 7),)
+#: The same with these places of snapshot files.
+VERSION_2 = bytes.fromhex(
+    "7673796e632d310a0000004f5644bcc193a16301c44996029192a167000c94920c01920402910391929208019204029196a1"
+    "67930c0105930c0109920203910294930c0105c405636c61696d930c010791029192a167cf0005000000000007"
+)
 
 
 @pytest.fixture
@@ -63,10 +69,20 @@ def test_a_file_of_version_1_is_read(directory):
     assert directory.former_replicas().encode() == expected.encode()
 
 
+def test_a_file_of_version_1_gets_version_2_with_the_first_snapshot_file(directory):
+    (directory.path / "replicas").write_bytes(VERSION_1)
+    former = directory.former_replicas()
+    assert VERSION_1.endswith(former.encode())
+    directory.store_replicas(former._replace(files=FILES).encode())
+    directory.close()
+    assert (directory.path / "replicas").read_bytes() == VERSION_2
+    assert directory.former_replicas() == former._replace(files=FILES)
+
+
 def test_a_file_of_a_later_version_is_ignored(directory, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr("vsync.services.groups.stored.VERSION", 2)
-        directory.store_replicas(Stored(ring_seq=12).encode())
+        patch.setattr("vsync.services.groups.stored.VERSION", 3)
+        directory.store_replicas(Stored(ring_seq=12, files=FILES).encode())
     directory.close()
     assert directory.former_replicas() == Stored()
 

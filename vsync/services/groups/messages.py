@@ -1,7 +1,7 @@
 """The ordered messages of process groups: the tag, then msgpack of (kind, group, session, more).
 
 The data and the permissions of members travel in DATA and ACCESS messages just before the JOIN or LIST that they
-belong to. RECORDS, DETAILS, CLAIM, FAREWELL and DIRECT are sent only if a group replicates a state (``epochs``).
+belong to. RECORDS, DETAILS, CLAIM, FAREWELL, DIRECT and FILE are sent only for replicated states (``epochs``).
 GOODBYE is only received: release 0.3.0 sends it instead of FAREWELL if it stops before its first view.
 A DOWN may list the groups to which the replicas of its session will return.
 
@@ -17,12 +17,15 @@ from typing import Any
 import msgpack
 
 from vsync.helpers.shapes import COUNT, fits
+from vsync.services.groups.places import FILE_PLACES
 
 TAG = 2
 JOIN, LEAVE, SEND, DOWN, LIST, BATCH, DATA, ACCESS, RECORDS, CLAIM, GOODBYE, DIRECT, DETAILS, FAREWELL = range(14)
+FILE = 14  #: precedes the LEAVE or DOWN of a replica with a snapshot file
 # Keys in the commit token. Release 0.3.0 takes a node that omits them for an older one.
 ASIDE = 0x100 | TAG  #: always empty
 RESTARTS_ASIDE = 0x200 | TAG  #: not empty if the node has restored records
+FILES_ASIDE = 0x300 | TAG  #: always empty; the node knows FILE and the rules for the places of files
 HEAD = 16  #: the most bytes of a message besides its rows
 
 _TAG = bytes((TAG,))
@@ -38,6 +41,7 @@ _SHAPES = {
     RECORDS: [(str, EPOCH, [COUNT], [COUNT])],  # group, epoch, nodes that may have keepers, own keepers
     DETAILS: [(str, EPOCH, [COUNT], HISTORY, [(COUNT, COUNT)])],  # see ``Epochs.details``
     FAREWELL: [(str, COUNT)],  # group and session of the keepers that outlive the sender
+    FILE: FILE_PLACES,
     DIRECT: (COUNT, COUNT, bytes),  # node and session of the one receiver, batch
     CLAIM: (str, EPOCH, bool, bytes),  # ring, epoch, force, data
 }

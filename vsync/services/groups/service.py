@@ -20,6 +20,7 @@ from vsync.services.groups.messages import (
     CLAIM,
     DIRECT,
     EPOCH,
+    FILES_ASIDE,
     LEAVE,
     RESTARTS_ASIDE,
     SEND,
@@ -34,7 +35,7 @@ from vsync.services.groups.stream import Stream
 from vsync.services.groups.survey import MAX_REPLICAS, Surveys, replicas_of
 from vsync.services.groups.table import Table
 from vsync.services.known_arguments import GROUP
-from vsync.types import MAX_MESSAGE, Member, View
+from vsync.types import FILE_IDS, MAX_MESSAGE, Member, View
 
 __all__ = ["DATA_LIMIT", "GROUP_DATA_LIMIT", "GroupService"]
 
@@ -81,6 +82,7 @@ class GroupService(Service):
             "leave": self._request_leave, "send": self._request_send, "sends": self._request_sends,
             "accepted": self._request_accepted, "watch": self._request_watch, "unwatch": self._request_unwatch,
             "claim": self._request_claim, "reconnects": self._request_reconnects, "report": self._request_report,
+            "saves": self._request_saves,
         }  # fmt: skip
 
     def attach(self, host: Host, now: int) -> None:
@@ -112,9 +114,9 @@ class GroupService(Service):
         self.restarts.view(view, now)
 
     def asides(self, attempts: Sequence[View] = ()) -> Mapping[int, bytes]:
-        """Say that the others may wait for this node's list, and whether it starts with records."""
+        """Say that the others may wait for this node's list, whether it starts with records, and what it knows."""
         has_restored = not self.stream.ring and not self.stream.epochs.is_blank()
-        return {ASIDE: b"", RESTARTS_ASIDE: b"\1" if has_restored else b""}
+        return {ASIDE: b"", RESTARTS_ASIDE: b"\1" if has_restored else b"", FILES_ASIDE: b""}
 
     def prepare_to_leave(self, now: int) -> int:
         """Remote sessions end first. Their replicas are to see all their own writes before that."""
@@ -153,6 +155,7 @@ class GroupService(Service):
             self.restarts.left(session, group, now)
             self._parked.pop((session, group), None)
         self._surveys.forget(session)
+        self.restarts.closed(client)
         watches = client.watches
         self.clients.close(client)
         if watches:
@@ -236,6 +239,7 @@ class GroupService(Service):
         membership = _admitted(client, group)
         if membership.leave is not None:  # the first request must get its reply
             raise RequestFailed("not_member", f"this session is already leaving {group!r}")
+        self.restarts.leaves(membership, group)
         self.host.submit(encode(LEAVE, group, client.session, None))
         membership.leave = rid
         self.restarts.left(client.session, group, self._now)
@@ -282,7 +286,7 @@ class GroupService(Service):
         payload = (
             encode(BATCH, group, session, batch) if to is None else encode(DIRECT, group, session, (*to, batch))
         )
-        if self._must_wait(session, group) or not self._submit(session, rid, payload, safe):
+        if self._must_wait(session, group) or not self._submit(session, group, rid, payload, safe):
             self._parked[session, group] = rid, payload, safe
 
     def _request_accepted(self, client: Client, rid: int, group: str, args: Args) -> None:
@@ -304,6 +308,14 @@ class GroupService(Service):
             self.restarts.reconnects(client, group, self._now)
         self.host.reply(client.session, rid, {})
 
+    def _request_saves(self, client: Client, rid: int, group: str, args: Args) -> None:
+        membership, file = _admitted(client, group), args.get("file")
+        if type(file) is not int or file not in FILE_IDS:
+            raise RequestFailed("invalid", f"file must be a number from {FILE_IDS[0]} to {FILE_IDS[-1]}")
+        if membership.leave is None:
+            self.restarts.saves(membership, group, file, bool(args.get("newest")), self._now)
+        self.host.reply(client.session, rid, {})
+
     def _request_claim(self, client: Client, rid: int, group: str, args: Args) -> None:
         """For a member that replicates a state. The result comes as a push, in the stream of the group."""
         membership = _admitted(client, group)
@@ -314,7 +326,7 @@ class GroupService(Service):
             # Since 0.3.0 a replica reports before its first claim. The joins of all releases look the same, and
             # an older replica sends nothing before that claim, so it is expelled before it can affect the state.
             self.backlog.add(group, partial(self.table.deny, self.stream.ring, membership, _OLD_LIBRARY), self._now)
-        elif self.restarts.takes_claim(client.session, group):  # otherwise the member repeats it
+        elif self.restarts.takes_claim(client.session, group) and not self._has_left(client.session, group):
             self.host.submit(
                 encode(CLAIM, group, client.session, (ring, epoch, bool(args.get("force")), data)), safe=True
             )
@@ -408,17 +420,23 @@ class GroupService(Service):
     def _send_parked(self) -> None:
         for (session, group), batch in list(self._parked.items()):
             if not self._must_wait(session, group):
-                if not self._submit(session, *batch):
+                if not self._submit(session, group, *batch):
                     return
                 del self._parked[session, group]
 
-    def _submit(self, session: int, rid: int, payload: bytes, safe: bool) -> bool:
+    def _has_left(self, session: int, group: str) -> bool:
+        """No member gets what follows a leave, but the records would take it for a write or an epoch."""
+        membership = self.clients.membership(session, group)
+        return membership is None or membership.leave is not None
+
+    def _submit(self, session: int, group: str, rid: int, payload: bytes, safe: bool) -> bool:
         """Submit a batch and reply. False if there is no room."""
-        try:
-            self.host.submit(payload, safe=safe)
-        except Backpressure:
-            return False
-        self._submitted += 1
+        if not self._has_left(session, group):
+            try:
+                self.host.submit(payload, safe=safe)
+            except Backpressure:
+                return False
+            self._submitted += 1
         self.host.reply(session, rid, {})
         return True
 

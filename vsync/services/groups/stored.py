@@ -11,13 +11,17 @@ import msgpack
 from vsync.helpers.shapes import COUNT, either, unpacked
 from vsync.services.groups.epochs import KNOWLEDGE, Knowledge
 from vsync.services.groups.messages import EPOCH, HISTORY
+from vsync.services.groups.places import FILE_PLACES
 
 __all__ = ["Expected", "StoreReplicas", "Stored"]
 
-VERSION = 1  #: of the stored format. A node ignores a file of a version that it does not know
+#: Of the stored format. A node ignores a file of a version that it does not know. Version 2 appends ``files``, and
+#: is written only if there are some, so that a downgrade keeps the records of programs without snapshot files.
+VERSION = 2
 
 _RECORD = (str, EPOCH, EPOCH, [COUNT], [COUNT], HISTORY)
-_SHAPE = (range(1, VERSION + 1), [(str, range(1 << 31))], either(None, COUNT), KNOWLEDGE, [_RECORD])
+_FIELDS = ([(str, range(1 << 31))], either(None, COUNT), KNOWLEDGE, [_RECORD])
+_SHAPE = either((range(1, 2), *_FIELDS), (range(2, 3), *_FIELDS, [(str, FILE_PLACES)]))
 
 
 @dataclass(slots=True)
@@ -35,20 +39,21 @@ class Expected(NamedTuple):
 
 
 class Stored(NamedTuple):
-    """A running node stores only ``expected``. A graceful stop adds the rest."""
+    """A running node stores only ``expected`` and ``files``. A graceful stop adds the rest."""
 
     expected: Sequence[Expected] = ()
     ring_seq: int | None = None  #: of the node's state record; a later ring makes the rest invalid
     knowledge: Knowledge = Knowledge()
     records: Sequence[Any] = ()  #: see ``Epochs.stored_rows``
+    files: Sequence[tuple[str, int]] = ()  #: group and number of this node's places of snapshot files
 
     def encode(self) -> bytes:
         """Return the bytes to store."""
-        packed: bytes = msgpack.packb((VERSION, *self), default=sorted)
+        packed: bytes = msgpack.packb((VERSION, *self) if self.files else (1, *self[:-1]), default=sorted)
         return packed
 
     @classmethod
     def decode(cls, content: bytes) -> Stored:
         """Reverse ``encode``. Raises ``ValueError``."""
-        _, expected, ring_seq, knowledge, records = unpacked(content, _SHAPE)
-        return cls([Expected(*row) for row in expected], ring_seq, Knowledge.from_row(knowledge), records)
+        _, expected, ring_seq, knowledge, records, *files = unpacked(content, _SHAPE)
+        return cls([Expected(*row) for row in expected], ring_seq, Knowledge.from_row(knowledge), records, *files)

@@ -15,8 +15,9 @@ from vsync.services.groups.restarts import HOLD_US
 from vsync.services.groups.stream import Stream
 from vsync.services.groups.writes import has_write
 from vsync.testing import SimCluster, quiet
+from vsync.testing.simulator.host import SESSION
 from vsync.testing.simulator.plugin import Plugin
-from vsync.types import REPLICA_DATA
+from vsync.types import FILE_IDS, REPLICA_DATA
 
 EMPTY, PROBE = (0, 0, 0), (0, 0, 1)
 HOLD_S = HOLD_US / 1e6
@@ -369,3 +370,59 @@ def test_every_accepted_claim_counts_as_a_write():
     answer = member.claim(epoch, data=b"mark")
     assert answer["last_write"] == answer["last_change"] == answer["epoch"] != epoch
     assert answer["began_with"] == b"mark"
+
+
+FILE = FILE_IDS[7]
+
+
+def saved_member(world, node):
+    """Let a member with a snapshot file write and leave. Return the place of its write."""
+    member = Member(world, node, reconnects=False)
+    member.post("saves", file=FILE, newest=True)
+    place = member.write(member.claim()["epoch"], b"w")
+    member.post("leave")
+    member.end()
+    return place
+
+
+@fails_with(reverted(Epochs._adopt_files, "if self.knows_files", "if False"))
+def test_the_place_of_a_file_outlives_a_node_that_is_removed():
+    world = World()
+    place = saved_member(world, 3)
+    world.stop(3)
+    world.cluster[1].request(SESSION, 0, "nodes", "remove", {"node": 3})
+    world.cluster.advance(3)
+    answer = Member(world, 2).claim()
+    assert (answer["accepted"], answer["last_write"], answer["returning"]) == (False, place, [world.name(1)])
+
+
+@fails_with(reverted(Stream.view, "all(FILES_ASIDE", "any(FILES_ASIDE"))
+def test_beside_a_node_of_the_last_release_all_nodes_judge_a_claim_alike():
+    world = World()
+    world.stop(3)
+    world.cluster[3].former = True
+    world.start(3)
+    saved_member(world, 1)
+    new, old = Member(world, 2), Member(world, 3)
+    assert new.claim()["accepted"] is dict(old.pushes)["claim"]["accepted"] is True
+
+
+def test_a_node_of_the_last_release_carries_the_place_of_a_file():
+    world = World()
+    place = saved_member(world, 1)
+    world.stop(3)
+    world.cluster[3].former = True
+    world.start(3)
+    answer = Member(world, 3).claim()
+    assert (answer["accepted"], answer["last_write"], answer["returning"]) == (False, place, [world.name(1)])
+
+
+def test_a_node_holds_a_limited_number_of_files(monkeypatch):
+    monkeypatch.setattr("vsync.services.groups.restarts.MAX_FILES", 1)
+    world, codes = World(1), []
+    world.reply = lambda node, session, rid, ok, data: codes.append(None if ok else data["code"])
+    saved_member(world, 1)
+    member = Member(world, 1)
+    for file in (7, FILE + 1, FILE):
+        member.node.request(member.session, 1, "group", "saves", {"group": "g", "file": file})
+    assert codes == ["invalid", "too_many", None]
