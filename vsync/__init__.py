@@ -27,6 +27,7 @@ from vsync.errors import (
     OutdatedMember,
     RequestFailed,
     ResultLost,
+    SnapshotError,
     StateDirectoryError,
     StateLost,
     TransferFailed,
@@ -58,7 +59,7 @@ __all__ = [
     "Backpressure", "Client", "ClusterConfig", "ClusterKey", "ClusterView", "ConfigError", "Diverged",
     "ForkedProcess", "Group", "GroupWatch", "Message", "MessageTooLarge", "Node", "NodeLife", "NotConnected",
     "NotMember", "NotSafe", "OutdatedMember", "Part", "Peer", "Process", "Replica", "ReplicatedDict",
-    "RequestFailed", "ResultLost", "StateDirectoryError", "StateLost", "Timing", "TransferFailed",
+    "RequestFailed", "ResultLost", "SnapshotError", "StateDirectoryError", "StateLost", "Timing", "TransferFailed",
     "TransportConfig", "TransportError", "View", "VsyncError", "connect", "load_key",
 ]  # fmt: skip
 

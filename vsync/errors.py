@@ -8,7 +8,7 @@ from typing import Any
 __all__ = [
     "Backpressure", "ConfigError", "Diverged", "ForkedProcess", "FrameError", "MessageTooLarge", "NotConnected",
     "NotMember", "NotSafe", "OutdatedMember", "ProtocolError", "RecordingError", "RequestFailed", "ResultLost",
-    "StateDirectoryError", "StateLost", "TransferFailed", "TransportError", "VsyncError",
+    "SnapshotError", "StateDirectoryError", "StateLost", "TransferFailed", "TransportError", "VsyncError",
 ]  # fmt: skip
 
 
@@ -22,6 +22,13 @@ class ConfigError(VsyncError, ValueError):
 
 class StateDirectoryError(VsyncError, OSError):
     """The state directory cannot be used, because it is unwritable, corrupt, in use, or belongs to another node."""
+
+
+class SnapshotError(VsyncError, OSError):
+    """A replica cannot use the path that was given as ``snapshot``. The file is left unchanged.
+
+    The path is in use or unwritable, or the file belongs to another replicated state or has a newer format.
+    """
 
 
 class TransportError(VsyncError, OSError):

@@ -19,17 +19,26 @@ from dlm.replication.saved_table import SavedTable, table_pieces
 from tests.fuzz.mutation import BYTES, NUMBERS, ODD, TEXTS, at_each_place
 from tests.fuzz.target import Target
 from tests.fuzz.traffic import KEEPING, LAST_REQUESTS, MANAGING, NAME, REQUESTS, ROOT, USER, Cluster, story
+from tests.vsync.replication.snapshot.sample import SAMPLE
+from vsync.client.events import Process
 from vsync.core import flight_recorder
 from vsync.core.core import Push, Reply
 from vsync.core.saved_state import Stamp, content_of, file_pieces
-from vsync.errors import ConfigError, ProtocolError, RecordingError, StateDirectoryError
+from vsync.errors import ConfigError, ProtocolError, RecordingError, SnapshotError, StateDirectoryError
 from vsync.ipc import server
 from vsync.ipc.channel import Channel
 from vsync.ipc.framing import Decoder, encode
+from vsync.replication.copy import Machine
+from vsync.replication.member import Member
+from vsync.replication.snapshot.disk import Disk
+from vsync.replication.snapshot.file import Condition, SnapshotFile
 from vsync.ring.state_record import StateRecord
 from vsync.runtime import state_directory
 from vsync.runtime.record_file import SLOT
 from vsync.runtime.state_directory import StateDirectory
+from vsync.services.groups.epochs import Epochs
+from vsync.services.groups.places import FILE_PLACES
+from vsync.services.groups.stored import Expected, Stored
 from vsync.testing.tools.replay import Divergence, rerun
 from vsync.transport import cluster_key
 
@@ -209,6 +218,43 @@ class StateFiles(Target):
             assert state.former_lease(50) == 80 or sealed
             assert state.incarnation > 1000 or sealed or new == self.files["written"]  # looks like an older copy
             assert state.record == b"last"
+        return True
+
+
+class ReplicaSnapshots(Target):
+    """A case is the head of a snapshot with a right checksum or, after a zero byte, a whole file."""
+
+    inputs, errors = 30_000, (SnapshotError,)
+
+    def prepare(self):
+        self.seeds = [SAMPLE[37 : 37 + int.from_bytes(SAMPLE[29:37])], packb(("orders", "", None)), b"\0" + SAMPLE]
+
+    def take(self, data):
+        body = len(data).to_bytes(8) + data + b"state"
+        sealed = SAMPLE[:29] + body + hashlib.sha256(SAMPLE[:25] + body).digest()
+        (self.folder / "snapshot").write_bytes(data[1:] if data[:1] == b"\0" else sealed)
+        with contextlib.closing(SnapshotFile(Disk(), str(self.folder / "snapshot"), "orders")) as file:
+            contents = file.open()
+        group = SimpleNamespace(name="orders", me=Process(1, 1, "program"))
+        member = Member(group, Machine(len, bytes, len), b"name")
+        member.start_from("snapshot", file.id, contents)
+        assert member.copy.claim_data()
+        assert len(member.copy.seen) == 4
+        return contents.condition is not Condition.CORRUPT
+
+
+class ReplicaRecords(Target):
+    inputs, errors = 100_000, (ValueError,)
+
+    def prepare(self):
+        record = "g", (12, 1, 5), (12, 1, 9), [2, 3], [2], ((12, 1, 5), b"claim", (12, 1, 7), [2])
+        stored = Stored([Expected("g", 0)], 12, records=[record])
+        self.seeds = [stored.encode(), stored._replace(files=[("g", FILE_PLACES[0])]).encode()]
+
+    def take(self, data):
+        stored = Stored.decode(data)
+        places = [(group, (1, place)) for group, place in stored.files]
+        Epochs().restore(stored.knowledge, stored.records, places, stored.ring_seq is not None)
         return True
 
 

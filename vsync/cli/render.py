@@ -215,9 +215,11 @@ def replicas(found: Sequence[ReplicaRow] | None, names: Mapping[int, str]) -> No
         is_bound = row["state"] == "no answer" and row["behind"]
         behind = f"0..{row['behind']}" if is_bound else row["behind"]
         who = row["group"], names.get(row["node"], row["node"]), row["session"]
-        rows.append((*who, row["state"], row["version"], behind, ",".join(row["awaited"]) or None))
+        rows.append((*who, row["state"], row["version"], behind, ",".join(row["awaited"]) or None, row["snapshot"]))
+    headings = "REPLICA OF", "NODE", "SESSION", "STATE", "VERSION", "BEHIND", "WAITS FOR", "SNAPSHOT"
+    columns = len(headings) if any(row["snapshot"] for row in found) else -1
     say("")
-    show(("REPLICA OF", "NODE", "SESSION", "STATE", "VERSION", "BEHIND", "WAITS FOR"), rows)
+    show(headings[:columns], [row[:columns] for row in rows])
 
 
 def view_line(view: ClusterView) -> str:

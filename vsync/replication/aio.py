@@ -19,6 +19,7 @@ from vsync.replication.copy import Machine
 from vsync.replication.driver.calls import Calls, check_version, plain
 from vsync.replication.driver.flows import Driver
 from vsync.replication.driver.runtime import Event, ProcessRuntime
+from vsync.replication.driver.snapshot import Snapshot, SnapshotPath, snapshot_of
 from vsync.types import REPLICA_DATA
 
 __all__ = ["AsyncReplica"]
@@ -107,6 +108,8 @@ class AsyncReplica:
 
     Cancelling a write withdraws it. However, a write that has already left this program may still be applied, at
     most once. If a shutdown cancels all tasks, as ``asyncio.run`` does, the replica closes with a handover.
+
+    The ``snapshot`` file is read and written in another thread, which also consumes the result of ``save`` then.
     """
 
     def __init__(
@@ -120,23 +123,34 @@ class AsyncReplica:
         permissions: int | None = None,
         reconnect: bool = True,
         version: int = 0,
+        snapshot: SnapshotPath = None,
     ) -> None:
         plain(apply=apply, save=save, load=load)
         check_version(version)
         self.name = name  #: The name of the process group.
         self._client = client
         self._permissions, self._reconnect, self._version = permissions, reconnect, version
-        self._machine = Machine(apply, save, load)
+        self._machine, self._path = Machine(apply, save, load), snapshot
         self._running: Driver[AsyncGroup] | None = None
 
     async def open(self) -> Self:
         """Join the group, and return this replica. ``async with`` calls this method for you.
 
         It raises the exceptions of :meth:`vsync.AsyncClient.join`, and :exc:`~vsync.VsyncError` if the replica has
-        been opened before.
+        been opened before. With ``snapshot``, it also raises those of :class:`~vsync.Replica` for that file.
         """
         if self._running is not None:
             raise VsyncError("a replica can be opened only once; create a new one")
+        runtime, snapshot = _LoopRuntime(), snapshot_of(self._path, self.name, self._version)
+        with contextlib.ExitStack() as undo:
+            if snapshot is not None:
+                await _open_snapshot(runtime, snapshot)
+                undo.callback(snapshot.close)
+            await self._join(runtime, snapshot)
+            undo.pop_all()
+        return self
+
+    async def _join(self, runtime: _LoopRuntime, snapshot: Snapshot | None) -> None:
         owned = isinstance(self._client, Embedded)  # then the replica has a session of its own
         client = self._client if not isinstance(self._client, Embedded) else await AsyncClient(self._client).open()
         try:
@@ -146,7 +160,6 @@ class AsyncReplica:
             if owned:
                 client.disconnect()
             raise
-        runtime = _LoopRuntime()
         self._running = driver = Driver(
             runtime,
             group,
@@ -155,12 +168,12 @@ class AsyncReplica:
             permissions=self._permissions,
             reconnect=self._reconnect,
             version=self._version,
+            snapshot=snapshot,
         )
         if owned:
             driver.ended.then(client.disconnect)
         runtime.spawn(driver.run())
         runtime.tasks[0].add_done_callback(partial(_stop_if_never_started, driver))
-        return self
 
     @property
     def generation(self) -> str:
@@ -229,6 +242,16 @@ class AsyncReplica:
     async def __aexit__(self, kind: object, *_: object) -> None:
         with contextlib.suppress(*([VsyncError, TimeoutError] if kind else [])):
             await self.close()
+
+
+async def _open_snapshot(runtime: _LoopRuntime, snapshot: Snapshot) -> None:
+    opened = runtime.offload(snapshot.open)
+    try:
+        await runtime.wait(opened.done, None, opened)
+    except BaseException:
+        opened.then(snapshot.close)  # the thread cannot be interrupted
+        raise
+    _result(opened)
 
 
 def _result(reply: Reply) -> Any:

@@ -12,6 +12,7 @@ from vsync.client.session_groups import FINISH_S
 from vsync.helpers.timeouts import countdown
 from vsync.replication.aio import AsyncReplica
 from vsync.replication.driver.calls import MAX_WRITE, Calls, plain
+from vsync.replication.driver.snapshot import SnapshotPath
 from vsync.replication.entries import (
     BULK_VERSION,
     CLEAR,
@@ -43,6 +44,8 @@ class AsyncReplicatedDict:
             coroutine function.
         permissions: The permissions of the group. See :meth:`vsync.Client.join`.
         reconnect: Whether to reconnect after losing the connection to the daemon. See :class:`~vsync.Replica`.
+        snapshot: The path of a file in which this member saves the entries when it closes, so that they survive a
+            stop of all members. See :class:`~vsync.Replica`.
     """
 
     def __init__(
@@ -53,6 +56,7 @@ class AsyncReplicatedDict:
         on_change: OnChange | None = None,
         permissions: int | None = None,
         reconnect: bool = True,
+        snapshot: SnapshotPath = None,
     ) -> None:
         plain(on_change=on_change)
         self._close_was_called = False
@@ -66,6 +70,7 @@ class AsyncReplicatedDict:
             permissions=permissions,
             reconnect=reconnect,
             version=BULK_VERSION,
+            snapshot=snapshot,
         )
 
     async def open(self) -> Self:

@@ -10,6 +10,7 @@ from vsync.client.attributes import assignable_property
 from vsync.client.session_groups import FINISH_S
 from vsync.helpers.timeouts import countdown
 from vsync.replication.driver.calls import MAX_WRITE, Calls, plain
+from vsync.replication.driver.snapshot import SnapshotPath
 from vsync.replication.entries import (
     BULK_VERSION,
     CLEAR,
@@ -33,7 +34,7 @@ class ReplicatedDict:
     """A dictionary that is replicated in the memory of all programs that have it open.
 
     Keys are strings, bytes or integers, and values are anything that msgpack can encode. Other types raise
-    ``TypeError``. The contents are not stored on disk. Leaving the ``with`` block closes the dictionary.
+    ``TypeError``. Only ``snapshot`` stores the contents on disk. Leaving the ``with`` block closes the dictionary.
 
     All reads and writes except :meth:`~vsync.ReplicatedDict.peek` are linearizable. Their ``timeout`` is in
     seconds, and ``None`` sets no limit. Reads wait and raise exceptions like :meth:`vsync.Replica.sync`, and writes
@@ -50,6 +51,8 @@ class ReplicatedDict:
             :data:`~vsync.MISSING` represents an absent key.
         permissions: The permissions of the group. See :meth:`vsync.Client.join`.
         reconnect: Whether to reconnect after losing the connection to the daemon. See :class:`~vsync.Replica`.
+        snapshot: The path of a file in which this member saves the entries when it closes, so that they survive a
+            stop of all members. See :class:`~vsync.Replica`.
 
     Example::
 
@@ -69,6 +72,7 @@ class ReplicatedDict:
         on_change: OnChange | None = None,
         permissions: int | None = None,
         reconnect: bool = True,
+        snapshot: SnapshotPath = None,
     ) -> None:
         plain(on_change=on_change)
         self._close_was_called = False
@@ -82,6 +86,7 @@ class ReplicatedDict:
             permissions=permissions,
             reconnect=reconnect,
             version=BULK_VERSION,
+            snapshot=snapshot,
         )
 
     @property

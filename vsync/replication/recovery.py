@@ -19,6 +19,7 @@ from vsync.replication.copy import Copy
 from vsync.replication.link import Link
 from vsync.replication.messages import NO_EPOCH, RESUME, Epoch, Key, Place
 from vsync.replication.peers import key_of
+from vsync.replication.snapshot.origin import Origin
 from vsync.types import RingId
 
 __all__ = ["CLAIM_AGAIN_S", "PROBE", "Recovery", "Stage"]
@@ -66,8 +67,8 @@ class _Holders(NamedTuple):
 class Recovery:
     """The member calls ``claim`` and ``act`` in a regular primary view, while it has no transfer."""
 
-    def __init__(self, link: Link, copy: Copy) -> None:
-        self._link, self._copy = link, copy
+    def __init__(self, link: Link, copy: Copy, origin: Origin) -> None:
+        self._link, self._copy, self._origin = link, copy, origin
         self.stage = Stage.ASKING
         self.answer: Claim | None = None  #: the nodes' record
         self._lost_at: float | None = None  #: outlasts rounds and primary rings, so they do not prolong the waits
@@ -89,6 +90,11 @@ class Recovery:
     def lost(self) -> bool:
         """True if all members have given up."""
         return self.stage >= Stage.EXPECTING
+
+    @property
+    def has_skipped(self) -> bool:
+        """True if the copy may have missed messages with the position that it has seen last."""
+        return self._skipped
 
     def check(self, is_current: bool) -> None:
         """Assert the invariants of the stage. They hold between any two events."""
@@ -189,6 +195,8 @@ class Recovery:
     def _proven_claim(self, answer: Claim) -> bytes:
         """Return the data for a claim if this copy provably lacks nothing."""
         copy = self._copy
+        if not self._origin.accepts_proof(answer):
+            return b""
         if copy.generation and self._has_whole_epoch(answer.epoch):
             return copy.claim_data()
         if copy.generation and self._has_seen(answer.last_write):
@@ -218,10 +226,12 @@ class Recovery:
         return self._holders.as_of == (self._copy.epoch, seen) and all_are_back and none_is_ahead
 
     def _ask(self, now: float) -> None:
-        if self._copy.interrupted:
-            self._send(PROBE, True, msgpack.packb(list(self._former_sessions)), now)
-        elif not self._copy.generation and self._a_copy_may_continue(now):
-            self._send(PROBE_WITHOUT_COPY, True, b"", now)
+        file = [(self._link.peers.me[0], self._origin.file)] if self._origin.file else []
+        may_await_own_file = bool(file) and self.answer is not None and not self.has_no_record
+        if self._copy.interrupted or self._origin.is_pending:
+            self._send(PROBE, True, msgpack.packb([*self._former_sessions, *file]), now)
+        elif not self._copy.generation and (may_await_own_file or self._a_copy_may_continue(now)):
+            self._send(PROBE_WITHOUT_COPY, True, msgpack.packb(file), now)
         elif self._copy.generation or self._has_heard_the_others(now):
             self._send(self._copy.epoch, False, self._copy.claim_data(), now)
 
@@ -280,9 +290,14 @@ class Recovery:
         """True if the nodes take all members for ended, so that a new one would begin with an empty state."""
         return self.answer is not None and self.answer.epoch == NO_EPOCH
 
+    @property
+    def continues_without_record(self) -> bool:
+        """True if the nodes have no record, and this member need not call that a loss, as one with a file must."""
+        return self.has_no_record and not self._origin.is_pending
+
     def _resumes_by_itself(self, now: float) -> bool:
         """A copy that has returned is better than an empty state."""
-        if not self.has_no_record or not self._copy.generation:
+        if not self.continues_without_record or not self._copy.generation:
             return False
         patience = RETURNING_S if self._link.peers.missing else GATHER_S
         if not self._is_ahead_of_all_holders() and not self._is_lost_for(patience, now):

@@ -20,6 +20,7 @@ from vsync.replication.copy import Machine
 from vsync.replication.driver.calls import Calls, check_version, plain
 from vsync.replication.driver.flows import Driver
 from vsync.replication.driver.runtime import Event, ProcessRuntime
+from vsync.replication.driver.snapshot import SnapshotPath, snapshot_of
 from vsync.types import REPLICA_DATA
 
 __all__ = ["Joins", "Replica"]
@@ -95,8 +96,12 @@ class Replica:
         permissions: The permissions of the group. See :meth:`vsync.Client.join`.
         reconnect: If false, the replica stops when it loses its connection.
         version: The highest version of writes that ``apply`` understands.
+        snapshot: The path of a file in which the replica saves its copy when it closes, so that the state survives
+            a stop of all members. Each member needs its own path, in an existing directory.
 
     Raises:
+        SnapshotError: The ``snapshot`` path is in use or unusable, or its file belongs to another state.
+        OutdatedMember: The ``snapshot`` file contains writes of a higher ``version``.
         TypeError: ``apply``, ``save`` or ``load`` is a coroutine function, or ``version`` is not an integer.
         ValueError: ``version`` is out of range.
     """
@@ -112,11 +117,18 @@ class Replica:
         permissions: int | None = None,
         reconnect: bool = True,
         version: int = 0,
+        snapshot: SnapshotPath = None,
     ) -> None:
         plain(apply=apply, save=save, load=load)
         check_version(version)
         self.name = name  #: The name of the process group.
-        group = node.join(name, REPLICA_DATA, permissions=permissions)
+        file = snapshot_of(snapshot, name, version)
+        with contextlib.ExitStack() as undo:
+            if file is not None:
+                undo.callback(file.close)
+                file.open()
+            group = node.join(name, REPLICA_DATA, permissions=permissions)
+            undo.pop_all()
         redial = getattr(node, "redial", None) or ThreadRedial(node, None, group._channel)
         self._runtime = runtime = _ThreadRuntime()
         self._driver = Driver(
@@ -127,6 +139,7 @@ class Replica:
             permissions=permissions,
             reconnect=reconnect,
             version=version,
+            snapshot=file,
         )
         self._calls = self._driver.calls
         runtime.spawn(self._driver.run())
@@ -238,6 +251,9 @@ class Replica:
         The call waits until a remaining member has the state; :attr:`~vsync.Replica.handed_over` reports the
         outcome. When called from a callback, it leaves without waiting. If the submitted writes fail, the replica
         still hands over and leaves, and then raises their error. Calling this method again has no effect.
+
+        With ``snapshot``, the call also waits until the file is written. It logs an error if that fails, and waits
+        only 2 seconds for a quorum or a daemon that is unavailable.
 
         Args:
             timeout: Abandon the writes or the handover after this many seconds without progress. The writes get at

@@ -18,7 +18,7 @@ from vsync.helpers.shapes import PAIR
 from vsync.replication.messages import Batch, Key
 from vsync.replication.peers import key_of
 
-__all__ = ["ROWS", "Failed", "Writers", "lost_result"]
+__all__ = ["ROWS", "Failed", "Writers", "lost_result", "pack_result", "unpack_result"]
 
 DEPARTED_KEPT = 256  #: writers whose session has ended without ``close``, and which may reconnect
 ROWS = [(PAIR, bytes, int, [(int, tuple)])]  #: the shape of ``Writers.rows``
@@ -85,7 +85,7 @@ class Writers:
                 writer.key,
                 name,
                 max(writer.results),
-                [(n, [*map(_packed, row)]) for n, row in writer.results.items()],
+                [(n, [*map(pack_result, row)]) for n, row in writer.results.items()],
             )
             for name, writer in (self._departed if departed else self._present).items()
         ]
@@ -104,12 +104,12 @@ def lost_result() -> Failed:
 
 def _read(rows: Iterable[Any], length: int) -> dict[bytes, _Writer]:
     return {
-        name: _Writer(key, length, {number: list(map(_unpacked, row)) for number, row in results})
+        name: _Writer(key, length, {number: list(map(unpack_result, row)) for number, row in results})
         for key, name, _, results in rows
     }
 
 
-def _packed(result: Any) -> bytes:
+def pack_result(result: Any) -> bytes:
     """Only a value that comes back as it was can travel."""
     try:
         packed: bytes = msgpack.packb(result) if type(result) in _PLAIN else b""
@@ -118,5 +118,6 @@ def _packed(result: Any) -> bytes:
     return packed
 
 
-def _unpacked(packed: bytes) -> Any:
+def unpack_result(packed: bytes) -> Any:
+    """Reverse ``pack_result``."""
     return msgpack.unpackb(packed) if packed else lost_result()

@@ -21,3 +21,4 @@ class ReplicaRow(TypedDict):
     applied: int | None
     behind: int | None  #: compared with the newest copy that has reported; an upper bound if there is no answer
     awaited: list[str]  #: the names of absent nodes that may have the state
+    snapshot: str | None  #: what became of its snapshot file at its start, such as "continued" or "outdated"

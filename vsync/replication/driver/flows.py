@@ -6,6 +6,7 @@ These coroutines wait only through their ``Runtime``. The runtime of threads blo
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Generic, TypeVar
 
 from vsync.client.membership import Membership
@@ -17,9 +18,14 @@ from vsync.ipc.reply import Reply, Signal
 from vsync.replication.copy import Machine
 from vsync.replication.driver.calls import Calls
 from vsync.replication.driver.runtime import Runtime
+from vsync.replication.driver.snapshot import Snapshot
 from vsync.replication.driver.succession import WAIT_S
 
 __all__ = ["Driver"]
+
+#: How long the close of a replica with a snapshot file waits for a quorum, or for another member. When everything
+#: stops, neither comes, and a supervisor kills the program soon, often after 10 s.
+ISOLATED_S = 2.0
 
 G = TypeVar("G", bound=Membership)
 
@@ -37,12 +43,14 @@ class Driver(Generic[G]):
         permissions: int | None,
         reconnect: bool,
         version: int,
+        snapshot: Snapshot | None = None,
     ) -> None:
-        self._runtime = runtime
+        self._runtime, self._snapshot = runtime, snapshot
         self.calls = Calls(
             runtime, group, machine, redial, permissions=permissions, reconnect=reconnect, version=version
         )
-        # The member has not acted yet, so this is where it can be given a copy to start from.
+        if snapshot is not None:
+            snapshot.start(runtime, self.calls.member, machine)
         self.ended = Reply()  #: settled when ``run`` has returned; its result is the exception that stopped it
         self._is_closing = self._was_cancelled = False
         self._close_timeout: float | None = FINISH_S  #: that of the program's latest ``close``
@@ -59,6 +67,9 @@ class Driver(Generic[G]):
                 await runtime.wait(calls.succession.may_step, WAIT_S, Signal())
             while True:
                 try:
+                    if self._snapshot is not None and calls.member.origin.must_mark:
+                        await self._snapshot.mark_used()
+                        calls.inbox.wake()
                     event = await runtime.take(calls.inbox, calls.patience())
                 except NotConnected as error:
                     event = None
@@ -71,6 +82,7 @@ class Driver(Generic[G]):
                 calls.step(event)
         except Exception as cause:  # noqa: BLE001 - the program's functions may raise anything; its calls get it
             left = self.stop(cause)
+            await self._wait_until_saved()
             if not calls.is_closed:  # then it has waited already
                 await runtime.wait(left.done, FINISH_S, left)
         except BaseException as cause:
@@ -80,10 +92,18 @@ class Driver(Generic[G]):
             self.ended.settle(self.calls.cause, None)
 
     def stop(self, cause: BaseException) -> Reply:
-        """Fail all calls and leave the group. Return the reply to the leave. ``run`` must not step any more."""
-        self.calls.end(cause)
-        # The copy is final now. If ``calls.is_closed``, the handover is over, and this is where it can be saved.
-        return self.calls.leave()
+        """Fail all calls, leave and begin to save. Return the reply to the leave. ``run`` must not step again."""
+        calls = self.calls
+        calls.end(cause)
+        left = calls.leave()
+        if self._snapshot is not None:  # a successor may already be changing the program's state
+            self._snapshot.finish(calls.is_intact and not calls.succession.superseded, calls.is_within_batch)
+        return left
+
+    async def _wait_until_saved(self) -> None:
+        """There is no limit, because the program would exit and lose the state."""
+        if self._snapshot is not None and self.calls.cause is not None:
+            await self._runtime.wait(self._snapshot.finished.done, None, self._snapshot.finished)
 
     def _close_after_cancellation(self) -> None:
         """A shutdown cancels all tasks, including this one, and the program's ``close`` still needs it.
@@ -96,6 +116,7 @@ class Driver(Generic[G]):
             self._runtime.spawn(self._finish_and_leave())
 
     def _on_fork(self) -> None:
+        self._snapshot = None
         self.calls.on_fork()
         self.ended.settle(None, None)
 
@@ -129,7 +150,7 @@ class Driver(Generic[G]):
     # -- closing
 
     async def close(self, timeout: float | None) -> None:
-        """Finish the submitted writes, hand over and leave. Then raise the error that has failed those writes."""
+        """Finish the submitted writes, hand over, leave and save. Then raise the error of those writes."""
         self._close_timeout = timeout
         try:
             error = await self._finish_and_hand_over()
@@ -137,6 +158,7 @@ class Driver(Generic[G]):
             left, deadline = self.leave(), self._runtime.now() + FINISH_S
             if await self._runtime.wait(self.ended.done, FINISH_S, self.ended):
                 await self._runtime.wait(left.done, max(deadline - self._runtime.now(), 0), left)
+            await self._wait_until_saved()
         if error is not None:
             raise error
 
@@ -158,7 +180,7 @@ class Driver(Generic[G]):
             return None
         error = await self._finish_writes()
         calls.begin_hand_over()
-        await self._while_progressing(calls.may_leave, lambda: calls.member.answers, lambda: self._close_timeout)
+        await self._while_progressing(calls.may_leave, lambda: calls.member.answers, self._hand_over_timeout)
         return error
 
     async def _finish_writes(self) -> Exception | None:
@@ -175,15 +197,31 @@ class Driver(Generic[G]):
 
     def _writes_timeout(self) -> float | None:
         """A short timeout only shortens the handover. It is no reason to drop writes."""
+        if self._should_save_soon():  # the replicas of a program close one after the other, but wait together
+            return 0 if self.calls.not_current_s() >= ISOLATED_S else ISOLATED_S
         return None if self._close_timeout is None else max(self._close_timeout, FINISH_S)
+
+    def _hand_over_timeout(self) -> float | None:
+        timeout = self._close_timeout
+        if self._should_save_soon():
+            return ISOLATED_S if timeout is None else min(timeout, ISOLATED_S)
+        return timeout
+
+    def _should_save_soon(self) -> bool:
+        return self._snapshot is not None and self.calls.member.is_isolated
 
     async def _while_progressing(
         self, ready: Callable[[], bool], progress: Callable[[], int], timeout: Callable[[], float | None]
     ) -> bool:
         """Wait until ``ready()``. Return ``False`` if ``progress()`` stays the same for a whole ``timeout()``."""
+
+        def is_over(seconds: float | None) -> bool:
+            return ready() or timeout() != seconds
+
         while True:
-            before = progress(), timeout()
-            if await self._runtime.wait(ready, timeout(), self.calls.stepped):
+            before, seconds = progress(), timeout()
+            was_woken = await self._runtime.wait(partial(is_over, seconds), seconds, self.calls.stepped)
+            if ready():
                 return True
-            if (progress(), timeout()) == before:
+            if not was_woken and progress() == before:
                 return False

@@ -30,6 +30,7 @@ class _Report(NamedTuple):
     begun: int  #: batches, including one whose callback has not returned
     applied: int
     awaited: Sequence[str]
+    snapshot: object = ""  #: see ``Origin.verdict``; the library of 0.3.0 omits it
 
 
 def answer_surveys(group: Membership, member: Member) -> None:
@@ -38,9 +39,8 @@ def answer_surveys(group: Membership, member: Member) -> None:
     def report() -> bytes:
         copy, state = member.copy, member.state
         awaited = member.awaited_nodes[:MAX_AWAITED] if state in ("waiting", "lost") else ()
-        fields = _Report(
-            state, member.version, copy.generation, copy.length, copy.applier.confirmed_length, awaited
-        )
+        lengths = copy.length, copy.applier.confirmed_length
+        fields = _Report(state, member.version, copy.generation, *lengths, awaited, member.origin.verdict)
         return bytes(msgpack.packb(fields))
 
     group.reporter = report
@@ -77,6 +77,7 @@ def _row(member: Mapping[str, Any], report: _Report | None, newest: int | None) 
     row = ReplicaRow(
         group=member["group"], node=member["node"], session=member["session"], name=member["name"],
         pid=member["pid"], state="unknown", version=None, generation=None, applied=None, behind=None, awaited=[],
+        snapshot=None,
     )  # fmt: skip
     if report is not None:
         row["state"], row["version"] = "no answer", report.version
@@ -84,4 +85,5 @@ def _row(member: Mapping[str, Any], report: _Report | None, newest: int | None) 
         if member["answered"]:
             row["state"], row["generation"] = report.state, report.generation
             row["applied"], row["awaited"] = report.applied, list(report.awaited)
+            row["snapshot"] = report.snapshot if report.snapshot and isinstance(report.snapshot, str) else None
     return row

@@ -7,14 +7,16 @@ from __future__ import annotations
 
 import logging
 import os
+import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any
 
 from vsync.client.events import Claim, Message, View
 from vsync.client.inbox import Inbox
-from vsync.ipc.reply import Signal
+from vsync.ipc.reply import Reply, Signal
 from vsync.replication.driver.succession import Succession
 
 __all__ = ["Event", "ProcessRuntime", "Runtime"]
@@ -43,6 +45,10 @@ class Runtime(ABC):
     @abstractmethod
     def spawn(self, flow: Coroutine[Any, Any, object]) -> None:
         """Run a flow concurrently with the caller."""
+
+    @abstractmethod
+    def offload(self, job: Callable[[], None]) -> Reply:
+        """Run a function that waits for the disk, without blocking any flow. The reply has its exception."""
 
     def post(self, function: Callable[[], None]) -> None:
         """Let any thread run a function where the replica's inbox may be woken."""
@@ -76,3 +82,22 @@ class ProcessRuntime(Runtime):
 
     def log(self, level: int, text: str) -> None:
         logging.getLogger("vsync").log(level, "%s", text)
+
+    def offload(self, job: Callable[[], None]) -> Reply:
+        """Neither a cancellation nor the exit of the main thread interrupts the job."""
+        done = Reply()
+
+        def work() -> None:
+            failure = None
+            try:
+                job()
+            except Exception as error:  # noqa: BLE001 - it is the reply
+                failure = error
+            finally:
+                self.post(partial(done.settle, None, failure))
+
+        try:
+            threading.Thread(target=work, name="vsync-snapshot", daemon=False).start()
+        except RuntimeError:  # the interpreter is exiting, or there are too many threads
+            work()
+        return done

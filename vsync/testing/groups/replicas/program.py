@@ -20,6 +20,7 @@ from vsync.replication.copy import Machine
 from vsync.replication.driver.backlog import GAP
 from vsync.replication.driver.flows import Driver
 from vsync.replication.driver.runtime import Event
+from vsync.replication.driver.snapshot import Snapshot
 from vsync.replication.member import Member
 from vsync.testing.groups.replicas.connection import Connection, SimRedial
 from vsync.testing.groups.replicas.runtime import SECOND, Cancelled, SimRuntime, Task
@@ -86,6 +87,7 @@ class Program:
 
     driver: Driver[_Group]  #: exists when it ``has_joined``
     member: Member
+    snapshot: Snapshot | None = None
 
     def __init__(self, world: ReplicaPlugin, number: int, node: SimNode, habits: Habits, log: Log) -> None:
         self.number, self.node, self.habits, self.log = number, node, habits, log
@@ -165,6 +167,7 @@ class Program:
             permissions=None,
             reconnect=self.habits.reconnects,
             version=self.log.version,
+            snapshot=self.snapshot,
         )
         calls = self.driver.calls
         calls.begin_hand_over = partial(self._hand_over, calls.begin_hand_over)  # type: ignore[method-assign]
@@ -280,6 +283,10 @@ class Program:
     def _load(self, state: bytes) -> None:
         self.note("loads the state")
         self.log.load(state)
+
+    def use_disk(self, job: Callable[[], None]) -> None:
+        """Run a job of the library that reads or writes files."""
+        job()
 
     # -- its calls
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine, Generator
 from typing import TYPE_CHECKING, Any
 
 from vsync.client.inbox import Inbox
-from vsync.ipc.reply import Signal
+from vsync.ipc.reply import Reply, Signal
 from vsync.replication.driver.runtime import Event, Runtime
 from vsync.testing.simulator.scheduler import Scheduler
 
@@ -108,6 +108,18 @@ class SimRuntime(Runtime):
 
     def spawn(self, flow: Coroutine[Any, Any, object]) -> None:
         self.start(flow)
+
+    def offload(self, job: Callable[[], None]) -> Reply:
+        done = Reply()
+
+        async def work() -> None:
+            await self.sleep(self._program.habits.retry)
+            self._program.use_disk(job)
+            done.settle(None, None)
+
+        if not self.is_halted:
+            self.spawn(work())
+        return done
 
     def start(self, flow: Coroutine[Any, Any, object]) -> Task:
         """Run a flow until it first waits, and return its task."""

@@ -106,6 +106,14 @@ class ReplicaPlugin(SessionsPlugin):
 
     def start(self, node: SimNode | None = None, version: int | None = None) -> Program:
         """Start a program, by default of the version that is being deployed."""
+        habits, log = self.draw_program(version)
+        program = Program(self, len(self._programs) + 1, node or self.any_node(), habits, log)
+        self._programs.append(program)
+        program.connect()
+        return program
+
+    def draw_program(self, version: int | None = None) -> tuple[Habits, Log]:
+        """Return the habits and the empty state of a new program."""
         rng = self._rng
         habits = Habits(
             reconnects=rng.random() < self._reconnecting,
@@ -117,10 +125,7 @@ class ReplicaPlugin(SessionsPlugin):
         )
         log = Log(self.version if version is None else version, fragile=rng.random() < 0.4)
         log.failing_saves = rng.randint(1, 2) if rng.random() < self._failing_saves else 0
-        program = Program(self, len(self._programs) + 1, node or self.any_node(), habits, log)
-        self._programs.append(program)
-        program.connect()
-        return program
+        return habits, log
 
     def started(self, node: SimNode) -> None:
         self.note(node, "starts")
@@ -234,7 +239,7 @@ class ReplicaPlugin(SessionsPlugin):
         self._wait(self._is_at_rest)
         if not self._passes(lambda program: program.member.current, 5):
             if not any(program.member.current for program in self.living()):  # otherwise it is being transferred
-                self.ledger.check_loss(f"the state does not come back ({self._states()})")
+                self.ledger.check_loss(f"the state does not come back ({self.states()})")
                 self._check_cause_of_loss()
             for program in self.living():
                 program.resume()
@@ -275,9 +280,10 @@ class ReplicaPlugin(SessionsPlugin):
 
     def _wait(self, condition: Callable[[Program], bool]) -> None:
         if not self._passes(condition, CALM_S):
-            raise Violation("DICT-EQUAL", f"no calm within {CALM_S} s: {self._states()}")
+            raise Violation("DICT-EQUAL", f"no calm within {CALM_S} s: {self.states()}")
 
-    def _states(self) -> str:
+    def states(self) -> str:
+        """Describe the replicas, for a violation."""
         return "; ".join(
             f"{each} is {each.member.state} with {len(each.calls)} calls" if each.has_joined else f"{each} joins"
             for each in self._programs

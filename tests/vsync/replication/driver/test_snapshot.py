@@ -1,0 +1,210 @@
+"""What a program sees of its snapshot file, on embedded nodes: bad files, a full disk, and a slow one."""
+
+import asyncio
+import logging
+import os
+import shutil
+import subprocess
+import threading
+
+import pytest
+
+import vsync
+from tests.live.disks import fill
+from tests.vsync.memory_nodes import WAIT, Nodes
+from tests.waiting import until
+from vsync import ReplicatedDict
+from vsync.replication.driver.report import survey
+from vsync.replication.snapshot.disk import Disk
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with Nodes(tmp_path_factory.mktemp("node"), 1) as running:
+        yield running[1]
+
+
+@pytest.fixture
+def name(request):
+    return request.node.name
+
+
+@pytest.fixture
+def path(tmp_path):
+    return tmp_path / "snapshot"
+
+
+def write(node, name, path, **entries):
+    """Open the dictionary, write, close it, and return its generation."""
+    with ReplicatedDict(node, name, snapshot=path) as shared:
+        shared.update(entries)
+        shared.copy(timeout=WAIT)
+    return shared.generation
+
+
+def verdicts(node, name):
+    with vsync.Client(node.channel()) as client:
+        return [row["snapshot"] for row in survey(client.channel, WAIT) if row["group"] == name]
+
+
+def assert_lost(node, shared, name, verdict):
+    with pytest.raises(vsync.StateLost):
+        shared.get("k", timeout=WAIT)
+    assert shared.peek("k") is None
+    until(lambda: verdicts(node, name) == [verdict], "the verdict in the listing")
+
+
+def test_the_file_continues_and_says_so(node, name, path, caplog):
+    caplog.set_level(logging.INFO, "vsync")
+    generation, changes = write(node, name, path, k=1), []
+    with ReplicatedDict(node, name, snapshot=path, on_change=lambda *change: changes.append(change)) as shared:
+        assert (shared["k"], shared.generation, changes) == (1, generation, [("k", vsync.MISSING, 1)])
+        until(lambda: verdicts(node, name) == ["continued"], "the verdict in the listing")
+    assert f"continues in generation {generation}" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("verdict", "resumed"),
+    [("corrupt", {}), ("missing", {}), ("unproven", {"k": 1}), ("used", {"k": 2})],
+)
+def test_a_bad_file_continues_only_with_resume(node, name, path, verdict, resumed):
+    generation = write(node, name, path, k=1)
+    outdated = path.read_bytes()
+    write(node, name, path, k=2)
+    newest = path.read_bytes()
+    path.unlink()
+    contents = {"corrupt": newest[:-1], "unproven": outdated, "used": newest.replace(b"good", b"used", 1)}
+    if verdict in contents:
+        path.write_bytes(contents[verdict])
+    for _ in range(2):  # restarting the program must not hide the loss
+        with ReplicatedDict(node, name, snapshot=path) as shared:
+            assert_lost(node, shared, name, verdict)
+    with ReplicatedDict(node, name, snapshot=path) as shared:
+        shared.resume(timeout=WAIT)
+        assert shared.copy() == resumed
+    assert write(node, name, path) == shared.generation != generation
+    assert path.with_suffix(".rejected").exists() == (verdict == "corrupt")
+
+
+def test_a_file_from_another_cluster_of_the_same_name_continues_only_with_resume(node, name, path, tmp_path):
+    write(node, name, path, k="here")
+    with Nodes(tmp_path, 2) as others:
+        write(others[1], name, tmp_path / "other", k="there")
+    shutil.copy(tmp_path / "other", path)
+    with ReplicatedDict(node, name, snapshot=path) as shared:
+        assert_lost(node, shared, name, "foreign")
+        shared.resume(timeout=WAIT)
+        assert shared["k"] == "there"
+
+
+def test_a_late_member_gets_the_state_and_never_shows_its_file(node, name, path, tmp_path):
+    changes = []
+    with ReplicatedDict(node, name, snapshot=tmp_path / "other") as other:
+        write(node, name, path, k=1)
+        other["k"] = 2
+        with ReplicatedDict(node, name, snapshot=path, on_change=lambda *change: changes.append(change)) as late:
+            assert (late["k"], changes) == (2, [("k", vsync.MISSING, 2)])
+            until(lambda: verdicts(node, name) == ["missing", "outdated"], "the verdicts in the listing")
+
+
+def test_a_file_whose_writes_were_given_up_is_reported_and_kept(node, name, path, tmp_path):
+    write(node, name, path, k=1)
+    path.rename(tmp_path / "mislaid")
+    with ReplicatedDict(node, name, snapshot=path) as fresh:
+        fresh.resume(timeout=WAIT)
+        with ReplicatedDict(node, name, snapshot=tmp_path / "mislaid") as late:
+            with pytest.raises(vsync.StateLost):
+                late.copy(timeout=WAIT)
+            assert late.copy() == {}
+    assert (tmp_path / "mislaid.rejected").exists()
+
+
+def test_a_member_without_a_file_waits_instead_of_starting_empty(node, name, path):
+    write(node, name, path, k=1)
+    with ReplicatedDict(node, name) as visitor:
+        with pytest.raises(TimeoutError):
+            visitor.get("k", timeout=1)
+        with ReplicatedDict(node, name, snapshot=path) as owner:
+            assert owner["k"] == visitor["k"] == 1
+        visitor["k"] = 2
+    with ReplicatedDict(node, name) as visitor:  # the last writer had no file, so the state has ended
+        assert visitor.copy(timeout=WAIT) == {}
+
+
+def test_a_wrong_use_of_a_path_fails_before_the_join(node, name, path):
+    functions = {"apply": len, "save": bytes, "load": len, "snapshot": path}
+    with vsync.Replica(node, name, version=2, **functions) as replica:
+        replica.write(b"new kind", version=2)
+        with pytest.raises(vsync.SnapshotError):
+            ReplicatedDict(node, name, snapshot=path)
+    saved = path.read_bytes()
+    with pytest.raises(vsync.OutdatedMember):
+        vsync.Replica(node, name, version=1, **functions)
+    with pytest.raises(vsync.SnapshotError):
+        vsync.Replica(node, "another", version=2, **functions)
+    with pytest.raises(vsync.RequestFailed):
+        vsync.Replica(node, name, version=2, permissions=1, **functions)
+    assert path.read_bytes() == saved
+    with vsync.Replica(node, name, version=2, **functions) as again:
+        again.sync(WAIT)
+    assert again.generation == replica.generation
+
+
+def test_closing_the_client_first_also_saves(node, name, path):
+    with vsync.Client(node.channel()) as client:
+        shared = ReplicatedDict(client, name, snapshot=path)
+        shared["k"] = 1
+    shared.close()
+    assert write(node, name, path) == shared.generation
+
+
+@pytest.fixture
+def small(tmp_path):
+    """A file system of 256 KiB."""
+    mount = ["mount", "-t", "tmpfs", "-o", "size=256k", "tmpfs", tmp_path]
+    if subprocess.run(mount, capture_output=True, check=False).returncode:
+        pytest.skip("no file system can be mounted: that takes root")
+    yield tmp_path
+    subprocess.run(["umount", "--lazy", tmp_path], check=True)
+
+
+@pytest.mark.long
+def test_a_full_disk_stops_no_write_and_leaves_the_previous_file(node, name, small, caplog):
+    path = small / "snapshot"
+    write(node, name, path, k=1)
+    fill(small)
+    with ReplicatedDict(node, f"{name}-new", snapshot=small / "new") as new:
+        new["k"] = 1
+    write(node, name, path, k=2)
+    assert sum(record.levelno == logging.ERROR for record in caplog.records) == 2
+    assert sorted(os.listdir(small)) == ["fill", "new.lock", "snapshot", "snapshot.lock"]
+    with ReplicatedDict(node, name, snapshot=path) as shared:
+        assert_lost(node, shared, name, "used")
+        shared.resume(timeout=WAIT)
+        assert shared["k"] == 1
+
+
+def test_a_save_that_raises_leaves_the_previous_file(node, name, path, caplog):
+    functions = {"apply": len, "load": len, "snapshot": path}
+    with vsync.Replica(node, name, save=lambda: b"state", **functions) as replica:
+        replica.sync(WAIT)
+    used = path.read_bytes().replace(b"good", b"used", 1)
+    for save in lambda: 1 / 0, lambda: "text", lambda: (b"x" * (1 // n) for n in (1, 0)):
+        with vsync.Replica(node, name, save=save, **functions) as replica:
+            replica.resume(WAIT)
+        assert path.read_bytes() == used
+    assert sum(record.levelno == logging.ERROR for record in caplog.records) == 3
+
+
+def test_an_event_loop_never_uses_the_disk_and_saves_when_its_tasks_are_cancelled(node, name, path, monkeypatch):
+    threads, real_open = set(), Disk.open
+    monkeypatch.setattr(Disk, "open", lambda *args: threads.add(threading.get_ident()) or real_open(*args))
+
+    async def count():
+        shared = await vsync.AsyncReplicatedDict(node, name, snapshot=path).open()
+        await shared.set("k", await shared.get("k", 0, timeout=WAIT) + 1)
+        return shared.peek("k")
+
+    assert [asyncio.run(count()) for _ in range(3)] == [1, 2, 3]
+    assert threads
+    assert threading.get_ident() not in threads

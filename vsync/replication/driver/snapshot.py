@@ -1,0 +1,131 @@
+"""When a replica reads, marks and saves its snapshot file. The disk is used outside the replica's own flow."""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable, Iterable
+from functools import partial
+
+from vsync.errors import OutdatedMember
+from vsync.ipc.reply import Reply
+from vsync.replication.copy import Machine
+from vsync.replication.driver.runtime import Runtime
+from vsync.replication.member import Member
+from vsync.replication.snapshot.disk import Disk
+from vsync.replication.snapshot.file import Condition, Contents, SnapshotFile
+from vsync.replication.snapshot.position import Position
+
+__all__ = ["Snapshot", "SnapshotPath", "snapshot_of"]
+
+SnapshotPath = str | os.PathLike[str] | None
+
+
+class Snapshot:
+    """Call ``open`` before the join. Then either pass it to a ``Driver``, or ``close`` it."""
+
+    _runtime: Runtime
+    _member: Member
+    _machine: Machine
+
+    def __init__(self, disk: Disk, path: str, name: str, version: int) -> None:
+        self.finished = Reply()  #: settled when the copy is saved, if possible, and the path is free
+        self._file = SnapshotFile(disk, path, name)
+        self._name, self._version = name, version
+        self._contents = Contents(Condition.MISSING)
+        self._marking: Reply | None = None
+
+    def open(self) -> None:
+        """Take the path and read the file. It blocks. Raises ``SnapshotError`` and ``OutdatedMember``."""
+        self._contents = self._file.open()
+        if (position := self._contents.position) is not None and position.version > self._version:
+            self.close()
+            raise OutdatedMember(
+                f"{self._title} contains writes of version {position.version}, so a program of version "
+                f"{self._version} cannot use it. Run version {position.version} or later"
+            )
+
+    def close(self) -> None:
+        """Give up the path without saving."""
+        self._contents = Contents(Condition.MISSING)
+        self._file.close()
+
+    def start(self, runtime: Runtime, member: Member, machine: Machine) -> None:
+        """Give the file's copy to a member that has had no event yet."""
+        self._runtime, self._member, self._machine = runtime, member, machine
+        contents, self._contents = self._contents, Contents(Condition.MISSING)  # the member frees the state
+        member.start_from(self._file.path, self._file.id, contents)
+
+    async def mark_used(self) -> None:
+        """Mark the file, and then let the member write. After a cancellation, call it again."""
+        if self._marking is None:
+            self._marking = self._runtime.offload(self._mark)
+        await self._runtime.wait(self._marking.done, None, self._marking)
+        self._member.origin.must_mark = False
+
+    def finish(self, is_intact: bool, is_within_batch: bool) -> None:
+        """The member has stopped. Begin to save its copy, unless the file has the same one or it may be wrong."""
+        copy = self._member.copy
+        job: Callable[[], None] = self.close
+        if copy.generation and not copy.is_only_in_file:
+            if is_intact and not copy.applier.has_diverged:
+                job = partial(self._save, self._member.final_position(is_within_batch), self._take_state())
+            else:
+                self._log(logging.WARNING, "is not saved, because the replica has stopped with an error")
+
+        def begin() -> None:
+            self._runtime.offload(job).then(partial(self.finished.settle, None, None))
+
+        if self._marking is None or self._marking.settled:
+            begin()
+        else:
+            self._marking.then(begin)
+
+    def _take_state(self) -> bytes | Iterable[bytes] | BaseException:
+        """``save`` runs where the program's other functions do. Only its result is consumed elsewhere."""
+        try:
+            return self._machine.save()
+        except BaseException as error:  # noqa: BLE001 - it is logged like any other failure to save
+            return error
+
+    # -- jobs that use the disk
+
+    def _mark(self) -> None:
+        """The nodes' record also protects against an outdated file, so a failure need not stop the writes."""
+        try:
+            self._file.mark_used(self._member.origin.is_rejected)
+        except OSError as error:
+            self._log(logging.WARNING, f"cannot be marked as used: {error}")
+
+    def _save(self, position: Position, state: bytes | Iterable[bytes] | BaseException) -> None:
+        try:
+            if self._marking is None:
+                self._mark()
+            if isinstance(state, BaseException):
+                self._log_failure(state)
+            else:
+                self._file.save(self._member.origin.cluster, position, state)
+                self._log(logging.INFO, f"is saved in generation {position.generation}")
+        except Exception as error:  # noqa: BLE001 - the program's iterable may raise anything
+            self._log_failure(error)
+        finally:
+            self.close()
+
+    def _log_failure(self, error: BaseException) -> None:
+        self._log(logging.ERROR, f"cannot be saved, so the previous file remains: {type(error).__name__}: {error}")
+
+    @property
+    def _title(self) -> str:
+        return f"the snapshot {self._file.path!r} of {self._name!r}"
+
+    def _log(self, level: int, text: str) -> None:
+        self._runtime.log(level, f"{self._title} {text}")
+
+
+def snapshot_of(path: SnapshotPath, name: str, version: int) -> Snapshot | None:
+    """Return the snapshot that a program has asked for. Raises ``TypeError`` and ``ValueError``."""
+    if path is None:
+        return None
+    if not (text := os.fsdecode(path)):
+        raise ValueError("snapshot must be the path of a file, or None")
+    return Snapshot(Disk(), text, name, version)
