@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from random import Random
@@ -27,7 +27,7 @@ from vsync.testing.simulator.run import run
 from vsync.testing.tools.spread import add_seed_options, spread
 from vsync.timing import Timing
 
-__all__ = ["KINDS", "Outcome", "kind_of", "main", "options", "run_seed"]
+__all__ = ["KINDS", "Outcome", "kind_of", "main", "options", "print_outcomes", "run_seed"]
 
 PROG = "python -m vsync.testing.groups"
 KINDS = ("planned", "faults", "planned", "mixed")  #: the seeds take turns
@@ -43,6 +43,7 @@ class Outcome(NamedTuple):
     text: str
     met: Counter[str]
     cpu: float
+    kind: str
 
 
 def kind_of(seed: int) -> str:
@@ -108,7 +109,7 @@ def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
     ):
         result = run(chosen, (*workloads, *drivers), 1)
     found, met = result.violation, sum((workload.met for workload in workloads), Counter[str]())
-    return Outcome(seed, found.rule if found else "", str(found or ""), met, result.cpu)
+    return Outcome(seed, found.rule if found else "", str(found or ""), met, result.cpu, kind)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -125,13 +126,20 @@ def main(argv: Sequence[str] | None = None) -> int:
         parser.error(f"none of these seeds is of the kind {args.kind}")
     if args.seed is not None:
         print(" ".join(options(args.seed).lines()))
-    failed, cpu, met = [], 0.0, Counter[str]()
-    for outcome in spread(partial(run_seed, trace=print if args.trace else None), seeds, args.jobs):
-        cpu, met = cpu + outcome.cpu, met + outcome.met
+    return print_outcomes(spread(partial(run_seed, trace=print if args.trace else None), seeds, args.jobs), PROG)
+
+
+def print_outcomes(outcomes: Iterable[Outcome], command: str) -> int:
+    """Print each violation and a summary. Return 0 if no seed has broken a rule."""
+    failed, count, cpu, met = [], 0, 0.0, Counter[str]()
+    for outcome in outcomes:
+        count, cpu, met = count + 1, cpu + outcome.cpu, met + outcome.met
         if outcome.rule:
             failed.append(outcome.seed)
-            print(f"seed {outcome.seed} ({kind_of(outcome.seed)}): {outcome.text}", flush=True)
-    print("; ".join(f"{name}: {count}" for name, count in sorted(met.items())))
-    verdict = f"{len(failed)} with a violation; repeat one: {PROG} --seed {failed[0]}" if failed else "no violation"
-    print(f"{len(seeds)} seeds, {cpu / len(seeds):.3f} s CPU per seed, {verdict}")
+            print(f"seed {outcome.seed} ({outcome.kind}): {outcome.text}", flush=True)
+    print("; ".join(f"{name}: {times}" for name, times in sorted(met.items())))
+    verdict = (
+        f"{len(failed)} with a violation; repeat one: {command} --seed {failed[0]}" if failed else "no violation"
+    )
+    print(f"{count} seeds, {cpu / count:.3f} s CPU per seed, {verdict}")
     return 1 if failed else 0

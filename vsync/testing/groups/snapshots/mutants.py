@@ -1,0 +1,91 @@
+"""Bugs on purpose in the rules for snapshot files. Do the seeds find them?
+
+python -m vsync.testing.groups.snapshots.mutants --seeds 1..100   how many of these seeds find each
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Sequence
+
+from vsync.replication.applier import Applier
+from vsync.replication.copy import Copy
+from vsync.replication.driver.calls import Calls
+from vsync.replication.driver.flows import Driver
+from vsync.replication.member import Member
+from vsync.replication.snapshot.file import SnapshotFile
+from vsync.replication.snapshot.origin import Origin
+from vsync.services.groups.epochs import Epochs
+from vsync.services.groups.restarts import Restarts
+from vsync.services.groups.service import GroupService
+from vsync.testing.groups.snapshots.seeds import run_seed
+from vsync.testing.mutants import FIRST, Mutant
+from vsync.testing.tools.mutant_rates import print_rates
+
+__all__ = ["MUTANTS", "broken_rule", "main"]
+
+MUTANTS = (
+    Mutant("a used snapshot continues", "SNAP-PROOF",
+        (Origin.accepts_proof, 'self.verdict != "used" and ', "")),
+    Mutant("a snapshot from another cluster continues", "SNAP-PROOF",
+        (Origin.accepts_proof, " and answer.cluster == self.cluster", ""),
+        (Origin.on_claim, "if is_foreign and", "if False and")),
+    Mutant("a snapshot's checksum is not checked", "SNAP-PROOF",
+        (SnapshotFile._parse, "checksum.digest() != file.read()", "False")),
+    Mutant("a restored copy has no gap", "DICT-ORDER",
+        (Copy.restore, "position.has_gap", "False")),
+    Mutant("a record that only a stale node has is a proof for a snapshot", "DICT-ORDER",
+        (Epochs._doubt_revived, FIRST, "return")),
+    Mutant("a snapshot omits the writes that wait for a verdict", "DICT-DIVERGED",
+        (Applier.unsettled, "if isinstance(work, Batch)", "if False")),
+    Mutant("a member whose snapshot is gone begins an empty state", "SNAP-KEPT",
+        (Epochs._on_probe, "record.keepers.add(who)  # even",
+            "record.keepers or record.absent or setattr(self.records.pop(group), 'epoch', NO_EPOCH)  # even")),
+    Mutant("a killed member's snapshot does not keep the record", "SNAP-KEPT",
+        (Restarts.closed, "if self._epochs.knows_files:", "if is_stopping:"),
+        (Origin.start_from, "contents.condition is not Condition.MISSING", "contents.position is not None")),
+    Mutant("a member writes before its snapshot is marked", "SNAP-MARK",
+        (Member._serve, "self.origin.must_mark or ", "")),
+    Mutant("the mark of a snapshot is not synced", "SNAP-MARK",
+        (SnapshotFile.mark_used, "self._disk.sync(file)", "pass")),
+    Mutant("a snapshot is renamed before it is synced", "SNAP-FILE",
+        (SnapshotFile._replace, "self._disk.sync(file)", "mark == _GOOD or self._disk.sync(file)")),
+    Mutant("a snapshot is deleted to make room for the next", "SNAP-FILE",
+        (SnapshotFile.save, FIRST, "self._disk.remove(self.path)")),
+    Mutant("a record ends with its last member although there are snapshots", "SNAP-PLANNED",
+        (Epochs.hold_file, FIRST, "return")),
+    Mutant("a stopping node forgets the snapshots of its members", "SNAP-PLANNED",
+        (Restarts.stopped, ", *self._files_in_use()", "")),
+    Mutant("nobody waits for the member with the newest snapshot", "SNAP-PLANNED",
+        (Restarts.saves, "file_place(file, is_newest)", "file_place(file, False)")),
+    Mutant("a member saves before it has seen its own last verdict", "SNAP-PLANNED",
+        (Calls.begin_leaving, " + LEAVE_S", "")),
+    Mutant("a verdict that follows its sender's leave counts as a write", "SNAP-PLANNED",
+        (GroupService._has_left, FIRST, "return False")),
+    Mutant("members wait for a snapshot that a write has outdated", "SNAP-PROMPT",
+        (Epochs._end_outdated_files, FIRST, "return")),
+    Mutant("members wait for the snapshot of a killed program", "SNAP-PROMPT",
+        (Restarts.closed, "if is_stopping else", "if True else")),
+    Mutant("a close waits for a quorum before it saves", "SNAP-PROMPT",
+        (Driver._should_save_soon, FIRST, "return False")),
+)  # fmt: skip
+
+
+def broken_rule(index: int, seed: int) -> str:
+    """Return the rule that this seed breaks because of ``MUTANTS[index]``; else empty."""
+    with MUTANTS[index].alive():
+        rule = run_seed(seed).rule
+    return rule if rule and not run_seed(seed).rule else ""
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Print which seeds find each mutant. Return 0 if all were found."""
+    parser = argparse.ArgumentParser(
+        prog="python -m vsync.testing.groups.snapshots.mutants", description=__doc__.splitlines()[0]
+    )
+    return print_rates(parser, argv, MUTANTS, broken_rule, 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

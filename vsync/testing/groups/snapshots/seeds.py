@@ -1,0 +1,66 @@
+"""Seeds of the simulator for snapshot files: odd ones have faults, and even ones only planned operations."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Callable, Sequence
+from functools import partial
+from random import Random
+from unittest.mock import patch
+
+from vsync.helpers.option_types import SEED
+from vsync.replication import recovery
+from vsync.replication.driver import calls, flows
+from vsync.replication.snapshot import file
+from vsync.services.groups import restarts
+from vsync.testing.groups.divisions import Divisions
+from vsync.testing.groups.replicas.runtime import SECOND
+from vsync.testing.groups.replicas.thresholds import thresholds
+from vsync.testing.groups.seeds import NEVER, Outcome, print_outcomes
+from vsync.testing.groups.snapshots.stops import Stops
+from vsync.testing.groups.snapshots.world import SnapshotWorld
+from vsync.testing.simulator.options import LinkOptions, Options
+from vsync.testing.simulator.plugin import Plugin
+from vsync.testing.simulator.run import run
+from vsync.testing.tools.spread import add_seed_options, spread
+from vsync.timing import Timing
+
+__all__ = ["main", "run_seed"]
+
+PROG = "python -m vsync.testing.groups.snapshots"
+
+
+def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
+    """Run one seed. ``trace`` gets a line for each step of a program."""
+    rng, timing, is_planned = Random(f"snapshots/options/{seed}"), Timing(), seed % 2 == 0
+    hop, chaos = timing.token // rng.choice((100, 200)), 14 * timing.token
+    nodes, links = rng.choice((1, 2, 3, 3, 3, 3, 4, 5)), LinkOptions(hop // 4, hop)
+    options = Options(seed, nodes, chaos, timing, links=links, fault_interval=NEVER, send_interval=chaos)
+    has_divisions = not is_planned and nodes > 2 and rng.random() < 0.3
+    kind = "planned" if is_planned else "mixed"
+    world = SnapshotWorld(seed, kind, trace)
+    plugins: list[Plugin] = [world, Stops(seed, world, is_quiet=not has_divisions)]
+    if has_divisions:
+        plugins.append(Divisions(seed, [world.burst]))
+    with (
+        thresholds(seed, timing.token / SECOND, short_timers=False),
+        patch.object(flows, "ISOLATED_S", rng.choice((0.3, flows.ISOLATED_S))),
+        patch.object(calls, "LEAVE_S", calls.LEAVE_S if is_planned or seed % 3 else 0),
+        patch.object(file, "BUFFER_BYTES", rng.choice((10, file.BUFFER_BYTES))),
+        patch.object(recovery, "RETURNING_S", recovery.RETURNING_S if is_planned else 6),
+        patch.object(restarts, "HOLD_US", restarts.HOLD_US if is_planned else 3 * SECOND // 2),
+    ):
+        result = run(options, plugins, 1)
+    found = result.violation
+    return Outcome(seed, found.rule if found else "", str(found or ""), world.met, result.cpu, kind)
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Run the command. Return 0 if no seed has broken a rule."""
+    parser = argparse.ArgumentParser(prog=PROG, description=__doc__)
+    add_seed_options(parser, 200)
+    parser.add_argument("--seed", type=SEED, metavar="N", help="run this seed alone")
+    parser.add_argument("--trace", action="store_true", help="show each step of the programs")
+    args = parser.parse_args(argv)
+    seeds = args.seeds if args.seed is None else [args.seed]
+    return print_outcomes(spread(partial(run_seed, trace=print if args.trace else None), seeds, args.jobs), PROG)
