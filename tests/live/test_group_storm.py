@@ -22,7 +22,7 @@ def test_a_short_storm(capsys):
     assert main(["--seconds", "20", "--transport", "udp"]) == 0, capsys.readouterr().out
 
 
-def test_the_bench_measures_writes_and_transfers(capsys, monkeypatch):
+def test_the_bench_measures_writes_transfers_and_snapshots(capsys, monkeypatch):
     pytest.importorskip("pysyncobj")
     monkeypatch.setattr(rows, "SECONDS", 0.1)
     monkeypatch.setattr(rows, "SIZES", (1_000_000,))
@@ -32,3 +32,4 @@ def test_the_bench_measures_writes_and_transfers(capsys, monkeypatch):
     found = {row["case"]: row for row in json.loads(capsys.readouterr().out)["results"]}
     assert all(found[case]["ratio"] > 0 for case in ("one at a time", "2000 under way"))
     assert found["time"]["value"] > 0 < found["writes meanwhile"]["value"]
+    assert found["time to save"]["value"] > 0 < found["time to load"]["value"]

@@ -275,7 +275,8 @@ def view_change(rounds: int, transports: tuple[str, ...], no_peers: bool, as_jso
 def replication(as_json: bool, **options: Any) -> int:
     """Benchmark a replicated dictionary.
 
-    The benchmark measures confirmed writes, and the transfer of a large dictionary to a joining member.
+    The benchmark measures confirmed writes, the transfer of a large dictionary to a joining member, and saving
+    and loading its snapshot file.
     """
     from vsync.bench import command
     from vsync.bench.replication.rows import WHATS, run

@@ -30,7 +30,6 @@ ENTRY_BYTES = 1000  #: of a value in a large state
 WAIT_S = 100.0
 
 
-
 @contextlib.contextmanager
 def as_client(url: str) -> Iterator[Handler]:
     """A client of ``vsyncd``."""
@@ -56,11 +55,19 @@ class _Member:
     def handle(self, what: str, *how: Any) -> Any:
         return getattr(self, what)(*how)
 
-    def join(self) -> tuple[float, int]:
+    def join(self, snapshot: str | None = None) -> tuple[float, int]:
         """Return the seconds until it has the state, and the most memory that this has taken."""
         before, began = _memory("VmRSS"), time.monotonic()
-        self._shared = ReplicatedDict(self._node, "bench")
+        self._shared = ReplicatedDict(self._node, "bench", snapshot=snapshot)
         self._shared.get(0, timeout=WAIT_S)
+        return time.monotonic() - began, _memory("VmHWM") - before
+
+    def close(self) -> tuple[float, int]:
+        """Return the seconds until it has closed, and the most memory that this has taken."""
+        with open("/proc/self/clear_refs", "w") as peak:
+            peak.write("5")  # resets VmHWM
+        before, began = _memory("VmRSS"), time.monotonic()
+        self._shared.close()
         return time.monotonic() - began, _memory("VmHWM") - before
 
     def single(self, seconds: float) -> list[int]:

@@ -1,12 +1,14 @@
-"""What ``vsync bench replication`` measures. All clusters have three nodes on the loopback."""
+"""What ``vsync bench replication`` measures. The clusters are on the loopback."""
 
 from __future__ import annotations
 
 import contextlib
 import importlib.util
+import os
 import time
 from collections.abc import Iterable, Iterator
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from vsync.bench.ordering.embedded_ring import configs
@@ -21,13 +23,14 @@ from vsync.transport.config import TransportConfig
 
 __all__ = ["WHATS", "run"]
 
-WHATS = ("dict-writes", "dict-transfer")
+WHATS = ("dict-writes", "dict-transfer", "dict-snapshot")
 NODES = 3
 VIAS = ("embedded", "vsyncd")
 PEER = "PySyncObj"
 SECONDS = 1.5  #: of one measurement
 UNDER_WAY = 2000
 SIZES = (10_000_000, 100_000_000)  #: of states; the others are compared with the first
+STOP_TIMEOUT_S = 10.0  #: Docker's default, the shortest common one
 ELECTION_S = 30.0
 TRIES = 3  #: of the peer, whose writes fail when it elects another leader under load
 
@@ -44,6 +47,8 @@ def _rows(options: Options, with_peer: bool, tell: Tell) -> Iterator[Row]:
             yield from _writes(transport, options.rounds, with_peer, tell)
         for via in VIAS if options.wants("dict-transfer") else ():
             yield from _transfers(transport, via, options.rounds, tell)
+    if options.wants("dict-snapshot"):
+        yield from _snapshots(options.rounds, tell)
 
 
 @contextlib.contextmanager
@@ -131,11 +136,61 @@ def _transfer(transport: str, via: str, size: int) -> dict[tuple[str, str], floa
     }  # fmt: skip
 
 
+def _snapshots(rounds: int, tell: Tell) -> Iterator[Row]:
+    """The only member closes, and a new process continues from its file."""
+    medians: dict[int, dict[tuple[str, str], Sample]] = {}
+    for size in SIZES:
+        tell(f"a snapshot of {size // 10**6} MB")
+        runs = _save_and_load(size, rounds)
+        medians[size] = {case: middle([Sample(each[case]) for each in runs]) for case in runs[0]}
+        for (case, unit), own in medians[size].items():
+            peers = {f"{SIZES[0] // 10**6} MB": medians[SIZES[0]][case, unit]} if size != SIZES[0] else {}
+            if case == "time to save":
+                peers |= {"plain write": medians[size]["plain write", "s"], "stop timeout": Sample(STOP_TIMEOUT_S)}
+            if case != "plain write":
+                yield from rows_of(
+                    _row("dict-snapshot", case, None, "vsyncd", size, unit) | {"nodes": 1}, own, peers
+                )
+
+
+def _save_and_load(size: int, rounds: int) -> list[dict[tuple[str, str], float]]:
+    runs = []
+    with LocalCluster(1) as cluster:
+        path, job = cluster.folder / "snapshot", (as_client, (cluster.nodes[0].url,))
+        with Workers([job]) as workers:
+            workers.ask(0, "join", str(path))
+            workers.ask(0, "fill", size)
+            workers.ask(0, "close")
+        for _ in range(rounds):
+            with Workers([job]) as workers:
+                load_s, load_bytes = workers.ask(0, "join", str(path))
+                save_s, save_bytes = workers.ask(0, "close")
+            runs.append({
+                ("time to save", "s"): save_s, ("memory to save", "MB"): save_bytes / 1e6,
+                ("time to load", "s"): load_s, ("memory to load", "MB"): load_bytes / 1e6,
+                ("plain write", "s"): _write_plainly(path),
+            })  # fmt: skip
+    return runs
+
+
+def _write_plainly(snapshot: Path) -> float:
+    """Return the seconds that the disk needs for the same bytes."""
+    content, copy = snapshot.read_bytes(), snapshot.with_name("copy")
+    began = time.monotonic()
+    with copy.open("wb") as file:
+        file.write(content)
+        file.flush()
+        os.fsync(file.fileno())
+    seconds = time.monotonic() - began
+    copy.unlink()
+    return seconds
+
+
 def _number(ring: str) -> int:
     return int(ring.partition(".")[2], 16)
 
 
-def _row(what: str, case: str, transport: str, via: str, size: int, unit: str) -> dict[str, Any]:
+def _row(what: str, case: str, transport: str | None, via: str, size: int, unit: str) -> dict[str, Any]:
     return {
         "what": what, "case": case, "nodes": NODES, "transport": transport, "via": via, "size": size,
         "callers": None, "unit": unit,
