@@ -1,5 +1,6 @@
 """The application in configs/examples/scheduler/, run as docs/example-application.md describes."""
 
+import contextlib
 import json
 import re
 import runpy
@@ -11,8 +12,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.effort import effort
 from tests.repo.pages import ROOT
 from tests.waiting import until
+from vsync.replication.snapshot.disk import Disk
+from vsync.replication.snapshot.file import SnapshotFile
 from vsync.testing.local_cluster import free_ports, start_child
 
 EXAMPLE = ROOT / "configs/examples/scheduler"
@@ -90,7 +94,7 @@ def application(monkeypatch):
 
 @pytest.mark.live
 @pytest.mark.long
-def test_a_crash_a_rolling_deploy_and_a_full_restart(application):
+def test_a_crash_and_a_rolling_deploy(application):
     (generation,) = application.start(NAMES, "scheduler.py")
     application.wait_for_progress()
 
@@ -118,15 +122,34 @@ def test_a_crash_a_rolling_deploy_and_a_full_restart(application):
     for jobs in (application.jobs("added"), application.jobs("finished")):
         assert len(jobs) == len(set(jobs))
 
-    application.log.write_text("")
-    application.launch("ab", "scheduler_v2.py")
-    until(lambda: "at node c" in application.log.read_text(), "the wait for the program that stopped last")
-    application.launch("c", "scheduler_v2.py")
-    until(lambda: len(application.found("ready")) == len(NAMES), "the full restart")
-    (next_generation,) = {each for _, each in application.found("ready")}
-    assert next_generation != generation
+
+@pytest.mark.live
+@pytest.mark.long
+@pytest.mark.timeout(effort(400, 2400))
+def test_redeploying_all_programs_simultaneously_loses_no_confirmed_write(application):
+    generations = application.start(NAMES, "scheduler.py")
+    for _ in range(effort(2, 20)):
+        application.wait_for_progress()
+        application.stop(NAMES)
+        generations |= application.start(NAMES, "scheduler.py")
     application.wait_for_progress()
-    assert min(application.jobs("added")) == 1
+    application.stop(NAMES)
+
+    assert len(generations) == 1
+    assert "no member with the newest state" not in application.log.read_text()
+    added, finished = application.jobs("added"), application.jobs("finished")
+    assert (len(added), len(finished)) == (len(set(added)), len(set(finished)))
+    jobs = max((saved_jobs(name) for name in NAMES), key=lambda jobs: (len(jobs), sum(jobs.values())))
+    assert set(added) <= jobs.keys()
+    assert all(jobs[number] for number in finished)
+    print(len(added), "jobs were added, and", len(finished), "finished")
+
+
+def saved_jobs(name):
+    """Return whether each job on the board in this program's snapshot is done."""
+    with contextlib.closing(SnapshotFile(Disk(), f"{name}.board", "board")) as file:
+        *_, jobs = json.loads(file.open().state)
+    return {int(job.removeprefix("job-")): fields["done"] for job, fields in jobs.items()}
 
 
 def test_the_board_refuses_writes_with_an_outdated_fencing_token():

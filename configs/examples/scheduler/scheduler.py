@@ -87,15 +87,24 @@ class Scheduler:
         self.election = locks.election("scheduler", identity=node.name)
         self.board = board = self.board_class()
         self.replica = vsync.Replica(
-            node, "board", apply=board.apply, save=board.save, load=board.load, version=self.version
+            node,
+            "board",
+            apply=board.apply,
+            save=board.save,
+            load=board.load,
+            version=self.version,
+            snapshot=f"{node.name}.board",  # so that the board survives a stop of all three programs
         )
 
     def run(self) -> None:
-        """Work until the program is told to stop. Closing the replica hands the board over."""
+        """Work until the program is told to stop. Closing the replica hands the board over and saves it."""
         with self.replica, ThreadPoolExecutor() as threads:
             self.wait_for_board()
-            for thread in [threads.submit(self.repeat, step) for step in (self.lead, self.work)]:
-                thread.result()
+            results = [threads.submit(self.repeat, step) for step in (self.lead, self.work)]
+            while not self.stopping.wait(INTERVAL_S):
+                pass  # Python runs a signal handler only while the main thread is awake
+            for each in results:
+                each.result()
 
     def wait_for_board(self) -> None:
         while not self.stopping.is_set():
