@@ -60,7 +60,7 @@ MUTANTS = (
     Mutant("nobody waits for the member with the newest snapshot", "SNAP-PLANNED",
         (Restarts.saves, "file_place(file, is_newest)", "file_place(file, False)")),
     Mutant("a member saves before it has seen its own last verdict", "SNAP-PLANNED",
-        (Calls.begin_leaving, " + LEAVE_S", "")),
+        (Calls.begin_leaving, "LEAVE_S if", "0 if")),
     Mutant("a verdict that follows its sender's leave counts as a write", "SNAP-PLANNED",
         (GroupService._has_left, FIRST, "return False")),
     Mutant("members wait for a snapshot that a write has outdated", "SNAP-PROMPT",
