@@ -5,14 +5,17 @@ The simulator's rule GRANT-Q2 judges ``held.valid`` of every handle that a call 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from random import Random
 from typing import Any
 
 import dlm
+from dlm.node.service import DlmService
 from dlm.session.flows import Flow
 from dlm.table.grants.lock import Lock
+from dlm.table.lockspace_options import Options
+from dlm.table.table import Table
 from dlm.testing.programs.beliefs import would_be_valid
 from dlm.testing.programs.channels import SimChannel
 from dlm.testing.programs.habits import Habits
@@ -174,6 +177,33 @@ class KeepStage(Stage):
                 getattr(host, method)(*args, **more)
 
         return let_go
+
+    def configure_default(self, **options: Any) -> None:
+        """Write options of lockspace ``default``, and fence agents, into the files for the next starts."""
+        self.locks.options = replace(self.locks.options, space=Options(**options))
+
+    def start_loading(self, *nodes: int) -> None:
+        """Start daemons, and return while they load their saved tables. That takes them a lease."""
+
+        def slow_down(locker: DlmService) -> None:
+            saved, first_deadline = locker.saving.table, locker.first_deadline
+            load = saved.load
+
+            def slow_load(table: Table) -> Iterator[int]:
+                steps, until = load(table), locker.replica.now + TIMING.lease
+                yield next(steps)
+                while locker.replica.now < until:
+                    yield locker.replica.backlog.portion
+                yield from steps
+
+            # A turn takes no virtual time, so the clock would never reach the end of the load.
+            saved.load = slow_load
+            locker.first_deadline = lambda: (due := first_deadline()) and max(due, locker.replica.now + 1000)
+
+        for node in nodes:
+            self.cluster.restart(node)
+            slow_down(self.locks.lockers[node])
+        self.until(lambda: all(self.locks.lockers[node].replica.backlog.event for node in nodes))
 
     def set_keep(self, seconds: float) -> None:
         settings = {"timing.keep_ms": round(1000 * seconds)}

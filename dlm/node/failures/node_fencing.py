@@ -36,7 +36,7 @@ SECOND = 1_000_000
 RETRY_US = SECOND  #: between two attempts of an actor
 PAUSE_US = 5 * SECOND  #: before an attempt in the second round; doubles with each
 MAX_PAUSE_US = 300 * SECOND
-#: Nodes that were never seen since a cluster without exclusion has started get so long to come by themselves.
+#: A node that has been absent since the whole cluster started has this long to join before it is fenced.
 STARTUP_US = 30 * SECOND
 
 
@@ -69,6 +69,7 @@ class Fencing:
         self._host = replica.host
         self._me = replica.me
         self._order: dict[int, tuple[int, ...]] = {}  #: by node: those with an agent for it, who first of all
+        self._not_started: set[int] = set()  #: the nodes that have been absent since a saved table was loaded
         self._leaving = False
         self._ticket = 0
         self._running: dict[int, Member] = {}  #: by ticket
@@ -85,6 +86,10 @@ class Fencing:
         targets = sorted({target for mine in agents.values() for target in mine})
         if self._me not in decision.full:
             self.frozen()  # not its state that goes on: it knows only later what is to be done
+        if self._me not in decision.continuing:
+            # The last nodes of a planned stop have no quorum for a goodbye, so a saved table counts them as failed.
+            self._not_started = set(self.agents) if decision.restored else set()
+        self._not_started.difference_update(members)
         self._order = {
             target: tuple(node for node in members if target in agents[node] and node != target)
             for target in targets
@@ -208,10 +213,11 @@ class Fencing:
             self._host.kill("dlm", job.ticket)
 
     def _first_pause(self, target: Member, last: FenceAttempt) -> int:
-        agent, seen = self.agents[target.node], target.incarnation
+        agent = self.agents[target.node]
         if last.fencers_given_up or last.attempts:
             return self._pause(target) if self._rounds(target) else 0
-        return agent.delay if seen else max(agent.delay, STARTUP_US)
+        may_be_starting = not target.incarnation or target.node in self._not_started
+        return max(agent.delay, STARTUP_US) if may_be_starting else agent.delay
 
     def _pause(self, target: Member) -> int:
         """Before an attempt that is not the first."""

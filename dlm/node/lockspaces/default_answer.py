@@ -7,6 +7,8 @@ apply it at the same position, and the rules for changing options protect the lo
 from __future__ import annotations
 
 from dlm.replication.replica import Replica
+from dlm.table.effects import LockspaceEvent, LockspaceReply
+from dlm.table.lockspace_messages import VOID
 from dlm.table.lockspace_options import Configured, Options, given
 from dlm.table.lockspaces import DEFAULT
 from dlm.table.messages import Kind
@@ -37,7 +39,16 @@ class DefaultAnswer:
         """
         self._follow_setting(view)
         if is_restored and self._replica.table.spaces.by_name[DEFAULT.name].options != self.options:
-            self._replica.send(Kind.SPACE_SET_IN_VIEW, (DEFAULT.name, 0, 0, tuple(self.options), *view.id))
+            self._set_options()
+
+    def outcome(self, effect: LockspaceEvent) -> None:
+        """Set the options again if a view has made the message void. Views follow each other while nodes start."""
+        if effect == LockspaceReply(self._replica.me, 0, 0, DEFAULT.name, VOID):
+            self._set_options()
+
+    def _set_options(self) -> None:
+        replica = self._replica
+        replica.send(Kind.SPACE_SET_IN_VIEW, (DEFAULT.name, 0, 0, tuple(self.options), *replica.table.ring))
 
     def _follow_setting(self, view: View) -> None:
         node_list = node_list_of(view.entries)

@@ -8,10 +8,12 @@ from dlm.node.locks import deferred_replies
 from dlm.node.restarts.full_stop import FullStop
 from dlm.node.restarts.graceful_stop import GracefulStop
 from dlm.node.restarts.pause import Pause
+from dlm.node.service import DlmService
 from dlm.replication.replica import Replica
 from dlm.table.messages import TAG, Kind, decode
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
+from vsync.core import departure
 
 NO_PAUSE = reverted(FullStop._review_pause, "not evaluate_without(view, *nodes).primary", "False")
 
@@ -158,6 +160,25 @@ def test_a_node_that_is_slow_to_say_goodbye_does_not_count_as_failed():
     stage.call(program, lambda: space.acquire("r"))
     program.lag = FOREVER  # its node waits for its lease before it says goodbye
     stage.stop_together(1, 2, 3)
+    stage.start(1, 2)
+    assert stage.result(stage.waiter(node=1, space="disks")).valid
+
+
+@fails_with(reverted(DlmService.waits_to_leave, "if self._is_needed_by_members()", "if False"))
+def test_a_node_waits_for_a_goodbye_that_takes_longer_than_its_own_patience(monkeypatch):
+    monkeypatch.setattr(departure, "LEAVE_PATIENCE", round(LEASE_S / 4 * 1e6))  # as with a lease of 8 s
+    stage = KeepStage()
+    local = stage.program(3)
+    stage.call(local, lambda: local.client.create_space("disks", recovery=True))
+    space = stage.open(local, "disks")
+    stage.call(local, lambda: space.acquire("r"))
+    remote, _ = stage.holder(remote=True, node=3)
+    local.lag = FOREVER
+    for node in (1, 2, 3):
+        stage.cluster[node].leave()
+    stage.cluster.advance(0.9 * LEASE_S)
+    remote.cut_off()  # its node waits for one lease of each program, one after the other
+    stage.until(lambda: not any(node.up for node in stage.cluster))
     stage.start(1, 2)
     assert stage.result(stage.waiter(node=1, space="disks")).valid
 

@@ -2,12 +2,14 @@
 
 import pytest
 
+from dlm.node.failures.node_fencing import STARTUP_US, Fencing
 from dlm.node.lockspaces.default_answer import DefaultAnswer
 from dlm.node.restarts.saving import Saving
 from dlm.replication import saved_table
 from dlm.replication.keep_time import KeepTime
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
+from vsync.testing.trace import Noted
 
 
 def absent_holder(stage):
@@ -154,3 +156,67 @@ def test_lockspaces_continue_but_default_gets_the_options_of_the_file_again():
     stage.until(stage.grants)
     spaces = stage.locks.lockers[3].table.spaces.by_name
     assert {name: space.options.lock_delay_ms for name, space in spaces.items()} == {"default": 0, "billing": 250}
+
+
+@fails_with(reverted(DefaultAnswer.outcome, "self._set_options()", "pass"))
+def test_default_gets_the_options_of_the_file_although_a_node_joins_while_the_table_is_loaded():
+    stage = KeepStage()
+    stage.stop_together(1, 2, 3)
+    stage.configure_default(fencing=True)
+    stage.start_loading(1, 2)
+    stage.start(3)
+    stage.until(stage.grants)
+    assert stage.locks.lockers[3].table.spaces.by_name["default"].options.fencing
+
+
+DURING_THE_LOAD = {
+    "view": lambda stage: stage.cluster[2].reform(),
+    "stop": lambda stage: (stage.stop(1), stage.start(1)),
+    "stop of all": lambda stage: (stage.stop_together(1, 2, 3), stage.start(1, 2, 3)),
+    "crash": lambda stage: (stage.crash(1), stage.start(1)),
+}
+
+
+@pytest.mark.parametrize("event", DURING_THE_LOAD)
+def test_locks_survive_what_happens_while_the_table_is_loaded(event):
+    stage = KeepStage()
+    _, held = stage.holder(remote=False)
+    stage.stop_together(1, 2, 3)
+    stage.start_loading(1, 2, 3)
+    assert stage.locks.lockers[1].status()["state"] == "joining"
+    DURING_THE_LOAD[event](stage)
+    stage.outlives(held, stage.waiter(), at=1)
+
+
+def without_the_last_node():
+    """Stop the nodes of a cluster with fencing in order, and start two. Also return the times of fencing."""
+    stage, fenced_at = KeepStage(), []
+    stage.cluster.trace.subscribe(
+        Noted, lambda it: it.name == "dlm.fencing" and fenced_at.append(stage.cluster.now)
+    )
+    stage.configure_default(fencing=True)
+    stage.stop_together(1, 2, 3)
+    stage.start(1, 2, 3)
+    stage.holder(remote=False, keep=None, node=3)
+    for node in (1, 2, 3):
+        stage.stop(node)
+    stage.start(1, 2)
+    return stage, fenced_at
+
+
+@fails_with(reverted(Fencing._first_pause, " or target.node in self._not_started", ""))
+def test_a_node_that_stopped_without_a_quorum_has_time_to_start_before_it_is_fenced():
+    stage, fenced_at = without_the_last_node()
+    began = stage.cluster.now
+    stage.until(lambda: fenced_at, 2 * STARTUP_US / 1e6)
+    assert fenced_at[0] - began == pytest.approx(STARTUP_US / 1e6, abs=LEASE_S)
+
+
+@fails_with(reverted(Fencing.entered, "self._not_started.difference_update(members)", "pass"))
+def test_a_node_that_has_started_is_fenced_immediately_when_it_fails():
+    stage, fenced_at = without_the_last_node()
+    stage.start(3)
+    stage.holder(remote=False, keep=None, node=3)
+    assert not fenced_at
+    stage.crash(3)
+    stage.until(lambda: fenced_at, 2 * LEASE_S)
