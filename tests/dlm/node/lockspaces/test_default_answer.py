@@ -58,7 +58,7 @@ def test_the_setting_survives_a_restart_of_all_nodes_and_spares_a_bystander_the_
     assert stage.cluster.now - began < LEASE_S / 2
 
 
-@fails_with(reverted(DefaultAnswer.entered, "self.options != before", "False"))
+@fails_with(reverted(DefaultAnswer._follow_setting, "self.options != before", "False"))
 def test_a_table_that_begins_with_the_options_of_an_outdated_node_is_corrected():
     stage = Stage()
     stage.choose("stable")
