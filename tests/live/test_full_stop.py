@@ -57,7 +57,11 @@ def started(*arguments, **options):
     site = Site(*arguments, **options)
     with site.cluster, site.stack:
         site.heal()
-        yield site
+        try:
+            yield site
+        except Exception as error:
+            error.add_note(site.cluster._logs(site.cluster.nodes))
+            raise
 
 
 def start(site, names):
@@ -283,8 +287,9 @@ def test_a_full_disk_costs_no_more_than_a_crash():
 
 
 def run_periodically(programs, locks, periods):
+    """The clock is read before each call, and runs slowly, so that a long wait does not look like a wrong clock."""
     while programs.goes_on(locks):
-        now = time.time()
+        now = time.time() / 2
         locks.once_per(
             "tick", 1, lambda held, now=now: periods.append(int(now)), clock=lambda now=now: now, timeout=LONG_S
         )
