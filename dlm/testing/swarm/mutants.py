@@ -19,16 +19,22 @@ from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.access import LockspaceAccess
 from dlm.node.operators.drain import Drain
+from dlm.node.restarts.full_stop import FullStop
+from dlm.node.restarts.saving import Saving
 from dlm.node.restarts.stalled_holders import StalledHolders
+from dlm.node.transitions import Transitions
+from dlm.replication import saved_table
 from dlm.replication.former_holders import FormerHolders
+from dlm.replication.keep_time import KeepTime
 from dlm.session import conversion
 from dlm.session.keeping.keeper import Keeper
 from dlm.session.keeping.keeps import Keeps
 from dlm.session.keeping.kept import Kept
 from dlm.table.state import TableState
 from dlm.table.table import Table
-from dlm.testing.swarm.run import run_seed
+from dlm.testing.swarm.run import run_full_stop, run_seed
 from vsync.config import new_cluster
+from vsync.core.departure import Departure
 from vsync.ipc.remote.pace import Pace
 from vsync.ring.ordering.window import RingWindow
 from vsync.testing.mutants import FIRST, Mutant
@@ -57,6 +63,37 @@ _OF_KEPT_LOCKS = (
     Mutant("kept: a remote holder stays at a node that has no lease", "HELD",
         (Pace.step, "return Step.SEARCH", "return Step.STAY")),
 )  # fmt: skip
+#: Their seeds run as with ``--full-stops``.
+_OF_FULL_STOPS = (
+    Mutant("full stop: the members that stay do not pause", "HELD",
+        (FullStop._review_pause, "if takes_quorum == replica.paused:",
+            "if takes_quorum == replica.paused or (takes_quorum and replica.host.me not in self.stopping):"),
+        (FullStop.lets_leave, "self._ready & ", "")),
+    Mutant("full stop: a node leaves before its own announcement", "HELD",
+        (FullStop.lets_leave, "if not self._is_announced:", "if False:")),
+    Mutant("full stop: a node leaves while other members lack the table", "RESTORE",
+        (FullStop.lets_leave, FIRST, "self._with_table |= self._members")),
+    Mutant("full stop: a node never saves its table", "RESTORE",
+        (FullStop.leaves_quorum_behind, FIRST, "return True")),
+    Mutant("full stop: the saved table lacks the undelivered messages", "SAVED",
+        (Saving.pieces, "for each in undelivered:", "for each in ():")),
+    Mutant("full stop: a saved table is older than the newest view", "CHAIN-K8",
+        (saved_table.newest_saved, "saved.ring == newest and ", "")),
+    Mutant("full stop: a table is restored beside a node of the last release", "STEP",
+        (saved_table.newest_saved, "if not all_know_saved_tables(view):", "if False:")),
+    Mutant("full stop: a restored table has no grace period", "GRANT-Q2",
+        (Transitions._entered, FIRST, "self._node.replica.lease.grace_until *= not decision.restored")),
+    Mutant("full stop: the rest of an empty table's wait is not saved", "GRANT-Q2",
+        (Saving.pieces, "replica.keep.empty_wait(replica.now)", "0")),
+    Mutant("full stop: a single node does not wait after an empty start", "GRANT-Q2",
+        (KeepTime._wait_in, "return longest and ", "return len(self._host.config.peers) > 1 and longest and ")),
+    Mutant("full stop: a node leaves while a view is being committed", "RESTORE",
+        (Departure._is_between_views, "return bool(", "return False and bool(")),
+    Mutant("full stop: a loaded table is not saved again", "RESTORE",
+        (Saving.pieces, "return iter([self.table.content])", "return None")),
+    Mutant("full stop: a node does not wait for the goodbyes of the others", "SPARED",
+        (FullStop.awaits_goodbyes, FIRST, "return False")),
+)  # fmt: skip
 MUTANTS = (
     Mutant("a private name is used without its deferred changes", "GRANT-Q2",
         (TableState.own, "entry if entry.change_number == self.change_number else self.find(key)", "entry")),
@@ -80,11 +117,14 @@ MUTANTS = (
     Mutant("a failure without names clears an earlier one", "FAILURE",
         (FailureRecovery._needed_before, FIRST, "return 0")),
     *_OF_KEPT_LOCKS,
+    *_OF_FULL_STOPS,
 )  # fmt: skip
 
 
 def run_for(mutant: Mutant, seed: int) -> str:
     """Run a seed of the kind that this mutant needs, on the code as it is. Return the broken rule, if any."""
+    if mutant in _OF_FULL_STOPS:
+        return run_full_stop(seed).rule
     return run_seed(seed, kept=mutant in _OF_KEPT_LOCKS).rule
 
 
