@@ -46,7 +46,11 @@ _USUAL = 0.3
 #: With these budgets a node has no room for the locks of another one, or needs the keep time to fetch the table.
 _TOO_TIGHT = ("vsync.limits.", "dlm.replication.state_transfer.", "dlm.replication.catch_up.")
 #: With these a small table takes several rotations of the token to transfer.
-_SLOW_TRANSFER = {"dlm.replication.state_transfer.CHUNK_SIZE": 64, "dlm.replication.state_transfer.WINDOW": 1}
+_SLOW_TRANSFER = {
+    f"dlm.replication.state_transfer.{name}": value for name, value in {"ROWS": 1, "BURST": 2, "RATE": 100}.items()
+}
+#: With this a node can acknowledge a packet, and leave before it has delivered it.
+_SLOW_DELIVERY = {"vsync.ring.engine_state.DELIVERIES": 1}
 #: A short run has about ten acts. If all were equally likely, two that matter together would seldom meet.
 _FOCUSES = (
     (), ("odd", "look"), ("release",), ("force",), ("crash", "tighten"), ("crash", "release"), ("loosen",),
@@ -131,9 +135,14 @@ def draw_full_stop(seed: int) -> Plan:
         programs = replace(programs, **HEALTHY)
     delay = rng.choice([0, 0, 0, TOKEN // 1000])
     space = plan.locks.space._replace(fencing=script.has_fencing, lock_delay_ms=delay)
+    budgets = {
+        **plan.budgets,
+        **(_SLOW_TRANSFER if script.has_slow_transfers else {}),
+        **(_SLOW_DELIVERY if script.during == "traffic" else {}),
+    }
     return replace(
         plan, ring=ring, locks=replace(plan.locks, programs=programs, space=space), episodes=(), full_stop=script,
-        budgets={**plan.budgets, **(_SLOW_TRANSFER if script.has_slow_transfers else {})}, mixed=False,
+        budgets=budgets, mixed=False,
         agents=script.has_fencing, remote=bool(programs.remote), opts_in=False, owned=False,
     )  # fmt: skip
 

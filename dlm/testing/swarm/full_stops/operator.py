@@ -122,9 +122,8 @@ class FullStop(Episodes):
 
     def _is_simultaneous(self, targets: Sequence[SimNode]) -> bool:
         script = self._script
-        return (
-            script.order == "together" and len(targets) == len(self._nodes) and not (script.before or script.again)
-        )
+        is_only_stop = script.before in ("", "stall_one") and not script.again
+        return script.order == "together" and len(targets) == len(self._nodes) and is_only_stop
 
     def _draw_downtime(self, began: int) -> int:
         if self._script.is_long:
@@ -227,9 +226,19 @@ class FullStop(Episodes):
         node = self._busy_node()
         self._challenge_holder(is_kept=False, node=node)
         node.crash()
+        self._keep_away(node)
+        yield self._moment()
+
+    def _before_stall_one(self) -> None:
+        """A stalled holder delays the goodbye of its node. That node returns last."""
+        if beliefs := [belief for belief in self._held() if belief.program.node is not None]:
+            program, self._has_stalled_programs = self._rng.choice(beliefs).program, True
+            program.stop(3 * LEASE)
+            self._keep_away(program.home)
+
+    def _keep_away(self, node: SimNode) -> None:
         self._nodes.sort(key=lambda each: each is node)
         self._latecomers = [node] if len(self._nodes) > 2 else []
-        yield self._moment()
 
     def _before_break(self) -> Steps:
         self._challenge_holder(is_kept=any(belief.is_kept() for belief in self._held()), breaks=True)
@@ -385,6 +394,14 @@ class FullStop(Episodes):
         yield from self._start_all()
         yield from self._soon(lambda: any(door.locker.replica.joiner for door in self._world.doors.values()))
         yield from self._stop_all(self._draw_targets(), self._script.order)
+
+    def _again_joiners(self) -> Steps:
+        """The nodes that are receiving the table have no goodbye to say, so only their announcements delay them."""
+        yield from self._start_all()
+        doors = self._world.doors
+        yield from self._soon(lambda: any(door.locker.replica.joiner for door in doors.values()))
+        yield self._rng.randint(1, TOKEN // 2)
+        yield from self._stop_all([door.node for door in doors.values() if door.locker.replica.joiner], "together")
 
     def _again_during_grace(self) -> Steps:
         yield from self._start_all()

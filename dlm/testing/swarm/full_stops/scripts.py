@@ -10,7 +10,7 @@ __all__ = ["Script", "draw_script"]
 
 _NODES = (1, 1, 2, 2, 3, 3, 3, 3, 3, 3, 3, 5)
 _ORDERS = ("together", "together", "close", "close", "spread", "one_by_one")
-_BEFORE = ("crash_all", "crash_all", "crash_one", "break", "force", "restart_one", "older_file")
+_BEFORE = ("crash_all", "crash_all", "crash_one", "break", "force", "restart_one", "stall_one", "older_file")
 _DURING = ("crash", "crash_at_save", "partition", "loss", "traffic_and_partition", "full_disk", "former")
 _BETWEEN = ("damage_files", "damage_files", "crash_at_start", "lose_disk", "former")
 _AGAIN = ("without_quorum", "while_forming", "while_forming", "during_transfer", "during_grace")
@@ -18,7 +18,8 @@ _AGAIN = ("without_quorum", "while_forming", "while_forming", "during_transfer",
 _FOCUSES: tuple[dict[str, Any], ...] = (
     {"before": "restart_one", "has_slow_transfers": True},
     {"before": "crash_one", "order": "together", "is_eager": True, "nodes": 3},
-    {"order": "together", "has_fencing": True, "has_latecomers": True},
+    {"before": "stall_one", "order": "together", "has_fencing": True, "is_majority_only": False, "nodes": 3},
+    {"again": "joiners", "is_majority_only": True, "has_slow_transfers": True, "has_latecomers": False, "nodes": 3},
     {"order": "close", "is_eager": True, "has_slow_transfers": True},
     {"after": "crash_all", "has_latecomers": True, "nodes": 3},
     {"during": "traffic", "is_majority_only": True, "order": "together", "nodes": 3},
