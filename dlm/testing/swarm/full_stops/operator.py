@@ -45,6 +45,7 @@ class FullStop(Episodes):
         self._eager: set[SimNode] = set()  #: these start again as soon as they have stopped
         self._older_files: dict[SimNode, bytes] = {}  #: the first file that each node has saved
         self._last_start = 0
+        self._is_repaired = False
         self._has_stalled_programs = not self._script.has_healthy_programs
 
     # -- hooks of the simulator
@@ -97,7 +98,8 @@ class FullStop(Episodes):
             yield from getattr(self, f"_{when}_{word}")() or ()
 
     def _play_aside(self, steps: Steps) -> None:
-        if (delay := next(steps, None)) is not None:
+        """Play a fault beside the stop. It ends with the stop."""
+        if not self._is_repaired and (delay := next(steps, None)) is not None:
             self._cluster.scheduler.after(delay, self._play_aside, steps)
 
     @property
@@ -170,7 +172,7 @@ class FullStop(Episodes):
                 yield 0 if is_together else min(self._moment(), TOKEN // (2 * len(self._nodes)))
 
     def _repair(self) -> None:
-        cluster = self._cluster
+        cluster, self._is_repaired = self._cluster, True
         if self._script.during not in ("", "traffic", "full_disk"):
             cluster.heal()
             cluster.network.options = cluster.options.links

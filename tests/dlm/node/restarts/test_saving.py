@@ -9,6 +9,7 @@ from dlm.replication import saved_table
 from dlm.replication.keep_time import KeepTime
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
+from vsync.core import saved_state
 from vsync.testing.trace import Noted
 
 
@@ -97,6 +98,7 @@ def test_one_intact_file_is_enough_and_none_means_an_empty_table(damage):
     assert "corrupt" in stage.locks.lockers[3].table_origin["text"]
 
 
+@fails_with(reverted(saved_state.content_of, "stamp.ring_seq != expected.ring_seq", "False"))
 def test_a_file_that_is_put_back_after_its_node_has_run_is_refused():
     stage = KeepStage(nodes=1)
     stage.stop(1)
