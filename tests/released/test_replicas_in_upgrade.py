@@ -5,8 +5,9 @@ import sys
 
 import pytest
 
+import vsync
 from tests.live.replica_fleet import SHARED, Fleet
-from tests.released.cluster import NAMES, last_release
+from tests.released.cluster import LIMIT_S, NAMES, last_release
 
 pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
 
@@ -60,3 +61,31 @@ def test_new_libraries_keep_their_states_through_a_rolling_upgrade_of_the_daemon
         fleet.wait_for_progress()
         fleet.wait_until_current()
         fleet.verify()
+
+
+def test_snapshot_files_need_resume_until_all_daemons_are_upgraded(fresh, old, today, tmp_path):
+    for name in NAMES:
+        fresh.start(name, old if name == "a" else today)
+    fresh.together()
+    for name in "ab":  # an old daemon, and a new one in its ring
+        with vsync.connect(fresh.url(name)) as client:
+            with vsync.ReplicatedDict(client, name, snapshot=tmp_path / name) as shared:
+                shared.set("key", 1, timeout=LIMIT_S)
+            with vsync.ReplicatedDict(client, name, snapshot=tmp_path / name) as shared:
+                with pytest.raises(vsync.StateLost):
+                    shared.get("key", timeout=LIMIT_S)
+                shared.resume(timeout=LIMIT_S)
+                assert shared.get("key", timeout=LIMIT_S) == 1
+            assert not client.status()["bad_messages"]
+
+
+def test_an_old_library_waits_for_a_snapshot_and_gets_its_state(fresh, old, today, tmp_path):
+    for name in NAMES:
+        fresh.start(name, today)
+    fresh.together()
+    with vsync.connect(fresh.url("a")) as client, Fleet() as fleet:
+        with vsync.ReplicatedDict(client, "idle", snapshot=tmp_path / "file") as shared:
+            shared.set("key", 1, timeout=LIMIT_S)
+        program = fleet.start("threads", fresh.url("b"), ["idle"], old.env)
+        with vsync.ReplicatedDict(client, "idle", snapshot=tmp_path / "file"):
+            assert program.ask("read") == {"idle": [{"key": 1}, shared.generation]}
