@@ -45,5 +45,5 @@ def test_the_seeds_break_no_rule_and_meet_all_that_matters():
 @pytest.mark.parametrize("index", range(len(MUTANTS)), ids=[case_id(mutant) for mutant in MUTANTS])
 def test_a_mutant_is_found(index):
     mutant = MUTANTS[index]
-    seeds = [146, *range(2, 600, 2)] if mutant.origin == "SNAP-PLANNED" else [2, *range(1, 600, 2)]
+    seeds = range(2, 600, 2) if mutant.origin == "SNAP-PLANNED" else [2, *range(1, 600, 2)]
     assert any(broken_rule(index, seed) == mutant.origin for seed in seeds)

@@ -72,10 +72,14 @@ class SnapshotLedger(Ledger):
             raise Violation("SNAP-PLANNED", f"{what}, although nothing has failed")
 
     def is_complete(self, program: Program) -> bool:
-        """True if the copy or the file of a program has every write that any node has ordered."""
+        """True if the copy or the file of a program has every write that any node has ordered.
+
+        A copy whose last write has raised may still lack the verdict on it, which the nodes count as a change.
+        """
         name, entries = self._seen.get(program, ("", []))
         is_newest = bool(name) and name == self._newest and not self._unapplied
-        return is_newest and len(entries) == len(self._generations[name].applied)
+        may_lack_verdict = bool(entries) and entries[-1] < 0
+        return is_newest and not may_lack_verdict and len(entries) == len(self._generations[name].applied)
 
     def look_at_queue(self, program: Program) -> None:
         """A member does not act while its file is marked, so its queue is judged after its next step."""

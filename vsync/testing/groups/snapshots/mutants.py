@@ -63,6 +63,8 @@ MUTANTS = (
         (Calls.begin_leaving, "LEAVE_S if", "0 if")),
     Mutant("a verdict that follows its sender's leave counts as a write", "SNAP-PLANNED",
         (GroupService._has_left, FIRST, "return False")),
+    Mutant("a second request to leave cuts off a member's last events", "SNAP-PLANNED",
+        (Calls.leave, "if left is None or", "if True or")),
     Mutant("members wait for a snapshot that a write has outdated", "SNAP-PROMPT",
         (Epochs._end_outdated_files, FIRST, "return")),
     Mutant("members wait for the snapshot of a killed program", "SNAP-PROMPT",

@@ -30,6 +30,8 @@ class Stops(Operations):
         self._kinds = [self._stop_everything, self._stop_everything, self._restart_programs]
         self._kinds += rng.sample([self._restart_one, self._scale_in, self._stop_everything], 1)
         self._faults: list[Callable[[Instance], None]] = []
+        #: A program abandons a write that raises, so its verdict is still in flight when it closes.
+        self._closes_in_disputes = seed % 8 == 0 and not world.is_dictionary
         self._has_old_nodes = not world.planned and rng.random() < 0.2
         if not world.planned:
             faults = [self._lose_file, self._corrupt_file, self._restore_old_file, self._bring_foreign_file]
@@ -82,7 +84,11 @@ class Stops(Operations):
         if (program := instance.program) is not None and instance.is_running:
             if not self._world.planned and self._rng.random() < 0.15:
                 instance.volume.fuse = self._rng.randrange(6)
-            if program.habits.has_reader or self._rng.random() < 0.5:
+            if self._closes_in_disputes and program.has_joined and not program.ended:
+                program.call(self._world.new_write("invalid"))
+                yield self._rng.randrange(8 * self._world.hop)
+                program.cancel_all_tasks(then_closes=True)
+            elif program.habits.has_reader or self._rng.random() < 0.5:
                 program.close()
             else:
                 program.cancel_all_tasks(then_closes=self._rng.random() < 0.7)
