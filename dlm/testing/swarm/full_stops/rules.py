@@ -4,7 +4,7 @@ RESTORE  If nothing has failed since all nodes last served, a primary view does 
          only saved files were lost, that still holds for a view in which one member has a current, intact file.
 SAVED    A saved table has every operation that a member of its view has seen to be stable.
 STEP     No table is restored in a view with a node of the last release, which would begin an empty one.
-SPARED   If all nodes are stopped at the same time and nothing fails, none of them is fenced.
+SPARED   If all nodes are stopped at the same time and nothing fails, none of them becomes due for fencing.
 """
 
 from __future__ import annotations
@@ -73,6 +73,14 @@ class FullStopRules(Plugin):
             if not replica.backlog.busy and replica.replay_log.stable > self._stable.get(ring, 0):
                 self._stable[ring] = replica.replay_log.stable
                 self._check_saved(ring)
+            if self.is_simultaneous and not replica.backlog.busy and (failed := replica.table.failures.unfenced()):
+                self._check_spared(failed[0].node)
+
+    def _check_spared(self, node: int) -> None:
+        """The agent itself runs only after the time that nodes have for their start, which outlasts a seed."""
+        self._incidents.sample()
+        if self._incidents.unrecovered == NEVER and self.file_lost == NEVER:
+            raise Violation("SPARED", f"node {node} is due to be fenced after a graceful stop of all nodes")
 
     def stopped(self, node: SimNode) -> None:
         """Note the file that the node has saved."""
@@ -133,5 +141,3 @@ class FullStopRules(Plugin):
             met["saved table unusable"] += 1
         elif event.name == "dlm.table_lost":
             met[f"table lost: {event.fields['code']}"] += 1
-        elif event.name == "dlm.fencing" and self.is_simultaneous and self._incidents.unrecovered == NEVER:
-            raise Violation("SPARED", f"{event.fields['target']} is fenced after a graceful stop of all nodes")
