@@ -178,7 +178,7 @@ class AsyncReplica:
     @property
     def generation(self) -> str:
         """The identifier of the state's generation. See :attr:`vsync.Replica.generation`."""
-        return self._calls.member.copy.generation if self._running else ""
+        return self._calls.member.generation if self._running else ""
 
     @assignable_property
     def handed_over(self) -> bool | None:

@@ -150,7 +150,7 @@ class Replica:
 
         It is the same at all members. It is an empty string until this member has the state.
         """
-        return self._calls.member.copy.generation
+        return self._calls.member.generation
 
     @assignable_property
     def handed_over(self) -> bool | None:

@@ -67,7 +67,7 @@ class Snapshot:
         """The member has stopped. Begin to save its copy, unless the file has the same one or it may be wrong."""
         copy = self._member.copy
         job: Callable[[], None] = self.close
-        if copy.generation and not copy.is_only_in_file:
+        if self._member.generation:
             if is_intact and not copy.applier.has_diverged:
                 job = partial(self._save, self._member.final_position(is_within_batch), self._take_state())
             else:

@@ -208,3 +208,19 @@ def test_an_event_loop_never_uses_the_disk_and_saves_when_its_tasks_are_cancelle
     assert [asyncio.run(count()) for _ in range(3)] == [1, 2, 3]
     assert threads
     assert threading.get_ident() not in threads
+
+
+def test_a_member_whose_file_does_not_continue_has_neither_a_generation_nor_entries(node, name, path):
+    write(node, name, path, k=1)
+    path.write_bytes(path.read_bytes().replace(b"good", b"used", 1))
+    with ReplicatedDict(node, name, snapshot=path) as shared:
+        assert_lost(node, shared, name, "used")
+    with pytest.raises(vsync.NotMember):  # the program would store an empty result as the last copy
+        shared.copy()
+    assert shared.generation == ""
+
+    async def generation():
+        async with vsync.AsyncReplicatedDict(node, name, snapshot=path) as shared:
+            return shared.generation
+
+    assert asyncio.run(generation()) == ""

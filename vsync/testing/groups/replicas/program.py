@@ -113,7 +113,7 @@ class Program:
     @property
     def generation(self) -> str:
         """Of its copy; empty without one."""
-        return self.member.copy.generation if self.has_joined else ""
+        return self.member.generation if self.has_joined else ""
 
     @property
     def group(self) -> Membership | None:

@@ -64,10 +64,6 @@ class SavingProgram(Program):
         self.snapshot.open()
         self._rules.opens(self)
 
-    @property
-    def generation(self) -> str:
-        return "" if self.has_joined and self.member.copy.is_only_in_file else super().generation
-
     def claims(self, data: bytes) -> None:
         """Its member sends a claim."""
         self.began_generation = data.startswith((b"\x92\xa0", b"\x94\xa0"))
