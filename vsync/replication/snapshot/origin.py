@@ -63,7 +63,9 @@ class Origin:
         is_own_cluster = bool(answer.cluster) and answer.cluster == self.cluster
         # A write in a later ring than the epoch's is the nodes' way of saying that they may have missed an epoch.
         record_is_complete = answer.last_write is not None and answer.last_write[:2] <= answer.epoch[:2]
-        return self.verdict != "used" and is_own_cluster and record_is_complete
+        # Nodes that have forgotten this file's epoch were restored from a backup. Another file may be newer still.
+        nodes_know_epoch = self._copy.seen[:2] <= answer.epoch[:2]
+        return self.verdict != "used" and is_own_cluster and record_is_complete and nodes_know_epoch
 
     # -- events
 

@@ -1,6 +1,7 @@
 """What a program sees of its snapshot file, on embedded nodes: bad files, a full disk, and a slow one."""
 
 import asyncio
+import contextlib
 import logging
 import os
 import shutil
@@ -224,3 +225,29 @@ def test_a_member_whose_file_does_not_continue_has_neither_a_generation_nor_entr
             return shared.generation
 
     assert asyncio.run(generation()) == ""
+
+
+@pytest.mark.parametrize("had_record", [False, True])
+def test_nodes_that_were_put_back_from_a_backup_prove_nothing_about_a_later_file(name, path, tmp_path, had_record):
+    @contextlib.contextmanager
+    def started():
+        with Nodes(tmp_path, 1) as nodes:
+            yield nodes[1]
+            nodes.running.pop(1).stop()
+
+    with started() as node:
+        write(node, name if had_record else "another", path if had_record else tmp_path / "another", k=1)
+    shutil.copytree(tmp_path / "1", tmp_path / "backup")
+    with started() as node, ReplicatedDict(node, name, snapshot=path) as first:
+        first["k"] = 2
+        with ReplicatedDict(node, name, snapshot=tmp_path / "newest") as last:
+            last.copy(timeout=WAIT)
+            first.close()
+            last["k"] = 3
+    shutil.rmtree(tmp_path / "1")
+    (tmp_path / "backup").rename(tmp_path / "1")
+    with started() as node, ReplicatedDict(node, name, snapshot=path) as first:
+        assert_lost(node, first, name, "unproven")
+        with ReplicatedDict(node, name, snapshot=tmp_path / "newest") as last:
+            last.resume(timeout=WAIT)
+            assert first["k"] == 3
