@@ -12,7 +12,6 @@ __all__ = ["continues_generation", "former_sessions", "has_write"]
 
 _WRITES, _OUTCOME = b"\x96\x00", b"\x97\x0a"  #: how these messages begin; their epoch follows
 _LONGEST_READ = 100  #: bytes
-_LONGEST_EXAMINED = 4096  #: bytes of a batch; a longer one counts as a write, which saves unpacking it
 
 
 def has_write(batch: bytes, epoch: tuple[int, int, int], counts_success: bool = True) -> bool:
@@ -20,8 +19,6 @@ def has_write(batch: bytes, epoch: tuple[int, int, int], counts_success: bool = 
 
     Without ``counts_success``, a verdict counts only if it says that a write has raised.
     """
-    if len(batch) > _LONGEST_EXAMINED:
-        return True
     beginnings = _beginnings(epoch)
     try:
         unpacked_batch = msgpack.unpackb(batch)

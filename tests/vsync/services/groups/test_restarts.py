@@ -268,6 +268,18 @@ def test_the_nodes_recognize_the_writes_of_the_library():
     assert not has_write(msgpack.packb([verdict]), epoch, counts_success=False)
 
 
+def test_a_large_write_of_a_previous_epoch_is_not_the_last_write():
+    """No copy applies it, and its writer cannot send it again if the node is stopping."""
+    world = World()
+    member = Member(world, 1)
+    previous = member.claim()["epoch"]
+    world.stop(3)
+    epoch = member.claim(previous)["epoch"]
+    member.write(previous, bytes(50_000))
+    answer = member.claim(PROBE, force=True)
+    assert answer["last_write"] == answer["last_change"] == epoch != previous
+
+
 def test_the_claim_that_began_an_epoch_is_reported_until_the_first_write():
     world = World()
     epoch = Member(world, 1).claim(data=b"first")["epoch"]
