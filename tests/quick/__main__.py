@@ -1,6 +1,7 @@
 """Choose the quick tests by their measured cost, and add those that catch enough of the listed mutants.
 
 python -m tests.quick            measure, and write tests/quick/tests.txt and catches.toml; takes minutes
+python -m tests.quick --add      after adding mutants: keep the choice, and add the cases that were written for them
 python -m tests.quick --check    only confirm that the listed tests still catch three quarters of the mutants
 """
 
@@ -68,8 +69,29 @@ def renew(trials, seconds):
         elif case := trials.first_to_catch(mutant, known):
             additions[mutant.name] = case
         print(f"{mutant.name}: {'caught' if mutant.name in catches else 'missed'}", flush=True)
-    print(f"they catch {len(catches)} of {len(mutants)} mutants", flush=True)
+    return write_with(trials, chosen, catches, additions, costs)
 
+
+def add(trials):
+    mutants, recorded = all_mutants(), listing.read_catches()
+    chosen = {case for case in trials.items if listing.is_listed(case)}
+    catches = {mutant.name: recorded[mutant.name] for mutant in mutants if recorded.get(mutant.name) in chosen}
+    uncaught = [mutant for mutant in mutants if mutant.name not in catches]
+    written_for = {mutant: known_catchers(mutant, trials.items) for mutant in uncaught}
+    wanted = {case for cases in written_for.values() for case in cases}
+    candidates = [case for case, item in trials.items.items() if case in wanted and is_candidate(item)]
+    costs, additions = trials.costs(candidates, always=wanted), {}
+    for mutant, cases in written_for.items():
+        known = sorted((case for case in cases if case in costs), key=lambda case: costs[case].own)
+        if case := trials.first_to_catch(mutant, known):
+            additions[mutant.name] = case
+    return write_with(trials, chosen, catches, additions, costs)
+
+
+def write_with(trials, chosen, catches, additions, costs):
+    """Write the files with the cheapest additions that are needed to catch enough mutants."""
+    mutants = all_mutants()
+    print(f"the chosen cases catch {len(catches)} of {len(mutants)} mutants", flush=True)
     missing = max(math.ceil(WANTED * len(mutants)) - len(catches), 0)
     added = dict(sorted(additions.items(), key=lambda each: costs[each[1]].own)[:missing])
     print(f"{len(added)} more cases with {sum(costs[case].own for case in added.values()):.1f} s catch one each")
@@ -96,6 +118,7 @@ def verdict(caught, count):
 def main():
     parser = argparse.ArgumentParser(prog="python -m tests.quick", description=__doc__.splitlines()[0])
     parser.add_argument("--check", action="store_true", help="change nothing; exit with 1 if too few are caught")
+    parser.add_argument("--add", action="store_true", help="measure only the cases for mutants that are not caught")
     parser.add_argument(
         "--seconds",
         type=float,
@@ -106,7 +129,7 @@ def main():
     os.chdir(ROOT)
     if args.check:
         return collected(check, "-m", "quick")
-    return collected(lambda trials: renew(trials, args.seconds))
+    return collected(add if args.add else lambda trials: renew(trials, args.seconds))
 
 
 if __name__ == "__main__":
