@@ -102,7 +102,11 @@ class Driver(Generic[G]):
 
     async def _wait_until_saved(self) -> None:
         """There is no limit, because the program would exit and lose the state."""
-        if self._snapshot is not None and self.calls.cause is not None:
+        if self._snapshot is None:
+            return
+        if self.calls.cause is None:  # the member has not stopped, and a callback may block it permanently
+            self._snapshot.log_delay()
+        else:
             await self._runtime.wait(self._snapshot.finished.done, None, self._snapshot.finished)
 
     def _close_after_cancellation(self) -> None:

@@ -81,6 +81,10 @@ class Snapshot:
         else:
             self._marking.then(begin)
 
+    def log_delay(self) -> None:
+        """``close`` returns before the member has stopped, so the program may exit without a saved copy."""
+        self._log(logging.ERROR, "is not saved yet, because this program's apply, on_change or load is too slow")
+
     def _take_state(self) -> bytes | Iterable[bytes] | BaseException:
         """``save`` runs where the program's other functions do. Only its result is consumed elsewhere."""
         try:

@@ -251,3 +251,20 @@ def test_nodes_that_were_put_back_from_a_backup_prove_nothing_about_a_later_file
         with ReplicatedDict(node, name, snapshot=tmp_path / "newest") as last:
             last.resume(timeout=WAIT)
             assert first["k"] == 3
+
+
+def test_a_close_that_gives_up_on_a_callback_reports_the_unsaved_file(node, name, path, caplog, monkeypatch):
+    may_return = threading.Event()
+    slow = ReplicatedDict(node, name, snapshot=path, on_change=lambda *_: may_return.wait(WAIT))
+    slow.submit("k", 1)
+    until(lambda: slow.peek("k") == 1, "the callback")
+    with monkeypatch.context() as patch, contextlib.suppress(TimeoutError):
+        patch.setattr("vsync.replication.driver.flows.FINISH_S", 0.05)
+        patch.setattr("vsync.replication.driver.flows.ISOLATED_S", 0.05)
+        slow.close(timeout=0)
+    errors = [record for record in caplog.records if record.levelno == logging.ERROR]
+    may_return.set()
+    with contextlib.suppress(vsync.NotMember):  # for the read that the first close has left behind
+        slow.close()
+    assert len(errors) == 1
+    assert write(node, name, path) == slow.generation
