@@ -44,6 +44,8 @@ def test_the_seeds_break_no_rule_and_meet_all_that_matters():
 @pytest.mark.long
 @pytest.mark.parametrize("index", range(len(MUTANTS)), ids=[case_id(mutant) for mutant in MUTANTS])
 def test_a_mutant_is_found(index):
+    """The known seed comes first. The others are needed only after a change has shifted what the seeds do."""
     mutant = MUTANTS[index]
-    seeds = range(2, 600, 2) if mutant.origin == "SNAP-PLANNED" else [2, *range(1, 600, 2)]
-    assert any(broken_rule(index, seed) == mutant.origin for seed in seeds)
+    assert any(broken_rule(index, seed) == mutant.origin for seed in (mutant.seed, *range(1, 200))), (
+        "find a seed: python -m tests.known_seeds"
+    )
