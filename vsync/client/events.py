@@ -168,6 +168,7 @@ class Claim(NamedTuple):
     ``began_with`` is the data of the claim that began the newest epoch, if no copy has changed since.
     ``last_change`` is an upper bound for the place of the last message that may have changed a copy.
     ``cluster`` is the name and the id of the cluster. It is empty from a daemon of release 0.3.0.
+    ``last_claim`` is a lower bound for the newest epoch, for when the nodes have forgotten that epoch in a crash.
     """
 
     sender: Process
@@ -180,6 +181,7 @@ class Claim(NamedTuple):
     began_with: bytes = b""
     last_change: tuple[int, int, int] | None = None
     cluster: str = ""
+    last_claim: tuple[int, int, int] = (0, 0, 0)
 
     @classmethod
     def from_dict(cls, data: Mapping[str, Any]) -> Claim:
@@ -189,7 +191,8 @@ class Claim(NamedTuple):
         last_write = tuple(data["last_write"]) if data.get("last_write") else None
         last_change = tuple(data["last_change"]) if data.get("last_change") else None
         nodes = tuple(data.get("returning", ())), tuple(data.get("absent", ()))
-        return cls(*verdict, last_write, *nodes, data.get("began_with", b""), last_change, data.get("cluster", ""))
+        began_with, last_claim = data.get("began_with", b""), tuple(data.get("last_claim", (0, 0, 0)))
+        return cls(*verdict, last_write, *nodes, began_with, last_change, data.get("cluster", ""), last_claim)
 
 
 def messages_of(data: Mapping[str, Any]) -> Iterator[Message]:

@@ -197,7 +197,7 @@ class Recovery:
         copy = self._copy
         if not self._origin.accepts_proof(answer):
             return b""
-        if copy.generation and self._has_whole_epoch(answer.epoch):
+        if copy.generation and self._has_whole_epoch(max(answer.epoch, answer.last_claim)):
             return copy.claim_data()
         if copy.generation and self._has_seen(answer.last_write):
             return copy.claim_data(with_tail=False)

@@ -39,7 +39,7 @@ class Expected(NamedTuple):
 
 
 class Stored(NamedTuple):
-    """A running node stores only ``expected`` and ``files``. A graceful stop adds the rest."""
+    """A running node stores ``expected``, ``files`` and ``Epochs.claim_rows``. A graceful stop adds the rest."""
 
     expected: Sequence[Expected] = ()
     ring_seq: int | None = None  #: of the node's state record; a later ring makes the rest invalid
