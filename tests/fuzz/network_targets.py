@@ -86,7 +86,7 @@ def ordered_messages() -> list[bytes]:
     found = [message for packet in packets if not packet.flags & partial for message in _messages(packet)]
     rare = {
         Kind.CLEARED: (3, SECOND, "*", 1, "root", 5), Kind.FENCE_TRIED: (3, SECOND, 1, 1, "no", False),
-        Kind.PIN: (b"\0a", True, 0, 1, 1),
+        Kind.PIN: (b"\0a", True, 0, 1, 1), Kind.STOP: (*RING, True, True, False),
         Kind.BATCH: ([messages.encode(Kind.KEEP, RING, serial, (b"\0a", 1, 1, 0, 0, None)) for serial in (1, 2)],),
         Kind.REFILL_SOME: (b"\0a", 1, 192),
         Kind.LOOK: ((b"\0a",),), Kind.CHECK: (*RING, 0, 1), Kind.VOTE: (*RING, 0, None), Kind.YIELD: (b"\0a", 1),

@@ -143,7 +143,8 @@ EXCUSES = (
     Excuse(
         "table lost",
         Loss.table_was_lost,
-        "All locks are lost when no member of a new primary view has the current lock table.",
+        "All locks are lost when no member of a new primary view has the current lock table, either in memory or "
+        "saved.",
     ),
     Excuse(
         "keep time over",

@@ -36,6 +36,7 @@ EXAMPLES = [
     (Kind.ANSWER, bodies.Answer(1, 2, 3, 4, ((b"\0x", None, None),))),
     (Kind.BREAK, bodies.Break(1, b"\0x", (2, 3, 4), 5, 6, "who")),
     (Kind.BROKEN, bodies.Broken(1, 2, 3, "broken", None)),
+    (Kind.STOP, bodies.Stop(1, 2, True, True, False)),
 ]
 
 

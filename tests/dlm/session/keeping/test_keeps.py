@@ -78,9 +78,13 @@ def test_a_shortened_keep_time_is_logged_once(caplog):
 
 @pytest.mark.usefixtures("only_own_log")
 @pytest.mark.parametrize(("keep", "warnings"), [(None, 0), (True, 0), (1, 1)])
-def test_a_cluster_of_one_node_warns_only_about_explicit_seconds_and_names_the_cause(caplog, keep, warnings):
-    KeepStage(nodes=1).holder(keep=keep)
-    assert ["a cluster of one node keeps no locks" in text for text in caplog.messages] == [True] * warnings
+def test_a_single_node_without_a_disk_warns_only_about_explicit_seconds_and_names_the_cause(caplog, keep, warnings):
+    stage = KeepStage(nodes=1)
+    stage.cluster[1].core.has_disk = False
+    stage.cluster[1].reform()
+    stage.until(lambda: not stage.locks.lockers[1].replica.keep.setting)
+    stage.holder(keep=keep)
+    assert ["needs a state directory" in text for text in caplog.messages] == [True] * warnings
 
 
 def dropped_handle(stage, remote, keep):
