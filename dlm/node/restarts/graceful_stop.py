@@ -6,6 +6,9 @@ alive, so it may pause for the keep time. Only time in which the node waits for 
 view change, a slow ring, a long queue, or a stall of this node. Messages that are delivered promptly delay no
 client, so a program that keeps converting its locks does not prolong the stop.
 
+Without a quorum the node waits for one lease at most. No lock can be kept then, and those that are kept already are
+using up their keep time. If the other members have stopped, the quorum may return only after this node's restart.
+
 Remote clients move a few at a time. Each one opens its next session before it closes this one, so it has a lease
 while it waits for its turn, and the other nodes are not flooded with TLS handshakes. A move to a busy node can
 take longer than a lease, and giving up would cause that flood. So while clients wait for their turn, the node also
@@ -44,6 +47,7 @@ class GracefulStop:
         self._delivered = 0  #: How many of this node's messages had been applied by then.
         self._waits_since: int | None = None  #: For the ring; ``None`` if nothing is in flight.
         self._had_quorum = False  #: When the stop began.
+        self._quorum_lost_at: int | None = None  #: ``None`` while the node has a quorum.
         self._unready: set[int] = set()
         self._keeping: set[int] = set()  #: Those of the unready sessions that are having their locks kept.
         self._queued: dict[int, int] = {}  #: By session, the request that waits for its turn to move.
@@ -132,9 +136,14 @@ class GracefulStop:
 
     def _may_keep_locks(self) -> bool:
         """False if the node has no locks in the table. A quorum that is lost during the stop may soon return."""
-        if self._replica.state is State.NO_QUORUM:
-            return self._had_quorum and bool(self._unready)
-        return self._replica.state is not State.JOINING
+        replica = self._replica
+        if replica.state is not State.NO_QUORUM:
+            self._quorum_lost_at = None
+            return replica.state is not State.JOINING
+        if self._quorum_lost_at is None:
+            self._quorum_lost_at = replica.now
+        is_recent = replica.now - self._quorum_lost_at < replica.host.config.timing.lease
+        return self._had_quorum and is_recent and bool(self._unready)
 
     def _has_work_in_flight(self) -> bool:
         """True if a message or a reply is still to be sent or confirmed."""

@@ -20,6 +20,7 @@ from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.access import LockspaceAccess
 from dlm.node.operators.drain import Drain
 from dlm.node.restarts.full_stop import FullStop
+from dlm.node.restarts.graceful_stop import GracefulStop
 from dlm.node.restarts.saving import Saving
 from dlm.node.restarts.stalled_holders import StalledHolders
 from dlm.node.transitions import Transitions
@@ -93,6 +94,8 @@ _OF_FULL_STOPS = (
         (Saving.pieces, "return iter([self.table.content])", "return None")),
     Mutant("full stop: a node does not wait for the goodbyes of the others", "SPARED",
         (FullStop.awaits_goodbyes, FIRST, "return False")),
+    Mutant("full stop: a node without a quorum waits for the keep time", "TIMELY",
+        (GracefulStop._may_keep_locks, "is_recent and ", "")),
 )  # fmt: skip
 MUTANTS = (
     Mutant("a private name is used without its deferred changes", "GRANT-Q2",

@@ -1,7 +1,8 @@
 """Plays the script of a full stop.
 
 TIMELY  If nothing fails, a node stops within a few leases. Once a quorum has been started again, a new lock is
-        granted within the grace period and the time that the nodes need to form a view.
+        granted within the grace period and the time that the nodes need to form a view. Whatever fails, a
+        stopping node does not wait long for a quorum.
 """
 
 from __future__ import annotations
@@ -27,6 +28,8 @@ __all__ = ["FullStop"]
 
 #: Healthy programs are ready within a lease, and holders that cannot keep their locks get another one.
 STOP_LIMIT = 3 * LEASE
+#: A node waits one lease for the quorum. By then the leases of its clients have expired too.
+LIMIT_WITHOUT_QUORUM = 2 * LEASE
 #: The last node may start just too late for a view, so that two are formed. The table is then transferred.
 GRANT_LIMIT = stretched(LEASE) + 2 * (TIMING.merge + TIMING.consensus) + TOKEN
 _MOST_MESSAGES = 24
@@ -152,6 +155,7 @@ class FullStop(Episodes):
             self._world.met["stop during a state transfer"] += any(door.locker.replica.joiner for door in doors)
             node.leave()
             self._cluster.scheduler.after(STOP_LIMIT, self._check_stopped, node, stops[node])
+            self._check_wait_for_quorum(node, stops[node], self._now)
             if order == "one_by_one":
                 yield from self._until(lambda: node.stops > stops[node], f"node {node.id} to stop")  # noqa: B023
             elif order != "together":
@@ -162,6 +166,17 @@ class FullStop(Episodes):
         is_hindered = self._has_stalled_programs or self._script.has_slow_transfers
         if node.stops == stops and not is_hindered and self._is_faultless():
             raise Violation("TIMELY", f"node {node.id} has not stopped {STOP_LIMIT // 1000} ms after SIGTERM")
+
+    def _check_wait_for_quorum(self, node: SimNode, stops: int, since: int) -> None:
+        """Watch a node until it has stopped. ``since``: when it last had a quorum, or could not run."""
+        if node.stops != stops:
+            return
+        if node.paused or (node.view is not None and node.view.primary):
+            since = self._now
+        if self._now - since > LIMIT_WITHOUT_QUORUM:
+            text = f"is still stopping after {LIMIT_WITHOUT_QUORUM // 1000} ms without a quorum"
+            raise Violation("TIMELY", f"node {node.id} {text}")
+        self._cluster.scheduler.after(LEASE // 4, self._check_wait_for_quorum, node, stops, since)
 
     def _start_all(self) -> Steps:
         """Start all nodes but the latecomers: together, or one shortly after the other."""

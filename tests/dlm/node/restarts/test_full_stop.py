@@ -105,6 +105,22 @@ def test_a_lock_that_cannot_be_kept_delays_the_stop_by_one_lease_only():
     assert stage.cluster.now - began < 2 * LEASE_S
 
 
+@fails_with(reverted(GracefulStop._may_keep_locks, "is_recent and ", ""))
+@pytest.mark.parametrize("remote", [False, True])
+def test_a_node_that_the_others_have_left_behind_stops_before_its_kept_locks_expire(remote):
+    """Node 1 misses the stop of the others, so the KEEP of its second program can never be confirmed."""
+    stage = KeepStage()
+    _, held = stage.holder(remote)
+    program = stage.program(1)
+    ordinary = stage.call(program, lambda: program.client.acquire("ordinary"))
+    stage.cluster.network.drop = lambda src, dst, frame: (src == 1) != (dst == 1)
+    stage.stop_together(1, 2, 3)
+    assert not ordinary.valid
+    stage.cluster.network.drop = None
+    stage.start(1, 2, 3)
+    survive(stage, [held])
+
+
 @fails_with(reverted(GracefulStop.queue_move, "self._replica.paused", "False"))
 def test_a_remote_client_does_not_move_to_a_node_that_is_about_to_lose_the_quorum():
     stage = KeepStage()
