@@ -17,11 +17,14 @@ from tests.effort import effort
 from tests.live.disks import fill, small_disk
 from tests.live.helpers import log_lines, run
 from tests.waiting import until
+from vsync.helpers.clock import boot_us
+from vsync.service import PREPARE_LIMIT_US
 from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(400)]
 
 DAY_S = 86_400
+EXPIRED = " dlm.locks_lost cause=expired "
 
 
 def stop_together(cluster):
@@ -175,6 +178,7 @@ def test_a_longer_stop_expires_the_locks_but_not_the_record_of_a_period(nodes):
         for each in held:
             assert newcomer.acquire(each.name, timeout=LONG_S).fence > each.fence
             assert not each.valid
+        until(lambda: any(log_lines(node, EXPIRED) for node in site.cluster.nodes))
 
 
 def test_a_lockspace_outlasts_a_restart_unless_the_files_are_deleted():
@@ -287,12 +291,28 @@ def test_a_full_disk_costs_no_more_than_a_crash():
 
 
 def run_periodically(programs, locks, periods):
-    """The clock is read before each call, and runs slowly, so that a long wait does not look like a wrong clock."""
+    """The clock is read before each call, so a call that lags a minute behind the others raises an exception."""
     while programs.goes_on(locks):
-        now = time.time() / 2
+        now = time.time()
         locks.once_per(
             "tick", 1, lambda held, now=now: periods.append(int(now)), clock=lambda now=now: now, timeout=LONG_S
         )
+
+
+def restart_without_waiting_in_vain(site, stop):
+    """The long keep time would hide a stop that runs into its limit, and a lock that nobody resumes."""
+    began = boot_us()
+    stop(site.cluster)
+    assert boot_us() - began < PREPARE_LIMIT_US, "a node has stopped only because of its limit"
+    site.heal()
+    assert origins(site) <= {"saved", "running"}
+    assert_nothing_has_expired(site)
+
+
+def assert_nothing_has_expired(site):
+    for node in site.cluster.nodes:
+        assert not log_lines(node, " dlm.table_lost ")
+        assert not log_lines(node, EXPIRED)
 
 
 @pytest.mark.timeout(effort(400, 1800))
@@ -316,13 +336,13 @@ def test_no_busy_program_notices_restarts_of_all_nodes(transport):
         with Watch(handles):
             for number in range(effort(len(STOPS), 20)):
                 programs.all_take_a_step()
-                STOPS[number % len(STOPS)](site.cluster)
-                site.heal()
+                restart_without_waiting_in_vain(site, STOPS[number % len(STOPS)])
             programs.all_take_a_step()
         programs.over.set()
         for held in handles:
             held.release()
         for each in programs.running:
             each.result(LONG_S)
+        assert_nothing_has_expired(site)  # the log reports an expiry with a delay
     assert sorted(programs.numbers) == list(range(1, len(programs.numbers) + 1))
     assert len(set(periods)) == len(periods) > 1
