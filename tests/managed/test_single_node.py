@@ -38,11 +38,16 @@ def test_a_lock_survives_stop_move_and_the_first_join(hosts):
             assert other.try_lock("job") is None
 
 
-def test_no_lock_is_valid_when_the_only_node_has_left(hosts):
+@pytest.mark.parametrize("before", ["nothing", "stop", "lower the keep time"])
+def test_no_lock_is_valid_when_the_only_node_has_left(hosts, before):
     """``vsync init`` may follow, and its cluster grants immediately."""
     hosts.init()
-    hosts("a", "config", "set", "timing.keep_ms=4000")
+    hosts("a", "config", "set", "timing.keep_ms=8000")
     with dlm.connect(hosts.url("a")) as locks:
-        held = locks.acquire("job", timeout=LONG_S)
+        held = locks.acquire("job", timeout=LONG_S, keep=None if before == "nothing" else True)
+        if before == "stop":
+            hosts("a", "stop")
+        elif before == "lower the keep time":
+            hosts("a", "config", "set", "timing.keep_ms=0")
         assert json.loads(hosts("a", "leave", "--yes", "--json"))["outcome"] == "ended"
         assert not held.valid

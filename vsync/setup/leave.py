@@ -16,7 +16,7 @@ from pathlib import Path
 
 from vsync.client.client import Client, connect
 from vsync.client.events import View
-from vsync.errors import ConfigError, NotConnected, RequestFailed, VsyncError
+from vsync.errors import ConfigError, RequestFailed, VsyncError
 from vsync.helpers.files import replace_file
 from vsync.management.changes import PASSING, persist
 from vsync.management.inquiry import call_as_node
@@ -30,6 +30,7 @@ from vsync.status.lifecycle import Action, Command, HostState
 __all__ = ["Outcome", "leave", "take_votes_back"]
 
 REMOVAL_S = 10.0
+DRAIN_S = 10.0
 LOOK_S = 0.1
 CLOCK_MARGIN = 1.03  #: the clocks of this host and of a remote client may each drift by 1 %
 QUEUE = "vsync.leave"  #: the process group of all commands that are leaving, or waiting to leave
@@ -61,11 +62,10 @@ def leave(
     if outcome is Outcome.NOTHING:
         daemon.stop_orphan()
     else:
-        valid_s = _locks_outlive_daemon_s(place) if outcome is Outcome.ENDED else 0
+        may_leave_locks = outcome is Outcome.ENDED and not _is_drained_and_unused(place)
         daemon.stop()
-        if valid_s:  # a new cluster on this host would grant these locks immediately
-            tell(f"Waiting {valid_s:.0f} s until the locks that programs hold have expired.")
-            time.sleep(valid_s)
+        if may_leave_locks:
+            _wait_for_kept_locks(place, tell)
         daemon.disable()
         if place.has_only_waited():  # the daemon could have become a node until it stopped
             outcome = Outcome.GAVE_UP
@@ -77,16 +77,28 @@ def leave(
     return outcome
 
 
-def _locks_outlive_daemon_s(place: Place) -> float:
-    """Return for how long the kept locks of the only node can be valid after it has stopped."""
+def _is_drained_and_unused(place: Place) -> bool:
+    """Drain the only node, so that it grants no more locks. Return True if it shows that no lock is valid.
+
+    A node that does not respond may have left kept locks behind, and so may the process before one that is waiting.
+    """
     try:
         with connect(place.socket, "vsync") as client:
-            locks, settings = client.status()["services"].get("dlm", {}), client.settings()["settings"]
-    except (NotConnected, RequestFailed):
-        return 0
-    if not (locks.get("keep_ms") and (locks["handles"] or locks["kept"])):
-        return 0
-    return float(settings["timing.lease_ms"] + locks["keep_ms"]) / 1000 * CLOCK_MARGIN
+            if "dlm" not in client.status()["services"]:
+                return True
+            client.channel.call("dlm", "drain", {"on": True}, DRAIN_S)
+            locks = client.status()["services"]["dlm"]
+    except VsyncError:
+        return False
+    has_table = locks["state"] == "running"
+    return has_table and not (locks["handles"] or locks.get("kept") or locks.get("grants_wait_ms"))
+
+
+def _wait_for_kept_locks(place: Place, tell: Callable[[str], None]) -> None:
+    """Wait until no lock of the stopped node is valid, because the cluster of ``vsync init`` grants immediately."""
+    if seconds := place.kept_locks_last_us() / 1e6 * CLOCK_MARGIN:
+        tell(f"Waiting {seconds:.0f} s until any locks that programs hold have expired.")
+        time.sleep(seconds)
 
 
 def take_votes_back(place: Place, tell: Callable[[str], None]) -> None:
