@@ -1,0 +1,23 @@
+"""A callback that had to wait is sent only if its holder still wants callbacks."""
+
+from dlm.modes import EX, PR, PW
+from dlm.node.locks.replies import Replies
+from tests.dlm.stage import Stage
+from tests.mutation import fails_with, reverted
+
+
+@fails_with(reverted(Replies.send, 'effect.code != "busy"', "effect.what is GRANTED"))
+def test_a_refused_conversion_without_callbacks_drops_the_one_that_waits():
+    stage = Stage()
+    held = stage.granted(stage.locks.lock(stage.client(1), b"r", PR, blocking=True))
+    stage.holding(2, b"r", PR)
+    node = stage.locks.lockers[1]
+    node.replica.quiet_until = 0
+    node.replica.set_installing(True)  # as during a view change
+    stage.locks.lock(stage.client(3), b"r", EX)
+    stage.until(lambda: node.replies.callbacks.waiting)
+    conversion = stage.locks.convert(held, PW, noqueue=True)
+    stage.until(lambda: len(node.replies.deferred))
+    node.replies_are_due()
+    assert not stage.answered(conversion).ok
+    stage.end()  # the rule BLOCKING judges the callbacks
