@@ -90,7 +90,8 @@ def misspelt_calls():
         elif inspect.isclass(thing):
             for name, method in inspect.getmembers(thing, inspect.isfunction):
                 is_public = name == "__init__" or not name.startswith("_")
-                if is_public and method.__module__.startswith(("dlm.", "vsync.")):
+                takes_keys = path.endswith("ReplicatedDict") and name == "update"  # as ``dict.update`` does
+                if is_public and not takes_keys and method.__module__.startswith(("dlm.", "vsync.")):
                     yield f"def use_{number}_{name}(x: typing.Any, it: {path}) -> None:"
                     yield call_of(path if name == "__init__" else f"it.{name}", method, skip=1)
 
