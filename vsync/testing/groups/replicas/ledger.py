@@ -82,9 +82,10 @@ class Ledger:
         """Check a copy that may have changed."""
         name, entries = program.generation, program.log.entries
         former_name, former = self._seen.get(program, ("", []))
-        if not name or (name, entries) == (former_name, former):
+        is_known = name in self._generations  # a file can have one that its program saved before any look
+        if not name or (is_known and (name, entries) == (former_name, former)):
             return
-        if name not in self._generations:
+        if not is_known:
             self._begin_generation(program)
         self._seen[program] = name, entries.copy()
         numbers, history = program.log.numbers(), self._generations[name].applied
