@@ -10,7 +10,7 @@ from vsync.core.core import Core
 from vsync.replication import messages
 from vsync.ring.state_record import StateRecord
 from vsync.service import Credentials
-from vsync.services.groups.epochs import END_OF_RING, Epochs, _Record
+from vsync.services.groups.epochs import END_OF_RING, Epoch, Epochs, _Record
 from vsync.services.groups.restarts import HOLD_US
 from vsync.services.groups.stream import Stream
 from vsync.services.groups.writes import has_write
@@ -382,6 +382,49 @@ def test_every_accepted_claim_counts_as_a_write():
     answer = member.claim(epoch, data=b"mark")
     assert answer["last_write"] == answer["last_change"] == answer["epoch"] != epoch
     assert answer["began_with"] == b"mark"
+
+
+def claim_that_only_its_node_delivers(world):
+    """Node 1 accepts a claim just after node 2 has left, and then stops. Return the epochs before and after."""
+    member = Member(world, 1)
+    epoch = member.claim(data=b"first")["epoch"]
+    world.stop(3)
+    world.cluster[2].leave()
+    late = member.claim(epoch, data=b"late")
+    assert late["accepted"]
+    world.stop(1)
+    return epoch, late["epoch"]
+
+
+def probe(world, node):
+    answer = Member(world, node).claim(PROBE, force=True)
+    return [answer[key] for key in ("epoch", "last_write", "last_change", "last_claim", "began_with")]
+
+
+@fails_with(reverted(Epochs._merge_details, "if is_overruled and", "if False and"))
+def test_a_claim_that_the_next_primary_ring_has_not_heard_of_is_no_write():
+    world = World()
+    epoch, _ = claim_that_only_its_node_delivers(world)
+    world.start(2, 3)
+    without_the_node = probe(world, 2)
+    world.start(1)
+    assert probe(world, 1) == without_the_node == [epoch, epoch, epoch, epoch, b"first"]
+
+
+def test_such_a_claim_begins_an_epoch_if_its_node_is_in_the_next_primary_ring():
+    world = World()
+    _, late = claim_that_only_its_node_delivers(world)
+    world.start(1, 2)
+    assert probe(world, 2) == [late, late, late, late, b"late"]
+
+
+@fails_with(reverted(_Record.is_void_claim, "self.epoch.position > 0 and ", ""))
+def test_a_claim_is_not_void_if_its_ring_is_forgotten_or_a_write_has_followed():
+    claim, write = Epoch(6, 1, 3), Epoch(6, 1, 4)
+    assert _Record(Epoch(5, 1, 9)).is_void_claim(claim, last_write=claim)
+    assert not _Record(Epoch(6, 1, 0)).is_void_claim(claim, last_write=claim)
+    assert not _Record(Epoch(5, 1, 9)).is_void_claim(claim, last_write=write)
+    assert not _Record(claim).is_void_claim(claim, last_write=claim)
 
 
 FILE = FILE_IDS[7]
