@@ -1,11 +1,15 @@
 """The seeds for snapshot files break no rule, and find every mutant."""
 
 from collections import Counter
+from unittest.mock import Mock
 
 import pytest
 
 from tests.effort import effort
-from tests.mutation import case_id
+from tests.mutation import case_id, fails_with, reverted
+from vsync.replication import messages
+from vsync.testing.groups.replicas.state import Write
+from vsync.testing.groups.snapshots.ledger import SnapshotLedger
 from vsync.testing.groups.snapshots.mutants import MUTANTS, broken_rule
 from vsync.testing.groups.snapshots.seeds import main, run_seed
 
@@ -15,6 +19,24 @@ def test_the_command_repeats_a_seed(capsys):
     run_seed(2, lines.append)
     assert main(["--seed", "2", "--trace"]) == 0
     assert capsys.readouterr().out.splitlines()[:-2] == lines
+
+
+@fails_with(reverted(SnapshotLedger.is_complete, "for number in last_batch", "for number in last_batch[-1:]"))
+def test_a_copy_may_lack_a_verdict_only_if_a_write_of_its_last_batch_has_raised():
+    def is_complete(*batches):
+        program = Mock(generation="1.1:1", group=None)
+        program.log.entries, program.log.version = [entry for batch in batches for entry in batch], 0
+        program.log.numbers.return_value = [abs(entry) for entry in program.log.entries]
+        ledger = SnapshotLedger([program], is_planned=True)
+        for number, batch in enumerate(batches, 1):
+            writes = [Write(abs(entry), "plain", 0).encode() for entry in batch]
+            ledger.sent(program, messages.encode(messages.WRITES, (1, 1, 1), bytes(16), number, 0, writes))
+        ledger.look_at(program)
+        return ledger.is_complete(program)
+
+    assert is_complete([-1], [2])
+    assert not is_complete([-1, 2])
+    assert not is_complete([1], [-2])
 
 
 @pytest.mark.long

@@ -16,6 +16,7 @@ from vsync.replication import messages
 from vsync.services.groups.writes import continues_generation
 from vsync.testing.groups.replicas.ledger import Ledger
 from vsync.testing.groups.replicas.program import Program
+from vsync.testing.groups.replicas.state import Write
 from vsync.testing.groups.snapshots.volume import is_complete, is_marked
 from vsync.testing.violation import Violation
 
@@ -33,6 +34,7 @@ class SnapshotLedger(Ledger):
         self._is_planned = is_planned
         self.nodes_remember = True  #: no node has crashed or is old, and every program has a file
         self._saving: dict[Program, SavingProgram] = {}
+        self._batches: dict[int, list[int]] = {}  # by the number of a write: all writes of its batch
 
     def opens(self, program: SavingProgram) -> None:
         """A program starts from its file. It is owed an error if the state lacks writes of that file."""
@@ -55,6 +57,9 @@ class SnapshotLedger(Ledger):
 
     def sent(self, program: Program, message: bytes) -> None:
         super().sent(program, message)
+        if messages.is_batch(message) and (decoded := messages.decode(message)) is not None:
+            numbers = [Write.decode(data).number for data in decoded[1][-1]]
+            self._batches |= dict.fromkeys(numbers, numbers)
         saving = self._saving.get(program)
         if saving is not None and messages.is_batch(message):
             content = saving.volume.durable()
@@ -74,11 +79,12 @@ class SnapshotLedger(Ledger):
     def is_complete(self, program: Program) -> bool:
         """True if the copy or the file of a program has every write that any node has ordered.
 
-        A copy whose last write has raised may still lack the verdict on it, which the nodes count as a change.
+        If a write of its last batch has raised, it may lack the verdict on that batch, which counts as a change.
         """
         name, entries = self._seen.get(program, ("", []))
         is_newest = bool(name) and name == self._newest and not self._unapplied
-        may_lack_verdict = bool(entries) and entries[-1] < 0
+        last_batch = self._batches[abs(entries[-1])] if entries else []
+        may_lack_verdict = any(-number in entries for number in last_batch)
         return is_newest and not may_lack_verdict and len(entries) == len(self._generations[name].applied)
 
     def look_at_queue(self, program: Program) -> None:
