@@ -22,6 +22,7 @@ from vsync.testing.simulator.host import SimNode
 
 __all__ = ["Instance", "Saved", "SavingProgram", "SnapshotWorld"]
 
+LAST_SAVES_S = 4  #: enough for a leave, and for marking and saving on the slowest disk
 _CHECKSUM = slice(-32, None)
 
 
@@ -150,7 +151,10 @@ class SnapshotWorld(ReplicaPlugin):
     def finish(self, cluster: SimCluster) -> None:
         """All instances return, so without faults the state must do so too."""
         self._passes(lambda program: not program.closing, 30)
-        cluster.advance(1)  # for the last saves
+        for _ in range(LAST_SAVES_S):  # an instance whose program is still saving would not be started again
+            cluster.advance(1)
+            if not any(program.ended for program in self.running()):
+                break
         for instance in self.instances:
             self.run(instance)
         super().finish(cluster)
