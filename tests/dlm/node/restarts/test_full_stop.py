@@ -79,6 +79,19 @@ def test_a_node_that_stays_up_retains_its_locks_while_the_others_restart():
     assert not held.kept, "the pause has ended"
 
 
+@fails_with(reverted(DlmService.prepare_to_leave, "self.host.config.timing.keep or ", ""))
+def test_a_node_that_is_stopped_while_it_joins_does_not_end_the_keeping_of_the_others():
+    stage = KeepStage()
+    held = holders(stage)[1]
+    stage.stop(3)
+    stage.stop(1)
+    stage.cluster.restart(3)
+    stage.until(lambda: stage.cluster[3].state == "recovery" and stage.cluster[2].state == "recovery")
+    stage.stop(3)
+    stage.cluster.advance(2 * LEASE_S)
+    assert held.valid
+
+
 @fails_with(reverted(deferred_replies.why_deferred, "replica.paused and handle.mode == NONE", "False"))
 def test_a_paused_node_grants_a_new_lock_only_when_the_quorum_is_back():
     stage = KeepStage()
