@@ -323,7 +323,7 @@ MUTANTS = (
     _mutant("a broken lock has no mark in the idle page", "K11",
         (idle_page.mark_broken, FIRST, "return"), stress=LONG_CALM, plugins=breaking),
     _mutant("a joiner works with a table that is not whole", "K15",
-        (Transitions._begin_anew, FIRST, "full = frozenset()"), stress=DEATHS),
+        (Transitions._begin_anew, FIRST, "decision = ViewDecision()"), stress=DEATHS),
     _mutant("an agent whose result is unknown has fenced the node", "FENCED",
         (Fencing.spawned, "code == 0", "not code"), stress=AWAY, plugins=fencing),  # no agent hangs in it
     _mutant("losses are not told", "reported losses",
