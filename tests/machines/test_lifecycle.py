@@ -10,7 +10,6 @@ import shutil
 import pytest
 
 from tests.machines.rig import MARKS, ROOT, Rig, eventually
-from tests.views import disturbance
 from vsync.keystore.folder import Folder
 from vsync.status.lifecycle import TABLE, Command, HostState
 
@@ -249,7 +248,7 @@ def expect_idle(stage, command):
     if stage.state is not S.RENUMBERED:
         assert eventually(lambda: stage.state.value in stage.host.answer()["quorum"]["why"], 60)
     assert "not primary" in stage.host.run("vsync config set timing.lease_ms=3000").said
-    assert not disturbance(stage.first.status(), view)
+    assert stage.first.status()["view"]["id"] == view
 
 
 def expect_move(stage, command):

@@ -9,7 +9,6 @@ import pytest
 
 from tests.machines import advice
 from tests.machines.rig import MARKS, Rig, eventually
-from tests.views import disturbance
 from vsync.keystore.folder import Folder
 from vsync.keystore.join_secret import read_secret
 from vsync.management.certificates import seeker_secret
@@ -52,7 +51,7 @@ def test_a_node_returns_at_a_new_address_and_its_old_copy_is_retired(rig):
     a, b, c = rig.founded()
     node = stored(c).node
     c.power_off()
-    old_disk = c.clone("old", c.address)
+    old = c.clone("old", c.address)
     c.renumber("10.0.0.50")
     rig.together([a, b])
     b.power_off()
@@ -63,19 +62,10 @@ def test_a_node_returns_at_a_new_address_and_its_old_copy_is_retired(rig):
     settled(rig, [a, b, c])
     assert stored(c).node == node
 
-    def view_outlasts_an_old_copy():
-        rig.together([a, b, c])
-        old, view = old_disk.clone(address=old_disk.address), a.answer()["view"]["id"]
-        assert old.boot()
-        assert eventually(lambda: old.answer()["services"]["nodes"]["outside"], 60)
-        assert not old.is_primary()
-        rig.together([a, b, c])
-        after = a.answer()
-        old.power_off()
-        assert not disturbance(after, view)
-        return after["view"]["id"] == view
-
-    assert any(view_outlasts_an_old_copy() for _ in range(4))  # load may cost a token, but not every time
+    view = a.answer()["view"]["id"]
+    assert old.boot()
+    assert eventually(lambda: old.answer()["services"]["nodes"]["outside"], 60)
+    assert (old.is_primary(), a.answer()["view"]["id"]) == (False, view)
 
 
 def test_a_running_node_follows_its_address_also_to_that_of_a_dead_node(rig):

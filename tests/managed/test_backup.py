@@ -15,7 +15,6 @@ import pytest
 import dlm
 import vsync
 from tests.managed.hosts import VSYNC, Hosts
-from tests.views import disturbance
 from tests.waiting import until
 from vsync.ipc.framing import MAX_IPC_FRAME
 from vsync.ipc.remote.key_changes import certificate_of, new_pem
@@ -130,7 +129,7 @@ def test_an_old_disk_neither_joins_nor_disturbs_the_restored_cluster(hosts, tran
         hosts.start("b")
         until(lambda: hosts.status("a")["transport"]["refused"], "a call of the old node")
         assert not until(lambda: hosts.status("b")["view"], "a view at the old node")["primary"]
-        assert not disturbance(hosts.status("a"), before["view"]["id"])
+        assert hosts.status("a")["view"]["id"] == before["view"]["id"]
         assert lock.valid
 
 

@@ -11,7 +11,6 @@ from tests.frameworks.pages import ROOT
 from tests.operating.lan import lan
 from tests.operating.units import unit
 from tests.packages.support import PLAIN, TOOLS, attempt, commands_of, run
-from tests.waiting import until
 from vsync.testing.network_namespaces import missing
 
 pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timeout(600)]
@@ -60,20 +59,11 @@ class Site:
         return {name: unit(host, "MainPID") for name, host in self.hosts.items()}
 
     def assert_one_cluster(self):
-        """The playbook has waited for the nodes and their votes. Only the view may change between two hosts."""
-
-        def statuses():
-            return [json.loads(host("vsync status --json")) for host in self.hosts.values()]
-
-        def have_one_view():
-            views = [status["view"] for status in statuses()]
-            return len({view["id"] for view in views}) == 1 and len(views[0]["members"]) == len(views)
-
-        first = statuses()
-        (lineage,) = {status["quorum"]["lineage"] for status in first}
-        assert lineage
-        assert {row["name"]: row["votes"] for row in first[-1]["nodes"]} == dict.fromkeys(self.hosts, 1)
-        until(have_one_view, "one view of all hosts")
+        """This does not wait, because the playbook has done so."""
+        statuses = [json.loads(host("vsync status --json")) for host in self.hosts.values()]
+        assert len({status["view"]["id"] for status in statuses}) == 1
+        found = sorted((row["name"], row["member"], row["votes"]) for row in statuses[-1]["nodes"])
+        assert found == [(name, True, 1) for name in sorted(self.hosts)]
 
 
 @pytest.fixture(scope="module")

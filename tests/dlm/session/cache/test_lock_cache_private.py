@@ -38,21 +38,16 @@ def private(locks: dlm.Client, name: bytes) -> int:
 
 
 def test_a_private_name_is_taken_again_without_a_word(three: Three, name: bytes) -> None:
-    """A new name has few fencing tokens, and uses miss the cache while its node waits for more. On a busy machine
-    that takes longer, so the test repeats with another new name.
-    """
-    locks, attempts = three.client("a"), itertools.count()
-
-    def is_mostly_cached() -> bool:
-        fresh, before, fences = b"%b/%d" % (name, next(attempts)), hits(locks), []
-        for _ in range(100):
-            with locks.lock(fresh, timeout=LONG_S) as held:
-                held.check()
-                fences.append(held.fence)
-        assert fences == sorted(set(fences))
-        return hits(locks) - before > 90
-
-    until(is_mostly_cached)
+    locks = three.client("a")
+    fences = []
+    for _ in range(100):
+        with locks.lock(name, timeout=LONG_S) as held:
+            held.check()
+            fences.append(held.fence)
+        # A lock is not cached while a message about its name is in flight (K12), such as a request for more tokens.
+        until(lambda: not three.nodes["a"].status()["services"]["dlm"]["outbox"])
+    assert fences == sorted(set(fences))
+    assert hits(locks) > 90
 
 
 @pytest.mark.parametrize("how", [{"cache": False}, {"mode": Mode.CR}, {"xid": 7}, {"flags": dlm.Flag.NODLCKWT}])
