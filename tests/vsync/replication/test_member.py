@@ -878,3 +878,57 @@ def test_a_bulk_write_is_not_confirmed_while_an_older_library_could_continue_wit
     old.stopped = False
     group.run()
     assert (reply.result, type(old.error)) == (True, Diverged)
+
+
+def end_ring_before_a_verdict(group, then_writes):
+    """Return the position for a snapshot, and the place of a verdict that came in a transitional view."""
+    a = group.join("a")
+    a.call(b"1")
+    group.run(until=lambda: a.state and group.unordered)
+    verdict = group.unordered.pop()
+    group._deliver(View("log", (a.session.me,), (), (), True, "1.4", "1.4-1.5-1", transitional=True))
+    group._order(*verdict)
+    place = a.events[-1].seq
+    if then_writes:
+        batch = messages.encode(messages.WRITES, group.epoch, b"another member's", 1, 0, [b"2"])
+        group._deliver(Message("log", a.session.me, f"{place}.1", batch))
+    group.run()
+    return a.member.final_position(is_within_batch=False), place
+
+
+@fails_with(reverted(Copy.position, "self._late_outcome and not self._tail", "False"))
+def test_a_snapshot_has_seen_a_verdict_that_came_in_a_transitional_view(group):
+    """The nodes name that verdict as the last write, so without it the file would have no proof."""
+    position, verdict = end_ring_before_a_verdict(group, then_writes=False)
+    assert (position.seen, position.verdicts[0]) == (verdict, 1)
+
+
+@fails_with(reverted(Copy.position, " and not self._tail", ""))
+def test_a_snapshot_has_not_seen_the_writes_of_its_tail(group):
+    """Another node may have confirmed the write, and a claim that rests on the position would drop it."""
+    position, verdict = end_ring_before_a_verdict(group, then_writes=True)
+    assert len(position.tail) == 1
+    assert messages.place_of(position.seen)[:3] < messages.place_of(verdict)[:3]
+
+
+@fails_with(reverted(Copy.load, " and self.epoch != _FOREIGN", ""))
+def test_the_outcomes_in_files_from_two_other_clusters_are_not_compared():
+    def start_from_foreign_file(group, name, **options):
+        elsewhere = Group()
+        writer = elsewhere.join(name, **options)
+        writer.call(b"1")
+        elsewhere.run()
+        program = group.join(name, run=False)
+        program.member.copy.restore(writer.member.final_position(is_within_batch=False), writer.state)
+        program.member.copy.forget_history()
+        return program
+
+    group = Group()
+    group.disconnect(group.join("gone"))
+    first = start_from_foreign_file(group, "first", rejects=[b"1"])
+    first.member.resuming = True
+    group.run()
+    group.run(1)
+    second = start_from_foreign_file(group, "second")
+    group.run()
+    assert (first.member.current, second.member.current, second.error) == (True, True, None)
