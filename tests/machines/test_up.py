@@ -47,6 +47,7 @@ def settled(rig, machines):
     rig.together(machines)
 
 
+@pytest.mark.alone  # a stall of the machine would also change the view
 def test_a_node_returns_at_a_new_address_and_its_old_copy_is_retired(rig):
     a, b, c = rig.founded()
     node = stored(c).node
