@@ -1,4 +1,4 @@
-"""Every cell of the table in ``docs/hosts.md``, on real daemons.
+"""Every cell of the table in ``docs/nodes.md``, on real daemons.
 
 Each test brings one host into a state, and saves all disks. After a command that may change something, all machines
 go back to these disks together.
@@ -55,7 +55,7 @@ address = "10.0.0.2:7410"
 
 
 def documented_outcomes():
-    lines = (ROOT / "docs/hosts.md").read_text().splitlines()
+    lines = (ROOT / "docs/nodes.md").read_text().splitlines()
     head, *rows = (line.strip("| ").split(" | ") for line in lines if line.count(" | ") == len(Command))
     return {(S(row[0]), Command(name)): cell for row in rows for name, cell in zip(head[1:], row[1:], strict=True)}
 
