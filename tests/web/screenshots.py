@@ -1,4 +1,4 @@
-"""Makes the pictures of docs/web.md from a real cluster: ``python -m tests.web.screenshots``.
+"""Makes the pictures of docs/monitoring.md from a real cluster: ``python -m tests.web.screenshots``.
 
 With a folder as argument, it also puts there each view in both themes, at the widths of a desktop and a phone.
 """

@@ -1,4 +1,4 @@
-"""The level of each event of the core, by what it asks of an operator (``docs/status.md``)."""
+"""The level of each event of the core, by what it asks of an operator (``docs/monitoring.md``)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The status of a node, as ``vsync status --json`` prints it (docs/status.md)."""
+"""The status of a node, as ``vsync status --json`` prints it (docs/monitoring.md)."""
 
 from __future__ import annotations
 
