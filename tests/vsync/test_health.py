@@ -174,9 +174,10 @@ def test_metrics_name_the_sick_node_unless_the_daemon_is_too_old(status):
 
 
 def test_every_symptom_has_words_and_a_row_in_the_manual():
-    page = (Path(__file__).parents[2] / "docs/sick-hosts.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/failures.md").read_text()
+    section = page.partition("\n### Symptoms\n")[2].partition("\n#")[0]
     assert set(SYMPTOMS) == {each.name.lower() for each in Symptom}
-    assert [symptom for symptom in SYMPTOMS if f"\n| `{symptom}` |" not in page] == []
+    assert [symptom for symptom in SYMPTOMS if f"\n| `{symptom}` |" not in section] == []
 
 
 def test_the_page_has_every_check():
