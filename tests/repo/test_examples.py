@@ -10,6 +10,7 @@ import signal
 import subprocess
 import sys
 import textwrap
+import time
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,7 @@ from tests.waiting import until
 
 BIN = Path(sys.executable).parent
 ENDLESS = "runs until Ctrl-C"
+DAY_S = 86_400
 #: By page and number: the program, and its output if that is shown. Files and tests have tests of their own.
 EXAMPLES = {
     f"{page.stem}-{number}": (program, output)
@@ -135,6 +137,30 @@ def test_the_leader_survives_an_upgrade_and_not_its_own_end():
                 assert not select.select([leader.stdout, second.stdout], [], [], 0)[0]
                 leader.kill()
                 assert int(second.line().split()[-1]) > int(term)
+
+
+@pytest.mark.live
+@pytest.mark.long
+def test_the_programs_of_the_rules_outlast_a_crash_of_their_daemon(tmp_path):
+    update, lead, job = (f"rules-for-locking-{number}" for number in (1, 2, 3))
+    day = time.time() // DAY_S
+    with kept_demo() as (nodes, env), python(lead, env) as leader:
+        first_term = int(leader.line().split()[-1])
+        os.kill(nodes["a"]["pid"], signal.SIGKILL)
+        until(lambda: shell("vsync status", env).returncode == 4, "the end of the daemon")
+        with (
+            python(update, env, tmp_path) as updater,
+            python(job, env) as first_job,
+            python(job, env) as second_job,
+            running("vsyncd", "--config", nodes["a"]["config"], env=env),
+        ):
+            assert updater.communicate(timeout=90)[0].decode() == EXAMPLES[update][1]
+            printed = b"".join(each.communicate(timeout=90)[0] for each in (first_job, second_job))
+            assert (first_job.returncode, second_job.returncode) == (0, 0)
+            assert printed.count(b"ann") == 1 or time.time() // DAY_S != day
+            until(lambda: int(leader.line().split()[-1]) > first_term, "a new term")
+            leader.terminate()
+            assert leader.wait(90) == 0
 
 
 def docstring_examples():
