@@ -25,6 +25,9 @@ SEARCHES = {
     "GIL": "docs/sessions",
     "Django": "docs/frameworks/django",
     "backup": "docs/backup",
+    "Docker Compose": "docs/autopilot",
+    "autoscaling": "docs/autopilot",
+    "Ansible": "docs/autopilot",
 }
 
 pytestmark = pytest.mark.long
