@@ -27,6 +27,20 @@ def test_a_raised_keep_time_applies_to_locks_that_are_kept_already(remote, keep)
     stage.outlives(held, stage.waiter(), at=1)
 
 
+@pytest.mark.parametrize(("fault", "leases_until_parked"), [("kill", 1), ("cut_off", 2)])
+def test_the_default_lock_of_a_dead_remote_program_is_parked_before_others_get_it(fault, leases_until_parked):
+    """The default ``timeout_ms``, after which a node closes a silent session, is two leases."""
+    stage = KeepStage()
+    program, held = stage.holder(remote=True, keep=None)
+    stage.until(lambda: held.kept, LEASE_S / 2)
+    waiter = stage.waiter()
+    failed_at = stage.cluster.now
+    getattr(program, fault)()
+    assert stage.result(waiter).fence > held.fence
+    longest = (leases_until_parked + 1) * LEASE_S + KEEP_S
+    assert longest - LEASE_S < waiter.ended_at - failed_at < 1.05 * longest
+
+
 def test_keep_true_takes_effect_when_the_cluster_gets_a_keep_time():
     stage = KeepStage(keep_s=0)
     _, held = stage.holder(remote=False)
