@@ -196,7 +196,7 @@ class ReplicatedDict:
     def update(
         self, other: Source | ReplicatedDict | None = None, /, *, timeout: float | None = None, **entries: Any
     ) -> None:
-        """Set several keys, like :meth:`dict.update`, and wait until the writes are confirmed.
+        """Set several keys, like ``dict.update``, and wait until the writes are confirmed.
 
         All keys and values are validated before anything is sent. Entries of up to 1 MiB in total are set
         atomically. A larger update is split into parts of that size, which are applied one after another. Other
