@@ -34,10 +34,10 @@ class Deadline:
         return time.monotonic() >= self._end
 
 
-def operate(site, chance, deadline):
+def operate(site, operations, chance, deadline):
     for number in itertools.count():
         with site.storming(number, chance):
-            for operation in chance.sample(REPEATED, len(REPEATED)) if number else [upgrade]:
+            for operation in chance.sample(operations, len(operations)) if number else [upgrade]:
                 time.sleep(CALM_S)
                 say(f"round {number}: {operation.__name__}")
                 operation(site, chance)
@@ -63,7 +63,10 @@ def main():
     parser = argparse.ArgumentParser(prog="python -m tests.trial", description=__doc__)
     parser.add_argument("--minutes", type=float, default=60, help="how long the trial runs (default: 60)")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="chooses operations and hosts")
+    names = [operation.__name__ for operation in REPEATED]
+    parser.add_argument("--only", action="append", choices=names, help="an operation to repeat (default: all)")
     arguments = parser.parse_args()
+    operations = [operation for operation in REPEATED if operation.__name__ in (arguments.only or names)]
     if MISSING:
         parser.error(f"the trial needs network namespaces: {MISSING}")
     began, deadline = time.monotonic(), Deadline(arguments.minutes)
@@ -73,7 +76,7 @@ def main():
         site = Site(rig, directory, monitor)
         try:
             site.create()
-            operate(site, random.Random(arguments.seed), deadline)
+            operate(site, operations, random.Random(arguments.seed), deadline)
         except Exception as error:  # noqa: BLE001 - the summary reports it
             traceback.print_exc()
             site.violation("trial failed", repr(error))

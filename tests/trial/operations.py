@@ -1,15 +1,21 @@
 """What happens to the cluster. Procedures follow the manual, and fixed times are the lengths of faults."""
 
 import json
+import os
 import signal
+import socket
+import struct
 import time
 
 import vsync
 from tests.machines.incidents import wait_for_members
-from tests.machines.rig import COMMAND_S, eventually
-from tests.trial.verdict import RESTART
+from tests.machines.rig import COMMAND_S, at_once, eventually
+from tests.trial.monitor import say
+from tests.trial.verdict import RESTART, STALL
 
 SICK_S = (8, 25)  #: shorter and longer than the keep time
+STALL_S = (3, 5)  #: longer than the lease, and shorter than the keep time
+REMOVE_AFTER_S = 15
 
 
 def upgrade(site, chance):
@@ -31,26 +37,34 @@ def rolling_restart(site, chance):
 
 def _restart(site, host):
     """Do what ``systemctl restart vsyncd`` does."""
-    with site.disturbing(host, RESTART):
+    with site.disturbing(RESTART, host):
         site.storm.note_stop(host)
         host.kill_daemon(signal.SIGTERM)
-        _start_daemon(site, host)
+        site.start_daemon(host)
         host.must("vsync status --wait 60")
 
 
-def _start_daemon(site, host):
-    """Unlike ``Machine.boot``, detach the daemon, because nsenter would stop together with a paused child."""
-    host.must("setsid -f vsyncd --config DIR/vsyncd.toml < /dev/null >> DIR/vsyncd.log 2>&1")
-    assert eventually(host.status, COMMAND_S), f"vsyncd does not start on {host}"
-    site.prioritize_daemon(host)
+def full_restart(site, chance):
+    """All daemons exit before any starts, so the locks can survive only in the saved table."""
+
+    def stop(host):
+        site.storm.note_stop(host)
+        host.kill_daemon(signal.SIGTERM)
+        return time.monotonic()
+
+    with site.disturbing(RESTART, *site.hosts):
+        first_exit = min(at_once(stop, site.hosts))
+        at_once(site.start_daemon, site.hosts)
+        assert eventually(lambda: all(host.is_primary() for host in site.hosts), COMMAND_S), "no quorum"
+        say(f"  all nodes are back {time.monotonic() - first_exit:.1f} s after the first exit")
 
 
 def crash(site, chance):
     host = chance.choice(site.hosts)
-    with site.disturbing(host, "killed"):
+    with site.disturbing("killed", host):
         host.kill_daemon()
         time.sleep(2)  # as systemd does
-        _start_daemon(site, host)
+        site.start_daemon(host)
 
 
 def key_rotation(site, chance):
@@ -74,27 +88,63 @@ def answer_change(site, chance):
 def replacement(site, chance):
     """The new machine gets the same address, because the URL of the remote programs lists addresses."""
     old, member = chance.sample(site.hosts, 2)
-    with site.disturbing(old, "powered off"):
+    with site.disturbing("powered off", old):
         site.power_off(old)
         wait_for_members(member, [host.name for host in site.hosts if host is not old])
         site.wait_for_programs()
         new = site.rig.add(old.name, old.address)
         new.must(f"{member.invite(f'--replace {old.name}')} --dir DIR")
-        site.prioritize_daemon(new)
-        site.start_programs(new, new.name)
+        site.replace(old, new)
+
+
+def unattended_replacement(site, chance):
+    """As with autoscaling, a host with a new name and address joins, and the cluster removes the dead one."""
+    old, member = chance.sample(site.hosts, 2)
+    settings = f"--expect {len(site.hosts)} --remove-after {REMOVE_AFTER_S}s --secret-file {site.rig.secret}"
+    member.must(f"vsync autopilot set {settings}")  # changes nothing after the first time
+    with site.disturbing("powered off", old):
+        site.power_off(old)
+        new = site.rig.add(f"new{len(site.rig.machines)}", site.free_address)
+        site.free_address = old.address
+        new.must(site.rig.up_line(site.hosts, "--wait 90s"))
+        site.replace(old, new)
+        votes = {host.name: 1 for host in site.hosts}
+        assert eventually(lambda: member.votes() == votes, COMMAND_S), f"{new} does not take the vote of {old}"
+
+
+def stalled_majority(site, chance):
+    hosts = chance.sample(site.hosts, len(site.hosts) // 2 + 1)
+    pids = [_daemon_pid(host) for host in hosts]
+    with site.disturbing(STALL, *hosts):
+        try:
+            for pid in pids:
+                os.kill(pid, signal.SIGSTOP)
+            time.sleep(chance.uniform(*STALL_S))
+        finally:
+            for pid in pids:
+                os.kill(pid, signal.SIGCONT)
+
+
+def _daemon_pid(host):
+    """Return the id in the trial's own namespace, because commands on the hosts would not act simultaneously."""
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.connect(host.url)
+        pid, _, _ = struct.unpack("3i", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+    assert pid > 1, f"the daemon of {host} is not visible"
+    return pid
 
 
 def starved_host(site, chance):
     host = chance.choice(site.hosts)
     pauses = " ".join(f"{chance.uniform(0.5, 1.5):.1f}" for _ in range(chance.randint(*SICK_S)))
-    with site.disturbing(host, "starved"):
+    with site.disturbing("starved", host):
         pause = "kill -STOP $pid; sleep $length; kill -CONT $pid; sleep 0.02"
         host.must(f"pid=$(cat DIR/state/lock); for length in {pauses}; do {pause}; done")
 
 
 def flapping_host(site, chance):
     host = chance.choice(site.hosts)
-    with site.disturbing(host, "flapping"):
+    with site.disturbing("flapping", host):
         for _ in range(chance.randint(*SICK_S) // 4):
             site.rig.partition([host])
             time.sleep(chance.uniform(1, 4))
@@ -104,7 +154,7 @@ def flapping_host(site, chance):
 
 def lossy_host(site, chance):
     host = chance.choice(site.hosts)
-    with site.disturbing(host, "losing packets"):
+    with site.disturbing("losing packets", host):
         host.firewall(f"numgen random mod 100 < {chance.randint(20, 60)}")
         time.sleep(chance.randint(*SICK_S))
         host.firewall()
@@ -112,10 +162,13 @@ def lossy_host(site, chance):
 
 REPEATED = (
     rolling_restart,
+    full_restart,
     crash,
     key_rotation,
     answer_change,
     replacement,
+    unattended_replacement,
+    stalled_majority,
     starved_host,
     flapping_host,
     lossy_host,

@@ -21,10 +21,10 @@ CALL_S = 30
 
 
 class Application:
-    def __init__(self, directory, name):
+    def __init__(self, directory, name, locks):
         self.name = name
         self.record = Recorder(directory, name)
-        self.locks = dlm.Client(name=name)
+        self.locks = locks
 
     def repeat(self, task, step):
         while True:
@@ -58,7 +58,11 @@ class Application:
                 node, kept, recorded_reason = _node_of(held), held.kept, None
             if before >= end:
                 return
-            time.sleep(SAMPLE_S)
+            self.pause(held)
+
+    def pause(self, held):
+        """Wait until the lock is to be checked again."""
+        time.sleep(SAMPLE_S)
 
     def hold(self, name, seconds):
         with self.locks.lock(name) as held:
@@ -104,7 +108,7 @@ def _node_of(held):
 def main(directory, name, is_old, holds):
     """``holds`` has for each lock the time for which the program keeps a grant."""
     assert Path(dlm.__file__).is_relative_to(directory) == is_old, f"the wrong library: {dlm.__file__}"
-    application = Application(Path(directory), name)
+    application = Application(Path(directory), name, dlm.Client(name=name))
     steps = {lock: functools.partial(application.hold, lock, seconds) for lock, seconds in holds.items()}
     steps |= {"leader": application.lead, "job": application.offer_job, DICTIONARY: application.replicate}
     for task, step in steps.items():

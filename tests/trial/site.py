@@ -10,7 +10,7 @@ import shutil
 import sys
 import time
 
-from tests.machines.rig import ROOT, eventually
+from tests.machines.rig import COMMAND_S, ROOT, eventually
 from tests.released.cluster import LAST, Package
 from tests.trial.monitor import say
 from tests.trial.records import DICTIONARY, OPERATOR, REMOTE, Recorder
@@ -19,17 +19,24 @@ from tests.trial.storm import Storm
 NAMES = "abcde"
 REMOTE_PLACES = ("remote1", "remote2")
 LIBRARIES = ("old", "new")
+HOLDERS = [f"holder-{number}" for number in range(100)]
 TURN_S = 0.3
 RIVAL_S = 2
 RECOVERY_S = 120  #: includes the longest probation
 NICE = re.search(r"^Nice=(.+)$", (ROOT / "vsync/install/files/vsyncd.service").read_text(), re.M)[1]
+#: Gives ``$pid`` the priority of the unit that ``vsync init`` installs. An autogroup would override ``renice``.
+PRIORITIZE = (
+    f"renice {NICE} -g $pid > /dev/null && "
+    f"{{ [ ! -e /proc/$pid/autogroup ] || echo {NICE} > /proc/$pid/autogroup; }}"
+)
 
 
 class Site:
     """Each place has one program for each library.
 
     A program never releases its own lock, which shows needless losses. A rival waits for all these locks, so a
-    premature grant shows as two holders. In addition, all programs take turns with one lock.
+    premature grant shows as two holders. In addition, all programs take turns with one lock, except
+    the ``HOLDERS``, which are remote and have only their own lock.
     """
 
     def __init__(self, rig, directory, monitor):
@@ -39,14 +46,18 @@ class Site:
         self._old = Package.install(LAST, directory / LAST.name)
         self._key = rig.folder / "trial.key"
         self._programs = {}  # by name: the machine
+        self._hosts = {}  # by place: the current machine
+        #: For a new host. The URL of the remote programs never changes, so it should list only one unused address.
+        self.free_address = "10.0.0.250"
 
     @property
     def hosts(self):
-        return [self.rig[name] for name in NAMES]
+        return list(self._hosts.values())
 
     def create(self):
         """Set the cluster up with the commands of the last release, and start the programs."""
-        first, *others = [self.rig.add(name) for name in NAMES]
+        self._hosts = {name: self.rig.add(name) for name in NAMES}
+        first, *others = self.hosts
         remote = self.rig.add(REMOTE)
         for host in self.hosts:
             host.env |= {"PATH": f"{self._old.programs}:{host.env['PATH']}", "PYTHONPATH": str(self._old.modules)}
@@ -60,11 +71,13 @@ class Site:
         shutil.move(first.disk / "trial.key", self._key)
         remote.env["VSYNC_URL"] = f"vsync://{','.join(host.address for host in self.hosts)}?key={self._key}"
         for host in self.hosts:
-            self.start_programs(host, host.name)
+            self._start_programs(host, host.name)
         for place in REMOTE_PLACES:
-            self.start_programs(remote, place)
+            self._start_programs(remote, place)
+        self._start_holders(remote)
+        self.wait_for_programs()
         wanted = {f"own-{place}-{library}": RIVAL_S for place in (*NAMES, *REMOTE_PLACES) for library in LIBRARIES}
-        self._start_program(remote, "rival", "new", wanted)
+        self._start_program(remote, "rival", "new", wanted | dict.fromkeys(HOLDERS, RIVAL_S))
         self.wait_for_programs()
         self.record("", "created")
 
@@ -74,13 +87,27 @@ class Site:
         host.env |= {name: self.rig[REMOTE].env[name] for name in ("PATH", "PYTHONPATH")}
 
     def prioritize_daemon(self, host):
-        """Give it the priority of the unit that ``vsync init`` installs. An autogroup would override ``renice``."""
-        autogroup = f"[ ! -e /proc/$pid/autogroup ] || echo {NICE} > /proc/$pid/autogroup"
-        host.must(f"pid=$(cat DIR/state/lock); renice {NICE} -g $pid && {{ {autogroup}; }}")
+        host.must(f"pid=$(cat DIR/state/lock); {PRIORITIZE}")
+
+    def start_daemon(self, host):
+        """Unlike ``Machine.boot``, detach the daemon, because nsenter would stop together with a paused child."""
+        daemon = f"pid=$$; {PRIORITIZE} && exec vsyncd --config DIR/vsyncd.toml"
+        host.must(f"setsid -f sh -c '{daemon}' < /dev/null >> DIR/vsyncd.log 2>&1")
+        assert eventually(host.status, COMMAND_S), f"vsyncd does not start on {host}"
+
+    def replace(self, old, new):
+        """Let a machine whose node has joined take the place of one that is off."""
+        place = self._place_of(old)
+        self._hosts[place] = new
+        self.prioritize_daemon(new)
+        self._start_programs(new, place)
+
+    def _place_of(self, host):
+        return next(place for place, machine in self._hosts.items() if machine is host)
 
     # Programs
 
-    def start_programs(self, machine, place):
+    def _start_programs(self, machine, place):
         for library in LIBRARIES:
             name = f"{place}.{machine.number}-{library}"
             self._start_program(machine, name, library, {f"own-{place}-{library}": math.inf})
@@ -93,6 +120,13 @@ class Site:
         command = shlex.join([sys.executable, "-m", "tests.trial.program", arguments])
         machine.spawn(f"exec env {self._variables(library)} {command} > {self.directory / name}.log 2>&1")
         self._programs[name] = machine
+
+    def _start_holders(self, machine):
+        for name in HOLDERS:
+            self.record("", "started", name=name, host=machine.name, is_old=False, tasks=[name])
+        command = shlex.join([sys.executable, "-m", "tests.trial.holders", str(self.directory), *HOLDERS])
+        machine.spawn(f"exec {command} > {self.directory}/holders.log 2>&1")
+        self.count("remote holders", len(HOLDERS))
 
     def _variables(self, library):
         return shlex.quote(f"PYTHONPATH={self._old.modules}:{ROOT}" if library == "old" else f"PYTHONPATH={ROOT}")
@@ -120,14 +154,15 @@ class Site:
     # Operations
 
     @contextlib.contextmanager
-    def disturbing(self, host, cause):
-        """The host counts as disturbed until it is a member again and all programs have made progress."""
-        say(f"  {host.name}: {cause}")
-        self.record("", "disturbed", host=host.name, cause=cause)
+    def disturbing(self, cause, *hosts):
+        """The hosts count as disturbed until the cluster is complete again and all programs have made progress."""
+        names, place = [host.name for host in hosts], self._place_of(hosts[0])
+        say(f"  {', '.join(names)}: {cause}")
+        self.record("", "disturbed", hosts=names, cause=cause)
         yield
         self.wait_for_cluster()
         self.wait_for_programs()
-        member = self.rig[host.name]
+        member = self._hosts[place]
         assert eventually(lambda: "parked" not in member.must("dlm ls").out, RECOVERY_S), "a lock stays parked"
         self.record("", "recovered")
 

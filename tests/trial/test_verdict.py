@@ -5,7 +5,7 @@ import io
 import pytest
 
 from tests.trial.records import DICTIONARY, OPERATOR, PERIOD_S, REMOTE, Record, new_records
-from tests.trial.verdict import HANG_S, RESTART, Verdict
+from tests.trial.verdict import HANG_S, RESTART, STALL, Verdict
 
 HOSTS = {"a": "a", "old": "a", "b": "b", "far": REMOTE}  #: by program
 
@@ -46,7 +46,7 @@ def read(values, before, generation="first"):
 
 @pytest.mark.parametrize(("task", "kind"), [("turns", "two holders"), ("leader", "two leaders")])
 def test_an_overlap_is_a_violation_even_on_a_failed_host(task, kind):
-    first = operator("disturbed", host="a", cause="killed"), *valid("a", task, 1, 1, 3)
+    first = operator("disturbed", hosts=["a"], cause="killed"), *valid("a", task, 1, 1, 3)
     assert judged(*first, *valid("b", task, 2, 4)).violations == {}
     assert judged(*first, *valid("b", task, 2, 2)).violations == {kind: 1}
     assert judged(*first, *valid("b", task, 1, 4)).violations == {"fencing token": 1}
@@ -64,11 +64,36 @@ def test_an_overlap_is_a_violation_even_on_a_failed_host(task, kind):
     ],
 )
 def test_only_a_failure_of_its_own_node_excuses_a_loss(program, node, kept, cause, is_excused):
-    fault = operator("disturbed", host="a", cause=cause)
+    fault = operator("disturbed", hosts=["a"], cause=cause)
     loss = Record(1, program, "turns", "invalid", {"reason": "lease", "node": node, "kept": kept})
     verdict = judged(fault, loss)
     assert (verdict.excused.total(), verdict.violations["needless loss"]) == (is_excused, not is_excused)
     assert judged(fault, operator("recovered"), loss).violations == {"needless loss": 1}
+
+
+@pytest.mark.parametrize(
+    ("program", "node", "kept", "reason", "is_excused"),
+    [
+        ("a", "a", False, "evicted", True),
+        ("b", "b", False, "lease", True),
+        ("b", "b", False, "evicted", False),
+        ("far", "b", False, "daemon_gone", True),
+        ("far", "a", True, "lease", False),
+        ("far", "b", True, "moved", False),
+    ],
+)
+def test_a_stalled_majority_excuses_no_eviction_of_others_and_no_kept_lock(program, node, kept, reason, is_excused):
+    loss = Record(1, program, "turns", "invalid", {"reason": reason, "node": node, "kept": kept})
+    verdict = judged(operator("disturbed", hosts=["c", "a", "d"], cause=STALL), loss)
+    assert (verdict.excused.total(), verdict.violations["needless loss"]) == (is_excused, not is_excused)
+
+
+@pytest.mark.parametrize("program", HOSTS)
+def test_a_restart_of_all_nodes_excuses_nothing(program):
+    loss = Record(1, program, "turns", "invalid", {"reason": "lease", "node": "a", "kept": False})
+    restart = operator("disturbed", hosts=["a", "b"], cause=RESTART)
+    verdict = judged(restart, loss, error(program, "turns", "NotConnected"))
+    assert verdict.violations == {"needless loss": 1, "unexpected error": 1}
 
 
 @pytest.mark.parametrize(
@@ -79,15 +104,18 @@ def test_only_a_failure_of_its_own_node_excuses_a_loss(program, node, kept, caus
         ("a", "NotConnected", "killed", True),
         ("b", "NotConnected", "killed", False),
         ("a", "StateLost", "killed", False),
+        ("b", "LockSuspended", "killed", False),
+        ("b", "LockSuspended", STALL, True),
+        ("b", "LockLost", STALL, False),
     ],
 )
 def test_an_exception_needs_an_excuse(program, kind, cause, is_excused):
-    verdict = judged(operator("disturbed", host="a", cause=cause), error(program, DICTIONARY, kind))
+    verdict = judged(operator("disturbed", hosts=["a"], cause=cause), error(program, DICTIONARY, kind))
     assert verdict.violations == ({} if is_excused else {"unexpected error": 1})
 
 
 def test_a_restart_does_not_excuse_a_write_with_an_unknown_outcome():
-    restart, unknown = operator("disturbed", host="a", cause=RESTART), ("NotConnected", "whether it was applied")
+    restart, unknown = operator("disturbed", hosts=["a"], cause=RESTART), ("NotConnected", "whether it was applied")
     assert judged(restart, error("a", DICTIONARY, *unknown)).violations == {"unexpected error": 1}
 
 

@@ -10,6 +10,7 @@ from tests.trial.records import PERIOD_S, REMOTE
 
 HANG_S = 45  #: several times the lease plus the keep time, for which a failed holder blocks a lock
 RESTART = "restart"  #: the only disturbance that is not a failure
+STALL = "stalled"  #: of a majority, so that no node can renew its lease
 ANYONE = "any program"
 #: The exceptions that the manual announces for a program whose node fails.
 FAILURE_ERRORS = {"NotConnected", "TimeoutError", "NoQuorum", "LockTimeout", "LockLost", "LockSuspended"}
@@ -29,7 +30,7 @@ class Verdict:
         self._report, self._reported = report, set()
         self._programs = {}
         self._progress = {}  # by program and task: the time of the last success
-        self._disturbed, self._cause = None, None  # the operator works on one host at a time
+        self._disturbed, self._cause = (), None  # the hosts of the current operation
         self._spans = {}  # by program, lock and fencing token
         self._writes = defaultdict(list)  # by dictionary and program: the time and value of each confirmed write
         self._generations = {}  # by dictionary
@@ -77,11 +78,11 @@ class Verdict:
     def _on_created(self, record):
         self._first_period = int(record.time // PERIOD_S) + 1
 
-    def _on_disturbed(self, record, host, cause):
-        self._disturbed, self._cause = host, cause
+    def _on_disturbed(self, record, hosts, cause):
+        self._disturbed, self._cause = hosts, cause
 
     def _on_recovered(self, record):
-        self._disturbed, self._cause = None, None
+        self._disturbed, self._cause = (), None
 
     def _on_violation(self, record, kind, text):
         self.violation(kind, text)
@@ -90,11 +91,11 @@ class Verdict:
         self.counts[what] += number
 
     @property
-    def _failed_host(self):
-        return None if self._cause == RESTART else self._disturbed
+    def _failed_hosts(self):
+        return () if self._cause == RESTART else self._disturbed
 
     def _is_on_failed_host(self, name):
-        return name != ANYONE and self._programs[name].host == self._failed_host
+        return name != ANYONE and self._programs[name].host in self._failed_hosts
 
     def _succeeded(self, record):
         for key in ((record.program, record.task), (ANYONE, record.task)):
@@ -124,19 +125,24 @@ class Verdict:
     def _on_invalid(self, record, reason, node, kept):
         """The excuses are those of "When a lock can be lost" in docs/guarantees.md."""
         what = "lock suspended" if reason == "lease" else f"lock lost ({reason})"
+        is_remote = self._programs[record.program].host == REMOTE
         if self._is_on_failed_host(record.program):
             self.excused[f"{what} on a host that is {self._cause}"] += 1
-        elif node == self._failed_host and not kept:
+        elif node in self._failed_hosts and not kept:
             self.excused[f"ordinary remote {what} at a node that is {self._cause}"] += 1
+        elif self._cause == STALL and not kept and (reason == "lease" or is_remote):
+            self.excused[f"ordinary {'remote' if is_remote else 'local'} {what} while a majority is stalled"] += 1
         else:
             self.violation("needless loss", f"{_where(record)}: {what} at node {node}, {kept=}")
 
     def _on_error(self, record, kind, text):
         program = self._programs[record.program]
-        may_use_node = self._disturbed is not None and program.host in (self._disturbed, REMOTE)
-        if may_use_node and self._failed_host and kind in FAILURE_ERRORS:
+        may_use_node = program.host in (*self._disturbed, REMOTE)
+        if may_use_node and self._failed_hosts and kind in FAILURE_ERRORS:
             side = "remote" if program.host == REMOTE else "local"
             self.excused[f"{kind} in a {side} program while a node is {self._cause}"] += 1
+        elif self._cause == STALL and kind == "LockSuspended":
+            self.excused[f"{kind} in a local program while a majority is stalled"] += 1
         else:
             self.violation("unexpected error", f"{_where(record)}: {kind}: {text}")
         if record.task == "job":
