@@ -51,3 +51,13 @@ def test_no_lock_is_valid_when_the_only_node_has_left(hosts, before):
             hosts("a", "config", "set", "timing.keep_ms=0")
         assert json.loads(hosts("a", "leave", "--yes", "--json"))["outcome"] == "ended"
         assert not held.valid
+
+
+def test_no_lock_is_valid_when_the_only_node_has_left_after_its_lease_was_lowered(hosts):
+    hosts.init()
+    hosts("a", "config", "set", "timing.keep_ms=3000", "timing.lease_ms=20000")
+    with dlm.connect(hosts.url("a")) as locks:
+        held = locks.acquire("job", timeout=LONG_S, keep=True)
+        hosts("a", "config", "set", "timing.lease_ms=2000")
+        assert json.loads(hosts("a", "leave", "--yes", "--json"))["outcome"] == "ended"
+        assert not held.valid

@@ -65,7 +65,7 @@ def leave(
         may_leave_locks = outcome is Outcome.ENDED and not _is_drained_and_unused(place)
         daemon.stop()
         if may_leave_locks:
-            _wait_for_kept_locks(place, tell)
+            _wait_for_locks(place, tell)
         daemon.disable()
         if place.has_only_waited():  # the daemon could have become a node until it stopped
             outcome = Outcome.GAVE_UP
@@ -88,15 +88,15 @@ def _is_drained_and_unused(place: Place) -> bool:
                 return True
             client.channel.call("dlm", "drain", {"on": True}, DRAIN_S)
             locks = client.status()["services"]["dlm"]
-    except VsyncError:
+    except (VsyncError, TimeoutError):
         return False
     has_table = locks["state"] == "running"
     return has_table and not (locks["handles"] or locks.get("kept") or locks.get("grants_wait_ms"))
 
 
-def _wait_for_kept_locks(place: Place, tell: Callable[[str], None]) -> None:
+def _wait_for_locks(place: Place, tell: Callable[[str], None]) -> None:
     """Wait until no lock of the stopped node is valid, because the cluster of ``vsync init`` grants immediately."""
-    if seconds := place.kept_locks_last_us() / 1e6 * CLOCK_MARGIN:
+    if seconds := place.locks_last_us() / 1e6 * CLOCK_MARGIN:
         tell(f"Waiting {seconds:.0f} s until any locks that programs hold have expired.")
         time.sleep(seconds)
 

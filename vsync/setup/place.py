@@ -198,20 +198,21 @@ class Place:
             if (before := wishes.Wishes.read(self.state_dir)) and before.addresses and stored.node in moves:
                 replace(before, addresses=moves[stored.node]).write(self.state_dir)
 
-    def kept_locks_last_us(self) -> int:
-        """Return for how long kept locks can be valid after the daemon has ended; 0 if the node keeps none."""
+    def locks_last_us(self) -> int:
+        """Return for how long locks can be valid after the daemon has ended; 0 if the settings are unknown."""
         stored = self.stored()
         if stored is None or stored.node_list.settings is None:
             return 0
         timing = stored.node_list.settings.timing
-        keep = timing.keep
+        lease, keep = timing.lease, timing.keep
         with (
             contextlib.suppress(StateDirectoryError, OSError),  # a damaged directory must not prevent its deletion
             self._as_owner(),
             contextlib.closing(StateDirectory(self.state_dir, stored.cluster, stored.node)) as directory,
         ):
-            keep = max(keep, directory.former_keep())  # the setting may have been lowered
-        return keep and timing.lease + keep
+            keep = max(keep, directory.former_keep())  # both settings may have been lowered
+            lease = max(lease, directory.former_lease(lease))
+        return lease + keep
 
     def write_config(
         self, cluster: str, transport: Mapping[str, Any], listen: Sequence[str] = (), log_file: bool = True
