@@ -880,7 +880,7 @@ def test_a_bulk_write_is_not_confirmed_while_an_older_library_could_continue_wit
     assert (reply.result, type(old.error)) == (True, Diverged)
 
 
-def end_ring_before_a_verdict(group, then_writes):
+def end_ring_before_a_verdict(group, tail):
     """Return the position for a snapshot, and the place of a verdict that came in a transitional view."""
     a = group.join("a")
     a.call(b"1")
@@ -889,26 +889,43 @@ def end_ring_before_a_verdict(group, then_writes):
     group._deliver(View("log", (a.session.me,), (), (), True, "1.4", "1.4-1.5-1", transitional=True))
     group._order(*verdict)
     place = a.events[-1].seq
-    if then_writes:
-        batch = messages.encode(messages.WRITES, group.epoch, b"another member's", 1, 0, [b"2"])
+    for writes in tail:
+        batch = messages.encode(messages.WRITES, group.epoch, b"another member's", 1, 0, writes)
         group._deliver(Message("log", a.session.me, f"{place}.1", batch))
     group.run()
     return a.member.final_position(is_within_batch=False), place
 
 
-@fails_with(reverted(Copy.position, "self._late_outcome and not self._tail", "False"))
-def test_a_snapshot_has_seen_a_verdict_that_came_in_a_transitional_view(group):
+@fails_with(reverted(Copy.position, "self._late_outcome and not tail_has_writes", "False"))
+@pytest.mark.parametrize("tail", [[], [[]]], ids=["last", "before a read"])
+def test_a_snapshot_has_seen_a_verdict_that_came_in_a_transitional_view(group, tail):
     """The nodes name that verdict as the last write, so without it the file would have no proof."""
-    position, verdict = end_ring_before_a_verdict(group, then_writes=False)
+    position, verdict = end_ring_before_a_verdict(group, tail)
     assert (position.seen, position.verdicts[0]) == (verdict, 1)
 
 
-@fails_with(reverted(Copy.position, " and not self._tail", ""))
+@fails_with(reverted(Copy.position, " and not tail_has_writes", ""))
 def test_a_snapshot_has_not_seen_the_writes_of_its_tail(group):
     """Another node may have confirmed the write, and a claim that rests on the position would drop it."""
-    position, verdict = end_ring_before_a_verdict(group, then_writes=True)
+    position, verdict = end_ring_before_a_verdict(group, tail=[[b"2"]])
     assert len(position.tail) == 1
     assert messages.place_of(position.seen)[:3] < messages.place_of(verdict)[:3]
+
+
+@fails_with(reverted(recovery.Recovery._proven_claim, "copy.applier.is_comparable", "not copy.applier._queue"))
+def test_a_read_that_waits_for_a_verdict_does_not_cost_a_copy_its_proof(group):
+    a, other = group.join("a"), group.join("other")
+    other.stopped = True
+    a.call(b"1")
+    group.run(until=lambda: a.state and group.unordered)
+    group.unordered.clear()  # its verdict
+    a.call()
+    group.run()
+    group.record = {"last_change": a.member.copy.seen[:3], "last_write": (4, 1, 99)}
+    group.disconnect(a)
+    group.disconnect(other)
+    group.reconnect(a)
+    assert (a.member.current, a.state) == (True, b"1")
 
 
 @fails_with(reverted(Copy.load, " and self.epoch != _FOREIGN", ""))
