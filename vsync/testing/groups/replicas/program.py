@@ -13,7 +13,7 @@ from vsync.client.inbox import Ended
 from vsync.client.membership import Membership
 from vsync.client.send_buffer import Way
 from vsync.client.session_groups import FINISH_S
-from vsync.errors import Diverged, NotConnected, OutdatedMember, StateLost, VsyncError
+from vsync.errors import Diverged, NotConnected, OutdatedMember, StateLost, TransferFailed, VsyncError
 from vsync.ipc.channel import Channel
 from vsync.ipc.reply import Reply
 from vsync.replication.copy import Machine
@@ -229,7 +229,10 @@ class Program:
         """From now on the member sends no more writes."""
         if self.driver.calls.error is None and not self.ended and any(request.write for request in self.calls):
             self.note("gives up its writes")
-            self._judge(self._ledger.gives_up_writes, self)
+            finished = self.driver._writes_done
+            cannot_get_state = finished is not None and isinstance(finished.error, TransferFailed)
+            if not cannot_get_state:  # then no answer can come, and ``close`` raises that error
+                self._judge(self._ledger.gives_up_writes, self)
         begin()
 
     def leaves(self) -> None:
