@@ -836,6 +836,20 @@ def test_abandoned_calls_are_dropped_behind_one_that_still_waits(group, obstacle
     assert [reply.result for reply in replies] == [b"x", b"xy", b"xyz"]
 
 
+@fails_with(reverted(Member.act, "finally:", "except ZeroDivisionError: pass\n    else:"))
+def test_abandoned_calls_are_dropped_even_if_nothing_can_be_sent(group):
+    def refuse(*_):
+        raise NotConnected("the connection was lost")
+
+    a = group.join("a")
+    a.session.put = refuse
+    a.member.closing = True  # so that it has a status to send
+    abandon(a, b"?")
+    with pytest.raises(NotConnected):
+        a.member.act(group.now)
+    assert not a.member.outbox.waiting
+
+
 @fails_with(reverted(Call._release_data, "if self.data:", "if False:"))
 def test_an_abandoned_write_is_freed_while_the_member_is_blocked(group):
     a, write = group.join("a"), bytes(1000)
