@@ -191,8 +191,12 @@ class GroupRules:
             view = reader.views[-1]
             if set(view.members) != expected or view.transitional:
                 self._fail("CPG-G3", reader, f"it ends in {view.id} of {_all(view.members)}, not {_all(expected)}")
-            if reader.since != self._in_view.get(view.id, []):
+            if self.is_behind(reader):
                 self._fail("CPG-G2", reader, f"it lacks messages that others have in {view.id}")
+
+    def is_behind(self, reader: Reader) -> bool:
+        """True if another member has read a message in this reader's last view, and the reader has not."""
+        return bool(reader.views) and reader.since != self._in_view.get(reader.views[-1].id, [])
 
     def _check_safe(self) -> None:
         for (data, _), view in self._safe.items():

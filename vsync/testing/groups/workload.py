@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from vsync.client.events import Message, Process, View
 from vsync.client.membership import Membership
 from vsync.errors import NotConnected
+from vsync.testing.bounds import idle_safe
 from vsync.testing.groups.rules import GroupRules, payload
 from vsync.testing.groups.sessions import SessionsPlugin, SimSession
 from vsync.testing.violation import Violation
@@ -205,8 +206,21 @@ class GroupPlugin(SessionsPlugin):
         members = (member for session in self.sessions.values() for member in _members(session))
         return "" if all(member.send_buffer.is_idle() for member in members) else "messages wait for a node"
 
+    def _await_safe_messages(self, cluster: SimCluster, members: list[_Member]) -> None:
+        """A node may have accepted a SAFE message just before the end. It gets the time that EVS-E25 allows."""
+
+        def is_waiting(member: _Member) -> bool:
+            rules = self.rules[member.name]
+            reader = rules.reader(member.me)
+            return rules.is_behind(reader) or any(data not in reader.delivered for data in member.sent)
+
+        until = cluster.scheduler.now + idle_safe(cluster.options)
+        while any(map(is_waiting, members)) and cluster.scheduler.step(until):
+            pass
+
     def finish(self, cluster: SimCluster) -> None:
         members = [member for session in self.sessions.values() for member in _members(session)]
+        self._await_safe_messages(cluster, members)
         for member in members:
             self._check_own(member)
         for name, rules in self.rules.items():
