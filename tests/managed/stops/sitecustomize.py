@@ -68,7 +68,7 @@ WRAPPED = {
     "vsync.setup.join": [("_ask", None, at("reply received")), ("join", None, at("command ends"))],
     "vsync.management.answers": [("Answers._join", at("request sent"), None)],
     "vsync.management.changes": [("Changes.propose", name_change, None), ("Changes.name_in_list", fetched, None)],
-    "vsync.management.members": [("Members.ask_all", written, None)],
+    "vsync.management.members": [("Members.ask", written, None)],
     "vsync.services.nodes": [("NodesService.deliver", None, ordered)],
     "vsync.management.local_store": [
         ("LocalStore.__init__", None, at("daemon started")),
