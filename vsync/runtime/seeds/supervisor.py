@@ -59,7 +59,12 @@ class Supervisor:
                 disk.begin(former=False)
             self._search = Search(disk, site, wishes, self._stopping)
             self._opened = opened.pop_all()
-        threading.Thread(target=self._run, name="vsync-seeds", daemon=True).start()
+        try:
+            threading.Thread(target=self._run, name="vsync-seeds", daemon=True).start()
+        except BaseException:  # after Ctrl-C the thread may be running, and the caller has nothing to stop it with
+            self.stop(graceful=False)
+            self._opened.close()
+            raise
 
     @property
     def pid(self) -> int:

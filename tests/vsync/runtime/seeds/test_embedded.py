@@ -6,6 +6,7 @@ import socket
 import subprocess
 import sys
 import textwrap
+import threading
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 
@@ -183,6 +184,22 @@ def test_a_stop_at_the_very_beginning_of_the_start_is_not_lost(tmp_path, monkeyp
     monkeypatch.setattr(supervisor, "ABANDON_S", 90)
     with pytest.raises(vsync.NotConnected):
         node.start()
+
+
+def test_ctrl_c_while_the_search_begins_leaves_nothing_open(tmp_path, monkeypatch):
+    def start_and_interrupt(thread):
+        start(thread)
+        if thread.name == "vsync-seeds":
+            raise KeyboardInterrupt
+
+    node, start = seeded(tmp_path / "a", seeds=new_address(), join_timeout=0.1), threading.Thread.start
+    monkeypatch.setattr(supervisor, "ABANDON_S", 90)
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", start_and_interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            node.start()
+    with pytest.raises(TimeoutError):
+        node.start()  # instead of "the state directory is in use"
 
 
 HEAD = """
