@@ -16,6 +16,10 @@ __all__ = ["Reply", "Signal", "from_c", "ring", "run_blocking", "wait_until"]
 
 R = TypeVar("R")
 
+#: The longest that the main thread blocks at a time. Only that thread runs signal handlers, and a signal does not
+#: wake it if another thread receives the signal, or if it comes just before the thread blocks.
+SIGNAL_S = 2.0
+
 
 class Signal:
     """Tells those who wait that something may have changed."""
@@ -60,6 +64,7 @@ def wait_until(ready: Callable[[], object], timeout: float | None, *signals: Sig
     if ready():
         return True
     limit = None if timeout is None else time.monotonic() + timeout
+    longest = SIGNAL_S if threading.get_ident() == threading.main_thread().ident else threading.TIMEOUT_MAX
     bell = threading.Lock()
     bell.acquire()
     wake = partial(ring, bell)
@@ -68,9 +73,9 @@ def wait_until(ready: Callable[[], object], timeout: float | None, *signals: Sig
             signal.listeners.add(wake)
         while not ready():
             if limit is None:
-                bell.acquire()
+                bell.acquire(timeout=longest)
             elif (rest := limit - time.monotonic()) > 0:
-                bell.acquire(timeout=min(rest, threading.TIMEOUT_MAX))
+                bell.acquire(timeout=min(rest, longest))
             else:
                 return False
         return True
