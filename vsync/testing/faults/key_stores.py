@@ -60,6 +60,7 @@ class KeyStores(Plugin):
         self._stores: dict[bytes, KeyStore] = {}  # by digest
         self._unsent = 0  # drafts whose commands are still to come
         self._added: dict[int, int | None] = {}  # by node: ``NodeList.added_in`` of its present host
+        self._to_replace: dict[int, int | None] = {}  # the same for the last host whose replacement was proposed
 
     def begin(self, cluster: SimCluster) -> None:
         self.cluster = cluster
@@ -131,6 +132,8 @@ class KeyStores(Plugin):
             self.answers["admit", error.code] += 1
         else:
             assert draft is not None
+            if replaces:
+                self._to_replace[replaces] = standing.node_list.added_in(replaces)
             self._propose(node, standing, draft)
 
     def _act(self) -> None:
@@ -197,6 +200,22 @@ class KeyStores(Plugin):
                 members = [_standing(cluster[each]) for each in standing.present]
                 if all(each and each.view == standing.view and not each.changing for each in members):
                     self._propose(node, standing, draft)
+            elif standing and node.id == min(standing.present) and (lost := self._lost_replacement(standing)):
+                self.join(node, lost)
+
+    def _lost_replacement(self, standing: Standing) -> int:
+        """Return a node whose successor has to repeat its join after the faults; 0 if there is none.
+
+        The old machine has heard of the change and stays out for good, but the change has never come into force.
+        """
+        if self._active or self._unsent or standing.changing:
+            return 0
+        for peer in standing.absent:
+            old = self.cluster.nodes.get(peer.node)
+            is_still_listed = (peer.node, standing.node_list.added_in(peer.node)) in self._to_replace.items()
+            if is_still_listed and old is not None and old.up and old.core.nodes.status()["replaced"]:
+                return peer.node
+        return 0
 
     def _vote(self, standing: Standing) -> Draft | None:
         store = self._stores.get(standing.node_list.key_store)

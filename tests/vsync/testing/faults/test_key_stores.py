@@ -60,3 +60,8 @@ def test_seeds_of_this_commit_break_no_rule(record_property: Callable[[str, obje
     record_property(SEEDS, f"managed clusters: for this source tree, {seeds[0]} to {seeds[-1]}")
     for seed in seeds:
         check(seed)
+
+
+@pytest.mark.long
+def test_a_successor_repeats_a_join_that_only_the_old_machine_has_taken_for_final():
+    check(217186327)
