@@ -188,3 +188,11 @@ def test_every_rule_has_a_mutant():
 @pytest.mark.long
 def test_a_node_stops_during_its_first_merge_with_a_join_waiting():
     assert run_seed(5625).text == ""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "seed", [247, 2069], ids=["a close ends with TransferFailed", "a SAFE message is in flight at the end"]
+)
+def test_no_false_alarm(seed):
+    assert not run_seed(seed).rule

@@ -8,6 +8,8 @@ import pytest
 from tests.effort import effort
 from tests.mutation import case_id, fails_with, reverted
 from vsync.replication import messages
+from vsync.replication.copy import Copy
+from vsync.replication.recovery import Recovery
 from vsync.testing.groups.replicas.state import Write
 from vsync.testing.groups.snapshots.ledger import SnapshotLedger
 from vsync.testing.groups.snapshots.mutants import MUTANTS, broken_rule
@@ -71,3 +73,24 @@ def test_a_mutant_is_found(index):
     assert any(broken_rule(index, seed) == mutant.origin for seed in (mutant.seed, *range(1, 200))), (
         "find a seed: python -m tests.known_seeds"
     )
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("seed", "rule", "mutant"),
+    [
+        (3152, "SNAP-PLANNED", reverted(Copy.position, "self._late_outcome and not tail_has_writes", "False")),
+        (4085, "DICT-DIVERGED", reverted(Copy.load, " and self.epoch != _FOREIGN", "")),
+        (
+            2242,
+            "SNAP-PLANNED",
+            reverted(Recovery._proven_claim, "copy.applier.is_comparable", "not copy.applier._queue"),
+        ),
+    ],
+    ids=["a late verdict is not seen", "foreign outcomes are compared", "a waiting read costs the proof"],
+)
+def test_a_rare_mutant_is_found_by_its_seed(seed, rule, mutant):
+    """Only one seed in thousands reaches these rules, so a search would take too long."""
+    assert not run_seed(seed).rule
+    with mutant.alive():
+        assert run_seed(seed).rule == rule

@@ -44,7 +44,7 @@ def test_a_private_name_is_taken_again_without_a_word(three: Three, name: bytes)
         with locks.lock(name, timeout=LONG_S) as held:
             held.check()
             fences.append(held.fence)
-        # A lock is not cached while a message about its name is in flight (K12), such as a request for more tokens.
+        # A lock is not cached while a message about its name is in flight, such as a request for more tokens.
         until(lambda: not three.nodes["a"].status()["services"]["dlm"]["outbox"])
     assert fences == sorted(set(fences))
     assert hits(locks) > 90
