@@ -295,6 +295,8 @@ class RandomCalls:
         belief = Belief(self.program, held)
         if not belief.valid():
             raise Violation("LEASE", f"{belief} of {held.name!r} is taken again, but it is not valid")
+        for onlooker in self._world.on_reuse:
+            onlooker(self.program)
 
     async def _lock_all(self) -> None:
         names = [(self._name(), self._mode()) for _ in range(self._rng.choice([1, 2, 2, 3, 5]))]

@@ -63,6 +63,7 @@ class Programs(Plugin):
         self.breaking: list[bytes] = []  #: the name of each ``break_lock`` in progress
         self.on_belief: Callable[[Belief], object] = bool  #: called with each handle that may have changed
         self.on_entered: list[Callable[[Entered], None]] = [self.runs.entered]
+        self.on_reuse: list[Callable[[Program], None]] = []  #: called when a program takes a lock from its cache
         self._holders = holders
         self._number = FIRST_NUMBER
         self._peopled: list[SimNode] = []

@@ -13,6 +13,7 @@ import argparse
 import sys
 from collections.abc import Sequence
 
+from dlm.node.failures.node_fencing import Fencing
 from dlm.node.failures.recovery import FailureRecovery
 from dlm.node.locks import deferred_replies
 from dlm.node.locks.replies import Replies
@@ -21,6 +22,7 @@ from dlm.node.lockspaces.access import LockspaceAccess
 from dlm.node.operators.drain import Drain
 from dlm.node.restarts.full_stop import FullStop
 from dlm.node.restarts.graceful_stop import GracefulStop
+from dlm.node.restarts.pause import Pause
 from dlm.node.restarts.saving import Saving
 from dlm.node.restarts.stalled_holders import StalledHolders
 from dlm.node.transitions import Transitions
@@ -35,6 +37,7 @@ from dlm.table.state import TableState
 from dlm.table.table import Table
 from dlm.testing.swarm.run import run_full_stop, run_seed
 from vsync.config import new_cluster
+from vsync.core import saved_state
 from vsync.core.departure import Departure
 from vsync.ipc.remote.pace import Pace
 from vsync.ring.ordering.window import RingWindow
@@ -96,6 +99,29 @@ _OF_FULL_STOPS = (
         (FullStop.awaits_goodbyes, FIRST, "return False")),
     Mutant("full stop: a node without a quorum waits for the keep time", "TIMELY",
         (GracefulStop._may_keep_locks, "is_recent and ", "")),
+    Mutant("full stop: a file stays valid after its node has run", "STAMP",
+        (saved_state.content_of, "stamp.ring_seq != expected.ring_seq", "False")),
+    Mutant("full stop: a file of another node is used", "STAMP",
+        (saved_state.content_of, "stamp.node != expected.node", "False")),
+    Mutant("full stop: a file of another cluster is used", "STAMP",
+        (saved_state.content_of, "expected.cluster_id", "stamp.cluster_id")),
+    Mutant("full stop: a file's checksum is not checked", "STAMP",
+        (saved_state.stamp_and_content, ".digest() != digest", " is None")),
+    Mutant("full stop: a paused node grants new locks", "PAUSE",
+        (deferred_replies.why_deferred, "replica.paused and handle.mode == NONE", "False")),
+    Mutant("full stop: remote clients move during a pause", "PAUSE",
+        (GracefulStop.queue_move, "self._replica.paused", "False")),
+    Mutant("full stop: a pause waits for locks that cannot be kept", "EVS-E26",
+        (Pause.clients_are_ready, "now - self._progress_at >= lease", "False")),
+    Mutant("full stop: cached locks stay usable during a pause", "PAUSE",
+        (FullStop._review_pause, 'self._cached.forbid_uses(b"")', "pass"),
+        (FullStop._take_back_cached, FIRST, "return")),
+    Mutant("full stop: the only node with the table leaves a quorum of joiners", "RESTORE",
+        (FullStop.lets_leave, "return bool(self._with_table -", "return True or bool(self._with_table -")),
+    Mutant("full stop: a rolling restart saves the table", "TIMELY",
+        (FullStop.leaves_quorum_behind, FIRST, "return False")),
+    Mutant("full stop: a node that could not say goodbye has no time to start", "SPARED",
+        (Fencing._first_pause, " or target.node in self._not_started", "")),
 )  # fmt: skip
 MUTANTS = (
     Mutant("a private name is used without its deferred changes", "GRANT-Q2",

@@ -9,7 +9,7 @@ from dlm.table.lockspace_options import Options as SpaceOptions
 from dlm.testing.programs.habits import CACHING, CONVERTING, HEALTHY, Habits
 from dlm.testing.random_clients import LockOptions
 from dlm.testing.swarm.budgets import Budgets, draw_budgets
-from dlm.testing.swarm.full_stops.scripts import Script, draw_script
+from dlm.testing.swarm.full_stops.scripts import Script, draw_script, with_rare_parts
 from vsync.testing.faults.health import LEAST_LEASE, ROTATIONS
 from vsync.testing.simulator.options import LinkOptions, Options, scaled
 from vsync.types import QuorumConfig
@@ -116,7 +116,7 @@ def draw_plan(seed: int, kept: bool = False) -> Plan:
 def draw_full_stop(seed: int) -> Plan:
     """Return a short run in which a few programs hold locks while all nodes, or a majority, are restarted."""
     rng = Random(f"swarm/full stop/plan/{seed}")
-    script = draw_script(rng)
+    script = with_rare_parts(draw_script(rng), Random(f"swarm/full stop/rare/{seed}"))
     plan = _with_episodes(_with_kept_locks(_draw(seed), rng), rng, planned=False)
     hop = TOKEN // (script.nodes * rng.choice([10, 20, 40]))
     # Most of the time the nodes only wait. An idle token then rests for as long as the lease allows.
@@ -133,6 +133,8 @@ def draw_full_stop(seed: int) -> Plan:
     )  # fmt: skip
     if script.has_healthy_programs:
         programs = replace(programs, **HEALTHY)
+    if script.has_cached_locks:
+        programs = replace(programs, **CACHING, programs=3, interval=TOKEN // 10, remote=0.0, keeping=0.0)
     delay = rng.choice([0, 0, 0, TOKEN // 1000])
     space = plan.locks.space._replace(fencing=script.has_fencing, lock_delay_ms=delay)
     budgets = {

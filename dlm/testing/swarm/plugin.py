@@ -22,6 +22,7 @@ from dlm.testing.simulated_clients import Client, Handle, Operation, split_name
 from dlm.testing.swarm.clients import SwarmClients
 from dlm.testing.swarm.episodes import Episodes
 from dlm.testing.swarm.full_stops.operator import FullStop
+from dlm.testing.swarm.full_stops.pauses import PauseRule
 from dlm.testing.swarm.full_stops.rules import FullStopRules
 from dlm.testing.swarm.operators import Operators
 from dlm.testing.swarm.plan import Plan
@@ -76,6 +77,7 @@ class SwarmPlugin(LockPlugin):
         cluster.add(self._losses)
         if self.plan.ring.timing.keep:
             cluster.add(stop_rules)
+        cluster.add(PauseRule(self.programs))
         if self.episodes.running:
             cluster.add(self.episodes)
         self.programs.met[KEPT_SEED if self.plan.full_stop is None else FULL_STOP_SEED] += bool(

@@ -58,6 +58,7 @@ FULL_STOP_STATES = (
     "table lost: outdated",
     "table lost: old_release",
     "saved table unusable",
+    "old file put back after a crash",
     "pause",
     "stop during a state transfer",
     "short stop that may cost no lock",

@@ -2,7 +2,7 @@
 
 TIMELY  If nothing fails, a node stops within a few leases. Once a quorum has been started again, a new lock is
         granted within the grace period and the time that the nodes need to form a view. Whatever fails, a
-        stopping node does not wait long for a quorum.
+        stopping node does not wait long for a quorum. A rolling restart spends no time on saving the table.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from dlm.testing.programs.process import SECOND
 from dlm.testing.swarm.episodes import Episodes, Steps
 from dlm.testing.swarm.full_stops.rules import FILE, FullStopRules
 from dlm.testing.swarm.plan import LEASE, TIMING, TOKEN, Plan
+from vsync.core.saved_state import file_pieces, stamp_and_content
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.violation import Violation
@@ -223,10 +224,7 @@ class FullStop(Episodes):
             self._has_stalled_programs = True
             self._challenge(self._rng.choice(beliefs), breaks)
 
-    # -- before the stop
-
-    def _before_crash_all(self) -> Steps:
-        """The table that is saved has started empty, and locks of the one before it are still valid."""
+    def _crash_all_with_kept_locks(self) -> Steps:
         for node in self._nodes:
             node.request(SESSION, 0, "dlm", "drain", {"on": True})
         yield TOKEN // 2
@@ -234,6 +232,12 @@ class FullStop(Episodes):
         for node in self._nodes:
             node.crash()
         yield 1
+
+    # -- before the stop
+
+    def _before_crash_all(self) -> Steps:
+        """The table that is saved has started empty, and locks of the one before it are still valid."""
+        yield from self._crash_all_with_kept_locks()
         for node in self._nodes:
             node.start()
         yield self._rng.randint(TOKEN // 2, TOKEN)
@@ -275,6 +279,8 @@ class FullStop(Episodes):
         """The stop begins while one node is joining, or is receiving the table."""
         node = self._nodes[0]
         yield from self._stop(node)
+        if FILE in node.saved and len(self._nodes) > self._majority and self._is_faultless():
+            raise Violation("TIMELY", f"node {node.id} saves its table although a quorum stays")
         node.start()
         yield from self._soon(lambda: node.view is not None and node.view.primary)
 
@@ -369,6 +375,15 @@ class FullStop(Episodes):
             if (damaged := self._rng.choice(choices)) is not None:
                 node.saved[FILE] = damaged
 
+    def _between_foreign_files(self) -> None:
+        """Only the stamp shows that these files are from another cluster of the same name, or from another node."""
+        self._rules.file_lost = self._now
+        for node in self._some_nodes():
+            if not node.up and FILE in node.saved:
+                stamp, content = stamp_and_content(node.saved[FILE])
+                others = stamp._replace(cluster_id=stamp.cluster_id ^ 1), stamp._replace(node=stamp.node + 1)
+                node.saved[FILE] = b"".join(file_pieces(self._rng.choice(others), [content]))
+
     def _between_crash_at_start(self) -> Steps:
         """Nodes start with their files, and crash before or just after their first ring."""
         nodes = [node for node in self._some_nodes() if not node.up]
@@ -433,3 +448,11 @@ class FullStop(Episodes):
         for node in self._nodes:
             node.crash()
         yield 1
+
+    def _after_old_files(self) -> Steps:
+        """All nodes crash while a holder is stalled, and then get back the files that they have already used."""
+        yield from self._crash_all_with_kept_locks()
+        self._rules.file_lost = self._now
+        for node, file in self._older_files.items():
+            node.saved[FILE] = file
+            self._world.met["old file put back after a crash"] += 1

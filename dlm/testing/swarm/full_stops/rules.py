@@ -3,15 +3,18 @@
 RESTORE  If nothing has failed since all nodes last served, a primary view does not begin with an empty table. If
          only saved files were lost, that still holds for a view in which one member has a current, intact file.
 SAVED    A saved table has every operation that a member of its view has seen to be stable.
+STAMP    A node offers a saved table only from the intact file that it has written itself, and only if none of its
+         processes has been in a view since.
 STEP     No table is restored in a view with a node of the last release, which would begin an empty one.
 SPARED   If all nodes are stopped at the same time and nothing fails, none of them becomes due for fencing.
+         After a stop in any order, a node that is late for a restored table has time to start before it is fenced.
 """
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
-from dlm.replication.saved_table import SavedSummary, SavedTable
+from dlm.replication.saved_table import SavedSummary, SavedTable, saved_summaries
 from dlm.testing.programs.incidents import NEVER, Incidents
 from dlm.testing.programs.plugin import Programs
 from dlm.testing.table_watch import Entered
@@ -35,7 +38,7 @@ class _Written(NamedTuple):
 
 
 class FullStopRules(Plugin):
-    """Checks the four rules, and counts what has happened to the table."""
+    """Checks the rules, and counts what has happened to the table."""
 
     def __init__(self, world: Programs, incidents: Incidents) -> None:
         self._world, self._cluster, self._incidents = world, world.cluster, incidents
@@ -44,6 +47,8 @@ class FullStopRules(Plugin):
         self._written: dict[int, _Written] = {}  #: by node, until its next start
         self._found: dict[int, bytes | None] = {}  #: by node: the file with which its process has started
         self._loaded: dict[int, SavedSummary] = {}  #: the same, if that file is intact
+        self._unused: dict[int, bytes] = {}  #: by node: the file that it has written, until its next view
+        self._may_offer: dict[int, bool] = {}  #: by node: its process has started with that file
         self._stable: dict[RingId, int] = {}  #: by primary view: the highest stable position
         self._views: set[RingId] = set()  #: the primary ones
         self._judged: set[RingId] = set()
@@ -58,10 +63,15 @@ class FullStopRules(Plugin):
     def _viewed(self, event: Viewed) -> None:
         if event.view.primary and not event.view.transitional:
             self._views.add(event.view.id)
+        node = event.who.node
+        self._unused.pop(node, None)
+        if node in saved_summaries(event.view) and not self._may_offer[node]:
+            raise Violation("STAMP", f"node {node} offers a table from a corrupt, foreign or outdated file")
 
     def _starts(self, event: Started) -> None:
         node = event.who.node
         file = self._found[node] = self._cluster[node].saved.get(FILE)
+        self._may_offer[node] = file is not None and file == self._unused.get(node)
         if (written := self._written.pop(node, None)) is not None and file == written.file:
             self._loaded[node] = written.summary
 
@@ -76,7 +86,7 @@ class FullStopRules(Plugin):
             if self.is_simultaneous and not replica.backlog.busy and (failed := replica.table.failures.unfenced()):
                 self._check_spared(failed[0].node)
 
-    def _check_spared(self, node: int) -> None:
+    def _check_spared(self, node: int | str) -> None:
         """The agent itself runs only after the time that nodes have for their start, which outlasts a seed."""
         self._incidents.sample()
         if self._incidents.unrecovered == NEVER and self.file_lost == NEVER:
@@ -89,6 +99,7 @@ class FullStopRules(Plugin):
             return
         summary = SavedTable(content_of(file, Stamp.of(node.core.config, node.core.engine.record))).summary
         self._written[node.id] = _Written(file, summary)
+        self._unused[node.id] = file
         self._world.met["table saved again without a primary view"] += summary == loaded
         self._check_saved(summary.ring)
 
@@ -137,6 +148,8 @@ class FullStopRules(Plugin):
         met = self._world.met
         if event.name == "dlm.paused":
             met["pause"] += 1
+        elif event.name == "dlm.fencing" and self._world.is_restored:
+            self._check_spared(event.fields["target"])
         elif event.name == "dlm.saved_table_unusable":
             met["saved table unusable"] += 1
         elif event.name == "dlm.table_lost":

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Any
 
-__all__ = ["Script", "draw_script"]
+__all__ = ["Script", "draw_script", "with_rare_parts"]
 
 _NODES = (1, 1, 2, 2, 3, 3, 3, 3, 3, 3, 3, 5)
 _ORDERS = ("together", "together", "close", "close", "spread", "one_by_one")
@@ -44,6 +44,7 @@ class Script:
     keep_leases: int = 3  #: the keep time
     has_fencing: bool = False  #: lockspace ``default`` demands it, so its locks cannot be kept
     has_slow_transfers: bool = False
+    has_cached_locks: bool = False  #: programs take them again and again, without asking their node
     has_healthy_programs: bool = True  #: they neither stall nor break locks, and their cables are not cut
 
 
@@ -74,3 +75,17 @@ def draw_script(rng: Random) -> Script:
         script, before=sometimes(0.45, _BEFORE), during=sometimes(0.45, _DURING),
         between=sometimes(0.4, _BETWEEN), has_healthy_programs=rng.random() < 0.6,
     )  # fmt: skip
+
+
+def with_rare_parts(script: Script, rng: Random) -> Script:
+    """Sometimes misplace intact files, let a node that can be fenced return late, or stop amid cached locks."""
+    kind = rng.random()
+    if kind < 0.05:
+        return replace(script, after="old_files")
+    if kind < 0.08:
+        return replace(script, between="foreign_files", is_eager=False)
+    if kind < 0.11:
+        return Script(3, "one_by_one", has_latecomers=True, has_fencing=True)
+    if kind < 0.14:
+        return Script(3, script.order, is_majority_only=script.is_majority_only, has_cached_locks=True)
+    return script

@@ -96,6 +96,7 @@ class Program:
         self.calls: dict[Request, Task | None] = {}  #: without an answer
         self.most_calls = 0  #: the largest size of ``calls``
         self.has_joined = self.closing = self.ended = False
+        self.is_cut_off = False  #: it cannot connect until the faults end
         self.stalled_until = 0  #: its replica handles no event before that
         self.deaf_until = 0  #: it reads no frame before that
         self.overflows_until = 0  #: before that, its backlog has no room
@@ -150,7 +151,8 @@ class Program:
         """Open a session if a node runs."""
         if self.habits.moves and self.has_joined:
             self.node = self._world.any_node()
-        self.session = self._world.connect_program(self) if self.node.up else None
+        is_reachable = self.node.up and not (self.is_cut_off and self._world.active)
+        self.session = self._world.connect_program(self) if is_reachable else None
         return self.session
 
     def _joined(self, group: _Group, _: object, error: Exception | None) -> None:

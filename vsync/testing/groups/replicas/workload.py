@@ -49,6 +49,7 @@ class ReplicaPlugin(SessionsPlugin):
         self.met = Counter[str]()  #: how often each situation has come
         self.planned = planned = kind == "planned"
         self.active = True
+        self.is_idle = False  #: programs make only the calls that the operator asks for
         self.version = 0  #: of the programs that start from now on
         self._programs: list[Program] = []
         self.ledger = Ledger(self._programs, planned)
@@ -196,7 +197,7 @@ class ReplicaPlugin(SessionsPlugin):
         """Let a program write or read, if it can. ``writes`` is the probability of a write."""
         rng = self._rng
         can_call = program.has_joined and program in self.living() and len(program.calls) < 4
-        if not self.active or not can_call:
+        if not self.active or self.is_idle or not can_call:
             return
         timeout = rng.choice((4 * self.hop, self.token // 2)) if rng.random() < self._impatient else None
         version = 0 if self.is_dictionary else rng.choice((0, 0, program.log.version))

@@ -1,9 +1,10 @@
 """The rules for snapshot files. Those for all replicas also hold, so an outdated file breaks DICT-ORDER.
 
-SNAP-PROOF      A file that is used, corrupt or from another cluster never continues without ``resume``.
+SNAP-PROOF      A file that is used, corrupt, foreign or from an unknown ring continues only by ``resume``.
+                A program does not see the state in its file before that file continues.
 SNAP-KEPT       No generation begins without ``resume`` beside a file, or while the nodes remember one.
 SNAP-MARK       A member sends no write before its file is durably marked as used.
-SNAP-FILE       Neither a crash nor a full disk destroys the previous snapshot.
+SNAP-FILE       No crash, full disk or diverged copy destroys the previous snapshot. A file has one owner.
 SNAP-PLANNED    Without faults there is no ``StateLost``, and the state continues if a complete copy is present.
 SNAP-PROMPT     A close saves before a supervisor would kill the program. Nobody waits for a file that cannot help.
 """
@@ -48,6 +49,11 @@ class SnapshotLedger(Ledger):
         if continues_generation(data) and program.flaw and not program.generation:
             raise Violation("SNAP-PROOF", f"{program} continues from a file that is {program.flaw}")
 
+    def look_at(self, program: Program) -> None:
+        if program.log.entries and not program.generation:
+            raise Violation("SNAP-PROOF", f"{program} has loaded {program.log.entries} without a proof")
+        super().look_at(program)
+
     def _begin_generation(self, program: Program) -> None:
         if self._newest and not self._may_resume:
             saving = self._saving.get(program)
@@ -71,6 +77,11 @@ class SnapshotLedger(Ledger):
         """A program has marked or saved its file, or has failed to. ``after`` has all files that it keeps."""
         if is_complete(before) and not any(map(is_complete, after)):
             raise Violation("SNAP-FILE", f"{program} has destroyed its previous snapshot")
+
+    def saves(self, program: SavingProgram) -> None:
+        """A program has written a new snapshot."""
+        if program in self._diverged:
+            raise Violation("SNAP-FILE", f"{program} saves a copy that has diverged")
 
     def check_loss(self, what: str) -> None:
         if self._is_planned and self._newest:

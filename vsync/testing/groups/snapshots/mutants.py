@@ -13,12 +13,15 @@ from vsync.replication.applier import Applier
 from vsync.replication.copy import Copy
 from vsync.replication.driver.calls import Calls
 from vsync.replication.driver.flows import Driver
+from vsync.replication.driver.snapshot import Snapshot
 from vsync.replication.member import Member
+from vsync.replication.recovery import Recovery
 from vsync.replication.snapshot.file import SnapshotFile
 from vsync.replication.snapshot.origin import Origin
 from vsync.services.groups.epochs import Epochs
 from vsync.services.groups.restarts import Restarts
 from vsync.services.groups.service import GroupService
+from vsync.services.groups.stream import Stream
 from vsync.testing.groups.snapshots.seeds import run_seed
 from vsync.testing.mutants import FIRST, Mutant
 from vsync.testing.tools.mutant_rates import print_rates
@@ -72,6 +75,28 @@ MUTANTS = (
         (Restarts.closed, "if is_stopping else", "if True else")),
     Mutant("a close waits for a quorum before it saves", "SNAP-PROMPT",
         (Driver._should_save_soon, FIRST, "return False")),
+    Mutant("a proof ignores a second epoch that the nodes have stored", "DICT-ORDER",
+        (Recovery._proven_claim, "max(answer.epoch, answer.last_claim)", "answer.epoch")),
+    Mutant("a second epoch of a ring is stored late", "DICT-ORDER",
+        (Restarts._store_urgently, "if now >= self._next_urgent_store", "if False")),
+    Mutant("a claim that no primary ring knows outdates all snapshots", "SNAP-PLANNED",
+        (Epochs._merge_details, "if is_overruled and", "if False and")),
+    Mutant("the place of a snapshot ends with its removed node", "SNAP-PLANNED",
+        (Epochs._adopt_files, FIRST, "return")),
+    Mutant("a snapshot creates no record at nodes that have lost theirs", "SNAP-KEPT",
+        (Epochs._on_probe, "if files and has_had_copy and", "if False and")),
+    Mutant("a snapshot from a ring that the nodes have forgotten continues", "SNAP-PROOF",
+        (Origin.accepts_proof, " and nodes_know_epoch", "")),
+    Mutant("a snapshot has two owners", "SNAP-FILE",
+        (SnapshotFile._acquire, "self._disk.lock(", "bool(")),
+    Mutant("the rules for snapshots apply beside a node of the last release", "DICT-EQUAL",
+        (Stream.view, "all(FILES_ASIDE", "any(FILES_ASIDE")),
+    Mutant("a program loads its snapshot before it has a proof", "SNAP-PROOF",
+        (Recovery._ask, FIRST, "self._copy.is_only_in_file and self._copy._machine.load(self._copy._saved_state)")),
+    Mutant("a diverged copy is saved as a snapshot", "SNAP-FILE",
+        (Snapshot.finish, "is_intact and not copy.applier.has_diverged", "True")),
+    Mutant("a snapshot that cannot be marked stops the writes", "DICT-EQUAL",
+        (Snapshot._mark, "self._log(", "self._member.outbox.due = lambda *_: (); self._log(")),
 )  # fmt: skip
 
 

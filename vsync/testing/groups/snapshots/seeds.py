@@ -17,6 +17,7 @@ from vsync.testing.groups.divisions import Divisions
 from vsync.testing.groups.replicas.runtime import SECOND
 from vsync.testing.groups.replicas.thresholds import thresholds
 from vsync.testing.groups.seeds import NEVER, Outcome, print_outcomes
+from vsync.testing.groups.snapshots.aimed import AimedStops
 from vsync.testing.groups.snapshots.stops import Stops
 from vsync.testing.groups.snapshots.world import SnapshotWorld
 from vsync.testing.simulator.options import LinkOptions, Options
@@ -28,6 +29,7 @@ from vsync.timing import Timing
 __all__ = ["main", "run_seed"]
 
 PROG = "python -m vsync.testing.groups.snapshots"
+AIMED = (6, 7)  #: seeds that end in these digits also play one of the rare sequences
 
 
 def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
@@ -39,7 +41,8 @@ def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
     has_divisions = not is_planned and nodes > 2 and rng.random() < 0.3
     kind = "planned" if is_planned else "mixed"
     world = SnapshotWorld(seed, kind, trace)
-    plugins: list[Plugin] = [world, Stops(seed, world, is_quiet=not has_divisions)]
+    operator = AimedStops if seed % 10 in AIMED else Stops
+    plugins: list[Plugin] = [world, operator(seed, world, is_quiet=not has_divisions)]
     if has_divisions:
         plugins.append(Divisions(seed, [world.burst]))
     with (

@@ -269,10 +269,14 @@ class Stops(Operations):
 
     def _bring_foreign_file(self, instance: Instance) -> None:
         """The other cluster has had more rings, so the file seems to have seen everything."""
+        self._postdate_file(instance, "other/1")
+
+    def _postdate_file(self, instance: Instance, cluster: str = "") -> None:
         for saved in list(instance.saved.values())[-1:]:
             (volume := Volume(self._rng)).put(saved.content)
             file = SnapshotFile(volume, PATH, self._world.name)
             contents = file.open()
             assert contents.position is not None
-            file.save("other/1", contents.position._replace(seen="1.ffffffffffffff:1"), contents.state)
+            position = contents.position._replace(seen="1.ffffffffffffff:1")
+            file.save(cluster or contents.cluster, position, contents.state)
             instance.volume.put(volume.durable())

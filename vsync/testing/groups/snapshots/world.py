@@ -82,6 +82,7 @@ class SavingProgram(Program):
         self._judge(self._rules.used_disk, self, before, content, volume.durable(f"{PATH}.rejected"))
         if content and content != before and is_complete(content) and not is_marked(content):
             self.note("saves", self.log.entries)
+            self._judge(self._rules.saves, self)
             self._instance.saved[content[_CHECKSUM]] = Saved(content, self.generation, self.log.entries.copy())
 
     def _load(self, state: bytes) -> None:
@@ -99,7 +100,7 @@ def _flaw(content: bytes, found: Saved | None) -> str:
         return "corrupt"
     if is_marked(content):
         return "used"
-    return "" if found else "from another cluster"
+    return "" if found else "from another cluster or an unknown ring"
 
 
 class SnapshotWorld(ReplicaPlugin):
