@@ -6,6 +6,7 @@ import pytest
 
 import dlm
 from tests.dlm.session.restarts.site import KEEP_MS, LONG_S, Watch
+from tests.live.disks import fill, small_disk
 from tests.managed.hosts import Hosts
 from tests.waiting import until
 
@@ -61,3 +62,24 @@ def test_no_lock_is_valid_when_the_only_node_has_left_after_its_lease_was_lowere
         hosts("a", "config", "set", "timing.lease_ms=2000")
         assert json.loads(hosts("a", "leave", "--yes", "--json"))["outcome"] == "ended"
         assert not held.valid
+
+
+def test_no_lock_is_valid_when_the_only_node_has_left_with_a_full_disk(hosts):
+    with small_disk(hosts.folder / "a") as disk:
+        hosts.init()
+        hosts("a", "config", "set", "timing.keep_ms=25000")
+        with dlm.connect(hosts.url("a")) as locks:
+            held = locks.acquire("job", timeout=LONG_S, keep=True)
+            fill(disk)
+            hosts.attempt("a", "leave", "--yes")
+            assert not held.valid
+
+
+def test_the_only_node_warns_if_it_cannot_tell_how_long_its_locks_last(hosts):
+    hosts.init()
+    hosts("a", "stop")
+    (keep,) = (hosts.folder / "a").rglob("keep")
+    keep.write_bytes(b"corrupt")
+    done = hosts.attempt("a", "leave", "--yes")
+    assert done.returncode == 0
+    assert "stop all programs that hold locks" in done.stdout + done.stderr

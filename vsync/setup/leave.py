@@ -96,7 +96,7 @@ def _is_drained_and_unused(place: Place) -> bool:
 
 def _wait_for_locks(place: Place, tell: Callable[[str], None]) -> None:
     """Wait until no lock of the stopped node is valid, because the cluster of ``vsync init`` grants immediately."""
-    if seconds := place.locks_last_us() / 1e6 * CLOCK_MARGIN:
+    if seconds := place.locks_last_us(tell) / 1e6 * CLOCK_MARGIN:
         tell(f"Waiting {seconds:.0f} s until any locks that programs hold have expired.")
         time.sleep(seconds)
 

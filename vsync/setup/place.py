@@ -23,7 +23,7 @@ from vsync.keystore.folder import Folder, StoredNode
 from vsync.node_list import Moves
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.seeds import disk
-from vsync.runtime.state_directory import StateDirectory, delete_node
+from vsync.runtime.state_directory import StateDirectory, StateReader, delete_node
 
 __all__ = ["USER", "Displaced", "Place", "writing"]
 
@@ -198,21 +198,27 @@ class Place:
             if (before := wishes.Wishes.read(self.state_dir)) and before.addresses and stored.node in moves:
                 replace(before, addresses=moves[stored.node]).write(self.state_dir)
 
-    def locks_last_us(self) -> int:
+    def locks_last_us(self, warn: Callable[[str], None]) -> int:
         """Return for how long locks can be valid after the daemon has ended; 0 if the settings are unknown."""
         stored = self.stored()
         if stored is None or stored.node_list.settings is None:
             return 0
+        # The key store's copy of the settings may be outdated, and a lock may be older than the current ones.
         timing = stored.node_list.settings.timing
-        lease, keep = timing.lease, timing.keep
-        with (
-            contextlib.suppress(StateDirectoryError, OSError),  # a damaged directory must not prevent its deletion
-            self._as_owner(),
-            contextlib.closing(StateDirectory(self.state_dir, stored.cluster, stored.node)) as directory,
-        ):
-            keep = max(keep, directory.former_keep())  # both settings may have been lowered
-            lease = max(lease, directory.former_lease(lease))
-        return lease + keep
+        directory = StateReader(self.state_dir, stored.cluster, stored.node)  # it works on a full disk
+
+        def at_least(setting: int, read: Callable[[], int]) -> int:
+            try:
+                with self._as_owner():
+                    return max(setting, read())
+            except (StateDirectoryError, OSError):  # a corrupt directory must not prevent its deletion
+                warn(
+                    f"Cannot read from {self.state_dir} for how long locks stay valid. "
+                    "Before you create a new cluster, stop all programs that hold locks."
+                )
+                return setting
+
+        return at_least(timing.lease, directory.longest_lease) + at_least(timing.keep, directory.former_keep)
 
     def write_config(
         self, cluster: str, transport: Mapping[str, Any], listen: Sequence[str] = (), log_file: bool = True
