@@ -3,14 +3,19 @@
 import os
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor, wait
 from importlib.machinery import PathFinder
 
 import pytest
+
+import dlm
+from tests.waiting import until
 
 pytestmark = [pytest.mark.long, pytest.mark.live]
 
 #: tooz imports eventlet if it can, which then warns of each fork. So ``.ci/run`` keeps it from other tests.
 APART = f"{sys.prefix}/eventlet"
+IDLE_AFTER_S = 5  #: by then the timers of a new client have expired
 PATCHES = {
     "eventlet": "import eventlet; eventlet.monkey_patch(); spawn = lambda work: eventlet.spawn(work).wait",
     "gevent": "import gevent.monkey; gevent.monkey.patch_all(); spawn = lambda work: gevent.spawn(work).get",
@@ -109,3 +114,19 @@ def test_green_threads_share_a_lock(cluster, space, library, where):
 @pytest.mark.parametrize("library", PATCHES)
 def test_real_threads_of_a_pool_share_it_with_green_ones(cluster, space, library, where):
     run(cluster, space, library, where, POOLS[library] + REAL_THREADS)
+
+
+@pytest.mark.parametrize("library", PATCHES)
+def test_a_green_thread_waits_without_a_timeout_while_the_hub_has_no_other_timer(cluster, space, library):
+    """eventlet passes its next timer to epoll, which refuses more than 24 days."""
+    program = f"""
+import dlm
+locks = dlm.connect({cluster["a"].url!r})
+spawn(lambda: locks.acquire({space!r}).release())()
+"""
+    with dlm.connect(cluster["a"].url) as locks, ThreadPoolExecutor() as pool:
+        with locks.lock(space, timeout=60):
+            waiter = pool.submit(run, cluster, space, library, "local", program)
+            until(lambda: waiter.done() or locks.show(space).waiters, "the request")
+            wait([waiter], IDLE_AFTER_S)
+        waiter.result()

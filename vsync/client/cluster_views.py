@@ -5,13 +5,14 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Iterator, Mapping
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from typing import Any
 
 from vsync.client.events import ClusterView
 from vsync.errors import ForkedProcess, NotConnected
 from vsync.helpers.forked import close_in_child
 from vsync.ipc.channel import Channel
+from vsync.ipc.reply import longest_block_s
 
 __all__ = ["ClusterViews"]
 
@@ -51,7 +52,10 @@ class ClusterViews:
         try:
             while True:
                 self._check_fork()
-                item = queue.get()
+                try:
+                    item = queue.get(timeout=longest_block_s())
+                except Empty:
+                    continue
                 if isinstance(item, NotConnected):
                     raise item
                 yield item

@@ -11,7 +11,7 @@ from vsync.client.events import Claim, Message, View
 from vsync.client.view_changes import ViewChange
 from vsync.errors import NotConnected, NotMember, RequestFailed, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
-from vsync.ipc.reply import Signal
+from vsync.ipc.reply import SIGNAL_S, Signal, longest_block_s
 
 __all__ = ["Ended", "Inbox", "Queued"]
 
@@ -88,11 +88,15 @@ class Inbox:
         """Wait for an event that is meant for programs."""
         seconds = seconds_to_wait(timeout)
         limit = None if seconds is None else time.monotonic() + seconds
-        while not isinstance(event := self.take(seconds), Message | View):
+        longest = SIGNAL_S  # most calls return sooner, so they need not ask which thread they are in
+        while True:
+            event = self.take(longest if seconds is None or seconds > longest else seconds)
+            if isinstance(event, Message | View):
+                return event
+            longest = longest_block_s()
             seconds = None if limit is None else max(limit - time.monotonic(), 0)
             if seconds == 0 and self._events.empty():
                 raise self._timed_out(timeout)
-        return event
 
     def _timed_out(self, timeout: float | None) -> TimeoutError:
         return TimeoutError(f"no event arrived in group {self.name!r} within {timeout} s")

@@ -12,13 +12,15 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, TypeVar
 
-__all__ = ["Reply", "Signal", "from_c", "ring", "run_blocking", "wait_until"]
+__all__ = ["SIGNAL_S", "Reply", "Signal", "from_c", "longest_block_s", "ring", "run_blocking", "wait_until"]
 
 R = TypeVar("R")
 
 #: The longest that the main thread blocks at a time. Only that thread runs signal handlers, and a signal does not
 #: wake it if another thread receives the signal, or if it comes just before the thread blocks.
 SIGNAL_S = 2.0
+#: The same for other threads. Under eventlet a timeout reaches epoll, which takes a C int of milliseconds.
+_LONGEST_BLOCK_S = 86_400.0
 
 
 class Signal:
@@ -59,12 +61,17 @@ class Reply(Signal):
             listener()
 
 
+def longest_block_s() -> float:
+    """Return for how long the calling thread may block at a time."""
+    return SIGNAL_S if threading.get_ident() == threading.main_thread().ident else _LONGEST_BLOCK_S
+
+
 def wait_until(ready: Callable[[], object], timeout: float | None, *signals: Signal) -> bool:
     """Block until ``ready()``, which is checked after each signal. Return ``False`` after ``timeout`` seconds."""
     if ready():
         return True
     limit = None if timeout is None else time.monotonic() + timeout
-    longest = SIGNAL_S if threading.get_ident() == threading.main_thread().ident else threading.TIMEOUT_MAX
+    longest = longest_block_s()
     bell = threading.Lock()
     bell.acquire()
     wake = partial(ring, bell)

@@ -15,7 +15,6 @@ wakes the caller directly. Requests still use the main socket, so their order do
 from __future__ import annotations
 
 import itertools
-import math
 import os
 import select
 import socket
@@ -26,7 +25,7 @@ from typing import Any
 
 from msgpack import unpackb
 
-from vsync.ipc.reply import Reply, from_c
+from vsync.ipc.reply import SIGNAL_S, Reply, from_c
 from vsync.ipc.socket_writer import hang_up
 
 __all__ = ["FIRST_DIRECT_RID", "MAX_DIRECT_REPLY", "RIDS_PER_SOCKET", "ReplySocket", "has_native_threads"]
@@ -34,7 +33,6 @@ __all__ = ["FIRST_DIRECT_RID", "MAX_DIRECT_REPLY", "RIDS_PER_SOCKET", "ReplySock
 FIRST_DIRECT_RID = 1 << 62  #: where the range of a session's first reply socket begins
 RIDS_PER_SOCKET = 1 << 44
 MAX_DIRECT_REPLY = 1 << 13  #: bytes, including the length
-_LONGEST_POLL_S = 86_400.0  # poll takes a C int of milliseconds
 _USER = "user"
 
 
@@ -84,7 +82,7 @@ class ReplySocket:
         After ``timeout`` seconds, this marks ``reply`` as overdue and shuts the socket down, because nobody would
         read a later reply.
         """
-        limit = None if timeout == math.inf else time.monotonic() + timeout
+        limit: float | None = time.monotonic() + timeout
         try:
             while True:
                 if limit is not None:
@@ -92,7 +90,7 @@ class ReplySocket:
                     if rest <= 0:
                         self.is_open, reply.is_overdue, limit = False, True, None
                         self._socket.shutdown(socket.SHUT_RD)  # what has been sent so far can still be read
-                    elif not self._poll.poll(1000 * min(rest, _LONGEST_POLL_S)):
+                    elif not self._poll.poll(1000 * min(rest, SIGNAL_S)):
                         continue
                 if not (data := self._socket.recv(MAX_DIRECT_REPLY)):
                     break

@@ -1,0 +1,75 @@
+"""A blocking call in the main thread runs the handler of a signal that has not interrupted it."""
+
+import signal
+import sys
+import threading
+
+import pytest
+
+import dlm
+import vsync
+from tests.waiting import until
+from vsync.testing.local_cluster import LocalCluster
+
+pytestmark = [pytest.mark.live, pytest.mark.long]
+
+
+@pytest.fixture(scope="module")
+def url():
+    with LocalCluster(1) as cluster:
+        yield cluster["a"].url
+
+
+def is_handled_during(call, waits_in, unblock):
+    """Another thread receives a signal while the main thread is in the function ``waits_in``."""
+    handled, in_time = threading.Event(), []
+
+    def send():
+        try:
+            main = threading.main_thread().ident
+            until(lambda: sys._current_frames()[main].f_code.co_qualname == waits_in, "the wait")
+            signal.pthread_kill(threading.get_ident(), signal.SIGUSR1)
+            in_time.append(handled.wait(30))
+        finally:
+            unblock()
+
+    previous, sender = signal.signal(signal.SIGUSR1, lambda *_: handled.set()), threading.Thread(target=send)
+    try:
+        sender.start()
+        call()
+    finally:
+        sender.join()
+        signal.signal(signal.SIGUSR1, previous)
+    return in_time == [True]
+
+
+@pytest.mark.parametrize("timeout", [None, 200])
+def test_an_acquire_that_reads_its_own_reply(url, timeout):
+    with dlm.connect(url) as holder, dlm.connect(url) as locks:
+        for number in range(10):  # only a session that locks repeatedly gets a reply socket
+            locks.acquire(f"first/{number}").release(wait=True)
+        held = holder.acquire("x")
+        assert is_handled_during(lambda: locks.acquire("x", timeout=timeout), "ReplySocket.receive", held.release)
+
+
+def test_a_receive_in_a_group(url):
+    with vsync.connect(url) as client:
+        group = client.join("g")
+        group.receive()
+        assert is_handled_during(group.receive, "Inbox.take", lambda: group.send(b"x"))
+
+
+def test_a_wait_for_the_next_view(url):
+    def follow():
+        with pytest.raises(vsync.NotConnected):
+            list(views)
+
+    with vsync.connect(url) as client:
+        next(views := client.views())
+        assert is_handled_during(follow, "ClusterViews._iterate", client.close)
+
+
+def test_a_wait_for_a_lock_status_block(url):
+    with dlm.connect(url) as holder, dlm.Lockspace(url) as space:
+        held = holder.acquire("y")
+        assert is_handled_during(space.lock(dlm.Mode.EX, "y").wait, "wait_until", held.release)
