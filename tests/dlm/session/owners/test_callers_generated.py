@@ -59,6 +59,7 @@ def search(node, *parts, programs, rule):
         pytest.fail(str(others[0]))
 
 
+@pytest.mark.timeout(effort(240, 1200))
 def test_generated_programs_keep_the_rules(node):
     first = source_seed()
     for seed in range(first, first + effort(200, 3000)):

@@ -120,7 +120,7 @@ def test_an_operator_makes_lists_and_revokes_a_key(site, tmp_path, monkeypatch, 
     site.wait_for_keys()
     url = site.url("a", key="web.key")
     locks, other = site.connect(url), site.connect(site.url("a"))
-    held = locks.acquire("z", timeout=30)
+    held = locks.acquire("z", timeout=30, keep=False)  # a kept lock outlasts the revocation
     assert [cli.run(["clients", "revoke", "web"]) for _ in range(2)] == [0, 1]
     until(lambda: locks.closed)
     assert not held.valid
