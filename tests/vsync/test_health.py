@@ -1,4 +1,4 @@
-"""Findings from made-up statuses: limits, false alarms, and what tests/live/test_incidents.py does not stage."""
+"""Findings from made-up statuses: limits, false alarms, and what the tests of incidents do not stage."""
 
 from __future__ import annotations
 
