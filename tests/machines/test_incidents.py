@@ -71,7 +71,7 @@ def wait_for_output(machine, line, quoted):
 
 @pytest.fixture
 def rig():
-    with Rig(forks=True) as rig:
+    with Rig(forks=True, sequential_joins=True) as rig:  # findings list nodes by their ids
         yield rig
 
 
