@@ -269,7 +269,6 @@ def test_out_of_file_descriptors(rig, as_on_the_page):
         with as_nobody(), pytest.raises(vsync.NotConnected, match="too few file descriptors"):
             while True:
                 clients.enter_context(vsync.connect(c.url))
-        clients.enter_context(vsync.connect(c.url))  # root is admitted; refusals can begin just before the warning
         as_on_the_page()
         c.must(f"prlimit --nofile=1024: --pid {DAEMON}")
         cured(hosts)

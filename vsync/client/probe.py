@@ -28,7 +28,7 @@ TIMEOUT_S = 0.5
 SECOND_S = 0.1  #: for the answer at the second socket
 HUNG_US = 400_000  #: a write that lasts this long is why the daemon does not answer
 _CREDENTIALS = struct.Struct("iII")
-_DISK = "repair the disk (see dmesg), or set a different [daemon] state_dir and restart vsyncd"
+_DISK = "repair the disk (see dmesg), or replace this node (docs/nodes.md)"
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,7 +25,9 @@ from vsync.types import ClusterConfig
 __all__ = ["Gauges", "free_space"]
 
 LOOK_S = 1.0
-SPARE = OWN_DESCRIPTORS + 2 * KEPT_DESCRIPTORS  #: with no more free descriptors the first clients are refused
+_SESSION_DESCRIPTORS = 2  #: a socket and a lease page
+#: With no more free descriptors than this, a new session may not fit beside the reserves, and is then refused.
+SPARE = OWN_DESCRIPTORS + 2 * KEPT_DESCRIPTORS + _SESSION_DESCRIPTORS
 SPARE_PAGES = 16  #: each new session needs one lease page
 SPARE_INODES = 8  #: a change of the keys creates several files
 
