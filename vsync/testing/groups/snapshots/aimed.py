@@ -35,7 +35,7 @@ class AimedStops(Stops):
         all_are_up = all(node.up and not node.leaving for node in self.cluster.nodes.values())
         return self._is_quiet and all_run and all_are_up and self._all_are_current()
 
-    def _write(self, program: Program | None) -> Steps:
+    def _await_write(self, program: Program | None) -> Steps:
         if program is not None and program.has_joined and not program.ended:
             program.call(self._world.new_write())
             yield from self._within(self._world.token, lambda: not program.calls)
@@ -76,7 +76,7 @@ class AimedStops(Stops):
             return
         writer, *readers = self._shuffled()
         yield from self._signal(readers, stops_nodes=False)
-        yield from self._write(writer.program)
+        yield from self._await_write(writer.program)
         yield from self._signal([writer], stops_nodes=True)
         removed, staying = writer.node, [node for node in self._shuffled_nodes() if node is not writer.node]
         yield from self._await_view_of(staying)
@@ -121,7 +121,7 @@ class AimedStops(Stops):
         writer = others[0].program
         assert writer is not None
         yield from self._within(world.token, lambda: writer.has_joined and writer.member.current)
-        yield from self._write(writer)
+        yield from self._await_write(writer)
         writer.end()
         for node in (nodes := self._shuffled_nodes()):
             node.crash()
@@ -129,7 +129,7 @@ class AimedStops(Stops):
         yield from self._await_view_of(nodes)
         member.is_cut_off = world.is_idle = False
         yield from self._await_state()
-        yield from self._write(member)
+        yield from self._await_write(member)
         yield from self._restart()
 
     def _lose_all_records(self) -> Steps:
