@@ -12,7 +12,7 @@ from dlm.types.locks import Mode, Outcome
 from dlm.types.names import name_text
 from vsync.errors import RequestFailed
 from vsync.helpers.timeouts import seconds_to_wait
-from vsync.ipc.reply import Signal, wait_until
+from vsync.ipc.reply import Reply, wait_until
 
 __all__ = ["Lksb", "Status", "status_of"]
 
@@ -86,8 +86,9 @@ class Lksb:
         #: :class:`~dlm.Client` would have raised. Otherwise ``None``.
         self.error: DLMError | None = None
         self._over: Future[Status] = Future()
-        self._completed = completed = Signal()
-        self._over.add_done_callback(lambda _: completed.notify())  # before any callback of the program
+        # ``wait`` must avoid the future's mutex, because an exception from a signal handler could leave it locked.
+        self._completed = completed = Reply()
+        self._over.add_done_callback(lambda _: completed.settle(None, None))  # before any callback of the program
 
     @property
     def done(self) -> bool:
@@ -114,8 +115,8 @@ class Lksb:
         Returns:
             The final status, or ``EINPROGRESS`` if the timeout expired. The operation continues in that case.
         """
-        is_complete = wait_until(self._over.done, seconds_to_wait(timeout), self._completed)
-        return self._over.result() if is_complete else Status.EINPROGRESS
+        is_complete = wait_until(self._completed.done, seconds_to_wait(timeout), self._completed)
+        return self.status if is_complete else Status.EINPROGRESS
 
     def announce(self) -> None:
         """Wake those who wait. The lockspace calls this once, when the block is complete."""

@@ -3,6 +3,7 @@
 import signal
 import sys
 import threading
+import time
 
 import pytest
 
@@ -52,11 +53,31 @@ def test_an_acquire_that_reads_its_own_reply(url, timeout):
         assert is_handled_during(lambda: locks.acquire("x", timeout=timeout), "ReplySocket.receive", held.release)
 
 
-def test_a_receive_in_a_group(url):
+@pytest.mark.parametrize("receive", [vsync.Group.receive, next])
+def test_a_receive_in_a_group(url, receive):
     with vsync.connect(url) as client:
         group = client.join("g")
         group.receive()
-        assert is_handled_during(group.receive, "Inbox.take", lambda: group.send(b"x"))
+        assert is_handled_during(lambda: receive(group), "wait_until", lambda: group.send(b"x"))
+
+
+def test_a_receive_times_out_although_a_handler_has_outlasted_the_timeout(url):
+    """``SimpleQueue.get`` of Python 3.11 blocks forever in that case."""
+    previous = signal.signal(signal.SIGUSR1, lambda *_: time.sleep(1))
+    with vsync.connect(url) as client:
+        group = client.join("slow")
+        group.receive()
+        interrupt = threading.Timer(0.2, signal.pthread_kill, (threading.get_ident(), signal.SIGUSR1))
+        rescue = threading.Timer(30, group.send, (b"too late",))
+        try:
+            rescue.start()
+            interrupt.start()
+            with pytest.raises(TimeoutError):
+                group.receive(1)
+        finally:
+            rescue.cancel()
+            interrupt.join()
+            signal.signal(signal.SIGUSR1, previous)
 
 
 def test_a_wait_for_the_next_view(url):
@@ -73,3 +94,17 @@ def test_a_wait_for_a_lock_status_block(url):
     with dlm.connect(url) as holder, dlm.Lockspace(url) as space:
         held = holder.acquire("y")
         assert is_handled_during(space.lock(dlm.Mode.EX, "y").wait, "wait_until", held.release)
+
+
+def test_a_wait_for_a_lock_status_block_takes_no_mutex(url):
+    """An exception from a handler could leave it locked, and the session's reader would then block on it."""
+    called = []
+    with dlm.connect(url) as holder, holder.lock("z"), dlm.Lockspace(url) as space:
+        block = space.lock(dlm.Mode.EX, "z")
+        sys.setprofile(lambda frame, *_: called.append(frame.f_code.co_qualname))
+        try:
+            block.wait(0.01)
+        finally:
+            sys.setprofile(None)
+    assert "Lksb.wait" in called
+    assert "Condition.__enter__" not in called

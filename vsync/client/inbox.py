@@ -11,7 +11,7 @@ from vsync.client.events import Claim, Message, View
 from vsync.client.view_changes import ViewChange
 from vsync.errors import NotConnected, NotMember, RequestFailed, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
-from vsync.ipc.reply import SIGNAL_S, Signal, longest_block_s
+from vsync.ipc.reply import Signal, wait_until
 
 __all__ = ["Ended", "Inbox", "Queued"]
 
@@ -67,8 +67,11 @@ class Inbox:
             return message
         if self._over is not None:
             raise self._over
+        # The queue's own wait can postpone a signal handler. In Python 3.11 a slow handler also voids its timeout.
+        if timeout != 0 and self._events.empty():
+            wait_until(self.has_events, timeout, self.arrived)
         try:
-            event = self._events.get(timeout != 0, timeout)
+            event = self._events.get_nowait()
         except Empty:
             return None
         if event is None or isinstance(event, Message | Claim):
@@ -79,6 +82,7 @@ class Inbox:
         if isinstance(event, VsyncError):
             self._over = event
             self._events.put(event)  # another thread may wait, too
+            self.arrived.notify()
             self._end_was_read()
             raise event
         self._batch = event
@@ -88,15 +92,11 @@ class Inbox:
         """Wait for an event that is meant for programs."""
         seconds = seconds_to_wait(timeout)
         limit = None if seconds is None else time.monotonic() + seconds
-        longest = SIGNAL_S  # most calls return sooner, so they need not ask which thread they are in
-        while True:
-            event = self.take(longest if seconds is None or seconds > longest else seconds)
-            if isinstance(event, Message | View):
-                return event
-            longest = longest_block_s()
+        while not isinstance(event := self.take(seconds), Message | View):
             seconds = None if limit is None else max(limit - time.monotonic(), 0)
             if seconds == 0 and self._events.empty():
                 raise self._timed_out(timeout)
+        return event
 
     def _timed_out(self, timeout: float | None) -> TimeoutError:
         return TimeoutError(f"no event arrived in group {self.name!r} within {timeout} s")
