@@ -30,6 +30,7 @@ from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import MAX_COUNT, time_type
 from vsync.helpers.text_table import say
 from vsync.ipc import socket_channel as ipc
+from vsync.ipc.reply import SIGNAL_S
 
 __all__ = ["record", "replay"]
 
@@ -98,11 +99,11 @@ def _stopped_by_signals(rows: queue.SimpleQueue[Any]) -> Iterator[None]:
 
 def _follow(rows: queue.SimpleQueue[Any], out: IO[bytes], limit: float | None) -> str:
     """Write rows until this program has to stop, or until there are no more: then return the reason."""
-    while limit is None or time.monotonic() < limit:
+    while (rest := SIGNAL_S if limit is None else limit - time.monotonic()) > 0:
         try:
-            row = rows.get(timeout=None if limit is None else max(0.0, limit - time.monotonic()))
+            row = rows.get(timeout=min(rest, SIGNAL_S))
         except queue.Empty:
-            break
+            continue
         if row is None:
             return "the daemon disconnected, or this program was too slow; the recording so far can be replayed"
         if row == STOP:

@@ -1,5 +1,7 @@
 """A blocking call in the main thread runs the handler of a signal that has not interrupted it."""
 
+import io
+import queue
 import signal
 import sys
 import threading
@@ -9,6 +11,7 @@ import pytest
 
 import dlm
 import vsync
+from dlm.cli.record import STOP, _follow
 from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster
 
@@ -108,3 +111,8 @@ def test_a_wait_for_a_lock_status_block_takes_no_mutex(url):
             sys.setprofile(None)
     assert "Lksb.wait" in called
     assert "Condition.__enter__" not in called
+
+
+def test_the_recording_of_an_idle_table():
+    rows = queue.SimpleQueue()
+    assert is_handled_during(lambda: _follow(rows, io.BytesIO(), None), "_follow", lambda: rows.put(STOP))

@@ -16,6 +16,7 @@ import pytest
 from tests.waiting import until
 from vsync.client import client
 from vsync.demo import main
+from vsync.testing.ports import free_ports
 
 DEMO = [sys.executable, "-m", "vsync", "demo"]
 pytestmark = [
@@ -78,6 +79,35 @@ def test_a_single_node_is_announced_in_the_singular() -> None:
         demo.terminate()
         demo.communicate()
     assert first.startswith("1 node is up")
+
+
+#: Another thread receives the signal. The effect is the same if it comes just before the main thread blocks.
+SIGNAL_IN_A_THREAD = """
+import signal, sys, threading
+from vsync.demo import main
+
+def send():
+    sys.stdin.read()
+    signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
+
+threading.Thread(target=send).start()
+sys.exit(main(sys.argv[1:]))
+"""
+
+
+@pytest.mark.parametrize("keeps", [True, False], ids=["kept cluster", "development node"])
+def test_a_signal_that_does_not_interrupt_the_wait_still_ends_the_demo(tmp_path: Path, keeps: bool) -> None:
+    words = (
+        ["--keep", "--nodes", "1"] if keeps else ["--dir", tmp_path, "--listen", f"127.0.0.1:{free_ports(1)[0]}"]
+    )
+    command = [sys.executable, "-c", SIGNAL_IN_A_THREAD, "--json", *words]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as demo:
+        try:
+            assert demo.stdout.readline()
+            demo.communicate(timeout=30)
+        finally:
+            demo.kill()
+    assert demo.returncode == 0
 
 
 def test_the_daemons_die_with_a_demo_that_is_killed(tmp_path: Path) -> None:

@@ -28,6 +28,7 @@ from vsync.demo.development import DEFAULT_LISTEN, DevelopmentCluster, developme
 from vsync.errors import ConfigError, NotConnected, RequestFailed, VsyncError
 from vsync.helpers.option_types import whole
 from vsync.helpers.url import host_and_port
+from vsync.ipc.reply import SIGNAL_S
 from vsync.testing.local_cluster import ClusterError, LocalCluster
 
 __all__ = ["ACTS", "Act", "ActFailed", "Stage", "main"]
@@ -226,13 +227,13 @@ class _Views:
 
 def _keep(cluster: LocalCluster, as_json: bool) -> None:
     cluster.start()
-    if as_json:
-        print(json.dumps(_description(cluster)), flush=True)
-    else:
-        _invite(cluster)
     with contextlib.suppress(_Ended):  # this is how it is meant to end
+        if as_json:
+            print(json.dumps(_description(cluster)), flush=True)
+        else:
+            _invite(cluster)
         while True:
-            signal.pause()
+            time.sleep(SIGNAL_S)  # signal.pause() would miss a signal that comes just before it
 
 
 def _description(cluster: LocalCluster) -> dict[str, Any]:
@@ -271,7 +272,8 @@ def _develop(cluster: DevelopmentCluster, as_json: bool) -> None:
             print(f"  export VSYNC_URL={shlex.quote(cluster.remote_url)}")
             print(f"  export VSYNC_CLIENT_KEY={shlex.quote(str(cluster.key))}")
             print("\nPress Ctrl-C to stop the node.", flush=True)
-        code = node.process.wait()
+        while (code := node.process.poll()) is None:
+            time.sleep(SIGNAL_S)
         how = f"was killed by signal {-code}" if code < 0 else f"has exited with code {code}"
         raise ClusterError(f"the daemon {how}; see {node.log}")
 
