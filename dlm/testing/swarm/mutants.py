@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from dlm.node.failures.node_fencing import Fencing
 from dlm.node.failures.recovery import FailureRecovery
 from dlm.node.locks import deferred_replies
+from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.access import LockspaceAccess
@@ -25,10 +26,12 @@ from dlm.node.restarts.graceful_stop import GracefulStop
 from dlm.node.restarts.pause import Pause
 from dlm.node.restarts.saving import Saving
 from dlm.node.restarts.stalled_holders import StalledHolders
+from dlm.node.service import DlmService
 from dlm.node.transitions import Transitions
-from dlm.replication import saved_table
+from dlm.replication import saved_table, surviving_state
 from dlm.replication.former_holders import FormerHolders
 from dlm.replication.keep_time import KeepTime
+from dlm.replication.replica import Replica
 from dlm.session import conversion
 from dlm.session.keeping.keeper import Keeper
 from dlm.session.keeping.keeps import Keeps
@@ -118,6 +121,22 @@ _OF_FULL_STOPS = (
         (FullStop._take_back_cached, FIRST, "return")),
     Mutant("full stop: the only node with the table leaves a quorum of joiners", "RESTORE",
         (FullStop.lets_leave, "return bool(self._with_table -", "return True or bool(self._with_table -")),
+    Mutant("full stop: the table is saved before the node leaves the ring", "SAVED",
+        (DlmService.leaving, FIRST, "from dlm.replication.saved_table import table_pieces; r = self.replica; "
+            "r.early = r.has_table and not r.backlog.busy and list(table_pieces(r.table, r.keep.empty_wait(now)))"),
+        (Saving.pieces, "return table_pieces(", "return getattr(replica, 'early', None) or table_pieces(")),
+    Mutant("full stop: a stop is not announced again in the next view", "EVS-E26",
+        (FullStop.run, "if stop == self._sent or",
+            "if (is_stopping and vars(self).setdefault('first', view.id) != view.id) or stop == self._sent or")),
+    Mutant("full stop: a saved table takes precedence over one in memory", "FREEZE",
+        (surviving_state.decide_view, "if not states or", "if newest_saved(view) or not states or")),
+    Mutant("full stop: the parked locks of a restored table expire immediately", "HELD",
+        (Replica.restore, FIRST, "self.is_restored = True"),
+        (ParkedLocks.run, "due = ", "due = now if hasattr(replica, 'is_restored') else ")),
+    Mutant("full stop: a stopping node does not wait for the reports of the others", "HELD",
+        (FullStop.lets_leave, "self._ready & ", "")),
+    Mutant("full stop: a single node keeps no locks", "RESTORE",
+        (KeepTime._setting_in, " or self._host.has_disk", "")),
     Mutant("full stop: a rolling restart saves the table", "TIMELY",
         (FullStop.leaves_quorum_behind, FIRST, "return False")),
     Mutant("full stop: a node that could not say goodbye has no time to start", "SPARED",

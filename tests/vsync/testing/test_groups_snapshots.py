@@ -13,7 +13,7 @@ from vsync.replication.recovery import Recovery
 from vsync.testing.groups.replicas.state import Write
 from vsync.testing.groups.snapshots.ledger import SnapshotLedger
 from vsync.testing.groups.snapshots.mutants import MUTANTS, broken_rule
-from vsync.testing.groups.snapshots.seeds import main, run_seed
+from vsync.testing.groups.snapshots.seeds import AIMED, main, run_seed
 
 
 def test_the_command_repeats_a_seed(capsys):
@@ -70,7 +70,8 @@ def test_the_seeds_break_no_rule_and_meet_all_that_matters():
 def test_a_mutant_is_found(index):
     """The known seed comes first. The others are needed only after a change has shifted what the seeds do."""
     mutant = MUTANTS[index]
-    assert any(broken_rule(index, seed) == mutant.origin for seed in (mutant.seed, *range(1, 200))), (
+    others = (seed for seed in range(1, 1000) if seed < 200 or seed % 10 in AIMED)
+    assert any(broken_rule(index, seed) == mutant.origin for seed in (mutant.seed, *others)), (
         "find a seed: python -m tests.known_seeds"
     )
 

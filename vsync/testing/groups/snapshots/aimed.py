@@ -156,8 +156,23 @@ class AimedStops(Stops):
         yield from self._restart()
 
     def _bring_later_files(self) -> Steps:
-        """Nodes that were restored from a backup meet files from rings that they have never heard of."""
+        """Nodes that were restored from a backup meet files from rings that they have never heard of.
+
+        Once all those files are back, no member may wait for another one.
+        """
+        world, began, writer = self._saving, self.cluster.scheduler.now, self._shuffled()[0].program
+        is_judged = self._is_calm()
+        yield from self._await_write(writer)  # it outdates the files of instances that have closed permanently
+        is_judged &= writer is not None and writer.answered_at > began
         yield from self._signal(self._shuffled(), stops_nodes=False)
         for instance in self._saving.instances:
             self._postdate_file(instance)
+            world.run(instance)
+
+        def is_decided() -> bool:
+            return all(each.has_joined and each.member.state in ("lost", "current") for each in world.running())
+
+        yield from self._within(4 * world.token, is_decided)
+        if is_judged and all(each.is_running for each in world.instances) and not is_decided():
+            raise Violation("SNAP-PROMPT", f"members wait for a file although all are back: {world.states()}")
         yield from self._restart()

@@ -97,6 +97,10 @@ MUTANTS = (
         (Snapshot.finish, "is_intact and not copy.applier.has_diverged", "True")),
     Mutant("a snapshot that cannot be marked stops the writes", "DICT-EQUAL",
         (Snapshot._mark, "self._log(", "self._member.outbox.due = lambda *_: (); self._log(")),
+    Mutant("members wait for a snapshot that is back", "SNAP-PROMPT",
+        (Epochs._on_probe, FIRST, "former = [key for key in former if key[1] not in FILE_IDS]")),
+    Mutant("a member without a snapshot leaves no used one", "SNAP-MARK",
+        (SnapshotFile.mark_used, "if self._condition is Condition.MISSING:", "if False:")),
 )  # fmt: skip
 
 
