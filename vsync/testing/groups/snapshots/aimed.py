@@ -161,7 +161,8 @@ class AimedStops(Stops):
         Once all those files are back, no member may wait for another one.
         """
         world, began, writer = self._saving, self.cluster.scheduler.now, self._shuffled()[0].program
-        is_judged = self._is_calm()
+        # If a full disk has kept a file's id from being stored, the nodes cannot recognize that file.
+        is_judged = self._is_calm() and all(each.volume.durable(f"{PATH}.lock") for each in world.instances)
         yield from self._await_write(writer)  # it outdates the files of instances that have closed permanently
         is_judged &= writer is not None and writer.answered_at > began
         yield from self._signal(self._shuffled(), stops_nodes=False)
