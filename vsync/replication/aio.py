@@ -16,6 +16,7 @@ from vsync.errors import Diverged, NotMember, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.reply import Reply, Signal
 from vsync.replication.copy import Machine
+from vsync.replication.deferred_exit import defer_exit_on_sigterm
 from vsync.replication.driver.calls import Calls, check_version, plain
 from vsync.replication.driver.flows import Driver
 from vsync.replication.driver.runtime import Event, ProcessRuntime
@@ -53,6 +54,7 @@ class _LoopRuntime(ProcessRuntime):
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
+        defer_exit_on_sigterm()
         self.tasks: list[asyncio.Task[object]] = []  #: the loop itself has only weak references to them
         self._turn_ends = 0.0
         self._is_drained = False  #: the last ``take`` has found no event, so no batch of messages is half read
