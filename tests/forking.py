@@ -151,6 +151,11 @@ def _server_for(request):
     return _servers[key]
 
 
+def own_descriptors():
+    """Return those of the connections to the servers. Any test may happen to open one, which then stays open."""
+    return {channel.fileno() for channel in _servers.values()}
+
+
 def _spawn(channel, request, streams):
     """Return the pid of the new process. It is an orphan for a moment, and this process adopts it."""
     ours, theirs = socket.socketpair()

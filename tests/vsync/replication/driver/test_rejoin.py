@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 import vsync
+from tests import forking
 from tests.vsync.memory_nodes import WAIT
 from tests.waiting import until
 from vsync import ReplicatedDict
@@ -33,7 +34,7 @@ def daemons():
 
 def sockets():
     found = set()
-    for number in os.listdir("/proc/self/fd"):
+    for number in set(map(int, os.listdir("/proc/self/fd"))) - forking.own_descriptors():
         with contextlib.suppress(OSError):
             found.add(os.readlink(f"/proc/self/fd/{number}"))
     return {name for name in found if name.startswith("socket:")}
