@@ -32,11 +32,15 @@ class Seeded(NamedTuple):
     mutant: ring.Mutant
     broken_rule: Callable[[int], str]  #: runs a seed on the code as it is; empty if no rule is broken
     rule: str = ""  #: if set, only a violation of this rule counts
+    workload: object = None  #: if it is equal for two mutants, a seed means the same run for both
 
-    def is_caught_by(self, seed):
+    def breaks(self, seed):
         with self.mutant.alive():
             broken = self.broken_rule(seed)
-        return bool(broken) and self.rule in ("", broken) and not self.broken_rule(seed)
+        return bool(broken) and self.rule in ("", broken)
+
+    def is_caught_by(self, seed):
+        return self.breaks(seed) and not self.broken_rule(seed)
 
 
 def _in_simulator(mutant, seed):
@@ -45,10 +49,16 @@ def _in_simulator(mutant, seed):
 
 
 _ALL = (
-    *(Seeded(mutant, partial(_in_simulator, mutant)) for mutant in (*ring.MUTANTS, *locks.MUTANTS)),
-    *(Seeded(mutant, partial(swarm.run_for, mutant)) for mutant in swarm.MUTANTS),
-    *(Seeded(mutant, lambda seed: run_groups(seed).rule, mutant.origin) for mutant in groups.MUTANTS),
-    *(Seeded(mutant, lambda seed: run_snapshots(seed).rule, mutant.origin) for mutant in snapshots.MUTANTS),
+    *(
+        Seeded(mutant, partial(_in_simulator, mutant), workload=(mutant.stress, mutant.plugins))
+        for mutant in (*ring.MUTANTS, *locks.MUTANTS)
+    ),
+    *(Seeded(mutant, partial(swarm.run_for, mutant), workload=mutant) for mutant in swarm.MUTANTS),
+    *(Seeded(each, lambda seed: run_groups(seed).rule, each.origin, run_groups) for each in groups.MUTANTS),
+    *(
+        Seeded(each, lambda seed: run_snapshots(seed).rule, each.origin, run_snapshots)
+        for each in snapshots.MUTANTS
+    ),
 )
 #: Too few seeds catch these, so the file has none. Scripted scenarios catch them.
 RARE = {
@@ -56,6 +66,12 @@ RARE = {
     "the nodes change while a view is installed",  # tests/vsync/scenarios/test_node_list.py
 }
 SEEDED = tuple(each for each in _ALL if each.mutant.name not in RARE)
+
+
+def breaks_its_known_seed(mutant):
+    """This catches the mutant, because ``tests/repo/test_known_seeds.py`` shows that the seed passes without it."""
+    (seeded,) = (each for each in SEEDED if each.mutant is mutant)
+    return seeded.breaks(mutant.seed)
 
 
 def find_seed(limit, index):

@@ -25,10 +25,19 @@ def test_no_list_pins_a_seed_itself():
     assert not [path for path in lists if re.search(r"\bseed=\d", path.read_text())]
 
 
+@pytest.fixture(scope="module")
+def broken_rules():
+    """By workload and seed. Many mutants share both, and a run always has the same result."""
+    return {}
+
+
 @pytest.mark.parametrize("each", SEEDED, ids=lambda each: case_id(each.mutant).replace("mutant:", "seed-of:"))
-def test_a_known_seed_breaks_no_rule(each):
+def test_a_known_seed_breaks_no_rule(each, broken_rules):
     """Each case fails if the product has the bug of its mutant. The quick selection takes the cheapest ones."""
-    assert not each.broken_rule(each.mutant.seed)
+    run = each.workload, each.mutant.seed
+    if run not in broken_rules:
+        broken_rules[run] = each.broken_rule(each.mutant.seed)
+    assert not broken_rules[run]
 
 
 def size():

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dlm.testing.mutants import MUTANTS, main
+from tests.known_seeds import breaks_its_known_seed
 from tests.mutation import case_id
 from vsync.testing.mutants import LIMIT, Mutant, hunt
 
@@ -18,8 +19,8 @@ def test_caught(mutant: Mutant) -> None:
 
     A seed that fails without the mutant, too, is a bug, and ``hunt`` says so.
     """
-    seeds = [mutant.seed, *range(1, LIMIT + 1)]
-    assert hunt(mutant, seeds) is not None, f"survives: {mutant.name}; see python -m tests.known_seeds"
+    is_caught = breaks_its_known_seed(mutant) or hunt(mutant, range(1, LIMIT + 1))
+    assert is_caught, f"survives: {mutant.name}; see python -m tests.known_seeds"
 
 
 def test_there_are_enough() -> None:

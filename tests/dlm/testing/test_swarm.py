@@ -23,6 +23,7 @@ from dlm.testing.swarm.command import PROG, main
 from dlm.testing.swarm.mutants import MUTANTS, broken_rule
 from dlm.testing.swarm.run import Outcome, run_seed
 from tests.effort import effort, source_seed
+from tests.known_seeds import breaks_its_known_seed
 from tests.mutation import case_id, fails_with, reverted
 from tests.seeds import SEEDS
 from vsync.testing.simulator.cluster import SimCluster
@@ -31,9 +32,8 @@ from vsync.testing.violation import Violation
 
 #: These reach the coverage goal together, until a change shifts what seeds do. Then the others are needed too.
 BEST_SEEDS = {
-    9, 14, 19, 20, 24, 32, 35, 45, 47, 51, 59, 60, 63, 79, 82, 83, 85, 88, 91, 94, 100, 103, 104, 129, 132, 133,
-    137, 139, 151, 154, 155, 157, 160, 164, 171, 172, 179, 180, 184, 186, 201, 205, 210, 212, 221, 224, 230, 238,
-    242, 246, 247, 248, 249, 250, 271, 275, 277, 278, 281,
+    4, 7, 13, 16, 22, 32, 36, 38, 45, 57, 58, 61, 63, 72, 83, 87, 88, 89, 90, 91, 93, 95, 100, 103, 113, 115, 120,
+    127, 129, 131, 132, 137, 139, 141, 179, 180, 205, 210, 212, 221, 230, 242, 246, 248, 249, 250, 275, 277, 278,
 }  # fmt: skip
 
 
@@ -62,7 +62,7 @@ def never_sent(sent: Counter[str]) -> list[str]:
 def test_every_verb_flag_and_option_succeeds() -> None:
     """The odd requests name a new verb or flag by themselves, but the node may refuse all of them."""
     served = Counter[str]()
-    for seed in (141, 205, 256, 344, 89, 310, 342, *range(1, 601)):  # the first ones have the rarest verbs
+    for seed in (141, 205, 256, 344, 89, 310, 3, 4, 6, 8, 14, 31, *range(1, 601)):  # the rarest verbs first
         if not never_sent(served):
             break
         served += run_seed(seed, kept=set(never_sent(served)) <= {"keep", "unkeep", "resume", "pin"}).served
@@ -162,4 +162,4 @@ def test_coverage_counts_each_file_of_its_packages() -> None:
 @pytest.mark.parametrize("index", range(len(MUTANTS)), ids=[case_id(mutant) for mutant in MUTANTS])
 def test_a_mutant_is_found(index: int) -> None:
     """The known seed comes first. The search behind it is long, because only one seed in 200 finds the rarest."""
-    assert any(broken_rule(index, seed) for seed in (MUTANTS[index].seed, *range(1, 1001)))
+    assert breaks_its_known_seed(MUTANTS[index]) or any(broken_rule(index, seed) for seed in range(1, 1001))

@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from tests.effort import effort
+from tests.known_seeds import breaks_its_known_seed
 from tests.mutation import case_id
 from vsync import Message, Part, Process, View
 from vsync.testing.groups.histories import Operation, check_history
@@ -173,7 +174,7 @@ def test_a_mutant_is_found(index):
     """The known seed comes first. The others are needed only after a change has shifted what the seeds do."""
     mutant = MUTANTS[index]
     others = [seed for seed in range(1, 401) if kind_of(seed) == kind_of(mutant.seed)][:100]
-    assert any(broken_rule(index, seed) == mutant.origin for seed in (mutant.seed, *others)), (
+    assert breaks_its_known_seed(mutant) or any(broken_rule(index, seed) == mutant.origin for seed in others), (
         "find a seed: python -m tests.known_seeds"
     )
 

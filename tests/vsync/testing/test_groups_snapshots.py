@@ -6,6 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.effort import effort
+from tests.known_seeds import breaks_its_known_seed
 from tests.mutation import case_id, fails_with, reverted
 from vsync.replication import messages
 from vsync.replication.copy import Copy
@@ -71,7 +72,7 @@ def test_a_mutant_is_found(index):
     """The known seed comes first. The others are needed only after a change has shifted what the seeds do."""
     mutant = MUTANTS[index]
     others = (seed for seed in range(1, 1000) if seed < 200 or seed % 10 in AIMED)
-    assert any(broken_rule(index, seed) == mutant.origin for seed in (mutant.seed, *others)), (
+    assert breaks_its_known_seed(mutant) or any(broken_rule(index, seed) == mutant.origin for seed in others), (
         "find a seed: python -m tests.known_seeds"
     )
 

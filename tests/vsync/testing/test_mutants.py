@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.known_seeds import RARE
+from tests.known_seeds import RARE, breaks_its_known_seed
 from tests.mutation import case_id
 from vsync.ring.ordering import token_visit
 from vsync.testing.mutants import LIMIT, MUTANTS, Mutant, hunt, main
@@ -18,8 +18,8 @@ NEVER_MIND = Mutant("nothing is broken", "")
 @pytest.mark.parametrize("mutant", [m for m in MUTANTS if m.name not in RARE], ids=case_id)
 def test_caught(mutant: Mutant) -> None:
     """At the seed that has caught it before; else, as options are drawn anew now and then, at one of many."""
-    seeds = [mutant.seed, *range(1, LIMIT + 1)]
-    assert hunt(mutant, seeds) is not None, f"survives: {mutant.name}; see python -m tests.known_seeds"
+    is_caught = breaks_its_known_seed(mutant) or hunt(mutant, range(1, LIMIT + 1))
+    assert is_caught, f"survives: {mutant.name}; see python -m tests.known_seeds"
 
 
 def test_there_are_enough() -> None:
