@@ -11,6 +11,8 @@ from dlm.testing.swarm.command import main
 from dlm.testing.swarm.rare_states import ENOUGH_SEEDS, KEPT_SEED, RARE_STATES, gaps
 from dlm.testing.swarm.run import run_seed
 
+RAREST = 76  #: this seed reaches the state that the first 40 miss, until a change shifts what seeds do
+
 
 def test_only_a_large_run_has_gaps():
     met = Counter(dict.fromkeys(RARE_STATES, ENOUGH_SEEDS))
@@ -33,11 +35,12 @@ def test_the_command_prints_the_counts_and_fails_for_a_gap(monkeypatch, capsys):
 @pytest.mark.timeout(600)
 def test_the_first_seeds_reach_every_state_and_resume_a_third_of_the_kept_locks():
     met = Counter()
-    for seed in range(1, ENOUGH_SEEDS + 1):
+    seeds = sorted(range(1, ENOUGH_SEEDS + 1), key=lambda seed: seed != RAREST)
+    for count, seed in enumerate(seeds):
         outcome = run_seed(seed, kept=True)
         assert not outcome.rule, f"--kept --seed {seed}: {outcome.text}"
         met += outcome.met
-        if seed >= 40 and all(met[state] for state in RARE_STATES):
+        if count >= 40 and all(met[state] for state in RARE_STATES):
             break
     assert not [state for state in RARE_STATES if not met[state]]
     assert 3 * met["resumed"] >= met["kept"]

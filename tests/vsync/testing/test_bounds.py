@@ -40,7 +40,7 @@ class TestDelivery:
     def test_an_idle_ring_is_woken(self, monkeypatch: pytest.MonkeyPatch) -> None:
         assert broken(CALM) == ""
         monkeypatch.setattr(operational, "on_hold_cancel", lambda *args: None)  # the token is held to the end
-        found = [broken(replace(CALM, seed=seed)) for seed in range(1, 9)]  # in some it rests where the message is
+        found = (broken(replace(CALM, seed=seed)) for seed in range(1, 9))  # in some it rests where the message is
         assert any(each.startswith("EVS-E25: a message in an idle ring did not come") for each in found)
 
     def test_a_safe_message_keeps_the_token_going(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -145,7 +145,7 @@ class TestConvergence:
         """Two halves come together: one view more, and none is allowed."""
         monkeypatch.setattr(importlib.import_module("vsync.testing.simulator.run"), "views", lambda options: 0)
         halves = replace(CALM, chaos=1_000_000, fault_interval=200_000)
-        found = [broken(replace(halves, seed=seed)) for seed in range(1, 13)]
+        found = (broken(replace(halves, seed=seed)) for seed in range(1, 13))
         assert any(text.startswith("EVS-E27: node") and "1 views after the last fault" in text for text in found)
 
 

@@ -22,7 +22,7 @@ from vsync.wire.membership_frames import Join, encode_join
 pytestmark = pytest.mark.long
 
 MOST = 150  #: seeds; a third of them has been enough
-BEST = (4, 7, 8, 9, 10, 25, 27, 37, 44, 46)  #: together they meet every step, until a change shifts what seeds do
+BEST = (3, 4, 21, 23, 30, 32, 44, 46, 55)  #: together they meet every step, until a change shifts what seeds do
 
 
 def steps(seed: int) -> Options:
