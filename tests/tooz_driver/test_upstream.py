@@ -31,8 +31,9 @@ SKIPPED = {
 
 def run_suite(folder, urls):
     command = [sys.executable, Path(__file__).with_name("upstream.py"), folder / "results", *urls]
-    subprocess.run(command, check=True, timeout=220)
+    done = subprocess.run(command, timeout=220)
     results = json.loads((folder / "results").read_text())
+    assert done.returncode == 0, "\n".join(results["failed"])
     assert results["skipped"] == SKIPPED
     assert results["ran"] == 98
     assert min(results["used"][url] for url in urls) > 40

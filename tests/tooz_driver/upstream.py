@@ -30,7 +30,8 @@ def main(file, *urls):
     coordination.get_coordinator = at_the_next_node
     result = unittest.TextTestRunner(verbosity=2).run(unittest.defaultTestLoader.loadTestsFromNames(MODULES))
     skipped = {test.id().rpartition(".")[2]: why for test, why in result.skipped}
-    Path(file).write_text(json.dumps({"ran": result.testsRun, "skipped": skipped, "used": used}))
+    failed = [f"{test.id()}\n{traceback}" for test, traceback in result.errors + result.failures]
+    Path(file).write_text(json.dumps({"ran": result.testsRun, "skipped": skipped, "failed": failed, "used": used}))
     return 0 if result.wasSuccessful() else 1
 
 
