@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import fcntl
 import gc
 import os
+import pickle
 import re
+import shutil
 import signal
 from collections import Counter
 from pathlib import Path
@@ -15,7 +18,7 @@ from hypothesis import HealthCheck, settings
 from tests import forking
 from tests.effort import THOROUGH, source_seed
 from tests.quick.listing import is_listed, listed_files
-from tests.simulated import PATHS, is_simulated, limit_cpu_time
+from tests.simulated import PATHS, is_simulated, is_simulated_file, limit_cpu_time
 
 # Every run tries the same examples, so a failure repeats. ``--hypothesis-profile=search`` draws new ones.
 # Hypothesis judges no times, as they depend on the load of the machine.
@@ -42,6 +45,8 @@ def pytest_configure(config: pytest.Config) -> None:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     if config.option.fork and not THOROUGH:
         forking.install()
+    if config.option.markexpr == "simulated":
+        gc.set_threshold(50_000)  # frequent collections would scan the same simulated clusters again and again
     if config.option.markexpr == "quick" and config.args_source is pytest.Config.ArgsSource.TESTPATHS:
         config.args = quick_files(config)
 
@@ -82,12 +87,20 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     """Do not import a file whose marks leave nothing for this selection: every worker of xdist would."""
     if not collection_path.match("test_*.py"):
         return None
-    if config.option.markexpr.startswith("not long") and " or " not in config.option.markexpr:
-        return bool(ALL_LONG.search(collection_path.read_text())) or None
-    if config.option.markexpr == "simulated":
-        is_in_paths = collection_path.relative_to(config.rootpath).as_posix().startswith(PATHS)
-        return not (is_in_paths or "mark.simulated" in collection_path.read_text()) or None
-    return (config.option.markexpr == "alone" and "mark.alone" not in collection_path.read_text()) or None
+    expression = config.option.markexpr
+    if not expression or " or " in expression or "(" in expression:
+        return None
+    terms, text = set(expression.split(" and ")), collection_path.read_text()
+    name = os.path.relpath(collection_path, config.rootpath)
+    wants_only_real_time = "not simulated" in terms and terms & {"long", "not quick"}
+    has_nothing = (
+        ("not long" in terms and ALL_LONG.search(text))
+        or ("long" in terms and "long" not in text)
+        or ("alone" in terms and "mark.alone" not in text)
+        or ("simulated" in terms and not (name.startswith(PATHS) or "mark.simulated" in text))
+        or (wants_only_real_time and is_simulated_file(name, text))
+    )
+    return True if has_nothing else None
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -161,6 +174,25 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         for line in lines:
             terminalreporter.line(line)
     terminalreporter.line(f"TEST_SEED={source_seed()}")
+
+
+@pytest.fixture(scope="session")
+def made_once(tmp_path_factory, pytestconfig):
+    """A function that shares an expensive result between the workers of xdist, which a session fixture does not."""
+    base = tmp_path_factory.getbasetemp()
+    shared = base.parent if hasattr(pytestconfig, "workerinput") else base
+
+    def made_once(name, make):
+        directory, result = shared / name, shared / f"{name}.pickle"
+        with (shared / f"{name}.lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if not result.exists():
+                shutil.rmtree(directory, ignore_errors=True)  # an earlier attempt may have failed
+                directory.mkdir()
+                result.write_bytes(pickle.dumps(make(directory)))
+            return pickle.loads(result.read_bytes())
+
+    return made_once
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ import signal
 
 import pytest
 
-__all__ = ["EXCEPTIONS", "PATHS", "is_simulated", "limit_cpu_time"]
+__all__ = ["EXCEPTIONS", "PATHS", "is_simulated", "is_simulated_file", "limit_cpu_time"]
 
 PATHS = (
     "tests/corosync/test_veto.py",
@@ -47,6 +47,12 @@ def is_simulated(item: pytest.Item) -> bool:
     marks = {mark.name for mark in item.iter_markers()}
     is_listed = item.nodeid.startswith(PATHS) and not item.nodeid.startswith(EXCEPTIONS)
     return is_listed and not marks & {"live", "alone", "quick"}
+
+
+def is_simulated_file(name: str, text: str) -> bool:
+    """True if the name and the text of a file show that each of its tests is simulated or quick."""
+    is_listed = name.startswith(PATHS) and not any(each.startswith(name) for each in EXCEPTIONS)
+    return is_listed and "mark.live" not in text and "mark.alone" not in text
 
 
 def limit_cpu_time(item: pytest.Item, seconds: float) -> None:

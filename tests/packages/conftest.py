@@ -3,17 +3,23 @@
 import os
 import shutil
 import sys
+from dataclasses import replace
 
 import pytest
 
 from tests.frameworks.pages import ROOT
+from tests.packages.image import build
 from tests.packages.support import PROJECT, TOOLS, VERSION, attempt, run
+from vsync.testing.network_namespaces import missing
 
 
 @pytest.fixture(scope="session")
-def sdist(tmp_path_factory):
+def sdist(made_once):
     pytest.importorskip("hatchling", reason="hatchling is not installed: pip install -e '.[test]'")
-    folder = tmp_path_factory.mktemp("dist")
+    return made_once("dist", build_sdist)
+
+
+def build_sdist(folder):
     run(sys.executable, "-m", "hatchling", "build", "-t", "sdist", "-d", folder, cwd=ROOT, env=os.environ)
     return folder / f"vsync-{VERSION}.tar.gz"
 
@@ -26,9 +32,13 @@ def source(sdist, tmp_path_factory):
 
 
 @pytest.fixture(scope="session")
-def offline(tmp_path_factory):
+def offline(made_once):
     """Variables with which pip finds what vsync declares, and nothing else. Only this asks the package index."""
-    folder, project = tmp_path_factory.mktemp("wheels"), PROJECT["project"]
+    return made_once("wheels", download_wheels)
+
+
+def download_wheels(folder):
+    project = PROJECT["project"]
     wanted = (
         PROJECT["build-system"]["requires"] + project["dependencies"] + project["optional-dependencies"]["metrics"]
     )
@@ -42,3 +52,19 @@ def offline(tmp_path_factory):
 def tool():
     """Returns the path of a program, or skips the test."""
     return lambda name: shutil.which(name, path=TOOLS) or pytest.skip(f"{name} is not installed; see .ci/run")
+
+
+@pytest.fixture(scope="module")
+def image(made_once, tool, source, offline, tmp_path_factory):
+    """Each module gets its own directories, because containers add their mount points to them."""
+    buildah = tool("buildah")
+    if why := missing():
+        pytest.skip(why)
+    umask = os.umask(0o022)
+    try:
+        built = made_once("image", lambda folder: build(buildah, source, folder, offline))
+    finally:
+        os.umask(umask)
+    root = tmp_path_factory.mktemp("image") / "root"
+    run("cp", "--archive", "--link", built.root, root)
+    return replace(built, root=root)

@@ -10,10 +10,9 @@ import signal
 import pytest
 
 from tests.packages.compose import PLACES, Project
-from tests.packages.image import build
 from tests.packages.support import TOOLS, commands_of, run
 from tests.waiting import until
-from vsync.testing.network_namespaces import Network, missing
+from vsync.testing.network_namespaces import Network
 
 pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timeout(600)]
 
@@ -21,19 +20,16 @@ NODES = ["node1", "node2", "node3"]
 
 
 @pytest.fixture(scope="module")
-def project(tool, source, offline, tmp_path_factory):
+def project(tool, source, image, tmp_path_factory):
     """It has run the commands of the manual."""
-    for program in ("docker-compose", "buildah", "bwrap", "dnsmasq", "openssl", "pgrep"):
+    for program in ("docker-compose", "bwrap", "dnsmasq", "openssl", "pgrep"):
         tool(program)
-    if why := missing():
-        pytest.skip(why)
     script = 'docker() { [ "$*" = "compose up" ]; docker-compose config --format json; }\n'
     script += commands_of("autopilot.md", "Docker Compose")
     config = json.loads(run("sh", "-ec", script, cwd=source, env={"PATH": TOOLS, "HOME": str(source.parent)}))
     network = Network(f"vc{os.getpid()}", "10.246", ["dns", *PLACES])
     with contextlib.ExitStack() as stack:
         stack.callback(os.umask, os.umask(0o022))
-        image = build(tool("buildah"), source, tmp_path_factory.mktemp("image"), offline)
         stack.callback(network.remove)
         network.make()
         project = Project(config, image, network, tmp_path_factory.mktemp("compose"), stack)

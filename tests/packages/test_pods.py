@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.packages.image import build
 from tests.packages.pods import PLACES, Cluster, Pod
 from tests.packages.support import IMPORT_EVERY_MODULE, MANIFEST, PACKAGES, TOOLS, commands_of, run
 from tests.waiting import until
@@ -45,12 +44,11 @@ def secrets(desk):
 
 
 @pytest.fixture(scope="module")
-def cluster(objects, desk, tool, source, offline, tmp_path_factory):
+def cluster(objects, desk, image, tmp_path_factory):
     """It begins as every new one: the pods run before any name is known."""
     network = Network(f"vk{os.getpid()}", "10.244", ["dns", *PLACES])
     with contextlib.ExitStack() as stack:
         stack.callback(os.umask, os.umask(0o022))
-        image = build(tool("buildah"), source, tmp_path_factory.mktemp("image"), offline)
         stack.callback(network.remove)
         network.make()
         cluster = Cluster(objects | secrets(desk), image, network, tmp_path_factory.mktemp("pods"), stack)

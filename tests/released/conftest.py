@@ -52,9 +52,9 @@ in ``PATH``. Existing files never change, because users have the same data on th
 
 from __future__ import annotations
 
-import fcntl
 import sys
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -77,20 +77,9 @@ def today() -> Package:
 
 
 @pytest.fixture(scope="session")
-def installed(tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytest.Config) -> Callable[[Path], Package]:
+def installed(made_once: Callable) -> Callable[[Path], Package]:
     """A function that returns the package of any release. All workers of xdist share one installation."""
-    base = tmp_path_factory.getbasetemp()
-    shared = base.parent if hasattr(pytestconfig, "workerinput") else base
-
-    def package_of(release: Path) -> Package:
-        directory = shared / release.name
-        with directory.with_suffix(".lock").open("w") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            if directory.exists():
-                return Package(directory / "bin", directory)
-            return Package.install(release, directory)
-
-    return package_of
+    return lambda release: made_once(release.name, partial(Package.install, release))
 
 
 @pytest.fixture(scope="session")

@@ -70,6 +70,7 @@ class TestRules:
         drawn = [draw_rule(rng, 5) for _ in range(4_000)]
         assert {r.name for r in drawn} == set(CELLS)
 
+    @pytest.mark.simulated
     def test_they_meet_frames_in_runs(self) -> None:
         total = hunt(range(1, 13), 4, no_plugins)
         assert not total.failed
