@@ -10,8 +10,10 @@ This file is also the server's program. It imports no other test code, because i
 import atexit
 import contextlib
 import ctypes
+import functools
 import gc
 import importlib
+import importlib.metadata
 import inspect
 import os
 import pickle
@@ -28,7 +30,9 @@ from pathlib import Path
 
 MODULES = ("vsync", "dlm", "vsync.daemon", "dlm.testing.cuttable_daemon")
 SCRIPTS = ("vsync", "dlm", "vsyncd")
-PRELOADED_PACKAGES = ("vsync.cli", "vsync.health", "vsync.setup", "vsync.management", "vsync.transport", "dlm.cli")
+PRELOADED_PACKAGES = (
+    "vsync.cli", "vsync.health", "vsync.setup", "vsync.management", "vsync.transport", "vsync.ipc", "dlm.cli",
+)  # fmt: skip
 STARTS_A_DAEMON = {"init", "join", "restore", "move", "up"}
 REAL_STARTS = 4  #: a server pays off only in an environment that is used more often than this
 HASH_SEEDS = 2  #: servers take turns, so that the nodes of a cluster do not all iterate over sets in the same order
@@ -176,7 +180,10 @@ def _spawn(channel, request, streams):
 
 def preload():
     gc.disable()
-    names = ["vsync.daemon", "dlm.plugin", "rich.console", "rich.table"]
+    # Otherwise each daemon would search all installed packages for its services.
+    importlib.metadata.entry_points = functools.cache(importlib.metadata.entry_points)
+    importlib.metadata.entry_points(group="vsync.services")
+    names = ["vsync.daemon", "dlm.plugin", "rich.console", "rich.table", "encodings.idna"]
     for package in PRELOADED_PACKAGES:
         with contextlib.suppress(ImportError, AttributeError):  # old releases lack some
             path = importlib.import_module(package).__path__

@@ -3,25 +3,18 @@
 import gc
 import multiprocessing
 import os
-import pkgutil
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
-import vsync
 from tests import forking
 
 _SERVER = multiprocessing.get_context("forkserver")
-_MODULES = [
-    module.name
-    for package in ("cli", "cli.host", "health", "setup", "management", "transport")
-    for module in pkgutil.iter_modules([os.path.join(*vsync.__path__, *package.split("."))], f"vsync.{package}.")
-]
 
 
 def _process(*arguments):
-    _SERVER.set_forkserver_preload([__name__, "vsync.daemon", "dlm.plugin", *_MODULES])
+    _SERVER.set_forkserver_preload(["tests.preloaded", __name__])
     return _SERVER.Process(target=_run, args=arguments)
 
 
