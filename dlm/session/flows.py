@@ -122,16 +122,25 @@ class Cancellation:
         """Return the result of a flow, or ``None`` if it was cancelled. The caller then abandons its claims."""
         signal = Signal()
         try:
-            self._scopes[signal] = driver
-            CANCEL_SCOPE.set(_CancelScope(self, driver.owner(), signal))
-            return None if self.is_set else await flow()
+            try:
+                self._scopes[signal] = driver
+                CANCEL_SCOPE.set(_CancelScope(self, driver.owner(), signal))
+                result = None if self.is_set else await flow()
+            finally:
+                self._leave_scope(signal)
         except _Cancelled:
-            return None
+            result = None
         finally:
-            self._scopes.pop(signal, None)
-            scope = CANCEL_SCOPE.get()
-            if scope is not None and scope.signal is signal:  # the garbage collector closes a flow in any context
-                CANCEL_SCOPE.set(None)
+            # A signal handler may have raised in the first attempt. A thread that stayed in the scope would never
+            # use its reply socket again.
+            self._leave_scope(signal)
+        return result
+
+    def _leave_scope(self, signal: Signal) -> None:
+        self._scopes.pop(signal, None)
+        scope = CANCEL_SCOPE.get()
+        if scope is not None and scope.signal is signal:  # the garbage collector closes a flow in any context
+            CANCEL_SCOPE.set(None)
 
 
 class _CancelScope(NamedTuple):

@@ -7,6 +7,7 @@ import pytest
 
 import dlm
 from dlm.client.base import ClientBase
+from dlm.session.flows import CANCEL_SCOPE
 from dlm.session.handle import LockHandle
 from dlm.session.keeping.keeps import Keeps
 from tests.dlm.session.scenarios.hosts import LONG_S
@@ -110,6 +111,7 @@ def test_19_an_exception_at_every_step(host, work, stride):
             if where is None:
                 break
             assert error is not None, f"swallowed at {where}"
+            assert CANCEL_SCOPE.get() is None, f"still in a cancel scope after {where}"
             if where.endswith(HANDING_OVER) and not kept:
                 kept.extend(locks.session.handles())
             while kept:
