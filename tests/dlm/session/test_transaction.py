@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import itertools
+import pickle
 from typing import Any
 
 import pytest
 
 import dlm
 from dlm import Flag, Mode
+from tests.dlm.session.scenarios.steps import Stepper
 from vsync.errors import RequestFailed
 
 
@@ -105,3 +109,43 @@ def test_flags_of_the_low_level_are_not_for_the_friendly_one(channel: Any, locks
         locks.acquire("x", flags=flag)
     with locks.acquire("x") as held, pytest.raises(dlm.InvalidRequest, match="Lockspace"):
         held.convert(Mode.PR, flags=flag)
+
+
+def test_an_interrupt_never_leaves_the_thread_in_a_transaction(channel, locks):
+    """Otherwise its later requests would belong to that transaction, and could raise a false ``Deadlock``."""
+
+    def block():
+        with locks.transaction(77):
+            pass
+
+    with Stepper() as stepper, locks.transaction(5):
+        for step in itertools.count(1):
+            where, _error = stepper.run(block, step)  # the program keeps the traceback
+            locks.acquire("x").release()
+            assert channel.last("lock")["xid"] == 5, where
+            if where is None:
+                break
+    assert step > 100
+
+
+@pytest.mark.parametrize("uses_stack", [False, True])
+def test_a_transaction_that_is_entered_without_with_lasts_until_its_exit(channel, locks, uses_stack):
+    transaction = locks.transaction(77)
+    assert hasattr(transaction, "__exit__")
+    with contextlib.ExitStack() as stack:
+        if uses_stack:
+            stack.enter_context(transaction)
+        else:
+            transaction.__enter__()
+            stack.callback(lambda: transaction.__exit__(None, None, None))
+        with pytest.raises(RuntimeError, match="only once"), transaction:
+            pass
+        locks.acquire("x").release()
+        assert channel.last("lock")["xid"] == 77
+    locks.acquire("y").release()
+    assert channel.last("lock")["xid"] == 0
+
+
+def test_an_open_transaction_can_carry_its_id_to_another_process(locks):
+    with locks.transaction(77) as transaction:
+        assert pickle.loads(pickle.dumps(transaction)).xid == 77
