@@ -33,6 +33,15 @@ def test_loss_costs_a_bystander_something_and_the_same_in_every_run(monkeypatch)
     assert rows("sim-loss") == found
 
 
+@pytest.mark.long
+@pytest.mark.xfail(raises=AssertionError, reason="the wait for a lost token counts toward usual_wait")
+def test_repeated_losses_do_not_make_the_search_for_the_token_slower(monkeypatch):
+    """In virtual time, a lost frame should cost about 10 ms, and a few in a row should be rare."""
+    monkeypatch.setattr(loss, "PERCENTS", (5,))
+    _, lossy = rows("sim-loss", rounds=2)
+    assert lossy.p99_us < 50 * MS
+
+
 def test_stable_takes_more_round_trips(monkeypatch):
     monkeypatch.setattr(round_trips, "NODES", (3,))
     monkeypatch.setattr(round_trips, "LOCKS", 6)
