@@ -34,7 +34,6 @@ def test_loss_costs_a_bystander_something_and_the_same_in_every_run(monkeypatch)
 
 
 @pytest.mark.long
-@pytest.mark.xfail(raises=AssertionError, reason="the wait for a lost token counts toward usual_wait")
 def test_repeated_losses_do_not_make_the_search_for_the_token_slower(monkeypatch):
     """In virtual time, a lost frame should cost about 10 ms, and a few in a row should be rare."""
     monkeypatch.setattr(loss, "PERCENTS", (5,))

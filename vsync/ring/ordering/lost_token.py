@@ -16,7 +16,7 @@ from vsync.ring.ordering.window import RingWindow
 from vsync.ring.states import RETRANSMIT_TIMER
 from vsync.wire.frames import FrameType, encode_hold_cancel
 
-__all__ = ["ask_all", "expect", "patience", "repeat", "seen_elsewhere"]
+__all__ = ["ask_all", "expect", "limit_usual_wait", "patience", "repeat", "seen_elsewhere"]
 
 SLACK = 32  #: this part of ``Timing.hold`` is added to the time that the token should take
 
@@ -24,6 +24,16 @@ SLACK = 32  #: this part of ``Timing.hold`` is added to the time that the token 
 def patience(e: EngineState) -> int:
     """Return the µs after which a frame that takes at most a rotation is probably lost."""
     return e.timing.hold // SLACK + e.timing.linger + 2 * e.usual_wait
+
+
+def limit_usual_wait(e: EngineState, absence: int) -> None:
+    """The token is back after this many µs, and this member has not waited for it. No wait could have been longer.
+
+    Where the token rests, most waits are those for a lost token, and each of them lasts longer than the patience.
+    If only waits were measured, every loss would therefore delay the next search.
+    """
+    if absence < e.usual_wait:
+        e.usual_wait = (e.usual_wait + absence) // 2
 
 
 def expect(e: EngineState, now: int) -> None:
