@@ -4,13 +4,12 @@ import compileall
 import contextlib
 import json
 import math
-import re
 import shlex
 import shutil
 import sys
 import time
 
-from tests.machines.rig import COMMAND_S, ROOT, eventually
+from tests.machines.rig import COMMAND_S, PRIORITIZE, ROOT, eventually
 from tests.released.cluster import LAST, Package
 from tests.trial.monitor import say
 from tests.trial.records import DICTIONARY, OPERATOR, REMOTE, Recorder
@@ -23,12 +22,6 @@ HOLDERS = [f"holder-{number}" for number in range(100)]
 TURN_S = 0.3
 RIVAL_S = 2
 RECOVERY_S = 120  #: includes the longest probation
-NICE = re.search(r"^Nice=(.+)$", (ROOT / "vsync/install/files/vsyncd.service").read_text(), re.M)[1]
-#: Gives ``$pid`` the priority of the unit that ``vsync init`` installs. An autogroup would override ``renice``.
-PRIORITIZE = (
-    f"renice {NICE} -g $pid > /dev/null && "
-    f"{{ [ ! -e /proc/$pid/autogroup ] || echo {NICE} > /proc/$pid/autogroup; }}"
-)
 
 
 class Site:

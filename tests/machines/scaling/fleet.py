@@ -9,12 +9,17 @@ import time
 
 import vsync
 from tests.machines.programs import Program, spans_by_name, two_holders
-from tests.machines.rig import at_once, eventually
+from tests.machines.rig import PRIORITIZE, at_once, eventually
 from tests.machines.scaling import application
 from tests.machines.scaling.application import DICTIONARY, EXPECT, REMOVE_AFTER_S, SEEDS
 
 PATIENCE_S = 90
 _HOSTS_BYTES = 4096
+
+
+def noting_pid(command, path):
+    """Return a command that runs this one in its own process group, and writes its process id to a file."""
+    return f"setsid sh -c 'echo $$ > {path}; exec {command}'"
 
 
 class Instance:
@@ -26,13 +31,20 @@ class Instance:
         if not is_embedded:
             options = f"--expect {EXPECT} --remove-after {REMOVE_AFTER_S} --leave-on-stop --transport {transport}"
             up = f"vsync up --foreground --dir DIR --seeds {SEEDS} {options}"
-            self._daemon = machine.spawn(f"echo $$ > daemon.pid; exec {up} >> DIR/vsyncd.log 2>&1")
+            self._daemon = machine.spawn(f"exec {noting_pid(up, 'daemon.pid')} >> DIR/vsyncd.log 2>&1")
         command = f"{sys.executable} -m {application.__name__} DIR" + f" --embedded {transport}" * is_embedded
-        noting_pid = f"sh -c 'echo $$ > program.pid; exec {command}'"
-        self.program = Program(machine, application.uses(self.name), noting_pid)
+        self.program = Program(machine, application.uses(self.name), noting_pid(command, "program.pid"))
 
     def __repr__(self):
         return self.name
+
+    def prioritize(self):
+        """Give the node the priority of the service. Otherwise other tests can starve it until it is evicted.
+
+        This waits until Python has started, which would in turn starve the nodes of those tests.
+        """
+        assert eventually((self.machine.dir / "state").exists, PATIENCE_S), f"the node on {self} does not start"
+        self.machine.must(f"pid=$(cat {'daemon' if self._daemon else 'program'}.pid); {PRIORITIZE}")
 
     def stop(self):
         """Stop the program and then its daemon, as Kubernetes does with a sidecar."""
@@ -71,6 +83,7 @@ class Fleet:
         new = [Instance(machine, self._is_embedded, self._transport) for machine in machines]
         self.running += new
         self.all += new
+        at_once(Instance.prioritize, new)
 
     def end(self, how, instances):
         """``how`` is ``Instance.stop`` or ``Instance.kill``."""
