@@ -146,6 +146,16 @@ def test_a_transaction_that_is_entered_without_with_lasts_until_its_exit(channel
     assert channel.last("lock")["xid"] == 0
 
 
+def test_a_dropped_reference_to_the_exit_method_does_not_end_a_transaction(channel, locks):
+    transaction = locks.transaction(77)
+    method = transaction.__exit__
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(transaction)
+        del method
+        locks.acquire("x").release()
+        assert channel.last("lock")["xid"] == 77
+
+
 def test_an_open_transaction_can_carry_its_id_to_another_process(locks):
     with locks.transaction(77) as transaction:
         assert pickle.loads(pickle.dumps(transaction)).xid == 77
