@@ -1,10 +1,14 @@
 """The benches in virtual time, at small sizes: delay, loss and disks have the effect that they must have."""
 
+from random import Random
+from statistics import mean
+
 import pytest
 
 from dlm.bench.simulated import fences, loss, round_trips, views
 from dlm.bench.simulated.command import simulated
 from dlm.bench.simulated.lab import MS, Lab, S
+from dlm.bench.simulated.program import Program
 from dlm.replication.replica import NUMBERS_LIMIT
 from vsync.bench.report.options import Options
 
@@ -39,6 +43,22 @@ def test_repeated_losses_do_not_make_the_search_for_the_token_slower(monkeypatch
     monkeypatch.setattr(loss, "PERCENTS", (5,))
     _, lossy = rows("sim-loss", rounds=2)
     assert lossy.p99_us < 50 * MS
+
+
+@pytest.mark.long
+def test_a_host_that_keeps_stalling_rarely_delays_the_locks_of_others():
+    """The token must not rotate early after most locks, because it would get stuck at that host."""
+    lab, grants, chance = Lab(3, 250, seed=2), [], Random(1)
+    carry, stall, period = lab.carry, 150 * MS, 200 * MS
+
+    def carry_late(sender, receiver, packet, at):
+        carry(sender, receiver, packet, at + max(0, stall - at % period) * (sender == 3))
+
+    lab.carry = carry_late
+    for host in lab.hosts[:2]:
+        Program(lab, host, grants).repeat(lab.new_name, pause=lambda: int(chance.expovariate(1 / 30) * MS))
+    lab.run(20 * S)
+    assert mean(grant.granted - grant.asked for grant in grants) < stall / 10
 
 
 def test_stable_takes_more_round_trips(monkeypatch):

@@ -16,7 +16,7 @@ from vsync.ring.ordering.window import RingWindow
 from vsync.ring.states import RETRANSMIT_TIMER
 from vsync.wire.frames import FrameType, encode_hold_cancel
 
-__all__ = ["ask_all", "expect", "limit_usual_wait", "patience", "repeat", "seen_elsewhere"]
+__all__ = ["ask_all", "end_wait", "expect", "long_patience", "patience", "repeat", "seen_elsewhere"]
 
 SLACK = 32  #: this part of ``Timing.hold`` is added to the time that the token should take
 
@@ -26,14 +26,9 @@ def patience(e: EngineState) -> int:
     return e.timing.hold // SLACK + e.timing.linger + 2 * e.usual_wait
 
 
-def limit_usual_wait(e: EngineState, absence: int) -> None:
-    """The token is back after this many µs, and this member has not waited for it. No wait could have been longer.
-
-    Where the token rests, most waits are those for a lost token, and each of them lasts longer than the patience.
-    If only waits were measured, every loss would therefore delay the next search.
-    """
-    if absence < e.usual_wait:
-        e.usual_wait = (e.usual_wait + absence) // 2
+def long_patience(e: EngineState) -> int:
+    """Like ``patience``, but fast rotations do not make it forget that some were slow."""
+    return e.timing.hold // SLACK + e.timing.linger + 2 * e.mean_wait
 
 
 def expect(e: EngineState, now: int) -> None:
@@ -41,6 +36,24 @@ def expect(e: EngineState, now: int) -> None:
     if RETRANSMIT_TIMER in e.timers and not e.late_since:
         e.waits_since = now
         e.timers[RETRANSMIT_TIMER] = min(e.timers[RETRANSMIT_TIMER], now + patience(e))
+
+
+def end_wait(e: EngineState, ring: RingWindow, now: int) -> None:
+    """The token has arrived. Update the estimates of the time that it takes."""
+    can_rest = ring.forwarding is not None
+    if e.waits_since:
+        wait = max(now - e.waits_since, e.longest_wait)
+        if can_rest:  # waits are rare then, so one stall would count for a long time
+            wait = min(wait, 2 * long_patience(e))
+        e.mean_wait += (wait - e.mean_wait) // 8
+        if can_rest:
+            wait = min(wait, 2 * patience(e))
+        e.usual_wait += (wait - e.usual_wait) // 8
+    elif can_rest and ring.sent_at is not None and (absence := now - ring.sent_at) < e.usual_wait:
+        # No wait could have been longer than this absence. Most waits are those for a lost token, and outlast the
+        # patience. If only they were measured, every loss would delay the next search.
+        e.usual_wait = (e.usual_wait + absence) // 2
+    e.waits_since = e.late_since = e.longest_wait = 0
 
 
 def seen_elsewhere(e: EngineState, ring: RingWindow) -> None:

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
 
-from vsync.ring.ordering.forwarding import patience
+from vsync.ring.ordering.forwarding import unwatched_rest
 from vsync.testing.bounds import check_installed, delivery, idle, idle_after_loss, idle_safe, views
 from vsync.testing.faults.key_stores import KeyStores
 from vsync.testing.faults.manual_membership import Words
@@ -276,7 +276,7 @@ def _forward_into_silence(cluster: SimCluster, measured: Measured) -> None:
     nodes, timing, rng = cluster.nodes.values(), cluster.options.timing, Random(f"rest/{cluster.options.seed}")
     cluster.advance((1.5 * timing.hold + timing.token_retransmit) / SECOND)
     author, data, began = rng.choice(list(nodes)), b"forwarded into silence", cluster.scheduler.now
-    within = idle_after_loss(cluster.options, max(patience(node.core.engine) for node in nodes))
+    within = idle_after_loss(cluster.options, max(unwatched_rest(node.core.engine) for node in nodes))
     to_lose = [rng.choice([FORWARD, DATA])]
     cluster.network.drop = lambda src, dst, frame: frame[TYPE_AT] in to_lose and bool(to_lose.pop())
     author.send(data, forward=True)

@@ -7,7 +7,7 @@ import pytest
 
 from tests.mutation import fails_with, reverted
 from vsync.ring.engine import Engine
-from vsync.ring.ordering import delivery, forwarding, receipts, short_way, token_visit
+from vsync.ring.ordering import delivery, forwarding, lost_token, receipts, short_way, token_visit
 from vsync.testing import SimCluster, quiet
 from vsync.testing.mutants import RESTING
 from vsync.testing.simulator.host import SimNode
@@ -167,7 +167,7 @@ def test_traffic_does_not_prolong_the_rest_while_a_path_from_the_holder_is_broke
     keep_sending(ring, holder, lambda: len(ring.cluster[cut_off].delivered) > count, PROMPTLY_S)
 
 
-@fails_with(reverted(token_visit._accept, "wait = min(wait, 2 * lost_token.patience(e))", "pass"))
+@fails_with(reverted(lost_token.end_wait, "wait = min(wait, 2 * long_patience(e))", "pass"))
 def test_one_stall_does_not_make_members_patient_for_long():
     ring = Ring()
     holder, engine = ring.cluster[ring.holder()], ring.engine(ring.author)
@@ -178,7 +178,7 @@ def test_one_stall_does_not_make_members_patient_for_long():
     holder.resume()
     ring.await_everywhere(b"x")
     ring.await_rest()
-    assert forwarding.patience(engine) < 2 * before
+    assert forwarding.patience(engine) <= forwarding.unwatched_rest(engine) < 2 * before
 
 
 def test_a_packet_with_receipts_causes_no_early_rotation():
