@@ -10,6 +10,7 @@ from contextlib import contextmanager
 import pytest
 
 import dlm
+from dlm.cli import main as dlm_main
 from tests.live.helpers import holder, run, status, works
 from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster, LocalNode
@@ -88,8 +89,8 @@ def test_the_command_says_so_as_well() -> None:
             cluster.kill("c")
             with waiter(cluster["b"], "journal") as found:
 
-                def said() -> bool:
-                    return run("dlm", "--url", cluster["a"].url, "recovered", "default", "3").returncode == 0
+                def said() -> bool:  # on a busy host, a new process would start only after the lease
+                    return dlm_main(["--url", cluster["a"].url, "recovered", "default", "3"]) == 0
 
                 assert not said(), "it is too early: its lease runs"
                 until(said, "dlm recovered")
