@@ -22,7 +22,8 @@ from vsync.wire.membership_frames import Join, encode_join
 pytestmark = pytest.mark.long
 
 MOST = 150  #: seeds; a third of them has been enough
-BEST = (3, 4, 21, 23, 30, 32, 44, 46, 55)  #: together they meet every step, until a change shifts what seeds do
+#: Together they meet every step, until a change shifts what seeds do.
+BEST = (2, 4, 5, 6, 9, 12, 16, 17, 20, 21, 22, 37, 41)
 
 
 def steps(seed: int) -> Options:
