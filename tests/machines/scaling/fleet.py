@@ -41,7 +41,7 @@ class Instance:
     def prioritize(self):
         """Give the node the priority of the service. Otherwise other tests can starve it until it is evicted.
 
-        This waits until Python has started, which would in turn starve the nodes of those tests.
+        Python must have started first: at this priority, its imports could starve the nodes of those tests.
         """
         assert eventually((self.machine.dir / "state").exists, PATIENCE_S), f"the node on {self} does not start"
         self.machine.must(f"pid=$(cat {'daemon' if self._daemon else 'program'}.pid); {PRIORITIZE}")
