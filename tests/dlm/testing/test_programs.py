@@ -191,7 +191,9 @@ def busy(seed: int, stress: Any = CALM) -> tuple[str, Counter[str]]:
     return result.trace.hash, plugin.programs.met
 
 
-def test_a_seed_replays_exactly_whenever_garbage_is_collected() -> None:
+def test_a_seed_replays_exactly_whenever_garbage_is_collected(monkeypatch) -> None:
+    # The simulator's own threshold, and that of the test run, can be too high for a single collection in this run.
+    monkeypatch.setitem(run.__globals__, "_SELDOM", 0)
     before, collections = gc.get_threshold(), []
 
     def count(phase: str, info: object) -> None:
@@ -200,7 +202,7 @@ def test_a_seed_replays_exactly_whenever_garbage_is_collected() -> None:
     gc.set_threshold(0)  # never
     try:
         first = busy(2, DEATHS)
-        gc.set_threshold(*before)
+        gc.set_threshold(700)  # Python's default
         gc.callbacks.append(count)
         second = busy(2, DEATHS)
         gc.callbacks.remove(count)
