@@ -1,5 +1,6 @@
 """What happens to the cluster. Procedures follow the manual, and fixed times are the lengths of faults."""
 
+import contextlib
 import json
 import os
 import signal
@@ -15,6 +16,7 @@ from tests.trial.verdict import RESTART, STALL
 
 SICK_S = (8, 25)  #: shorter and longer than the keep time
 STALL_S = (3, 5)  #: longer than the lease, and shorter than the keep time
+DOWN_S = 2  #: in a restart of all nodes; longer than a daemon with its own CPU needs for its imports
 REMOVE_AFTER_S = 15
 
 
@@ -45,16 +47,25 @@ def _restart(site, host):
 
 
 def full_restart(site, chance):
-    """All daemons exit before any starts, so the locks can survive only in the saved table."""
+    """All daemons exit before any starts, so the locks can survive only in the saved table.
 
-    def stop(host):
-        site.storm.note_stop(host)
-        host.kill_daemon(signal.SIGTERM)
+    Locks are promised to survive only half the keep time. Five interpreters that share two slow CPUs can need
+    longer than that to start, unlike five hosts. So they load beforehand, and a fixed pause replaces that time.
+    """
+
+    def time_of_exit(host):
+        assert eventually(lambda: not host.has_daemon(), COMMAND_S), f"vsyncd does not end on {host}"
         return time.monotonic()
 
     with site.disturbing(RESTART, *site.hosts):
-        first_exit = min(at_once(stop, site.hosts))
-        at_once(site.start_daemon, site.hosts)
+        with contextlib.ExitStack() as next_daemons:
+            for host in site.hosts:
+                next_daemons.enter_context(site.next_daemon(host))
+            for host, pid in [(host, _daemon_pid(host)) for host in site.hosts]:
+                site.storm.note_stop(host)
+                os.kill(pid, signal.SIGTERM)
+            first_exit = min(at_once(time_of_exit, site.hosts))
+            time.sleep(max(first_exit + DOWN_S - time.monotonic(), 0))
         assert eventually(lambda: all(host.is_primary() for host in site.hosts), COMMAND_S), "no quorum"
         say(f"  all nodes are back {time.monotonic() - first_exit:.1f} s after the first exit")
 

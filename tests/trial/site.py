@@ -4,6 +4,7 @@ import compileall
 import contextlib
 import json
 import math
+import os
 import shlex
 import shutil
 import sys
@@ -83,10 +84,30 @@ class Site:
         host.must(f"pid=$(cat DIR/state/lock); {PRIORITIZE}")
 
     def start_daemon(self, host):
-        """Unlike ``Machine.boot``, detach the daemon, because nsenter would stop together with a paused child."""
-        daemon = f"pid=$$; {PRIORITIZE} && exec vsyncd --config DIR/vsyncd.toml"
-        host.must(f"setsid -f sh -c '{daemon}' < /dev/null >> DIR/vsyncd.log 2>&1")
+        self._launch(host, "vsyncd")
         assert eventually(host.status, COMMAND_S), f"vsyncd does not start on {host}"
+
+    @contextlib.contextmanager
+    def next_daemon(self, host):
+        """Let a daemon import its modules now, and start at the end of the block."""
+        pipe = host.disk / "start"
+        os.mkfifo(pipe)
+        self._launch(host, f"{sys.executable} -m tests.trial.waiting_daemon {pipe}")
+
+        def open_if_read():
+            with contextlib.suppress(OSError):
+                return os.open(pipe, os.O_WRONLY | os.O_NONBLOCK)
+
+        descriptor = eventually(open_if_read, COMMAND_S)
+        assert descriptor, f"vsyncd does not load on {host}"
+        pipe.unlink()
+        with open(descriptor, "wb"):
+            yield
+
+    def _launch(self, host, program):
+        """Unlike ``Machine.boot``, detach the daemon, because nsenter would stop together with a paused child."""
+        daemon = f"pid=$$; {PRIORITIZE} && exec {program} --config DIR/vsyncd.toml"
+        host.must(f"setsid -f sh -c '{daemon}' < /dev/null >> DIR/vsyncd.log 2>&1")
 
     def replace(self, old, new):
         """Let a machine whose node has joined take the place of one that is off."""
@@ -115,10 +136,16 @@ class Site:
         self._programs[name] = machine
 
     def _start_holders(self, machine):
+        """The holders together get the CPU share of one daemon.
+
+        The kernel shares CPU time between sessions, and they are all in one. With the default priority, a hundred
+        holders would get as much as one other program, and would stall for seconds whenever the machine is busy.
+        """
         for name in HOLDERS:
             self.record("", "started", name=name, host=machine.name, is_old=False, tasks=[name])
         command = shlex.join([sys.executable, "-m", "tests.trial.holders", str(self.directory), *HOLDERS])
-        machine.spawn(f"exec {command} > {self.directory}/holders.log 2>&1")
+        script = shlex.quote(f"pid=$$; {PRIORITIZE} && exec {command}")
+        machine.spawn(f"exec setsid sh -c {script} > {self.directory}/holders.log 2>&1")
         self.count("remote holders", len(HOLDERS))
 
     def _variables(self, library):
