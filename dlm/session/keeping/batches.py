@@ -26,7 +26,7 @@ class Batches(Generic[T]):
     def __init__(self, wake: Callable[[], None], changed: Signal) -> None:
         self.size = BATCH  #: The simulator draws other values.
         self.queue: OrderedDict[T, None] = OrderedDict()
-        self._in_flight: set[T] = set()
+        self.in_flight: set[T] = set()
         self._unsent: dict[Session, list[tuple[Mapping[str, Any], Reply]]] = {}
         self._wake = wake
         self._changed = changed
@@ -34,7 +34,7 @@ class Batches(Generic[T]):
     @property
     def idle(self) -> bool:
         """True if nothing is queued or in flight."""
-        return not (self.queue or self._in_flight)
+        return not (self.queue or self.in_flight)
 
     def add(self, item: T) -> None:
         """Queue an item, unless it is queued already."""
@@ -42,14 +42,14 @@ class Batches(Generic[T]):
 
     def next_batch(self) -> Iterator[T]:
         """Take items from the queue while there is room."""
-        for _ in range(len(self.queue) if len(self._in_flight) <= self.size // 2 else 0):
-            if len(self._in_flight) >= self.size:
+        for _ in range(len(self.queue) if len(self.in_flight) <= self.size // 2 else 0):
+            if len(self.in_flight) >= self.size:
                 return
             yield self.queue.popitem(last=False)[0]
 
     def request(self, item: T, session: Session, args: Mapping[str, Any], reply: Reply) -> None:
         """Add the request for an item to the current batch."""
-        self._in_flight.add(item)
+        self.in_flight.add(item)
         self._unsent.setdefault(session.root, []).append((args, reply))
 
     def send(self, verb: str) -> None:
@@ -60,8 +60,8 @@ class Batches(Generic[T]):
 
     def answered(self, item: T) -> None:
         """Wake the keeper if it can send the next batch, or if this was the last reply."""
-        self._in_flight.discard(item)
-        if len(self._in_flight) <= (self.size // 2 if self.queue else 0):
+        self.in_flight.discard(item)
+        if len(self.in_flight) <= (self.size // 2 if self.queue else 0):
             self._wake()
         if self.idle:
             self._changed.notify()

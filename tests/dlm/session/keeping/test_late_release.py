@@ -5,7 +5,7 @@ import contextlib
 import pytest
 
 import dlm
-from dlm.session.keeping.kept import Kept
+from dlm.session.keeping.moves import Moves
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 from vsync.testing.mutants import FIRST
@@ -40,7 +40,7 @@ def in_grace_period(stage):
     return lambda: None
 
 
-def hold_and_retry(stage, value=None, **options):
+def hold_and_retry(stage, **options):
     """Return a kept lock, and the call that requests its name again after the loss. Both have the same owner."""
     holder, handles = stage.program(1), []
 
@@ -48,8 +48,6 @@ def hold_and_retry(stage, value=None, **options):
         held = await holder.client.acquire("r", keep=True)
         holder.got(held)
         handles.append(held)
-        if value:
-            held.value = value
         await held.wait_lost(None)
         assert held._kept.asking, "the RESUME must still be unanswered"
         with contextlib.suppress(dlm.LockLost):
@@ -61,18 +59,19 @@ def hold_and_retry(stage, value=None, **options):
     return handles[0], retry
 
 
-@fails_with(reverted(Kept.withdraw_resume, FIRST, "return"))
-@pytest.mark.parametrize("value", [None, "7"])
+@fails_with(reverted(Moves.too_late, FIRST, "return []"))
 @pytest.mark.parametrize("delay", [without_quorum, with_long_queue, in_grace_period])
-def test_a_retry_does_not_deadlock_with_its_own_late_resume(delay, value):
+def test_a_retry_does_not_deadlock_with_its_own_late_resume(delay):
     stage = KeepStage()
-    held, retry = hold_and_retry(stage, value)
+    held, retry = hold_and_retry(stage)
     end_delay = delay(stage)
     stage.until(lambda: held.released, 2 * KEEP_S)
     stage.cluster.advance(LEASE_S / 20)
     end_delay()
+    ended_at = stage.cluster.now
     assert not isinstance(stage.result(retry), dlm.Deadlock)
     stage.takes_over(retry, held)
+    assert retry.ended_at - ended_at < KEEP_S / 2, "the lock must not stay parked until it expires"
 
 
 def test_an_unanswered_resume_does_not_delay_a_request_that_needs_a_quorum():
