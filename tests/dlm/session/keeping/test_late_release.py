@@ -5,7 +5,9 @@ import contextlib
 import pytest
 
 import dlm
+from dlm.session.deadline import GRACE_S
 from dlm.session.keeping.moves import Moves
+from dlm.session.requests import acquire_plain
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 from vsync.testing.mutants import FIRST
@@ -40,7 +42,7 @@ def in_grace_period(stage):
     return lambda: None
 
 
-def hold_and_retry(stage, **options):
+def hold_and_retry(stage, before_retry=None, **options):
     """Return a kept lock, and the call that requests its name again after the loss. Both have the same owner."""
     holder, handles = stage.program(1), []
 
@@ -52,6 +54,8 @@ def hold_and_retry(stage, **options):
         assert held._kept.asking, "the RESUME must still be unanswered"
         with contextlib.suppress(dlm.LockLost):
             await held.release()
+        if before_retry is not None:
+            await before_retry(holder.client)
         return await holder.client.acquire("r", **options)
 
     retry = stage.begin(holder, work)
@@ -79,3 +83,55 @@ def test_an_unanswered_resume_does_not_delay_a_request_that_needs_a_quorum():
     _, retry = hold_and_retry(stage, no_quorum="fail")
     without_quorum(stage)
     assert isinstance(stage.result(retry), dlm.NoQuorum)
+
+
+def delay_reply(stage, monkeypatch, held):
+    """The RESUME succeeds too late, and the client does not get the reply yet. Return what delivers it."""
+    answered, late = Moves._answered, []
+    monkeypatch.setattr(Moves, "_answered", lambda *args: late.append(args))
+    heal = without_quorum(stage)
+    stage.until(lambda: held.released, 2 * KEEP_S)
+    heal()
+    stage.until(lambda: late)
+    return lambda: answered(*late[0])
+
+
+def test_a_true_deadlock_is_raised_despite_a_late_resume(monkeypatch):
+    async def lock_twice(client):
+        async with client.lock("other"):
+            assert client.connection.keeper.moves.too_late()
+            await client.acquire("other")
+
+    stage = KeepStage()
+    held, retry = hold_and_retry(stage, lock_twice)
+    deliver = delay_reply(stage, monkeypatch, held)
+    stage.cluster.advance(2 * LEASE_S)
+    deliver()
+    assert isinstance(stage.result(retry), dlm.Deadlock)
+    assert retry.result.name == b"other"
+
+
+@fails_with(reverted(Moves.too_late, FIRST, "return []"))
+def test_the_timeout_ends_the_wait_for_a_late_resume(monkeypatch):
+    stage, timeout = KeepStage(), 2 * GRACE_S
+    held, retry = hold_and_retry(stage, timeout=timeout)
+    delay_reply(stage, monkeypatch, held)
+    waits_since = stage.cluster.now
+    assert isinstance(stage.result(retry), dlm.LockTimeout)
+    assert retry.ended_at - waits_since == pytest.approx(timeout, abs=LEASE_S / 2)
+
+
+@fails_with(reverted(acquire_plain, " or keeper.resuming", ""))
+def test_a_second_request_after_the_loss_does_not_take_the_fast_path():
+    async def fail_once(client):
+        with pytest.raises(dlm.NoQuorum):
+            await client.acquire("r", no_quorum="fail")
+
+    stage = KeepStage()
+    held, retry = hold_and_retry(stage, fail_once)
+    heal = without_quorum(stage)
+    stage.until(lambda: held.released, 2 * KEEP_S)
+    stage.cluster.advance(LEASE_S / 20)
+    heal()
+    assert not isinstance(stage.result(retry), dlm.Deadlock)
+    stage.takes_over(retry, held)
