@@ -7,9 +7,11 @@ import pytest
 import dlm
 from dlm.session.deadline import GRACE_S
 from dlm.session.keeping.moves import Moves
+from dlm.session.lock_client import LockClient
 from dlm.session.requests import acquire_plain
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
+from vsync.ipc.reply import Reply
 from vsync.testing.mutants import FIRST
 
 
@@ -119,6 +121,18 @@ def test_the_timeout_ends_the_wait_for_a_late_resume(monkeypatch):
     waits_since = stage.cluster.now
     assert isinstance(stage.result(retry), dlm.LockTimeout)
     assert retry.ended_at - waits_since == pytest.approx(timeout, abs=LEASE_S / 2)
+
+
+@fails_with(reverted(LockClient.attempt, "reply.done, patient.rest()", "reply.done, deadline.patient().rest()"))
+def test_many_late_resumes_do_not_prolong_the_timeout(monkeypatch):
+    stage, replies = KeepStage(), [Reply() for _ in range(8)]
+    monkeypatch.setattr(Moves, "too_late", lambda moves: replies)
+    held, retry = hold_and_retry(stage, timeout=GRACE_S)
+    delay_reply(stage, monkeypatch, held)
+    for reply in replies[:-1]:
+        stage.cluster.advance(GRACE_S / 2)
+        reply.settle({}, None)
+    assert isinstance(retry.result, dlm.LockTimeout)
 
 
 @fails_with(reverted(acquire_plain, " or keeper.resuming", ""))
