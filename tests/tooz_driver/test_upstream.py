@@ -1,12 +1,16 @@
 """The suite of tooz itself, spread over three daemons."""
 
+import contextlib
 import importlib.util
 import json
+import os
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from tests.machines.rig import NICE
 
 MISSING = [name for name in ("tooz", "testtools", "fixtures", "sysv_ipc") if not importlib.util.find_spec(name)]
 pytestmark = [
@@ -27,6 +31,17 @@ SKIPPED = {
         "This test only works with coordinators that have the ability to destroy groups."
     ),
 }
+
+
+@pytest.fixture
+def cluster(cluster):
+    """The suite retries nothing, so one eviction fails it. As root, the daemons get the priority of the service."""
+    for node in cluster.nodes:
+        with contextlib.suppress(PermissionError):
+            os.setpriority(os.PRIO_PGRP, node.pid, int(NICE))
+    yield cluster
+    for node in cluster.nodes:  # pytest shows this only after a failure
+        print(f"-- log of {node.name}:\n{node.log.read_text()}")
 
 
 def run_suite(folder, urls):
