@@ -1,7 +1,9 @@
 """How long locks are out of reach, beside the timers; the figures are made by ``python -m dlm.bench.failover``.
 
-Ratios only: what a loaded machine adds is far below a quarter of the lease, and so is all where nobody waits for a
-timer. That a change of the ring at a join is short is shown under virtual time (``scenarios/test_joining.py``).
+If nobody waits for a timer, a pause is far below a quarter of the lease. Other tests can add more than that, so
+these run alone.
+
+That a change of the ring at a join is short is shown under virtual time (``scenarios/test_joining.py``).
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from vsync.helpers.clock import boot_us
 from vsync.testing.local_cluster import LocalCluster
 from vsync.types import Timing
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.alone]
 
 LEASE = Timing().lease
 SOON = LEASE // 4  #: nobody has waited for a lease, nor for a lost token
@@ -131,7 +133,6 @@ def test_who_locks_private_names_does_not_notice_that_another_node_is_killed(clu
     assert max(pauses.longest for pauses in found) < SOON
 
 
-@pytest.mark.alone  # it compares a pause with a time of about a second
 @pytest.mark.parametrize("transport", ["udp", pytest.param("zmq", marks=pytest.mark.long)])
 def test_nobody_waits_for_a_newcomer_that_does_not_hear_anybody_yet(transport: str) -> None:
     """It is heard long before it hears: as if its former connections had yet to be made anew, only longer."""
