@@ -154,7 +154,7 @@ class Trial:
         self.tables = [self._table(node) for node in (1, 2)]
         self.serials = dict.fromkeys(NODES, 0)
         self.handles = count(1)
-        mint = count(1)
+        mint = iter(range(1, 1 << 60))  # since Python 3.14, ``count`` cannot be copied
         self.models = {name: Model(mint.__next__) for name in self.names}
         self.graphs = self.refused = 0
         for name in self.names:
