@@ -102,9 +102,9 @@ def one_owner_waits_everywhere(count: int) -> list[int]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("event", [one_long_cycle, many_behind_a_cycle, one_owner_waits_everywhere])
-@pytest.mark.long
 def test_the_search_for_deadlocks(event: Callable[[int], list[int]]) -> None:
-    assert_in_portions(event(100), event(400))
+    """The smaller table must also fill a whole turn, and a turn scans up to ``PORTION`` names."""
+    assert_in_portions(event(PORTION), event(4 * PORTION))
 
 
 @pytest.mark.parametrize(("kind", "body"), [(Kind.GOODBYE, ()), (Kind.SPACE_RELEASE, ("s", 1, 1, 2))])
