@@ -79,7 +79,8 @@ class Stage:
         self.own_line, self.spare_line = self.first.must("vsync init --force --dir DIR").out.splitlines()
         self.members = [self.first]
         if state not in ON_A_NEW_HOST:
-            self.host.must(f"{self.own_line} --dir DIR && vsync stop --dir DIR")
+            self.host.must(f"{self.own_line} --dir DIR")
+            self.host.must("vsync stop --dir DIR")
         self._arrange(self.host)
         for machine in rig.machines:
             machine.power_off()

@@ -36,7 +36,8 @@ with LocalCluster(2, key=True, settings={"transport": "udp"}) as cluster:
 def deb(source, tool):
     if (check := attempt(tool("dpkg-checkbuilddeps"), source / "configs/debian/control")).returncode:
         pytest.skip(check.stderr)
-    run("sh", "-ec", commands_of("packages.md", "Debian"), cwd=source, env=PLAIN | {"HOME": str(source.parent)})
+    env = PLAIN | {"HOME": str(source.parent), "DPKG_DEB_COMPRESSOR_LEVEL": "1"}  # the default level is slow
+    run("sh", "-ec", commands_of("packages.md", "Debian"), cwd=source, env=env)
     return source.parent / f"vsync_{DEBIAN_VERSION}_all.deb"
 
 
@@ -73,13 +74,13 @@ def test_its_scripts_make_the_user_and_restart_no_node(root):
     assert re.findall(r"deb-systemd-invoke (\S+ \S+)", scripts) == ["try-restart vsync-metrics.service"]
 
 
+def test_every_module_imports_with_the_libraries_of_debian(root):
+    import_every_module("/usr/bin/python3", PLAIN | {"PYTHONPATH": str(root / LIBRARY)})
+
+
 @pytest.mark.live
 def test_the_demo(root):
     run_demo(root / "usr/bin/vsync", PLAIN | {"PYTHONPATH": str(root / LIBRARY)})
-
-
-def test_every_module_imports_with_the_libraries_of_debian(root):
-    import_every_module("/usr/bin/python3", PLAIN | {"PYTHONPATH": str(root / LIBRARY)})
 
 
 @pytest.mark.live
