@@ -69,6 +69,12 @@ install_extras() {
   uv_install .venv --upgrade --target .venv/eventlet 'eventlet==0.41.*'  # apart: once imported it warns of forks
 }
 
+install_newest() {  # the newest Python, without optional packages
+  need venv
+  conda_install newest 'python>=3.14'
+  uv_install "$PWD/.venv/newest/bin/python" -e '.[test]'
+}
+
 install_kubernetes() {
   need venv
   conda_install kubernetes kubernetes-{server,client}=1.34
