@@ -78,6 +78,14 @@ def test_every_module_imports_in_the_image(cluster):
     assert "vsync.metrics.server" in done.stdout.split()
 
 
+def test_the_bytecode_in_the_image_is_valid(cluster):
+    """The image's user cannot replace it, so every command and health check would compile the source again."""
+    done = cluster.pods[0].main.exec("python3", "-v", "-c", "import vsync.daemon, dlm.plugin")
+    assert done.returncode == 0, done.stderr
+    loaded = re.findall(r"(?m)^# code object from '?(/opt/vsync/[^'\n]+)", done.stderr)
+    assert {Path(each).suffix for each in loaded} == {".pyc"}
+
+
 def test_init_and_join_work_in_the_image(cluster):
     script = """
         mkdir /run/vsync/trial && cd /run/vsync/trial
