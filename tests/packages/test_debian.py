@@ -75,6 +75,7 @@ def test_its_scripts_make_the_user_and_restart_no_node(root):
 
 
 def test_every_module_imports_with_the_libraries_of_debian(root):
+    """This also writes the bytecode, which saves time in the following tests."""
     import_every_module("/usr/bin/python3", PLAIN | {"PYTHONPATH": str(root / LIBRARY)})
 
 
