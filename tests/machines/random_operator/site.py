@@ -43,6 +43,8 @@ class Site:
             if self.kept_quorum and machine not in self.involved:
                 assert locks[machine] == before, f"needless loss on {machine}: {before} became {locks[machine]}"
         self._locks = locks
+        for machine in self.nodes:  # a node that other tests starve would be evicted, and lose its locks
+            machine.prioritize_daemon()
         self._past = Past(self.key, frozenset(machine.address for machine in self.nodes))
         self.involved = []  #: machines whose programs may lose locks
         self.kept_quorum = True  #: the other machines always had a majority of the votes
