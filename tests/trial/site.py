@@ -59,7 +59,7 @@ class Site:
         for host in others:
             host.must(f"{first.invite()} --dir DIR")
         for host in self.hosts:
-            self.prioritize_daemon(host)
+            host.prioritize_daemon()
         self.wait_for_cluster()
         first.must("vsync clients add trial --user nobody")
         shutil.move(first.disk / "trial.key", self._key)
@@ -79,9 +79,6 @@ class Site:
         for package in ("vsync", "dlm"):
             compileall.compile_dir(ROOT / package, quiet=1)  # as pip does, or it would use up the keep time
         host.env |= {name: self.rig[REMOTE].env[name] for name in ("PATH", "PYTHONPATH")}
-
-    def prioritize_daemon(self, host):
-        host.must(f"pid=$(cat DIR/state/lock); {PRIORITIZE}")
 
     def start_daemon(self, host):
         self._launch(host, "vsyncd")
@@ -113,7 +110,7 @@ class Site:
         """Let a machine whose node has joined take the place of one that is off."""
         place = self._place_of(old)
         self._hosts[place] = new
-        self.prioritize_daemon(new)
+        new.prioritize_daemon()
         self._start_programs(new, place)
 
     def _place_of(self, host):
