@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests import forking
+from tests import forking, timers
 from tests.effort import THOROUGH, source_seed
 from tests.quick.listing import is_listed, listed_files
 from tests.simulated import PATHS, is_simulated, is_simulated_file, limit_cpu_time
@@ -43,6 +43,7 @@ def pytest_configure(config: pytest.Config) -> None:
     """Ctrl-C works in all that tests start, also where a shell began this in the background, with it ignored."""
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    config.pluginmanager.register(timers)
     if config.option.fork and not THOROUGH:
         forking.install()
     if config.option.markexpr == "simulated":

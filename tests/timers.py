@@ -1,0 +1,54 @@
+"""The timers of our own live clusters: calm ones, or those of ``vsync init`` in a test with the mark ``timing``.
+
+With the timers of ``vsync init``, a daemon that a busy machine delays for a second is excluded from the ring. A test
+that is not about failures, restarts or timing must not fail for that reason.
+"""
+
+from dataclasses import replace
+
+import pytest
+
+from vsync.settings import INIT_SETTINGS
+from vsync.testing.local_cluster import LocalCluster
+
+CALM_MS = {"token_ms": 3000, "lease_ms": 5000}
+
+_is_calm = True
+
+
+def timers_ms():
+    """Return the keys of ``[timing]`` in which the current test differs from ``vsync init``."""
+    return dict(CALM_MS) if _is_calm else {}
+
+
+def timers(**changes):
+    """Return the ``Timing`` for the current test, for nodes that have no configuration file."""
+    calm = {key.removesuffix("_ms"): value * 1000 for key, value in timers_ms().items()}
+    return replace(INIT_SETTINGS.timing, **calm | changes)
+
+
+class LiveCluster(LocalCluster):
+    """A ``LocalCluster`` with the timers for the current test, unless it is given a token timeout or a lease."""
+
+    def __init__(self, nodes=3, *, timing=None, **options):
+        timing = dict(timing or {})
+        if timing.keys().isdisjoint(CALM_MS):
+            timing |= timers_ms()
+        super().__init__(nodes, timing=timing, **options)
+
+
+def is_about_timing(item):
+    """A test that needs the machine for itself is always about timing."""
+    return any(item.get_closest_marker(name) for name in ("timing", "alone"))
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    global _is_calm
+    _is_calm = not is_about_timing(item)
+
+
+def pytest_runtest_teardown(item, nextitem):
+    """Stop the clusters that a module shares if the next test needs the other timers."""
+    if nextitem and is_about_timing(nextitem) != is_about_timing(item):
+        item.session._setupstate.teardown_exact(item.session)  # keeps only the fixtures of the session
