@@ -101,7 +101,7 @@ spec:
       initContainers:
         - name: metrics
           restartPolicy: Always  # a sidecar: it starts before the daemon and stops after it
-          image: vsync:0.4.0
+          image: vsync:0.5.0.dev0
           command: [vsync, metrics, --listen, "0.0.0.0:9405"]
           ports:
             - {name: metrics, containerPort: 9405}
@@ -117,7 +117,7 @@ spec:
             - {name: run, mountPath: /run/vsync, readOnly: true}
       containers:
         - name: vsyncd
-          image: vsync:0.4.0
+          image: vsync:0.5.0.dev0
           ports:
             - {name: ring, containerPort: 7410}
             - {name: ring-direct, containerPort: 7410, protocol: UDP}
