@@ -193,6 +193,18 @@ def test_a_node_that_is_slow_to_say_goodbye_does_not_count_as_failed():
     assert stage.result(stage.waiter(node=1, space="disks")).valid
 
 
+@fails_with(reverted(FullStop.awaits_goodbyes, "replica.paused and ", ""))
+def test_a_node_does_not_wait_for_the_goodbye_of_another_if_a_quorum_stays():
+    stage = KeepStage(nodes=5)
+    stalled, _ = stage.holder(remote=False, keep=None, node=2)
+    stalled.lag = FOREVER  # its node waits for its lease before it says goodbye
+    began = stage.cluster.now
+    stage.cluster[2].leave()
+    stage.stop(1)
+    assert stage.cluster.now - began < LEASE_S / 4
+    assert stage.cluster[2].up
+
+
 @fails_with(reverted(DlmService.waits_to_leave, "if self._is_needed_by_members()", "if False"))
 def test_a_node_waits_for_a_goodbye_that_takes_longer_than_its_own_patience(monkeypatch):
     monkeypatch.setattr(departure, "LEAVE_PATIENCE", round(LEASE_S / 4 * 1e6))  # as with a lease of 8 s

@@ -1,4 +1,4 @@
-"""How long a stopping member keeps trying."""
+"""How long a stopping member keeps trying, and what an operator sees of the settings."""
 
 import contextlib
 from types import SimpleNamespace
@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.mutation import fails_with, reverted
-from tests.vsync.management.autopilot.cluster import Cluster
+from tests.vsync.management.autopilot.cluster import AFTER_MS, SECRET, Cluster
 from vsync.errors import RequestFailed
 from vsync.management.autopilot import duties
 
@@ -51,3 +51,14 @@ def test_a_stopping_node_gives_up_if_no_change_succeeds():
     with pytest.raises(RequestFailed):
         duties.Duties(node, SimpleNamespace(), node).resign()
     assert node.failures == 4
+
+
+@fails_with(reverted(duties.listing, " and autopilot.secret.fingerprint", ""))
+def test_the_listing_shows_only_the_fingerprint_of_the_join_secret():
+    assert duties.listing(Cluster().store) == {
+        "enabled": True,
+        "secret": SECRET.fingerprint,
+        "revoked": [],
+        "expect": 3,
+        "remove_after_ms": AFTER_MS,
+    }

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import errno
 import logging
 import os
 import shutil
@@ -12,10 +13,12 @@ import pytest
 
 import vsync
 from tests.live.disks import fill
+from tests.mutation import fails_with, reverted
 from tests.vsync.memory_nodes import WAIT, Nodes
 from tests.waiting import until
 from vsync import ReplicatedDict
 from vsync.replication.driver.report import survey
+from vsync.replication.driver.snapshot import Snapshot
 from vsync.replication.snapshot.disk import Disk
 
 
@@ -183,6 +186,24 @@ def test_a_full_disk_stops_no_write_and_leaves_the_previous_file(node, name, sma
         assert_lost(node, shared, name, "used")
         shared.resume(timeout=WAIT)
         assert shared["k"] == 1
+
+
+@fails_with(reverted(Snapshot._mark, 'self._log(logging.WARNING, f"cannot be marked as used: {error}")', "pass"))
+def test_a_file_that_cannot_be_marked_is_reported_and_stops_no_write(node, name, path, caplog, monkeypatch):
+    real_open, error = Disk.open, OSError(errno.EACCES, "the file is read-only")
+
+    def open_unless_for_update(disk, file, flags):
+        if flags == os.O_RDWR:
+            raise error
+        return real_open(disk, file, flags)
+
+    write(node, name, path, k=1)
+    monkeypatch.setattr(Disk, "open", open_unless_for_update)
+    with ReplicatedDict(node, name, snapshot=path) as shared:
+        shared["k"] = 2
+        assert shared.copy(timeout=WAIT) == {"k": 2}
+    warnings = [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
+    assert sum(str(path) in text and str(error) in text for text in warnings) == 1
 
 
 def test_a_save_that_raises_leaves_the_previous_file(node, name, path, caplog):

@@ -6,11 +6,13 @@ import tracemalloc
 
 import pytest
 
+from tests.mutation import fails_with, reverted
 from tests.vsync.replication.snapshot.sample import POSITION, SAMPLE
 from vsync import SnapshotError
 from vsync.replication.entries import Entries
 from vsync.replication.snapshot.disk import Disk
 from vsync.replication.snapshot.file import BUFFER_BYTES, Condition, SnapshotFile
+from vsync.replication.snapshot.position import _is_result
 
 
 @pytest.fixture
@@ -44,6 +46,17 @@ def test_every_truncation_and_every_changed_byte_is_noticed(path):
     for content in [*(SAMPLE[:size] for size in range(len(SAMPLE))), *flipped, SAMPLE + b"\0"]:
         path.write_bytes(content)
         assert read(path) == (Condition.CORRUPT, "", None, b"")
+
+
+@fails_with(reverted(_is_result, "unpack_result(cast(bytes, value))", "pass"))
+@pytest.mark.parametrize(("result", "malformed"), [(b"\xc2", b"\xc1"), (b"\x91\x01", b"\x91")], ids=["type", "cut"])
+def test_a_malformed_result_of_a_write_makes_a_file_corrupt_despite_its_checksum(path, result, malformed):
+    for packed, condition in (result, Condition.GOOD), (malformed, Condition.CORRUPT):
+        writer = ((2, 7), b"writer", 1, ((1, (packed,)),))
+        with owner(path) as file:
+            file.open()
+            file.save("shop/1f", POSITION._replace(writers=((writer,), (), 0)), b"")
+        assert read(path).condition is condition
 
 
 def test_a_file_of_another_state_or_a_newer_format_is_refused_and_kept(path):
