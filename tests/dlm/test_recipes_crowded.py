@@ -37,6 +37,7 @@ def start_semaphore_users(crowd, name):
     crowd.start(blocking, asynchronous)
 
 
+@pytest.mark.timing
 def test_the_waiters_of_a_semaphore_poll_at_a_constant_rate(crowd, name):
     permits = [crowd.bystander.semaphore(name, 2).acquire() for _ in range(2)]
     began = time.monotonic()
@@ -78,6 +79,7 @@ def test_candidates_hear_nothing_of_each_other(crowd, name):
     assert len(crowd.traffic.group_events) <= 15 * SIZE
 
 
+@pytest.mark.timing
 def test_the_observers_of_a_session_share_a_poll_that_lists_no_candidate(crowd, name, three):
     ready = []
 

@@ -11,17 +11,15 @@ import pytest
 import dlm
 import vsync
 from dlm import Mode
-from dlm.plugin import service
+from tests.dlm.client.embedded import single_node
 from tests.in_loop import in_loop
-from tests.vsync.support import ALONE
-from vsync.transport.memory import MemoryHub
 
 pytestmark = pytest.mark.long
 
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[vsync.Node]:
-    with vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[service(ALONE)]) as node:
+    with single_node() as node:
         yield node
 
 

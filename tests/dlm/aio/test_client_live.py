@@ -1,4 +1,4 @@
-"""``AsyncClient`` over real daemons: killed, stopped. A short run; the timers are a third of the default."""
+"""``AsyncClient`` over real daemons: killed, stopped."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 import dlm
 from tests.dlm.client.live_settings import INSTALLED, LONG_S
 from tests.in_loop import in_loop, soon
-from vsync.testing.local_cluster import LocalCluster
+from tests.timers import LiveCluster
 
 pytestmark = [
     pytest.mark.live,
@@ -22,13 +22,13 @@ pytestmark = [
 
 
 @pytest.fixture(scope="module")
-def shared_cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(3) as cluster:
+def shared_cluster() -> Iterator[LiveCluster]:
+    with LiveCluster(3) as cluster:
         yield cluster
 
 
 @pytest.fixture
-def cluster(shared_cluster: LocalCluster) -> LocalCluster:
+def cluster(shared_cluster: LiveCluster) -> LiveCluster:
     """All nodes are up and in one view, whatever the test before has done."""
     for name in shared_cluster.names:
         if shared_cluster[name].running:
@@ -41,7 +41,7 @@ def cluster(shared_cluster: LocalCluster) -> LocalCluster:
 
 @in_loop
 @pytest.mark.long
-async def test_two_nodes_take_turns_and_a_cancelled_wait_is_gone(cluster: LocalCluster) -> None:
+async def test_two_nodes_take_turns_and_a_cancelled_wait_is_gone(cluster: LiveCluster) -> None:
     threads = set(threading.enumerate())
     async with dlm.AsyncClient(cluster["a"].url) as at_a, dlm.AsyncClient(cluster["b"].url, name="waiter") as at_b:
         fences = []
@@ -64,7 +64,31 @@ async def test_two_nodes_take_turns_and_a_cancelled_wait_is_gone(cluster: LocalC
 
 
 @in_loop
-async def test_a_body_ends_when_its_daemon_is_killed(cluster: LocalCluster) -> None:
+async def test_a_killed_client_frees_its_lock_at_once(cluster: LiveCluster) -> None:
+    program = """
+import asyncio, dlm, sys
+async def main():
+    async with dlm.AsyncClient(sys.argv[1]) as locks:
+        held = await locks.acquire("held")
+        print("held", flush=True)
+        await asyncio.Event().wait()
+asyncio.run(main())
+"""
+    with subprocess.Popen(
+        [sys.executable, "-c", program, cluster["a"].url], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
+    ) as client:
+        assert client.stdout is not None
+        assert await asyncio.to_thread(client.stdout.readline) == b"held\n"
+        async with dlm.AsyncClient(cluster["b"].url) as locks:
+            assert await locks.try_lock("held") is None
+            client.kill()
+            async with locks.lock("held", timeout=LONG_S) as held:
+                assert held.valid
+
+
+@pytest.mark.timing
+@in_loop
+async def test_a_body_ends_when_its_daemon_is_killed(cluster: LiveCluster) -> None:
     told: list[str] = []
     async with dlm.AsyncClient(cluster["b"].url) as at_b:
         with pytest.raises(dlm.LockLost) as caught:
@@ -80,8 +104,9 @@ async def test_a_body_ends_when_its_daemon_is_killed(cluster: LocalCluster) -> N
             assert new.fence >> 32 > old.fence >> 32
 
 
+@pytest.mark.timing
 @in_loop
-async def test_a_body_ends_when_its_daemon_is_stopped_before_another_has_the_lock(cluster: LocalCluster) -> None:
+async def test_a_body_ends_when_its_daemon_is_stopped_before_another_has_the_lock(cluster: LiveCluster) -> None:
     async with dlm.AsyncClient(cluster["b"].url) as at_b, dlm.AsyncClient(cluster["c"].url) as at_c:
         order: list[str] = []
 
@@ -105,31 +130,9 @@ async def test_a_body_ends_when_its_daemon_is_stopped_before_another_has_the_loc
             assert again.fence > old.fence
 
 
+@pytest.mark.timing
 @in_loop
-async def test_a_killed_client_frees_its_lock_at_once(cluster: LocalCluster) -> None:
-    program = """
-import asyncio, dlm, sys
-async def main():
-    async with dlm.AsyncClient(sys.argv[1]) as locks:
-        held = await locks.acquire("held")
-        print("held", flush=True)
-        await asyncio.Event().wait()
-asyncio.run(main())
-"""
-    with subprocess.Popen(
-        [sys.executable, "-c", program, cluster["a"].url], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
-    ) as client:
-        assert client.stdout is not None
-        assert await asyncio.to_thread(client.stdout.readline) == b"held\n"
-        async with dlm.AsyncClient(cluster["b"].url) as locks:
-            assert await locks.try_lock("held") is None
-            client.kill()
-            async with locks.lock("held", timeout=LONG_S) as held:
-                assert held.valid
-
-
-@in_loop
-async def test_a_candidate_that_connects_again_outlives_its_daemon(cluster: LocalCluster) -> None:
+async def test_a_candidate_that_connects_again_outlives_its_daemon(cluster: LiveCluster) -> None:
     """The loop ends with its session, loudly; the loop around it (docs/recipes.md) leads again."""
     fences: list[int] = []
     ended: list[dlm.NotConnected] = []

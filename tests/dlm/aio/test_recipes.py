@@ -267,6 +267,7 @@ async def _cut_off(three: Any, name: str) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.timing
 def test_a_leader_that_is_cut_off_and_one_whose_node_ends(fragile: Any, name: str) -> None:
     _cut_off(fragile, name)
 

@@ -23,7 +23,9 @@ DlmService.request = request
 """
 
 
+@pytest.mark.live
 @pytest.mark.long
+@pytest.mark.timing
 @pytest.mark.bench(2)
 def test_a_wasteful_checkout_costs_more(tmp_path, capsys):
     for package in ("vsync", "dlm"):

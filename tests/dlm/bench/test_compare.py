@@ -37,6 +37,7 @@ def test_a_speedup_compares_the_same_round_and_is_above_one_if_better(unit, expe
 
 @pytest.mark.live
 @pytest.mark.long
+@pytest.mark.timing
 def test_each_checkout_is_measured_with_its_own_library(tmp_path, capsys):
     (tmp_path / "vsync").symlink_to(ROOT / "vsync")
     (tmp_path / "dlm").mkdir()
@@ -52,6 +53,7 @@ def test_each_checkout_is_measured_with_its_own_library(tmp_path, capsys):
 
 @pytest.mark.live
 @pytest.mark.long
+@pytest.mark.timing
 @pytest.mark.rotating(4)
 @pytest.mark.parametrize("load", LOADS)
 def test_every_load_has_a_value(load, capsys):

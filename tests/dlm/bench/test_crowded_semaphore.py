@@ -6,7 +6,7 @@ from dlm.bench import crowded_semaphore
 from dlm.bench.measuring import Bench
 from vsync.bench.report.options import Options
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 
 def test_jobs_finish_but_no_more_than_the_permits_allow(monkeypatch):

@@ -10,10 +10,10 @@ from dlm.bench.fleet import scenarios
 from dlm.bench.fleet.command import main
 from dlm.bench.fleet.cpu_limit import PERIOD_S, cpu_limit
 from dlm.bench.fleet.programs import Programs
+from tests.timers import LiveCluster
 from vsync.bench.worker_processes import cpu_s
-from vsync.testing.local_cluster import LocalCluster
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 
 @pytest.mark.parametrize("scenario", ["idle-holders", "idle-waiters", "stall", "kill", "restart-local"])
@@ -31,7 +31,7 @@ def test_a_scenario_runs_at_a_small_size(capsys, monkeypatch, scenario):
 
 
 def test_locks_that_are_not_kept_count_as_lost():
-    cluster = LocalCluster(timing={"keep_ms": 0})
+    cluster = LiveCluster(timing={"keep_ms": 0})
     with cluster, Programs([cluster["c"].url, cluster["a"].url], 6) as programs:
         programs.acquire()
         assert programs.count_lost() == 0

@@ -8,8 +8,8 @@ import pytest
 
 import dlm
 from dlm.cli import main
+from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.remote_access import RemoteAccess
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -21,7 +21,7 @@ PARENT = ("sh", "-c", '"$@" & read line', "sh")
 
 @pytest.fixture(scope="module")
 def cluster():
-    with LocalCluster(3) as cluster:
+    with LiveCluster(3) as cluster:
         yield cluster
 
 
@@ -82,6 +82,7 @@ def test_a_break_ends_the_helper(start, locks, name):
     assert "is lost (broken)" in last_words(helper)
 
 
+@pytest.mark.timing
 def test_it_holds_across_a_planned_restart_and_ends_with_its_lease(start, cluster, locks, name):
     helper, answer = start()
     (before,) = locks.show(name, fresh=True).holders
@@ -100,9 +101,10 @@ def test_it_holds_across_a_planned_restart_and_ends_with_its_lease(start, cluste
         cluster.cont("a")
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("space", ["default", "missing"])
 def test_no_quorum_is_contention_with_a_cause(space, start):
-    with LocalCluster(2) as two:
+    with LiveCluster(2) as two:
         two.kill("b")
         until(lambda: not (two.status("a")["view"] or {"primary": True})["primary"], "the loss of the quorum")
         helper, answer = start("--url", two["a"].url, "--space", space)
@@ -111,7 +113,7 @@ def test_no_quorum_is_contention_with_a_cause(space, start):
 
 
 def test_sigterm_leaves_no_parked_lock_of_a_remote_helper(start, name):
-    remote = RemoteAccess(far := LocalCluster(2))
+    remote = RemoteAccess(far := LiveCluster(2))
     with far, dlm.connect(far["b"].url) as locks:
         locks.acquire("ready", timeout=PATIENCE_S).release()
         helper, answer = start("--url", f"vsync://127.0.0.1:{remote.ports['a']}?key={remote.key}")

@@ -11,17 +11,15 @@ import pytest
 import dlm
 import vsync
 from dlm import Mode
-from dlm.plugin import service
+from tests.dlm.client.embedded import single_node
 from tests.dlm.golden import STEP, VALUES
-from tests.vsync.support import ALONE
-from vsync.transport.memory import MemoryHub
 
 WAIT_S = 20.0
 
 
 @pytest.fixture
 def node() -> Iterator[vsync.Node]:
-    with vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[service(ALONE)]) as running:
+    with single_node() as running:
         yield running
 
 

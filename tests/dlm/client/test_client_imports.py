@@ -8,7 +8,7 @@ import sys
 import pytest
 
 import dlm
-from vsync.testing.local_cluster import LocalCluster
+from tests.timers import LiveCluster
 
 #: Each of these takes a millisecond or more, and a program that only takes a lock needs none of them.
 COSTLY = {
@@ -36,8 +36,9 @@ def test_import_dlm_loads_no_costly_module():
 
 
 @pytest.mark.live
+@pytest.mark.long
 def test_the_cost_is_not_moved_to_the_first_lock():
-    with LocalCluster(1) as cluster:
+    with LiveCluster(1) as cluster:
         assert not imported_by(FIRST_LOCK, cluster["a"].url) & COSTLY
         assert not imported_by(RUN, cluster["a"].url) & COSTLY
 

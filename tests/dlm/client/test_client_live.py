@@ -1,6 +1,4 @@
-"""Locks over real daemons: killed, stopped, leaving. A short run; the timers are a third of the default
-ones.
-"""
+"""Locks over real daemons: killed, stopped, leaving."""
 
 from __future__ import annotations
 
@@ -17,8 +15,10 @@ import dlm
 import vsync
 from dlm import Mode
 from tests.dlm.cli.run.guards import alive, guard_of
+from tests.dlm.client.embedded import skip_first_grace_period
 from tests.dlm.client.live_settings import INSTALLED, LONG_S
-from vsync.testing.local_cluster import LocalCluster, free_ports
+from tests.timers import LiveCluster, timers
+from vsync.testing.local_cluster import free_ports
 from vsync.types import ClusterConfig, Peer
 
 pytestmark = [
@@ -28,13 +28,13 @@ pytestmark = [
 
 
 @pytest.fixture(scope="module")
-def shared_cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(3) as cluster:
+def shared_cluster() -> Iterator[LiveCluster]:
+    with LiveCluster(3) as cluster:
         yield cluster
 
 
 @pytest.fixture
-def cluster(shared_cluster: LocalCluster) -> LocalCluster:
+def cluster(shared_cluster: LiveCluster) -> LiveCluster:
     """All nodes are up and in one view, whatever the test before has done."""
     for name in shared_cluster.names:
         if shared_cluster[name].running:
@@ -45,7 +45,7 @@ def cluster(shared_cluster: LocalCluster) -> LocalCluster:
     return shared_cluster
 
 
-def test_two_nodes_take_turns_with_rising_fences(cluster: LocalCluster) -> None:
+def test_two_nodes_take_turns_with_rising_fences(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["a"].url) as at_a, dlm.connect(cluster["b"].url) as at_b:
         fences = []
         for locks in (at_a, at_b, at_b, at_a, at_b):
@@ -55,7 +55,7 @@ def test_two_nodes_take_turns_with_rising_fences(cluster: LocalCluster) -> None:
         assert fences == sorted(set(fences))
 
 
-def test_a_lock_that_is_held_elsewhere(cluster: LocalCluster) -> None:
+def test_a_lock_that_is_held_elsewhere(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["a"].url) as at_a, dlm.connect(cluster["b"].url) as at_b:
         with at_a.lock("taken", timeout=LONG_S):
             assert at_b.try_lock("taken") is None
@@ -69,7 +69,7 @@ def test_a_lock_that_is_held_elsewhere(cluster: LocalCluster) -> None:
             pass
 
 
-def test_readers_share_and_convert(cluster: LocalCluster) -> None:
+def test_readers_share_and_convert(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["a"].url) as at_a, dlm.connect(cluster["b"].url) as at_b:
         one = at_a.acquire("pages", Mode.PR, LONG_S)
         two = at_b.acquire("pages", Mode.PR, LONG_S)
@@ -87,7 +87,7 @@ def test_readers_share_and_convert(cluster: LocalCluster) -> None:
         one.release()
 
 
-def test_a_killed_client_frees_its_lock_at_once(cluster: LocalCluster) -> None:
+def test_a_killed_client_frees_its_lock_at_once(cluster: LiveCluster) -> None:
     program = "import dlm, sys; h = dlm.connect(sys.argv[1]).acquire('held'); print('held', flush=True); input()"
     with subprocess.Popen(
         [sys.executable, "-c", program, cluster["a"].url], stdin=subprocess.PIPE, stdout=subprocess.PIPE
@@ -103,7 +103,30 @@ def test_a_killed_client_frees_its_lock_at_once(cluster: LocalCluster) -> None:
             keeper.release()
 
 
-def test_a_killed_node_loses_its_locks_and_others_get_them(cluster: LocalCluster) -> None:
+def test_a_killed_run_has_the_lock_until_its_command_has_ended(cluster: LiveCluster) -> None:
+    """Its guard, which ends the command, is stopped; so long nobody else gets the lock."""
+    url, script = cluster["a"].url, "sleep 1000 & echo $!; wait"
+    with subprocess.Popen(
+        [sys.executable, "-m", "dlm", "--url", url, "run", "job", "--", "sh", "-c", script],
+        stdout=subprocess.PIPE, text=True,
+    ) as run, dlm.connect(cluster["b"].url) as locks:  # fmt: skip
+        assert run.stdout is not None
+        grandchild = int(run.stdout.readline())
+        guard = guard_of(run.pid)
+        # The kernel continues a stopped process group when it is orphaned, so the group gets a second member.
+        with subprocess.Popen(["cat"], stdin=subprocess.PIPE, process_group=guard):
+            os.kill(guard, signal.SIGSTOP)
+            run.kill()
+            run.wait()
+            with pytest.raises(dlm.LockTimeout):
+                locks.acquire("job", timeout=0.5)
+            os.kill(guard, signal.SIGCONT)
+        with locks.lock("job", timeout=LONG_S):
+            assert not alive(grandchild)
+
+
+@pytest.mark.timing
+def test_a_killed_node_loses_its_locks_and_others_get_them(cluster: LiveCluster) -> None:
     told = threading.Event()
     with dlm.connect(cluster["a"].url) as at_a, dlm.connect(cluster["b"].url) as at_b:
         old = at_a.acquire("moves", timeout=LONG_S, on_lost=lambda held, reason: told.set())
@@ -119,7 +142,8 @@ def test_a_killed_node_loses_its_locks_and_others_get_them(cluster: LocalCluster
             at_a.acquire("moves")
 
 
-def test_a_stopped_nodes_handle_ends_before_another_is_granted(cluster: LocalCluster) -> None:
+@pytest.mark.timing
+def test_a_stopped_nodes_handle_ends_before_another_is_granted(cluster: LiveCluster) -> None:
     """No push can come from a stopped daemon: the lease on the page ends the handle in time (pitfalls D1)."""
     with dlm.connect(cluster["b"].url) as at_b, dlm.connect(cluster["c"].url) as at_c:
         old = at_b.acquire("frozen", timeout=LONG_S)
@@ -137,7 +161,8 @@ def test_a_stopped_nodes_handle_ends_before_another_is_granted(cluster: LocalClu
             old.release()
 
 
-def test_a_node_alone_waits_for_quorum_or_says_so(cluster: LocalCluster) -> None:
+@pytest.mark.timing
+def test_a_node_alone_waits_for_quorum_or_says_so(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["c"].url) as locks:
         held = locks.acquire("alone", timeout=LONG_S)
         cluster.kill("a")
@@ -164,7 +189,8 @@ def _is_refused(locks: dlm.Client) -> bool:
         return True
 
 
-def test_a_leaving_node_ends_its_handles_first(cluster: LocalCluster) -> None:
+@pytest.mark.timing
+def test_a_leaving_node_ends_its_handles_first(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["a"].url) as at_a, dlm.connect(cluster["b"].url) as at_b:
         held = at_a.acquire("leaves", timeout=LONG_S, keep=False)
         assert cluster.leave("a") == 0
@@ -176,8 +202,8 @@ def test_a_leaving_node_ends_its_handles_first(cluster: LocalCluster) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.long
-def test_a_candidate_that_connects_again_outlives_its_daemon(cluster: LocalCluster) -> None:
+@pytest.mark.timing
+def test_a_candidate_that_connects_again_outlives_its_daemon(cluster: LiveCluster) -> None:
     """The loop ends with its session, loudly; the loop around it (docs/recipes.md) leads again."""
     fences: list[int] = []
     ended = threading.Event()
@@ -206,7 +232,8 @@ def test_a_candidate_that_connects_again_outlives_its_daemon(cluster: LocalClust
     assert fences[0] < fences[1]
 
 
-def test_run_ends_its_command_when_the_node_dies(cluster: LocalCluster) -> None:
+@pytest.mark.timing
+def test_run_ends_its_command_when_the_node_dies(cluster: LiveCluster) -> None:
     arguments = ["--url", cluster["c"].url, "run", "job", "--", "sh", "-c", "echo $DLM_FENCE; exec sleep 1000"]
     with subprocess.Popen(
         [sys.executable, "-m", "dlm", *arguments], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
@@ -219,32 +246,11 @@ def test_run_ends_its_command_when_the_node_dies(cluster: LocalCluster) -> None:
         assert "daemon_gone" in err
 
 
-def test_a_killed_run_has_the_lock_until_its_command_has_ended(cluster: LocalCluster) -> None:
-    """Its guard, which ends the command, is stopped; so long nobody else gets the lock."""
-    url, script = cluster["a"].url, "sleep 1000 & echo $!; wait"
-    with subprocess.Popen(
-        [sys.executable, "-m", "dlm", "--url", url, "run", "job", "--", "sh", "-c", script],
-        stdout=subprocess.PIPE, text=True,
-    ) as run, dlm.connect(cluster["b"].url) as locks:  # fmt: skip
-        assert run.stdout is not None
-        grandchild = int(run.stdout.readline())
-        guard = guard_of(run.pid)
-        # The kernel continues a stopped process group when it is orphaned, so the group gets a second member.
-        with subprocess.Popen(["cat"], stdin=subprocess.PIPE, process_group=guard):
-            os.kill(guard, signal.SIGSTOP)
-            run.kill()
-            run.wait()
-            with pytest.raises(dlm.LockTimeout):
-                locks.acquire("job", timeout=0.5)
-            os.kill(guard, signal.SIGCONT)
-        with locks.lock("job", timeout=LONG_S):
-            assert not alive(grandchild)
-
-
 def test_the_same_client_over_an_embedded_node(tmp_path: os.PathLike[str]) -> None:
     peer = Peer(1, "solo", (f"127.0.0.1:{free_ports(1)[0]}",))
-    config = ClusterConfig("embedded", 1, (peer,))
+    config = ClusterConfig("embedded", 1, (peer,), timing=timers(keep=0))
     with vsync.Node(config=config, state_dir=tmp_path) as node, dlm.Client(node) as locks:
+        skip_first_grace_period(node)
         with locks.lock("x", timeout=LONG_S) as held:
             assert held.valid
             assert locks.try_lock("x") is None

@@ -9,7 +9,7 @@ import pytest
 
 import dlm
 import vsync
-from vsync.testing.local_cluster import LocalCluster
+from tests.timers import LiveCluster
 
 #: Afterwards Python finds no module, and cannot open the file of one. ``refused`` has the modules that were missed.
 LOSE_PACKAGES = """
@@ -94,14 +94,17 @@ def test_a_program_keeps_its_own_release_during_an_upgrade(tmp_path):
 
 
 @pytest.mark.live
+@pytest.mark.long
 def test_recipes_and_records_need_no_access_to_packages():
-    with LocalCluster(1) as cluster:
+    with LiveCluster(1) as cluster:
         subprocess.run(command(USE_RECIPES, cluster["a"].url), check=True)
 
 
 @pytest.mark.live
+@pytest.mark.long
+@pytest.mark.timing
 def test_a_release_a_loss_and_a_new_connection_need_no_import():
-    with LocalCluster(1) as cluster:
+    with LiveCluster(1) as cluster:
         arguments = command(OUTLIVE_A_DAEMON, cluster["a"].url)
         with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True) as program:
             assert program.stdout.readline() == "holding\n"

@@ -10,9 +10,7 @@ import pytest
 import dlm
 import vsync
 from dlm import Flag, Mode
-from dlm.plugin import service
-from tests.vsync.support import ALONE
-from vsync.transport.memory import MemoryHub
+from tests.dlm.client.embedded import single_node
 
 #: Rows: from, columns: to. R resource -> caller, W caller -> resource.
 DIRECTIONS = {
@@ -28,7 +26,7 @@ CELLS = [(Mode[old], new, row[new]) for old, row in DIRECTIONS.items() for new i
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[vsync.Node]:
-    with vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[service(ALONE)]) as running:
+    with single_node() as running:
         yield running
 
 

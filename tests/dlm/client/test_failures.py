@@ -11,10 +11,8 @@ import pytest
 
 import dlm
 from dlm.cli import main
-from dlm.plugin import service
-from tests.vsync.support import ALONE
+from tests.dlm.client.embedded import single_node
 from vsync.errors import RequestFailed
-from vsync.transport.memory import MemoryHub
 
 ROW = {"space": "default", "node": 3, "incarnation": 7, "position": 12, "needs": "fencing, recovery", "names": 2,
        "since_us": 41_000_000}  # fmt: skip
@@ -106,7 +104,6 @@ class TestNextRecovery:
 
 def test_asyncio() -> None:
     """Over a node in this process."""
-    import vsync
 
     async def main() -> None:
         async with dlm.AsyncClient(node) as locks:
@@ -121,9 +118,7 @@ def test_asyncio() -> None:
             with pytest.raises(dlm.InvalidRequest):
                 await locks.recovered(3)
 
-    with vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[service(ALONE)]) as node:
-        with dlm.Client(node) as locks:
-            locks.acquire("x").release()  # the grace period of the start is over
+    with single_node() as node:
         asyncio.run(main())
 
 

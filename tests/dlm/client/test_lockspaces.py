@@ -9,15 +9,13 @@ import pytest
 
 import dlm
 import vsync
-from dlm.plugin import service
 from dlm.session.flows import run
-from tests.vsync.support import ALONE
-from vsync.transport.memory import MemoryHub
+from tests.dlm.client.embedded import single_node
 
 
 @pytest.fixture(scope="module")
 def running() -> Iterator[vsync.Node]:
-    with vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[service(ALONE)]) as node:
+    with single_node() as node:
         yield node
 
 

@@ -9,13 +9,13 @@ from dataclasses import replace
 import dlm
 import vsync
 from dlm.plugin import service
+from tests.dlm.client.embedded import skip_first_grace_period
+from tests.timers import timers
 from tests.waiting import until
 from vsync.transport.memory import MemoryHub
-from vsync.types import ClusterConfig, Peer, Timing
+from vsync.types import ClusterConfig, Peer
 
 PEERS = tuple(Peer(number, name, (f"127.0.0.1:{number}",)) for number, name in enumerate("abc", 1))
-#: A busy machine is not a partition, and yet a cut is noticed soon.
-CALM = Timing(600_000, 140_000, 90_000, 30_000, 240_000, 100_000, 1_500_000)
 
 
 def cached(locks: dlm.Client) -> bool:
@@ -25,20 +25,20 @@ def cached(locks: dlm.Client) -> bool:
 
 
 class Three:
-    """Nodes a, b and c; ``client`` connects to one of them. Everything ends with the fixture."""
+    """Nodes a, b and c, without a keep time; ``client`` connects to one of them."""
 
-    def __init__(self, timing: Timing = CALM) -> None:
+    def __init__(self) -> None:
         self.hub = MemoryHub()
         self.nodes: dict[str, vsync.Node] = {}
         self._clients: list[dlm.Client] = []
-        self._first = ClusterConfig("test", 1, PEERS, timing=timing)
+        self._first = ClusterConfig("test", 1, PEERS, timing=timers(keep=0))
 
     def start(self) -> None:
         for peer in PEERS:
             config = replace(self._first, node=peer.node)
             node = vsync.Node(config=config, transport=self.hub.transport(peer.node), services=[service(config)])
             self.nodes[peer.name] = node.start()
-        self.wait_members(3)
+        skip_first_grace_period(*self.nodes.values())
 
     def wait_members(self, count: int) -> None:
         """Until the nodes that still run are in one primary view of ``count``."""
@@ -72,8 +72,8 @@ class Three:
 
     @classmethod
     @contextmanager
-    def started(cls, timing: Timing = CALM) -> Iterator[Three]:
-        three = cls(timing)
+    def started(cls) -> Iterator[Three]:
+        three = cls()
         try:
             three.start()
             yield three

@@ -12,10 +12,8 @@ import pytest
 import dlm
 import vsync
 from dlm import Flag, Lksb, Lockspace, Mode, Status
-from dlm.plugin import service
 from tests.dlm.client.apart import Apart
-from tests.vsync.support import ALONE
-from vsync.transport.memory import MemoryHub
+from tests.dlm.client.embedded import single_node
 
 WAIT_S = 20
 OK, EUNLOCK, ECANCEL = Status.OK, Status.EUNLOCK, Status.ECANCEL
@@ -50,7 +48,7 @@ class Log:
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[vsync.Node]:
-    with vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[service(ALONE)]) as running:
+    with single_node() as running:
         yield running
 
 

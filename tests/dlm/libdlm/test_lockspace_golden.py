@@ -14,11 +14,9 @@ import pytest
 import dlm
 import vsync
 from dlm import Flag, Lksb, Lockspace, Mode, Outcome, Status
-from dlm.plugin import service
 from tests.dlm.client.apart import Apart
+from tests.dlm.client.embedded import single_node
 from tests.dlm.golden import GOLDEN, STEP, steps
-from tests.vsync.support import ALONE
-from vsync.transport.memory import MemoryHub
 
 WAIT_S = 20
 WORDS = {
@@ -32,7 +30,7 @@ _serial = itertools.count()
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[vsync.Node]:
-    with vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[service(ALONE)]) as running:
+    with single_node() as running:
         yield running
 
 

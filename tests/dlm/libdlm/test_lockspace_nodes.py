@@ -11,7 +11,6 @@ import dlm
 from dlm import Flag, Lksb, Lockspace, Mode, Outcome, Status
 from tests.dlm.client.three import Three
 from tests.waiting import until
-from vsync.types import Timing
 
 pytestmark = pytest.mark.long
 
@@ -21,7 +20,7 @@ TURNS = 8  #: of each node
 
 @pytest.fixture
 def three() -> Iterator[Three]:
-    with Three.started(Timing()) as three:  # unhurried
+    with Three.started() as three:
         yield three
 
 
@@ -103,6 +102,7 @@ def test_ping(spaces: dict[str, Lockspace]) -> None:
     assert len(players) == 3
 
 
+@pytest.mark.timing
 def test_the_owner_of_ex_is_cut_off(three: Three, spaces: dict[str, Lockspace]) -> None:
     """L7, K10: it is told of the loss; who waited gets the lock, and a value block that is not valid."""
     lost: list[tuple[int, str]] = []

@@ -82,6 +82,7 @@ def test_a_barrier_for_one(three: Any, name: str) -> None:
         assert passage.number == 0
 
 
+@pytest.mark.timing
 def test_who_gives_up_is_not_counted(three: Any, name: str, in_thread: InThread, nothing_left: Check) -> None:
     one, two, three_ = (three.client(node).barrier(name, 2) for node in "abc")
     with pytest.raises(dlm.LockTimeout, match="not all 2 parties arrived within"):
@@ -286,6 +287,7 @@ def test_a_party_whose_locks_are_dropped(three: Any, name: str, in_thread: InThr
         waits.outcome()
 
 
+@pytest.mark.timing
 def test_a_party_that_is_cut_off(fragile: Any, name: str, in_thread: InThread) -> None:
     """Its arrival is void: it hears of it, and two others that live open the barrier."""
     away = in_thread(lambda: fragile.client("c").barrier(name, 2).wait(60))

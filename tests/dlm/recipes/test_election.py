@@ -295,6 +295,7 @@ def test_resigning_while_nobody_campaigns_is_nothing(three: Any, name: str) -> N
 
 
 @pytest.mark.long
+@pytest.mark.timing
 def test_a_leader_that_is_cut_off(fragile: Any, name: str, in_thread: InThread) -> None:
     """It knows before anybody else leads; observers on either side see it; when it is back it stands in line."""
     c = Candidate(fragile.client("c").election(name, "c"), in_thread)

@@ -75,6 +75,7 @@ def test_a_permit_that_is_lost_at_the_gate_is_not_entered(channel: Any, locks: d
 
 
 @pytest.mark.long
+@pytest.mark.timing
 def test_a_permit_of_a_node_that_is_cut_off(fragile: Any, name: str, in_thread: InThread) -> None:
     permit = fragile.client("c").semaphore(name, 1).acquire(LONG_S)
     waiter = in_thread(lambda: fragile.client("a").semaphore(name, 1).acquire(LONG_S))

@@ -12,15 +12,13 @@ import pytest
 import dlm
 import vsync
 from dlm import Mode
-from dlm.plugin import service
+from tests.dlm.client.embedded import single_node
 from tests.dlm.client.fakes import FakeChannel, InThread
-from tests.vsync.support import ALONE
-from vsync.transport.memory import MemoryHub
 
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[vsync.Node]:
-    with vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[service(ALONE)]) as running:
+    with single_node() as running:
         yield running
 
 

@@ -11,14 +11,12 @@ import pytest
 import dlm
 import vsync
 from dlm.cli import main
-from dlm.plugin import service
-from tests.vsync.support import ALONE
-from vsync.transport.memory import MemoryHub
+from tests.dlm.client.embedded import single_node
 
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[vsync.Node]:
-    with vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[service(ALONE)]) as node:
+    with single_node() as node:
         yield node
 
 

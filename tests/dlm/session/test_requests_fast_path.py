@@ -15,10 +15,10 @@ from dlm.session.requests import LockRequest
 from tests.dlm.client.fakes import FakeChannel
 from tests.effort import source_seed
 from tests.mutation import fails_with, reverted
+from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.errors import RequestFailed
 from vsync.service import SharedMemory
-from vsync.testing.local_cluster import LocalCluster
 
 CALLERS = ("dlm.session.lock_client", "dlm.client.client", "dlm.recipes.lock_object")
 FIELDS = ("name", "space", "mode", "fence", "generation", "value", "value_valid", "valid", "lost_reason", "user")
@@ -127,7 +127,7 @@ def test_both_paths_send_and_return_the_same(monkeypatch):
 
 @pytest.fixture(scope="module")
 def url():
-    with LocalCluster(1) as cluster:
+    with LiveCluster(1) as cluster:
         yield cluster.nodes[0].url
 
 

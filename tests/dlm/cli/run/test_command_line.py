@@ -12,8 +12,8 @@ import pytest
 
 import dlm
 from tests.dlm.cli.run.guards import alive
+from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -23,7 +23,7 @@ RUN = [sys.executable, "-m", "dlm", "run"]
 
 @pytest.fixture(scope="module")
 def cluster():
-    with LocalCluster(2) as made:
+    with LiveCluster(2) as made:
         yield made
 
 
@@ -39,7 +39,7 @@ def unstarted():
     made = []
 
     def make(nodes):
-        made.append(LocalCluster(nodes))
+        made.append(LiveCluster(nodes))
         return made[-1]
 
     yield make
@@ -82,6 +82,7 @@ def waiters(locks, name):
 # -- long waits
 
 
+@pytest.mark.timing
 def test_a_long_wait_names_the_holder_once(cluster, locks, start):
     with locks.lock("held"):
         run = start(cluster["a"], "held", "true")
@@ -90,6 +91,7 @@ def test_a_long_wait_names_the_holder_once(cluster, locks, start):
     assert end(run) == (0, "", "")
 
 
+@pytest.mark.timing
 def test_a_wait_without_a_majority_gives_the_advice_of_the_daemon(unstarted, start):
     lonely = unstarted(3)
     lonely.restart("a")
@@ -102,6 +104,7 @@ def test_a_wait_without_a_majority_gives_the_advice_of_the_daemon(unstarted, sta
     assert re.search(f"not granted within 0.5 s: {advice}", err)
 
 
+@pytest.mark.timing
 def test_the_wait_covers_a_daemon_that_comes_late_or_restarts(unstarted, start):
     one = unstarted(1)
     early = start(one["a"], "--wait", "200", "job", "-c", "echo held; read line")
@@ -212,6 +215,7 @@ def test_with_no_fork_a_signal_withdraws_the_request(cluster, locks, start):
         until(lambda: not waiters(locks, "wanted"), "its end", LONG_S)
 
 
+@pytest.mark.timing
 def test_the_command_of_a_stopped_run_ends_with_the_lease(cluster, locks, start):
     process = start(cluster["a"], "stopped", "-c", "echo $$; exec sleep 1000")
     command = int(process.stdout.readline())

@@ -18,6 +18,8 @@ from tests.dlm.client.three import Three
 from tests.in_loop import in_loop, soon
 from tests.waiting import until
 
+pytestmark = pytest.mark.timing
+
 InThread = Callable[[Callable[[], Any]], Any]
 LONG_S = 30.0
 

@@ -5,21 +5,16 @@ from __future__ import annotations
 import pytest
 
 import dlm
-import vsync
-from dlm.plugin import service
-from tests.vsync.support import ALONE
-from vsync.transport.memory import MemoryHub
+from tests.dlm.client.embedded import single_node
 
 
 @pytest.mark.long
+@pytest.mark.timing
 def test_a_stop_ends_with_the_goodbye_although_it_waits_for_a_whole_lease(monkeypatch):
     """Without the goodbye the node counts as failed, and may be fenced."""
     monkeypatch.setattr("vsync.runtime.thread.LEAVE_S", 0.2)
-    locker = service(ALONE)
-    with (
-        vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[locker]) as node,
-        dlm.connect(node) as locks,
-    ):
+    with single_node() as node, dlm.connect(node) as locks:
+        locker = node._running._core.by_name["dlm"]
         locks.connection.confirms_breaks = False
         held = locks.acquire("x", timeout=30)
         node.stop()

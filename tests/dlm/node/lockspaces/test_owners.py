@@ -12,8 +12,8 @@ from dlm.plugin import service
 from tests.dlm.bus import LEASE
 from tests.dlm.told import Told, done
 from tests.dlm.users import ANN, BOB, user
+from tests.timers import LiveCluster
 from vsync.errors import ConfigError
-from vsync.testing.local_cluster import LocalCluster
 from vsync.types import ClusterConfig
 
 ANNS = {"web": {"owner": ANN}}
@@ -134,7 +134,7 @@ def test_a_client_that_had_it_open_does_not_bring_back_another_owner():
 @pytest.mark.live
 @pytest.mark.long
 def test_with_a_daemon_and_its_file():
-    cluster, me = LocalCluster(1), pwd.getpwuid(os.geteuid())
+    cluster, me = LiveCluster(1), pwd.getpwuid(os.geteuid())
     with cluster["a"].config.open("a") as file:
         file.write(f'\n[dlm.lockspace.web]\nowner = "{me.pw_name}"\ngroup = 77\n')
     with cluster, dlm.connect(cluster["a"].url, space="web", create=False) as locks:

@@ -16,7 +16,7 @@ import pytest
 
 import dlm
 from dlm import Mode
-from vsync.testing.local_cluster import LocalCluster
+from tests.timers import LiveCluster
 
 INSTALLED = any(point.value == "dlm.plugin:service" for point in entry_points(group="vsync.services"))
 LONG_S = 30.0
@@ -38,14 +38,14 @@ pytestmark = [
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(3) as cluster:
+def cluster() -> Iterator[LiveCluster]:
+    with LiveCluster(3) as cluster:
         yield cluster
 
 
 @contextlib.contextmanager
 def keeper(
-    cluster: LocalCluster, name: str, cache: bool | None = True
+    cluster: LiveCluster, name: str, cache: bool | None = True
 ) -> Iterator[tuple[subprocess.Popen[bytes], int]]:
     """Another process that has an idle lock at node a; the fence it had."""
     command = [sys.executable, "-c", KEEPER, cluster["a"].url, name, str(cache)]
@@ -57,7 +57,7 @@ def keeper(
             process.kill()
 
 
-def test_clients_of_two_daemons_take_turns(cluster: LocalCluster) -> None:
+def test_clients_of_two_daemons_take_turns(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["a"].url) as at_a, dlm.connect(cluster["b"].url) as at_b:
         storage = dlm.FencedResource()
         for turn in range(40):
@@ -70,9 +70,7 @@ def test_clients_of_two_daemons_take_turns(cluster: LocalCluster) -> None:
 
 
 @pytest.mark.parametrize(("node", "cache"), [("a", None), ("b", None), ("b", True)])
-def test_a_try_gets_the_idle_lock_of_a_stopped_process(
-    cluster: LocalCluster, node: str, cache: bool | None
-) -> None:
+def test_a_try_gets_the_idle_lock_of_a_stopped_process(cluster: LiveCluster, node: str, cache: bool | None) -> None:
     name = f"tried/{node}/{cache}"
     with keeper(cluster, name, cache) as (process, fence), dlm.connect(cluster[node].url) as locks:
         process.send_signal(signal.SIGSTOP)
@@ -81,7 +79,7 @@ def test_a_try_gets_the_idle_lock_of_a_stopped_process(
             assert held.fence > fence
 
 
-def test_threads_cache_by_default_and_exclude_each_other(cluster: LocalCluster) -> None:
+def test_threads_cache_by_default_and_exclude_each_other(cluster: LiveCluster) -> None:
     fences = []
 
     def work(number: int) -> None:
@@ -99,7 +97,7 @@ def test_threads_cache_by_default_and_exclude_each_other(cluster: LocalCluster) 
     assert fences == sorted(set(fences))
 
 
-def test_tasks_cache_by_default_and_a_blocked_event_loop_keeps_nothing(cluster: LocalCluster) -> None:
+def test_tasks_cache_by_default_and_a_blocked_event_loop_keeps_nothing(cluster: LiveCluster) -> None:
     async def work(locks: dlm.AsyncClient, name: str) -> None:
         for _ in range(100):
             async with locks.lock(name, timeout=LONG_S) as held:
@@ -118,7 +116,7 @@ def test_tasks_cache_by_default_and_a_blocked_event_loop_keeps_nothing(cluster: 
 
 
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
-def test_a_forked_child_cannot_make_its_parents_lock_idle(cluster: LocalCluster) -> None:
+def test_a_forked_child_cannot_make_its_parents_lock_idle(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["a"].url) as locks, dlm.connect(cluster["a"].url) as other:
         held = locks.acquire("forked", timeout=LONG_S, cache=True)
         if not (child := os.fork()):
@@ -131,7 +129,7 @@ def test_a_forked_child_cannot_make_its_parents_lock_idle(cluster: LocalCluster)
         held.release()
 
 
-def test_a_killed_client_leaves_the_value_block_of_its_idle_lock_valid(cluster: LocalCluster) -> None:
+def test_a_killed_client_leaves_the_value_block_of_its_idle_lock_valid(cluster: LiveCluster) -> None:
     with keeper(cluster, "killed") as (process, fence), dlm.connect(cluster["b"].url) as locks:
         placeholder = locks.acquire("killed", Mode.NL, LONG_S)  # of the value block
         process.kill()
@@ -143,7 +141,8 @@ def test_a_killed_client_leaves_the_value_block_of_its_idle_lock_valid(cluster: 
 
 
 @pytest.mark.long
-def test_nothing_is_taken_again_while_the_daemon_is_stopped(cluster: LocalCluster) -> None:
+@pytest.mark.timing
+def test_nothing_is_taken_again_while_the_daemon_is_stopped(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["b"].url) as at_b, dlm.connect(cluster["c"].url) as at_c:
         with at_b.lock("frozen", timeout=LONG_S, cache=True) as old:
             pass

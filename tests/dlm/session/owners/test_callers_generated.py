@@ -9,13 +9,14 @@ from dlm.recipes.lock_object import LockObject
 from dlm.session import blocks
 from dlm.session.owners import callers
 from dlm.session.owners.callers import Caller
+from tests.dlm.client.embedded import single_node
 from tests.effort import effort, source_seed
 from tests.mutation import fails_with, reverted
 
 pytest.importorskip("greenlet")
 
 from tests.dlm.session.owners.generator.programs import HOSTS, KINDS, STYLES, compose
-from tests.dlm.session.owners.generator.world import check, started_node
+from tests.dlm.session.owners.generator.world import check
 from vsync.testing.mutants import Mutant
 
 pytestmark = pytest.mark.long
@@ -34,7 +35,7 @@ source_of = functools.cache(compose)
 
 @pytest.fixture(scope="module")
 def node():
-    with started_node() as started:
+    with single_node() as started:
         yield started
 
 

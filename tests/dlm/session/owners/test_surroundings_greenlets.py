@@ -11,7 +11,7 @@ from dlm.session.owners import surroundings
 from dlm.session.owners.callers import Caller
 from tests.dlm.session.owners.ways import use
 from tests.mutation import fails_with, reverted
-from vsync.testing.local_cluster import LocalCluster
+from tests.timers import LiveCluster
 
 REQUESTS = """
 import sys
@@ -81,10 +81,11 @@ def test_a_pool_thread_that_first_locks_in_a_greenlet_keeps_its_jobs_apart(clien
 
 
 @pytest.mark.live
+@pytest.mark.long
 @pytest.mark.parametrize("patched", ["before", "after"])
 def test_greenlets_wait_for_each_other_whenever_gevent_patches(patched):
     pytest.importorskip("gevent")
-    with LocalCluster(1) as cluster:
+    with LiveCluster(1) as cluster:
         command = [sys.executable, "-c", REQUESTS, cluster["a"].url, patched]
         done = subprocess.run(command, capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, done.stderr

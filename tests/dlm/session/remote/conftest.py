@@ -5,10 +5,10 @@ import contextlib
 import pytest
 
 import dlm
+from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.ipc.remote import dial
 from vsync.ipc.remote.key_list import read_key_list
-from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.relay import TcpRelay
 from vsync.testing.remote_access import RemoteAccess
 
@@ -40,7 +40,7 @@ class Site(RemoteAccess):
 @pytest.fixture(scope="module")
 def running(request):
     """A module that is about other settings names them in ``TIMING``."""
-    site = Site(LocalCluster(timing=getattr(request.module, "TIMING", None)))
+    site = Site(LiveCluster(timing=getattr(request.module, "TIMING", None)))
     with site.cluster:
         yield site
 

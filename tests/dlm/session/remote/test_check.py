@@ -4,10 +4,10 @@ import shutil
 
 import pytest
 
+from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.health import remote
 from vsync.ipc.remote.key_changes import revoke_key
-from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.remote_access import RemoteAccess
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.live, pytest.mark.long]
 @pytest.fixture(scope="module")
 def cluster():
     """Node b has a key list of its own, and c serves no remote clients."""
-    cluster = LocalCluster()
+    cluster = LiveCluster()
     plain = cluster["c"].config.read_text()
     shutil.copy(RemoteAccess(cluster).key_list, cluster.folder / "b.keys")
     cluster["b"].config.write_text(cluster["b"].config.read_text() + 'keys = "b.keys"\n')

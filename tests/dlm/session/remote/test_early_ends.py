@@ -13,7 +13,7 @@ from vsync.ipc.framing import encode
 from vsync.ipc.remote import dial
 from vsync.ipc.remote.key_changes import revoke_key
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 #: A keep time would hide a missing wait for the lease. The short consensus timeout allows a lease of 1200 ms.
 TIMING = {"keep_ms": 0, "consensus_ms": 150, "join_ms": 20}

@@ -6,9 +6,9 @@ import pytest
 
 import dlm
 import vsync
+from tests.timers import LiveCluster
 from vsync import limits
 from vsync.ipc.remote.key_changes import add_key
-from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.remote_access import RemoteAccess
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -36,7 +36,7 @@ REQUESTS = [
 
 @pytest.fixture(scope="module")
 def urls(tmp_path_factory):
-    cluster, folder = LocalCluster(1), tmp_path_factory.mktemp("keys")
+    cluster, folder = LiveCluster(1), tmp_path_factory.mktemp("keys")
     access = RemoteAccess(cluster)
     for name, (uid, operator) in KEYS.items():
         add_key(access.key_list, name, uid, uid, folder / name, operator=operator)

@@ -11,7 +11,7 @@ from dlm.cli.run.processes import process
 from tests.waiting import until
 from vsync.ipc.remote.key_changes import revoke_key
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 RUN = [sys.executable, "-m", "dlm", "run"]
 

@@ -11,11 +11,11 @@ import pytest
 
 import dlm
 import vsync
+from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync import cli, health
 from vsync.ipc.remote.admission import MAX_PENDING
 from vsync.ipc.remote.key_changes import add_key
-from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.remote_access import RemoteAccess
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -157,7 +157,7 @@ def test_strangers_are_limited_and_keep_nobody_out(site):
 
 
 def test_a_policy_that_relies_on_node_fencing_serves_nobody():
-    cluster = LocalCluster(1)
+    cluster = LiveCluster(1)
     url, file = RemoteAccess(cluster).url("a"), cluster["a"].config
     file.write_text(f'{file.read_text()}[quorum]\npolicy = "none"\n')
     with cluster:
@@ -175,6 +175,7 @@ def test_a_node_that_drains_is_taken_last(site):
             assert client.node == taken
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("fault", ["kill", "stop"])
 def test_another_node_is_tried(site, fault):
     locks = site.connect(site.url("a", "b"), patience=30)
@@ -188,6 +189,7 @@ def test_another_node_is_tried(site, fault):
         assert again.fence > held.fence
 
 
+@pytest.mark.timing
 def test_a_client_with_a_choice_leaves_a_node_without_quorum(site):
     choosing, bound = site.connect(site.url("a", "b")), site.connect(site.url("a"))
     held = bound.acquire("bound", timeout=90)  # else it would leave, too: its address may be that of a balancer

@@ -7,7 +7,7 @@ from dlm.testing.storm.remote import RemoteStorm
 from dlm.testing.storm.run import Plan
 from tests.live.arena import needs_network, short
 
-pytestmark = [pytest.mark.live, pytest.mark.long, needs_network]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, needs_network]
 
 
 def test_never_two_holders(tmp_path):

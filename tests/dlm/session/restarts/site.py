@@ -6,8 +6,9 @@ import sys
 import threading
 
 import dlm
+from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster, die_with_parent
+from vsync.testing.local_cluster import die_with_parent
 from vsync.testing.relay import TcpRelay
 from vsync.testing.remote_access import RemoteAccess
 
@@ -16,7 +17,7 @@ LONG_S = 90
 
 
 class Site(RemoteAccess):
-    def __init__(self, nodes=3, cluster_class=LocalCluster, **timing):
+    def __init__(self, nodes=3, cluster_class=LiveCluster, **timing):
         self.cluster = cluster_class(nodes, timing={"keep_ms": KEEP_MS, **timing})
         super().__init__(self.cluster)
         self.stack = contextlib.ExitStack()

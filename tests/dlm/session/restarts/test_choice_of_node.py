@@ -64,15 +64,6 @@ def test_threads_of_one_client_leave_a_node_together(site):
     assert locks.connection._attempts <= 1 + len(calls)
 
 
-@fails_with(reverted(RemoteBase.avoid_node, "try_last(self._address)", "pass"))
-def test_a_client_does_not_connect_again_to_the_stopping_node_that_it_leaves(site, monkeypatch):
-    held, ports, connect = site.remote().acquire("moves", keep=True), [], dial._connect
-    monkeypatch.setattr(dial, "_connect", lambda address: ports.append(address[1]) or connect(address))
-    with Watch([held]):
-        site.restart("a")
-    assert ports == [site.ports["b"]]
-
-
 def test_a_name_with_several_addresses_stands_for_several_nodes(monkeypatch):
     found = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (f"127.0.0.{n}", 7)) for n in (1, 2, 3)]
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
@@ -98,6 +89,29 @@ def test_clients_spread(site):
     assert {node_of(site.connect(address(site, *site.ports.values()))) for _ in range(50)} == set("abc")
 
 
+def test_a_dropped_client_that_holds_nothing_is_closed(site):
+    def count():
+        gc.collect()
+        return len(os.listdir("/proc/self/task")), len(os.listdir("/proc/self/fd"))
+
+    dlm.connect(site.url("a")).close()  # starts the threads that all clients share
+    before = count()
+    for url in 5 * [site.url("a"), site.cluster["a"].url]:
+        dlm.connect(url).acquire("dropped").release()
+    until(lambda: all(now <= then + 2 for now, then in zip(count(), before, strict=True)))
+
+
+@pytest.mark.timing
+@fails_with(reverted(RemoteBase.avoid_node, "try_last(self._address)", "pass"))
+def test_a_client_does_not_connect_again_to_the_stopping_node_that_it_leaves(site, monkeypatch):
+    held, ports, connect = site.remote().acquire("moves", keep=True), [], dial._connect
+    monkeypatch.setattr(dial, "_connect", lambda address: ports.append(address[1]) or connect(address))
+    with Watch([held]):
+        site.restart("a")
+    assert ports == [site.ports["b"]]
+
+
+@pytest.mark.timing
 def test_retries_slow_down_and_name_their_cause_once(site, caplog):
     ports = free_ports(2)
     locks = dlm.Client(address(site, *ports), patience=6)
@@ -108,6 +122,7 @@ def test_retries_slow_down_and_name_their_cause_once(site, caplog):
     assert locks.connection._attempts < 20  # with a constant pause: 120
 
 
+@pytest.mark.timing
 def test_a_shorter_lease_costs_no_remote_holder_its_lock(site):
     def set_lease(ms):
         with vsync.connect(site.cluster["a"].url) as operator:
@@ -121,15 +136,3 @@ def test_a_shorter_lease_costs_no_remote_holder_its_lock(site):
         set_lease(2000)
         began = locks.session.clock_us()
         until(lambda: locks.session.clock_us() > began + 5_000_000)  # the node's limit for silence is 4 s
-
-
-def test_a_dropped_client_that_holds_nothing_is_closed(site):
-    def count():
-        gc.collect()
-        return len(os.listdir("/proc/self/task")), len(os.listdir("/proc/self/fd"))
-
-    dlm.connect(site.url("a")).close()  # starts the threads that all clients share
-    before = count()
-    for url in 5 * [site.url("a"), site.cluster["a"].url]:
-        dlm.connect(url).acquire("dropped").release()
-    until(lambda: all(now <= then + 2 for now, then in zip(count(), before, strict=True)))

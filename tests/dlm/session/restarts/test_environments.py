@@ -16,7 +16,7 @@ from tests.dlm.session.restarts.site import LONG_S, Watch
 from tests.waiting import until
 from vsync.testing.local_cluster import die_with_parent, free_ports
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 BEYOND_THE_SESSION_TIMEOUT_S = 5
 

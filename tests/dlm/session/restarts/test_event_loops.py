@@ -14,7 +14,7 @@ from dlm.session.connection import Connection
 from tests.dlm.session.restarts.site import KEEP_MS, LONG_S
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 BEFORE_EXPIRY_S = KEEP_MS / 2000  #: a lock that stays parked causes a timeout
 
 

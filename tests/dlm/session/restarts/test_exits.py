@@ -96,6 +96,7 @@ child.join()
 """
 
 
+@pytest.mark.timing
 def test_a_thread_that_outlives_the_target_of_its_process_keeps_its_lock_in_a_restart(site):
     command = [sys.executable, "-c", OUTLIVES_THE_TARGET, site.url("a")]
     program = site.stack.enter_context(

@@ -18,7 +18,7 @@ from tests.dlm.session.restarts.site import KEEP_MS, LONG_S, Watch
 from tests.waiting import until
 from vsync.cli import drain
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(240)]
 
 
 def waiter_for(site, name):

@@ -5,10 +5,10 @@ import shutil
 
 import pytest
 
+from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 KEEP_MS = 600_000
 REASON = "no node remembers this cluster"
@@ -26,7 +26,7 @@ def assert_all_wait(cluster):
 
 
 def test_only_the_first_start_is_declared_new():
-    with LocalCluster(2, timing={"keep_ms": KEEP_MS}) as cluster:
+    with LiveCluster(2, timing={"keep_ms": KEEP_MS}) as cluster:
         until(lambda: not any(locks(cluster, name)["grants_wait_ms"] for name in cluster.names))
         for name in cluster.names:
             cluster.kill(name)
@@ -36,7 +36,7 @@ def test_only_the_first_start_is_declared_new():
 
 
 def test_the_state_directory_of_a_declared_node_has_no_declaration():
-    with contextlib.closing(LocalCluster(2, timing={"keep_ms": KEEP_MS})) as cluster:
+    with contextlib.closing(LiveCluster(2, timing={"keep_ms": KEEP_MS})) as cluster:
         for name in cluster.names:
             cluster.restart(name)
             until(lambda name=name: (cluster.status(name) or {}).get("view"))

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 tooz = pytest.importorskip("tooz.coordination", reason="tooz is not installed: pip install -e '.[tooz-tests]'")
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(240)]
 
 SERVICE = """
 import os, signal, sys

@@ -9,7 +9,7 @@ import pytest
 from tests.dlm.session.scenarios.hosts import Daemons, Embedded
 
 
-@pytest.fixture(scope="module", params=[Daemons, Embedded])
+@pytest.fixture(scope="module", params=[pytest.param(Daemons, marks=pytest.mark.live), Embedded])
 def kind(request):
     gc.freeze()  # a collection of all that earlier tests have left would stop the embedded nodes
     return request.param

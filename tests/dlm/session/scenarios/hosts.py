@@ -7,8 +7,9 @@ from functools import partial
 
 import dlm
 import vsync
+from tests.dlm.client.embedded import skip_first_grace_period
+from tests.timers import LiveCluster, timers
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster
 from vsync.transport.memory import MemoryHub
 from vsync.types import ClusterConfig, Peer
 
@@ -56,7 +57,7 @@ class Hosts:
 class Daemons(Hosts):
     def __init__(self, count, folder):
         super().__init__(count)
-        self.cluster = LocalCluster(count)
+        self.cluster = LiveCluster(count)
         self.close = self.cluster.close
 
     def address(self, name="a"):
@@ -106,6 +107,9 @@ class Embedded(Hosts):
         self.folder, self.hub = folder, MemoryHub()
         self.peers = tuple(Peer(n, name, (f"127.0.0.1:{n}",)) for n, name in enumerate(self.names, 1))
         self.latest = {name: LatestNode() for name in self.names}
+        for name in self.names:
+            self.start(name)
+        skip_first_grace_period(*(latest.node for latest in self.latest.values()))
 
     def address(self, name="a"):
         return self.latest[name]
@@ -113,7 +117,8 @@ class Embedded(Hosts):
     def start(self, name="a"):
         latest, number = self.latest[name], self.names.index(name) + 1
         if latest.node is None or latest.node.wait(0):
-            config, transport = ClusterConfig("test", number, self.peers), self.hub.transport(number)
+            config = ClusterConfig("test", number, self.peers, timing=timers(keep=0))
+            transport = self.hub.transport(number)
             latest.node = vsync.Node(config=config, transport=transport, state_dir=self.folder / name).start()
 
     def kill(self, name="a"):

@@ -124,6 +124,7 @@ def test_a_refused_addition_leaves_the_counter_usable(host, amount):
         assert other.add(1, LONG_S) == 1
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("timeout", [0, 1e-6, 0.001])
 def test_a_short_time_out_gets_what_a_try_gets(host, timeout):
     locks, name = host.client(), f"x{timeout}"

@@ -7,15 +7,17 @@ import textwrap
 import pytest
 
 from tests.dlm.session.scenarios.hosts import Daemons
+from tests.timers import timers
 from vsync.testing.local_cluster import free_ports
 
 pytestmark = pytest.mark.long
 
 START = """
 import os, sys, threading, time, dlm, vsync
-from vsync.types import ClusterConfig, Peer
+from vsync.types import ClusterConfig, Peer, Timing
 
-node = sys.argv[1] or vsync.Node(config=ClusterConfig("t", 1, (Peer(1, "a", (sys.argv[2],)),))).start()
+config = ClusterConfig("t", 1, (Peer(1, "a", (sys.argv[2],)),), timing=eval(sys.argv[3]))
+node = sys.argv[1] or vsync.Node(config=config).start()
 locks = dlm.Client(node)
 
 def exit_code():
@@ -26,10 +28,11 @@ def exit_code():
 @pytest.fixture
 def output_of(kind, request):
     url = request.getfixturevalue("host").address() if kind is Daemons else ""
+    timing = repr(timers(keep=0))
 
     def run(program):
         text, address = START + textwrap.dedent(program), f"127.0.0.1:{free_ports(1)[0]}"
-        command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", text, url, address]
+        command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", text, url, address, timing]
         ended = subprocess.run(command, capture_output=True, text=True, timeout=120)
         assert (ended.returncode, ended.stderr) == (0, "")
         return ended.stdout.split()

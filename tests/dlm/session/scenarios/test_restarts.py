@@ -13,7 +13,7 @@ from tests.dlm.session.scenarios.hosts import LONG_S
 from tests.in_loop import in_loop
 from tests.waiting import until
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.timing]
 
 
 def test_01_lock_objects_decorators_and_lockspaces_work_after_a_restart(host):

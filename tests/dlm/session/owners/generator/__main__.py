@@ -4,8 +4,9 @@ import argparse
 import logging
 import sys
 
+from tests.dlm.client.embedded import single_node
 from tests.dlm.session.owners.generator.programs import compose
-from tests.dlm.session.owners.generator.world import check, started_node
+from tests.dlm.session.owners.generator.world import check
 
 
 def seeds(text):
@@ -20,7 +21,7 @@ def main():
     options = parser.parse_args()
     logging.disable(logging.WARNING)  # the programs lose locks on purpose
     failed = []
-    with started_node() as node:
+    with single_node() as node:
         for seed in options.seeds:
             if options.show:
                 print(compose(seed))

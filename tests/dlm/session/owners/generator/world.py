@@ -13,32 +13,15 @@ from queue import Empty, SimpleQueue
 from greenlet import getcurrent, greenlet
 
 import dlm
-import vsync
-from dlm.plugin import service
-from tests.dlm.client.three import CALM, PEERS
 from tests.dlm.session.owners.generator.hosts import DONE, PAUSED, REQUEST_CLASSES
 from tests.dlm.session.owners.generator.oracle import HANG_S, Hold, Resource
 from tests.dlm.session.owners.generator.programs import MAX_REQUESTS, compose
 from tests.waiting import until
-from vsync.transport.memory import MemoryHub
-from vsync.types import ClusterConfig
 
-__all__ = ["check", "started_node"]
+__all__ = ["check"]
 
 CANCELLATIONS = 0.08  #: the share of steps that cancel a request
 BREAKS = 0.1  #: the share of steps that break a lock
-
-
-@contextmanager
-def started_node():
-    """Run a cluster of one node in this process."""
-    config = ClusterConfig("test", 1, PEERS[:1], timing=CALM)
-    node = vsync.Node(config=config, transport=MemoryHub().transport(1), services=[service(config)]).start()
-    try:
-        until(lambda: (node.status()["view"] or {}).get("primary"), "a primary view")
-        yield node
-    finally:
-        node.stop(graceful=False)
 
 
 def check(node, seed):
