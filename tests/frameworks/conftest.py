@@ -11,13 +11,14 @@ import pytest
 import dlm
 from dlm.bench.peers.postgres import PROGRAM, Postgres
 from tests.frameworks.pages import PATIENCE_S, Programs, needs
+from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster, free_ports
+from vsync.testing.local_cluster import free_ports
 
 
 @pytest.fixture(scope="module")
 def cluster():
-    with LocalCluster(1) as cluster:
+    with LiveCluster(1) as cluster:
         yield cluster
 
 

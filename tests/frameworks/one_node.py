@@ -5,14 +5,14 @@ from pathlib import Path
 
 import dlm
 from tests.frameworks.pages import PATIENCE_S
-from vsync.testing.local_cluster import LocalCluster
+from tests.timers import LiveCluster
 
 BIN = Path(sys.executable).parent
 
 
 def three_nodes():
     """They keep locks, as new clusters do."""
-    return LocalCluster(3)
+    return LiveCluster(3)
 
 
 def holder(node, name):

@@ -15,10 +15,10 @@ import pytest
 from tests.effort import effort
 from tests.frameworks import counting
 from tests.frameworks.pages import lines, needs
+from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster
 
-pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timing, pytest.mark.timeout(600)]
 
 TOTAL = effort(1_500, 10_000)
 PERIOD_S = 5
@@ -40,7 +40,7 @@ SHORT = {
 
 @pytest.fixture
 def cluster(nodes):
-    with LocalCluster(nodes, timing=SHORT if nodes == 1 else None) as cluster:
+    with LiveCluster(nodes, timing=SHORT if nodes == 1 else None) as cluster:
         yield cluster
 
 

@@ -66,15 +66,18 @@ def applicable(suite):
     return [name for name in unittest.TestLoader().getTestCaseNames(suite) if name not in NOT_APPLICABLE[suite]]
 
 
-@pytest.mark.parametrize(
-    ("suite", "name"),
-    [
-        (suite, name)
-        for suite in NOT_APPLICABLE
-        if suite is not asyncio_tests.LockTests
+def threading_cases():
+    """Return them with the tests of timeouts last, because those expect grants within milliseconds."""
+    suites = [suite for suite in NOT_APPLICABLE if suite is not asyncio_tests.LockTests]
+    cases = [
+        pytest.param(suite, name, marks=[pytest.mark.timing] if "timeout" in name else [])
+        for suite in suites
         for name in applicable(suite)
-    ],
-)
+    ]
+    return sorted(cases, key=lambda case: bool(case.marks))
+
+
+@pytest.mark.parametrize(("suite", "name"), threading_cases())
 def test_threading(suite, name, locks, monkeypatch):
     # The tests count the threads of the whole process; here the client's and those of other tests come and go.
     monkeypatch.setattr(lock_tests.threading_helper, "wait_threads_exit", lambda *_: contextlib.nullcontext())

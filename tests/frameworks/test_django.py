@@ -118,6 +118,7 @@ def test_tokens_protect_the_balance_from_a_holder_that_has_lost_its_lock(serve, 
     assert successor.result() == (200, {"balance": 3})
 
 
+@pytest.mark.timing
 def test_the_idle_timeout_rolls_back_a_holder_that_stalls_after_its_claim(serve, database, locks):
     deposit = serve(WITH_PAUSES | {"timeout=10s": "timeout=3s"})
     stalled = paused_at("after-read", deposit)

@@ -13,7 +13,7 @@ from tests.vsync.runtime.seeds.loopback import SECRET, new_address
 from tests.waiting import until
 from vsync.testing.local_cluster import free_ports
 
-pytestmark = [pytest.mark.long, pytest.mark.live]
+pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timing]
 
 
 def write_page(monkeypatch, port=0):

@@ -9,14 +9,13 @@ import pytest
 
 import dlm
 from tests.frameworks.pages import PATIENCE_S, ROOT, lines, needs
+from tests.timers import LiveCluster, timers
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.long, pytest.mark.live]
 
 EXAMPLES = ROOT / "configs/examples/nodejs"
 TURNS = 25
-LEASE_MS = 2000
 
 PRELUDE = f"""
 import assert from "node:assert/strict";
@@ -71,7 +70,7 @@ assert((await client.lock("third")).valid);
 @pytest.fixture(scope="module")
 def cluster():
     needs(programs=["node"])
-    with LocalCluster(3, timing={"lease_ms": LEASE_MS}) as cluster:
+    with LiveCluster(3) as cluster:
         yield cluster
 
 
@@ -146,6 +145,7 @@ def test_modes_time_outs_and_refusals(script, locks):
         assert script(text).wait(PATIENCE_S) == 0
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize(
     ("fault", "reasons"), [("stop", {"expired"}), ("kill", {"disconnected"}), ("leave", {"leaving", "lost"})]
 )
@@ -166,6 +166,7 @@ def test_the_holder_knows_before_the_next_one_gets_the_lock(fault, reasons, clus
     assert holder.wait(PATIENCE_S) == 0  # a daemon that stands still does not hold it up
 
 
+@pytest.mark.timing
 def test_valid_needs_no_event_loop(cluster, script, locks):
     text = """
     const lock = await client.lock("job");
@@ -180,8 +181,9 @@ def test_valid_needs_no_event_loop(cluster, script, locks):
     assert holder.wait(PATIENCE_S) == 0
 
 
+@pytest.mark.timing
 def test_a_break_leaves_the_other_lock_usable(cluster, script, programs, locks):
-    holder = script(HAS_ANOTHER_LOCK, "default", LEASE_MS)
+    holder = script(HAS_ANOTHER_LOCK, "default", timers().lease // 1000)
     fence = int(noted("held", holder))
     command(programs, "break", "job")
     with locks.lock("job", timeout=PATIENCE_S) as held:
@@ -190,9 +192,10 @@ def test_a_break_leaves_the_other_lock_usable(cluster, script, programs, locks):
     assert holder.wait(PATIENCE_S) == 0
 
 
+@pytest.mark.timing
 def test_another_lockspace_and_its_forced_release(cluster, script, programs, locks):
     command(programs, "space", "create", "shop")
-    holder = script(HAS_ANOTHER_LOCK, "shop", LEASE_MS)
+    holder = script(HAS_ANOTHER_LOCK, "shop", timers().lease // 1000)
     fence = noted("held", holder)
     assert fence in command(programs, "ls", "--space", "shop", "--json")
     locks.acquire("job", timeout=PATIENCE_S).release()  # the name is free in the default lockspace
@@ -201,6 +204,7 @@ def test_another_lockspace_and_its_forced_release(cluster, script, programs, loc
     assert holder.wait(PATIENCE_S) == 0
 
 
+@pytest.mark.timing
 def test_the_example_runs_as_it_is(programs, locks):
     example = programs.start("node", EXAMPLES / "example.mjs")
     until(lambda: "step 1" in example.log.read_text(), "its work")

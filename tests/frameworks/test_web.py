@@ -28,6 +28,7 @@ def serve(programs, server, changes):
     return port
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize(
     ("server", "changes"),
     [

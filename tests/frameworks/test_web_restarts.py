@@ -17,9 +17,10 @@ from tests.effort import effort
 from tests.frameworks.apps.pauses import is_paused, request_pause, resume
 from tests.frameworks.pages import ROOT, lines, needs
 from tests.frameworks.web_requests import post
+from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.settings import INIT_SETTINGS
-from vsync.testing.local_cluster import LocalCluster, free_ports
+from vsync.testing.local_cluster import free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.alone, pytest.mark.timeout(900)]
 
@@ -121,7 +122,7 @@ class Traffic:
         self._pool.shutdown(wait=False)
 
 
-class PrioritizedCluster(LocalCluster):
+class PrioritizedCluster(LiveCluster):
     """As root, its daemons get the priority of the systemd unit. A hundred busy threads could starve them."""
 
     def _command(self, node):

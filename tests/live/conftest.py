@@ -7,18 +7,18 @@ from collections.abc import Iterator
 import pytest
 
 from tests.live.helpers import view_ids, works
-from vsync.testing.local_cluster import LocalCluster
+from tests.timers import LiveCluster
 
 
 @pytest.fixture(scope="module")
-def shared() -> Iterator[LocalCluster]:
+def shared() -> Iterator[LiveCluster]:
     """Three nodes for all tests of a module; use ``unharmed``."""
-    with LocalCluster() as cluster:
+    with LiveCluster() as cluster:
         yield cluster
 
 
 @pytest.fixture
-def unharmed(shared: LocalCluster) -> Iterator[LocalCluster]:
+def unharmed(shared: LiveCluster) -> Iterator[LiveCluster]:
     """The shared cluster, for a test that must leave no trace: same view at all nodes after it, same
     processes, locks work.
     """
@@ -30,7 +30,7 @@ def unharmed(shared: LocalCluster) -> Iterator[LocalCluster]:
 
 
 @pytest.fixture
-def cluster() -> Iterator[LocalCluster]:
+def cluster() -> Iterator[LiveCluster]:
     """Three nodes for one test, which may do to them what it likes."""
-    with LocalCluster() as cluster:
+    with LiveCluster() as cluster:
         yield cluster

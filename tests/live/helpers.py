@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import dlm
+from tests.timers import timers, timers_ms
 from tests.waiting import until
 from vsync.testing.local_cluster import LocalCluster, LocalNode, die_with_parent
 
@@ -69,9 +70,9 @@ def log_lines(node: LocalNode, word: str) -> list[str]:
 
 def works(cluster: LocalCluster, name: str = "proof") -> None:
     """Every node that runs can take the same lock, one after the other, with growing fences."""
-    fences = []
+    fences, five_leases_s = [], 5 * timers().lease / 1e6
     for node in cluster.running:
-        with dlm.connect(cluster[node].url) as locks, locks.lock(name, timeout=10) as held:
+        with dlm.connect(cluster[node].url) as locks, locks.lock(name, timeout=five_leases_s) as held:
             fences.append(held.fence)
     assert fences == sorted(set(fences))
 
@@ -139,6 +140,7 @@ def configuration(
     lines = [f'[cluster]\nname = "{cluster}"\n[node]\nname = "{me}"']
     for number, name, address in nodes:
         lines.append(f'[[nodes]]\nid = {number}\nname = "{name}"\naddress = "{address}"')
+    lines += ["[timing]", *(f"{key} = {value}" for key, value in timers_ms().items())]
     lines += [f'[daemon]\nsocket = "{path}.sock"\nstate_dir = "{path}.state"\nlog_format = "text"', more]
     path.write_text("\n".join(lines) + "\n")
     return path

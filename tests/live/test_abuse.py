@@ -13,8 +13,9 @@ import zmq
 
 from tests.live.cores import Cores
 from tests.live.helpers import configuration, counters, log_lines, status, view_ids, vsyncd, works
+from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster, free_ports
+from vsync.testing.local_cluster import free_ports
 from vsync.transport import MAX_FRAME
 from vsync.types import Member
 from vsync.wire.frames import HEADER_SIZE, WIRE_VERSION, FrameType, cluster_tag, encode_header
@@ -25,16 +26,16 @@ REFUSED = ("rx_bad_frames", "rx_old_incarnation", "rx_token_dropped", "rx_msg_dr
 
 
 @pytest.fixture(scope="module")
-def shared() -> Iterator[LocalCluster]:
+def shared() -> Iterator[LiveCluster]:
     """Without a key: strangers reach the engine, which has to defend itself."""
-    with LocalCluster(key=False) as cluster:
+    with LiveCluster(key=False) as cluster:
         yield cluster
 
 
 @pytest.fixture
-def cluster() -> Iterator[LocalCluster]:
+def cluster() -> Iterator[LiveCluster]:
     """One without a key for one test."""
-    with LocalCluster(key=False) as cluster:
+    with LiveCluster(key=False) as cluster:
         yield cluster
 
 
@@ -47,7 +48,7 @@ def stranger(address: str) -> Iterator[zmq.Socket[bytes]]:
         yield push
 
 
-def send_all(cluster: LocalCluster, name: str, frames: list[bytes], kinds: tuple[str, ...] = REFUSED) -> int:
+def send_all(cluster: LiveCluster, name: str, frames: list[bytes], kinds: tuple[str, ...] = REFUSED) -> int:
     """Send frames to a node and wait until it has counted each of them under one of ``kinds``."""
     before = counters(cluster, name)
 
@@ -62,7 +63,7 @@ def send_all(cluster: LocalCluster, name: str, frames: list[bytes], kinds: tuple
     return counted()
 
 
-def real_frames(cluster: LocalCluster) -> dict[FrameType, list[bytes]]:
+def real_frames(cluster: LiveCluster) -> dict[FrameType, list[bytes]]:
     """Frames as this cluster's own nodes send them – of former lives of theirs."""
     cores = Cores(3, "local", [node.address for node in cluster.nodes])
     for node in (1, 2, 3):
@@ -78,7 +79,7 @@ def real_frames(cluster: LocalCluster) -> dict[FrameType, list[bytes]]:
 # ---------------------------------------------------------------- bytes
 
 
-def test_noise_is_dropped_and_counted(unharmed: LocalCluster) -> None:
+def test_noise_is_dropped_and_counted(unharmed: LiveCluster) -> None:
     noise = random.Random(1)
     frames = [noise.randbytes(size) for size in [*range(0, 400, 5), 70_000, MAX_FRAME]]
     assert send_all(unharmed, "a", frames, ("rx_bad_frames",)) == len(frames)
@@ -87,7 +88,7 @@ def test_noise_is_dropped_and_counted(unharmed: LocalCluster) -> None:
     assert len(said) < len(frames)  # the same complaint is not made for every frame
 
 
-def test_damaged_frames_of_our_own_are_dropped(unharmed: LocalCluster) -> None:
+def test_damaged_frames_of_our_own_are_dropped(unharmed: LiveCluster) -> None:
     noise = random.Random(2)
     damaged = []
     for kind, frames in real_frames(unharmed).items():
@@ -106,7 +107,7 @@ def test_damaged_frames_of_our_own_are_dropped(unharmed: LocalCluster) -> None:
         assert counters(unharmed, name)["rx_bad_frames"] - before[name] > len(damaged) // 2
 
 
-def test_frames_of_former_lives_are_stale(unharmed: LocalCluster) -> None:
+def test_frames_of_former_lives_are_stale(unharmed: LiveCluster) -> None:
     kinds = real_frames(unharmed)
     assert kinds[FrameType.DATA]
     assert kinds[FrameType.JOIN]
@@ -116,7 +117,7 @@ def test_frames_of_former_lives_are_stale(unharmed: LocalCluster) -> None:
             send_all(unharmed, name, kinds[kind])
 
 
-def test_a_frame_that_is_too_large_ends_its_connection_only(unharmed: LocalCluster) -> None:
+def test_a_frame_that_is_too_large_ends_its_connection_only(unharmed: LiveCluster) -> None:
     before = counters(unharmed, "a")["rx_bad_frames"]
     with stranger(unharmed["a"].address) as push:
         monitor = push.get_monitor_socket(zmq.EVENT_DISCONNECTED)
@@ -127,7 +128,7 @@ def test_a_frame_that_is_too_large_ends_its_connection_only(unharmed: LocalClust
     assert counters(unharmed, "a")["rx_bad_frames"] == before
 
 
-def test_what_is_not_zeromq_is_hung_up_on(unharmed: LocalCluster) -> None:
+def test_what_is_not_zeromq_is_hung_up_on(unharmed: LiveCluster) -> None:
     host, port = unharmed["b"].address.split(":")
     for words in (b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"\x16\x03\x01" + bytes(300), bytes(64), b"\xff" * 4096):
         with socket.create_connection((host, int(port))) as tcp:
@@ -140,7 +141,7 @@ def test_what_is_not_zeromq_is_hung_up_on(unharmed: LocalCluster) -> None:
                     pass  # until it hangs up; the time-out fails the test
 
 
-def test_connections_that_say_nothing_do_not_matter(unharmed: LocalCluster) -> None:
+def test_connections_that_say_nothing_do_not_matter(unharmed: LiveCluster) -> None:
     host, port = unharmed["c"].address.split(":")
     with contextlib.ExitStack() as stack:
         for _ in range(100):
@@ -151,7 +152,7 @@ def test_connections_that_say_nothing_do_not_matter(unharmed: LocalCluster) -> N
 # ---------------------------------------------------------------- strangers
 
 
-def test_frames_of_another_cluster_and_version_are_named(unharmed: LocalCluster) -> None:
+def test_frames_of_another_cluster_and_version_are_named(unharmed: LiveCluster) -> None:
     sender = Member(77, 5)
     foreign = encode_header(FrameType.TOKEN, cluster_tag("elsewhere"), sender) + b"\x90"
     newer = bytearray(encode_header(FrameType.JOIN, cluster_tag("local"), sender))
@@ -162,7 +163,7 @@ def test_frames_of_another_cluster_and_version_are_named(unharmed: LocalCluster)
     assert f"wire version {WIRE_VERSION + 1} from node 77, this node speaks {WIRE_VERSION}: run releases" in said
 
 
-def test_a_daemon_of_another_cluster_may_talk_to_ours(unharmed: LocalCluster, tmp_path: Path) -> None:
+def test_a_daemon_of_another_cluster_may_talk_to_ours(unharmed: LiveCluster, tmp_path: Path) -> None:
     """It is configured with our addresses, by mistake: a [cluster] name that was mistyped."""
     (port,) = free_ports(1)
     nodes = [(node.id, node.name, node.address) for node in unharmed.nodes[:2]]
@@ -175,7 +176,7 @@ def test_a_daemon_of_another_cluster_may_talk_to_ours(unharmed: LocalCluster, tm
     assert "primary=True" not in log.read_text()
 
 
-def test_an_id_used_twice_is_refused_and_named(unharmed: LocalCluster, tmp_path: Path) -> None:
+def test_an_id_used_twice_is_refused_and_named(unharmed: LiveCluster, tmp_path: Path) -> None:
     (port,) = free_ports(1)
     nodes = [(node.id, node.name, node.address) for node in unharmed.nodes[:2]]
     config = configuration(tmp_path / "x", [*nodes, (3, "c", f"127.0.0.1:{port}")], "c")
@@ -195,7 +196,7 @@ def test_an_id_used_twice_is_refused_and_named(unharmed: LocalCluster, tmp_path:
     assert view_ids(unharmed) == views
 
 
-def test_a_node_nobody_has_configured_is_refused_and_named(unharmed: LocalCluster, tmp_path: Path) -> None:
+def test_a_node_nobody_has_configured_is_refused_and_named(unharmed: LiveCluster, tmp_path: Path) -> None:
     (port,) = free_ports(1)
     nodes = [(node.id, node.name, node.address) for node in unharmed.nodes]
     config = configuration(tmp_path / "x", [*nodes, (9, "z", f"127.0.0.1:{port}")], "z")
@@ -206,7 +207,7 @@ def test_a_node_nobody_has_configured_is_refused_and_named(unharmed: LocalCluste
             assert f"node 9 at 127.0.0.1:{port} is not in this node's configuration: run vsync nodes add" in line
 
 
-def test_a_second_daemon_at_a_nodes_own_address_does_not_start(unharmed: LocalCluster, tmp_path: Path) -> None:
+def test_a_second_daemon_at_a_nodes_own_address_does_not_start(unharmed: LiveCluster, tmp_path: Path) -> None:
     nodes = [(node.id, node.name, node.address) for node in unharmed.nodes]
     config = configuration(tmp_path / "x", nodes, "b")
     with vsyncd(config) as (process, log):

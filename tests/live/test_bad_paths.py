@@ -18,6 +18,7 @@ MISSING = missing() or ("" if shutil.which("nft") else "nft is not installed")
 pytestmark = [
     pytest.mark.live,
     pytest.mark.long,
+    pytest.mark.timing,
     pytest.mark.skipif(bool(MISSING), reason=f"network namespaces: {MISSING}"),
     pytest.mark.parametrize("transport", TRANSPORTS),
 ]

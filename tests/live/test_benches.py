@@ -19,6 +19,8 @@ from vsync.cli import run as vsync_main
 
 pytestmark = [pytest.mark.long, pytest.mark.bench(4)]
 
+pytestmark += [pytest.mark.live, pytest.mark.timing]
+
 KEYS = [field.name for field in fields(Row)]
 SMALL = ("bench", "-n", "1", "-t", "udp", "--json")
 
@@ -53,7 +55,6 @@ def test_latency_beside_the_bare_hop(capsys: pytest.CaptureFixture[str]) -> None
         assert row["ratio"] == pytest.approx(row["value"] / row["peer_value"], rel=0.01)
 
 
-@pytest.mark.live
 @pytest.mark.parametrize("what", ["lock-private", "lock-cached"])
 def test_private_names(capsys: pytest.CaptureFixture[str], what: str) -> None:
     found = rows(capsys, dlm_main, "--only", what)

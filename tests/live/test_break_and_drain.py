@@ -13,9 +13,9 @@ import pytest
 import dlm
 from dlm.cli import main as dlm_main
 from tests.live.programs import python
+from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync import cli
-from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -36,7 +36,7 @@ asyncio.run(main())
 
 @pytest.fixture(scope="module")
 def cluster():
-    with LocalCluster(2) as made:
+    with LiveCluster(2) as made:
         yield made
 
 
@@ -52,6 +52,22 @@ def holder(cluster):
         yield client
 
 
+def test_the_command_breaks_one_reader_or_all(cluster, locks, holder, capsys):
+    told = []
+    readers = [
+        each.acquire("read", "PR", on_lost=lambda _, why: told.append(why)) for each in (locks, locks, holder)
+    ]
+    command = ["--url", cluster["b"].url, "break", "read"]
+    assert dlm_main([*command, "--fence", str(readers[0].fence)]) == 0
+    assert f"took 'read' from process {os.getpid()} (rival) of node b" in capsys.readouterr().out
+    assert [each.valid for each in readers] == [False, True, True]
+    assert dlm_main([*command, "--json"]) == 0
+    assert len(json.loads(capsys.readouterr().out)["broken"]) == 2
+    assert dlm_main(command) == 1
+    until(lambda: told == ["broken"] * 3, "the callbacks", LONG_S)
+
+
+@pytest.mark.timing
 @pytest.mark.parametrize("way", ["marks", "lease"])
 def test_a_stopped_holder_never_finds_its_lock_valid(cluster, locks, way):
     with python("-c", STOPPING, cluster["a"].url, way) as process:
@@ -76,21 +92,6 @@ def test_one_part_of_a_multi_lock_by_asyncio(cluster, holder):
     with pytest.raises(dlm.LockLost, match="broken"):
         held.release()
     assert holder.show("two", fresh=True) is None
-
-
-def test_the_command_breaks_one_reader_or_all(cluster, locks, holder, capsys):
-    told = []
-    readers = [
-        each.acquire("read", "PR", on_lost=lambda _, why: told.append(why)) for each in (locks, locks, holder)
-    ]
-    command = ["--url", cluster["b"].url, "break", "read"]
-    assert dlm_main([*command, "--fence", str(readers[0].fence)]) == 0
-    assert f"took 'read' from process {os.getpid()} (rival) of node b" in capsys.readouterr().out
-    assert [each.valid for each in readers] == [False, True, True]
-    assert dlm_main([*command, "--json"]) == 0
-    assert len(json.loads(capsys.readouterr().out)["broken"]) == 2
-    assert dlm_main(command) == 1
-    until(lambda: told == ["broken"] * 3, "the callbacks", LONG_S)
 
 
 def test_the_command_of_dlm_run_has_ended_before_the_lock_is_free(cluster, locks):

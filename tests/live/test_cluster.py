@@ -16,11 +16,12 @@ import dlm
 from dlm.client.client import Client
 from dlm.session.held import Held
 from tests.live.helpers import holder, log_lines, run, start, status, works
+from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.client import client
 from vsync.client.events import ClusterView, Message, View
 from vsync.errors import NotConnected
-from vsync.testing.local_cluster import LocalCluster, die_with_parent
+from vsync.testing.local_cluster import die_with_parent
 
 pytestmark = pytest.mark.live
 
@@ -59,7 +60,7 @@ def make_shared(name: str, *sessions: Client) -> list[Held]:
 
 
 @pytest.mark.parametrize("form", ["private", "shared"])
-def test_a_killed_clients_locks_are_free_at_once(unharmed: LocalCluster, form: str) -> None:
+def test_a_killed_clients_locks_are_free_at_once(unharmed: LiveCluster, form: str) -> None:
     """… and no view change, no lease is needed for it: the test's fixture sees that the view stays."""
     name = f"killed-{form}"
     with dlm.connect(unharmed["a"].url) as here, dlm.connect(unharmed["b"].url) as there:
@@ -77,7 +78,7 @@ def test_a_killed_clients_locks_are_free_at_once(unharmed: LocalCluster, form: s
             each.release(wait=True)
 
 
-def test_a_killed_waiter_is_passed_over(unharmed: LocalCluster) -> None:
+def test_a_killed_waiter_is_passed_over(unharmed: LiveCluster) -> None:
     with dlm.connect(unharmed["a"].url) as here, dlm.connect(unharmed["c"].url) as there:
         keep = make_shared("queue", here, there)
         first = here.acquire("queue")
@@ -111,7 +112,7 @@ sys.stdin.read()
 
 
 @contextlib.contextmanager
-def member(cluster: LocalCluster, name: str) -> Iterator[subprocess.Popen[str]]:
+def member(cluster: LiveCluster, name: str) -> Iterator[subprocess.Popen[str]]:
     """Another process that is a member of group g at a node."""
     process = subprocess.Popen(
         [sys.executable, "-c", MEMBER, cluster[name].url],
@@ -159,7 +160,8 @@ class Listener:
         return [event.data for event in list(self.heard) if isinstance(event, Message)]
 
 
-def test_a_group_sees_each_end_once_and_everything_in_one_order(cluster: LocalCluster) -> None:
+@pytest.mark.timing
+def test_a_group_sees_each_end_once_and_everything_in_one_order(cluster: LiveCluster) -> None:
     one, two = (Listener(cluster[name].url) for name in "ab")
     until(lambda: any(isinstance(event, View) and len(event.members) == 2 for event in list(one.heard)), "both")
     with member(cluster, "c") as process:
@@ -190,7 +192,8 @@ def test_a_group_sees_each_end_once_and_everything_in_one_order(cluster: LocalCl
 # ---------------------------------------------------------------- nodes
 
 
-def test_a_stopped_daemon(cluster: LocalCluster) -> None:
+@pytest.mark.timing
+def test_a_stopped_daemon(cluster: LiveCluster) -> None:
     """Its clients' handles end by themselves, before anybody else gets the locks."""
     with dlm.connect(cluster["c"].url) as there, dlm.connect(cluster["a"].url) as here:
         told: list[str] = []
@@ -224,7 +227,8 @@ def test_a_stopped_daemon(cluster: LocalCluster) -> None:
 
 
 @pytest.mark.long
-def test_a_dead_daemon(cluster: LocalCluster) -> None:
+@pytest.mark.timing
+def test_a_dead_daemon(cluster: LiveCluster) -> None:
     url = cluster["c"].url
     with dlm.connect(url) as there, client.connect(url) as session:
         held = there.acquire("n")
@@ -255,13 +259,14 @@ def test_a_dead_daemon(cluster: LocalCluster) -> None:
     works(cluster)
 
 
-def grants_wait(cluster: LocalCluster, name: str) -> int:
+def grants_wait(cluster: LiveCluster, name: str) -> int:
     """How long, in ms, the node still holds back grants because somebody vanished who may hold leases."""
     found: int = status(cluster, name)["services"]["dlm"]["grants_wait_ms"]
     return found
 
 
-def test_leaving_is_not_dying(cluster: LocalCluster) -> None:
+@pytest.mark.timing
+def test_leaving_is_not_dying(cluster: LiveCluster) -> None:
     """A node that leaves frees its clients' locks at once; one that is killed, when its leases have run out."""
     views: SimpleQueue[ClusterView] = SimpleQueue()
     watching = client.connect(cluster["b"].url)
@@ -313,7 +318,8 @@ def after(views: SimpleQueue[ClusterView], wanted: Callable[[ClusterView], objec
     return None
 
 
-def test_a_node_without_quorum_says_so(cluster: LocalCluster) -> None:
+@pytest.mark.timing
+def test_a_node_without_quorum_says_so(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["b"].url) as here:
         held = here.acquire("n")
         cluster.kill("a")
@@ -337,9 +343,10 @@ def test_a_node_without_quorum_says_so(cluster: LocalCluster) -> None:
 # ---------------------------------------------------------------- disks
 
 
+@pytest.mark.timing
 def test_a_full_disk_does_not_matter() -> None:
     """The record is written in place: rings come and go, and the node remembers them (EVS-E6)."""
-    cluster = LocalCluster()
+    cluster = LiveCluster()
     state = cluster.folder / "c"
     with contextlib.ExitStack() as stack:
         stack.callback(cluster.close)
@@ -365,9 +372,10 @@ def test_a_full_disk_does_not_matter() -> None:
         assert held.wait_valid(20)
 
 
+@pytest.mark.timing
 def test_a_node_whose_state_directory_is_removed_stops() -> None:
     """It may not go on without remembering the rings it took part in (EVS-E6); the others go on without it."""
-    cluster = LocalCluster()
+    cluster = LiveCluster()
     state = cluster.folder / "c"
     with contextlib.ExitStack() as stack:
         stack.callback(cluster.close)

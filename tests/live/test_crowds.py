@@ -41,6 +41,7 @@ def test_4100_silent_connections_do_not_lock_root_out(cluster):
     assert set(codes) <= {"silent", "busy"}
 
 
+@pytest.mark.timing
 def test_a_flood_waits_in_its_sockets_and_is_served_whole(cluster):
     clients, each, a = 10, 600, cluster["a"]
     with contextlib.closing(Crowd()) as crowd, vsync.connect(a.url) as operator:
@@ -60,6 +61,7 @@ def test_a_flood_waits_in_its_sockets_and_is_served_whole(cluster):
         assert crowd.replies == clients * (each + 1)
 
 
+@pytest.mark.timing
 def test_the_load_table_has_rows_for_clients_and_overload(monkeypatch, capsys):
     for seconds in ("IDLE_S", "PEAK_S", "OVERLOAD_S"):
         monkeypatch.setattr(rows, seconds, 0.2)

@@ -11,6 +11,7 @@ import pytest
 import dlm
 from tests.live.arena import needs_network
 from tests.live.helpers import status, view_ids
+from tests.timers import timers_ms
 from tests.waiting import until
 from vsync.cli import run
 from vsync.testing.network_namespaces import NetnsCluster
@@ -28,7 +29,7 @@ ROTATION = (
 
 @pytest.fixture(scope="module")
 def net():
-    with NetnsCluster(transport="zmq", prefix="vsdir", net="10.71") as cluster:
+    with NetnsCluster(timers_ms(), transport="zmq", prefix="vsdir", net="10.71") as cluster:
         yield cluster
 
 
@@ -69,6 +70,7 @@ def under_load(net):
         assert len(set(granted)) == len(granted)
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize(
     "blocked", [ALL_PATHS, {("a", "b")}, {("a", "c")}], ids=["all", "token", "against_the_token"]
 )

@@ -94,6 +94,7 @@ def application(monkeypatch):
 
 @pytest.mark.live
 @pytest.mark.long
+@pytest.mark.timing
 def test_a_crash_and_a_rolling_deploy(application):
     (generation,) = application.start(NAMES, "scheduler.py")
     application.wait_for_progress()
@@ -125,6 +126,7 @@ def test_a_crash_and_a_rolling_deploy(application):
 
 @pytest.mark.live
 @pytest.mark.long
+@pytest.mark.timing
 @pytest.mark.timeout(effort(400, 2400))
 def test_redeploying_all_programs_simultaneously_loses_no_confirmed_write(application):
     generations = application.start(NAMES, "scheduler.py")

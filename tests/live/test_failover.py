@@ -17,10 +17,10 @@ import pytest
 import dlm
 from dlm.bench.lockers import Locker, shared_name
 from tests.live.helpers import counters, status, view_ids
+from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.bench.failover.cables import RelayCables
 from vsync.helpers.clock import boot_us
-from vsync.testing.local_cluster import LocalCluster
 from vsync.types import Timing
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.alone]
@@ -30,22 +30,22 @@ SOON = LEASE // 4  #: nobody has waited for a lease, nor for a lost token
 
 
 @pytest.fixture
-def cluster() -> Iterator[LocalCluster]:
+def cluster() -> Iterator[LiveCluster]:
     """The settings of a cluster that has not opted in to stable answers."""
-    with LocalCluster(answer="delivery") as cluster:
+    with LiveCluster(answer="delivery") as cluster:
         yield cluster
 
 
 @pytest.fixture
-def stable() -> Iterator[LocalCluster]:
-    with LocalCluster() as cluster:
+def stable() -> Iterator[LiveCluster]:
+    with LiveCluster() as cluster:
         yield cluster
 
 
 class Heir:
     """Somebody at a node who asks for a lock, and when it was granted."""
 
-    def __init__(self, cluster: LocalCluster, node: str, name: str, waits: bool = True) -> None:
+    def __init__(self, cluster: LiveCluster, node: str, name: str, waits: bool = True) -> None:
         self.granted_at = 0
         self._locks = dlm.connect(cluster[node].url)
         self._thread = threading.Thread(target=self._wait, args=(name,), daemon=True)
@@ -66,24 +66,24 @@ class Heir:
         return self.granted_at - began
 
 
-def all_grant(cluster: LocalCluster) -> None:
+def all_grant(cluster: LiveCluster) -> None:
     """Wait until every node grants at once: nothing is left of the start."""
     for name in cluster.names:
         with dlm.connect(cluster[name].url) as locks:
             locks.acquire("ready", timeout=20).release(wait=True)
 
 
-def joins_heard(cluster: LocalCluster, name: str) -> int:
+def joins_heard(cluster: LiveCluster, name: str) -> int:
     """With udp they do not reach the ring before their sender has answered a challenge."""
     return counters(cluster, name)["memb_join_rx"] + status(cluster, name)["io"].get("frames_unproven", 0)
 
 
-def hears_joins(cluster: LocalCluster, name: str, joins: int) -> None:
+def hears_joins(cluster: LiveCluster, name: str, joins: int) -> None:
     """Wait until a node has heard so many JOINs."""
     until(lambda: joins_heard(cluster, name) >= joins, f"{name} hears {joins} JOINs")
 
 
-def test_the_heir_of_a_killed_node_waits_for_its_lease_and_no_longer(cluster: LocalCluster) -> None:
+def test_the_heir_of_a_killed_node_waits_for_its_lease_and_no_longer(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["a"].url) as locks:
         held = locks.acquire("x", timeout=20)
         heir = Heir(cluster, "b", "x")
@@ -97,7 +97,7 @@ def test_the_heir_of_a_killed_node_waits_for_its_lease_and_no_longer(cluster: Lo
         assert held.lost.reason == "daemon_gone"
 
 
-def test_with_stable_answers_only_what_the_dead_node_had_waits_for_its_lease(stable: LocalCluster) -> None:
+def test_with_stable_answers_only_what_the_dead_node_had_waits_for_its_lease(stable: LiveCluster) -> None:
     all_grant(stable)
     with dlm.connect(stable["a"].url) as locks:
         held = locks.acquire("held", timeout=20)
@@ -111,7 +111,7 @@ def test_with_stable_answers_only_what_the_dead_node_had_waits_for_its_lease(sta
         until(lambda: held.lost, "its holder knows that it is lost")
 
 
-def test_the_heir_of_a_node_that_leaves_waits_for_nothing(cluster: LocalCluster) -> None:
+def test_the_heir_of_a_node_that_leaves_waits_for_nothing(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["a"].url) as locks:
         held = locks.acquire("x", timeout=20, keep=False)
         heir = Heir(cluster, "b", "x")
@@ -121,7 +121,7 @@ def test_the_heir_of_a_node_that_leaves_waits_for_nothing(cluster: LocalCluster)
         until(lambda: held.lost, "its holder knows that it is lost")
 
 
-def test_who_locks_private_names_does_not_notice_that_another_node_is_killed(cluster: LocalCluster) -> None:
+def test_who_locks_private_names_does_not_notice_that_another_node_is_killed(cluster: LiveCluster) -> None:
     all_grant(cluster)
     with contextlib.ExitStack() as stack:
         lockers = [stack.enter_context(Locker(cluster[name])) for name in ("b", "c")]
@@ -136,8 +136,8 @@ def test_who_locks_private_names_does_not_notice_that_another_node_is_killed(clu
 @pytest.mark.parametrize("transport", ["udp", pytest.param("zmq", marks=pytest.mark.long)])
 def test_nobody_waits_for_a_newcomer_that_does_not_hear_anybody_yet(transport: str) -> None:
     """It is heard long before it hears: as if its former connections had yet to be made anew, only longer."""
-    timing = {"consensus_ms": 3000, "lease_ms": 6000}
-    cluster = LocalCluster(settings={"transport": transport}, timing=timing)
+    timing = {"consensus_ms": 3000, "lease_ms": 6000}  # the deafness must end before the consensus timeout
+    cluster = LiveCluster(settings={"transport": transport}, timing=timing)
     with contextlib.ExitStack() as stack:
         cables = stack.enter_context(contextlib.closing(RelayCables(cluster, transport)))
         stack.enter_context(cluster)

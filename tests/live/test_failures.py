@@ -12,13 +12,14 @@ import pytest
 import dlm
 from dlm.cli import main as dlm_main
 from tests.live.helpers import holder, run, status, works
+from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster, LocalNode
+from vsync.testing.local_cluster import LocalNode
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
 
-def told(cluster: LocalCluster, **options: object) -> LocalCluster:
+def told(cluster: LiveCluster, **options: object) -> LiveCluster:
     """With these options for ``default`` in everybody's configuration. Before the nodes are started."""
     words = "".join(f"{key} = {json.dumps(value)}\n" for key, value in options.items())
     for node in cluster.nodes:
@@ -37,14 +38,15 @@ def waiter(node: LocalNode, name: str, space: str = "default") -> Iterator[list[
         thread.join(60)
 
 
-def grace_ms(cluster: LocalCluster, name: str) -> int:
+def grace_ms(cluster: LiveCluster, name: str) -> int:
     """How long this node's grants still wait for leases of a node that vanished."""
     left: int = status(cluster, name)["services"]["dlm"]["grants_wait_ms"]
     return left
 
 
+@pytest.mark.timing
 def test_stable_only_what_the_dead_node_held_waits_for_its_lease() -> None:
-    with told(LocalCluster(), answer="stable") as cluster:
+    with told(LiveCluster(), answer="stable") as cluster:
         works(cluster)
         with holder(cluster["c"], "held"), dlm.connect(cluster["a"].url) as locks:
             cluster.kill("c")
@@ -57,8 +59,9 @@ def test_stable_only_what_the_dead_node_held_waits_for_its_lease() -> None:
                 assert grace_ms(cluster, "b") == 0
 
 
+@pytest.mark.timing
 def test_an_application_recovers() -> None:
-    with LocalCluster() as cluster:
+    with LiveCluster() as cluster:
         assert run("dlm", "--url", cluster["a"].url, "space", "create", "disks", "--recovery").returncode == 0
         held = dlm.connect(cluster["c"].url, space="disks")
         kept = held.acquire("journal", timeout=30)
@@ -82,8 +85,9 @@ def test_an_application_recovers() -> None:
         held.close()
 
 
+@pytest.mark.timing
 def test_the_command_says_so_as_well() -> None:
-    with told(LocalCluster(), recovery=True) as cluster:
+    with told(LiveCluster(), recovery=True) as cluster:
         works(cluster)
         with holder(cluster["c"], "journal"):
             cluster.kill("c")
@@ -97,8 +101,9 @@ def test_the_command_says_so_as_well() -> None:
                 until(lambda: found, "the grant")
 
 
+@pytest.mark.timing
 def test_a_client_that_crashes_and_a_node_that_leaves_are_not_waited_for() -> None:
-    with told(LocalCluster(), recovery=True, lock_delay_ms=600_000) as cluster:
+    with told(LiveCluster(), recovery=True, lock_delay_ms=600_000) as cluster:
         works(cluster)
         with holder(cluster["c"], "one") as (process, _), waiter(cluster["b"], "one") as found:
             process.kill()
@@ -111,7 +116,7 @@ def test_a_client_that_crashes_and_a_node_that_leaves_are_not_waited_for() -> No
 
 
 def test_a_mistake_in_the_section() -> None:
-    with LocalCluster(1) as cluster:
+    with LiveCluster(1) as cluster:
         node = told(cluster, answer="stabel")["a"]
         done = run("vsync.daemon", "--config", node.config, "--check-config")
         assert done.returncode == 1

@@ -20,18 +20,7 @@ pytestmark = [pytest.mark.live, pytest.mark.long]
 LIMIT = 200
 
 
-def test_a_daemon_raises_its_limit():
-    program = """
-import resource
-from vsync.runtime.process_setup import set_up_process
-resource.setrlimit(resource.RLIMIT_NOFILE, (1024, 5000))
-set_up_process()
-print(*resource.getrlimit(resource.RLIMIT_NOFILE))
-"""
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
-    assert done.stdout == "5000 5000\n"
-
-
+@pytest.mark.timing
 def test_a_node_dies_while_another_has_no_descriptors_left(cluster):
     a = cluster["a"]
     a.socket.parent.chmod(0o755)
@@ -53,6 +42,18 @@ def test_a_node_dies_while_another_has_no_descriptors_left(cluster):
             until(lambda: len(operator.status()["view"]["members"]) == 2, "a view without the dead node")
     cluster.restart("c")
     cluster.wait_view("abc")
+
+
+def test_a_daemon_raises_its_limit():
+    program = """
+import resource
+from vsync.runtime.process_setup import set_up_process
+resource.setrlimit(resource.RLIMIT_NOFILE, (1024, 5000))
+set_up_process()
+print(*resource.getrlimit(resource.RLIMIT_NOFILE))
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert done.stdout == "5000 5000\n"
 
 
 def test_a_closed_session_keeps_no_descriptor(cluster):

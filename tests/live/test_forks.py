@@ -38,6 +38,7 @@ time.sleep(120)
 """
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("kind", TRANSPORTS)
 def test_a_child_does_not_keep_the_dead_alive(kind, tmp_path):
     ports = free_ports(2)

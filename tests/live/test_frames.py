@@ -12,8 +12,8 @@ import pytest
 import dlm
 from tests.live.cores import Cores
 from tests.live.helpers import counters, status
+from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster
 from vsync.types import Timing
 
 pytestmark = pytest.mark.long
@@ -135,7 +135,8 @@ def test_who_hears_of_a_younger_life_of_its_own_says_so() -> None:
 
 
 @pytest.mark.live
-def test_counters_of_real_daemons_agree(unharmed: LocalCluster) -> None:
+@pytest.mark.timing
+def test_counters_of_real_daemons_agree(unharmed: LiveCluster) -> None:
     def sent() -> list[int]:
         return [counters(unharmed, name)["messages_tx"] for name in "abc"]
 
@@ -161,7 +162,8 @@ def test_counters_of_real_daemons_agree(unharmed: LocalCluster) -> None:
 
 
 @pytest.mark.live
-def test_an_idle_ring_of_daemons_sends_few_frames(unharmed: LocalCluster) -> None:
+@pytest.mark.timing
+def test_an_idle_ring_of_daemons_sends_few_frames(unharmed: LiveCluster) -> None:
     def tokens() -> int:
         return counters(unharmed, "b")["orf_token_tx"]
 

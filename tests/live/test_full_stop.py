@@ -16,12 +16,12 @@ from tests.dlm.session.restarts.site import KEEP_MS, LONG_S, Site, Watch
 from tests.effort import effort
 from tests.live.disks import fill, small_disk
 from tests.live.helpers import log_lines, run
+from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.helpers.clock import boot_us
 from vsync.service import PREPARE_LIMIT_US
-from vsync.testing.local_cluster import LocalCluster
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(400)]
 
 DAY_S = 86_400
 EXPIRED = " dlm.locks_lost cause=expired "
@@ -318,7 +318,7 @@ def assert_nothing_has_expired(site):
 @pytest.mark.timeout(effort(400, 1800))
 @pytest.mark.parametrize("transport", ["zmq", "udp"])
 def test_no_busy_program_notices_restarts_of_all_nodes(transport):
-    cluster_class, periods = partial(LocalCluster, settings={"transport": transport}), []
+    cluster_class, periods = partial(LiveCluster, settings={"transport": transport}), []
     with ThreadPoolExecutor(20) as pool, started(3, cluster_class) as site:
         programs = Programs(site, pool)
         site.stack.callback(programs.over.set)

@@ -13,11 +13,11 @@ import pytest
 
 import dlm
 import vsync
+from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.cli import run
-from vsync.testing.local_cluster import LocalCluster
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 MEMBER = """
 import sys, vsync
@@ -29,7 +29,7 @@ sys.stdin.read()
 
 @pytest.fixture
 def cluster():
-    with LocalCluster() as cluster:
+    with LiveCluster() as cluster:
         yield cluster
 
 

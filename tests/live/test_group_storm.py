@@ -13,7 +13,7 @@ from vsync.bench.report.options import Options
 from vsync.testing.groups.storm.run import main
 from vsync.testing.network_namespaces import missing
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 
 def test_a_short_storm(capsys):

@@ -145,6 +145,7 @@ def test_the_flight_recording_replays_after_the_change():
 
 
 @pytest.mark.live
+@pytest.mark.timing
 @pytest.mark.parametrize("kind", TRANSPORTS)
 @pytest.mark.parametrize("own_process", [False, True])
 def test_a_real_node_joins_after_its_clock_was_ahead(kind, own_process, tmp_path, monkeypatch):

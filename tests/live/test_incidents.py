@@ -18,7 +18,7 @@ from tests.waiting import until
 from vsync.testing.network_namespaces import missing
 from vsync.transport.cluster_key import create_key_file
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 LISTENER = "import signal, socket; s = socket.create_server(('{}', 7410)); print(1, flush=True); signal.pause()"
 

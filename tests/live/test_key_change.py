@@ -16,17 +16,17 @@ import pytest
 import dlm
 import vsync
 from tests.live.helpers import counters, log_lines, status, view_ids, works
+from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.cli import run
 from vsync.node_list import parse_address
-from vsync.testing.local_cluster import LocalCluster, die_with_parent
+from vsync.testing.local_cluster import die_with_parent
 from vsync.transport.cluster_key import create_key_file
 from vsync.transport.udp import UdpTransport
 from vsync.transport.udp_encryption import CHANNEL_AT
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
-CALM = {"token_ms": 3500, "consensus_ms": 1000, "lease_ms": 4600}  # a busy machine changes no view
 STEPS = {
     1: 'key = "cluster.key"\nnext_key = "new.key"\n',
     2: 'key = "new.key"\nprevious_key = "cluster.key"\n',
@@ -47,7 +47,7 @@ def wait_until_all_know_the_keys(cluster):
 
 @pytest.mark.parametrize("kind", ["zmq", "udp"])
 def test_the_key_is_changed_without_a_view_change_or_a_lost_lock(kind, capsys):
-    with LocalCluster(3, settings={"transport": kind}, timing=CALM) as cluster, contextlib.ExitStack() as opened:
+    with LiveCluster(3, settings={"transport": kind}) as cluster, contextlib.ExitStack() as opened:
         new, a = create_key_file(cluster.folder / "new.key"), cluster["a"]
         held = [opened.enter_context(dlm.connect(node.url)).acquire(node.name) for node in cluster.nodes]
         wait_until_all_know_the_keys(cluster)
@@ -69,7 +69,7 @@ def test_the_key_is_changed_without_a_view_change_or_a_lost_lock(kind, capsys):
         assert not any(each.lost.is_set() for each in held)
 
 
-class Service(LocalCluster):
+class Service(LiveCluster):
     """Daemons as a service manager starts them: without a terminal, and not under nohup."""
 
     def _start(self, node):
@@ -96,7 +96,7 @@ class Recorded:
     """Three udp nodes in this process, and every datagram that they have sent."""
 
     def __init__(self, monkeypatch):
-        self.cluster = LocalCluster(3, settings={"transport": "udp"}, timing=CALM)
+        self.cluster = LiveCluster(3, settings={"transport": "udp"})
         self.nodes, self.datagrams, put = {}, [], UdpTransport._put
 
         def recording(transport, node, link, wire):

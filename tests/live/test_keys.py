@@ -6,17 +6,19 @@ import pytest
 
 from tests.live.commands import vsync
 from tests.live.helpers import log_lines, run, status, works
+from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.local_cluster import KEY_FILE, LocalCluster
+from vsync.testing.local_cluster import KEY_FILE
 from vsync.transport.cluster_key import create_key_file
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("theirs", ["other", "none"])
 @pytest.mark.parametrize("kind", ["zmq", "udp"])
 def test_a_node_with_another_key_stays_outside_until_it_has_the_right_one(kind: str, theirs: str) -> None:
-    with LocalCluster(3, settings={"transport": kind}) as cluster:
+    with LiveCluster(3, settings={"transport": kind}) as cluster:
         c = cluster["c"]
         good = c.config.read_text()
         cluster.leave("c")
@@ -43,11 +45,12 @@ def test_a_node_with_another_key_stays_outside_until_it_has_the_right_one(kind: 
         works(cluster)
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("kind", ["zmq", "udp"])
 @pytest.mark.parametrize("key", [True, False])
 def test_a_dead_process_is_known_by_its_connection(kind: str, key: bool) -> None:
     """kill -9: no timer has to run out before the others form a ring."""
-    with LocalCluster(3, settings={"transport": kind}, key=key) as cluster:
+    with LiveCluster(3, settings={"transport": kind}, key=key) as cluster:
         for victim in "cab":
             rest = [name for name in cluster.names if name != victim]
             cluster.kill(victim)
@@ -62,7 +65,7 @@ def test_a_dead_process_is_known_by_its_connection(kind: str, key: bool) -> None
 
 
 def test_a_key_file_that_others_can_read_is_refused() -> None:
-    cluster = LocalCluster(1)
+    cluster = LiveCluster(1)
     try:
         (cluster.folder / KEY_FILE).chmod(0o644)
         done = run("vsync.daemon", "--config", cluster["a"].config)

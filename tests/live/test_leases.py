@@ -8,16 +8,16 @@ import pytest
 
 import dlm
 from tests.live.helpers import status
+from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 
 @pytest.fixture
-def cluster() -> Iterator[LocalCluster]:
+def cluster() -> Iterator[LiveCluster]:
     """The lease of c is much longer than the others'."""
-    cluster = LocalCluster()
+    cluster = LiveCluster()
     config = cluster["c"].config
     config.write_text(config.read_text().replace("[timing]", "[timing]\nlease_ms = 30000"))
     with cluster:
@@ -25,7 +25,7 @@ def cluster() -> Iterator[LocalCluster]:
         yield cluster
 
 
-def test_a_daemon_with_a_longer_lease_stands_still(cluster: LocalCluster) -> None:
+def test_a_daemon_with_a_longer_lease_stands_still(cluster: LiveCluster) -> None:
     """Its client's lock has ended by the time that somebody else gets it; and people are told what differs."""
     differs = "[timing] lease_ms differs: 2000 at a, b; 30000 at c. The shortest applies to all; make them equal"
     until(lambda: status(cluster, "a")["services"]["dlm"]["notice"] == differs, "the status names the difference")

@@ -14,9 +14,9 @@ import dlm
 import vsync
 from tests.live import all_commands
 from tests.live.all_commands import run
+from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.helpers.table_layout import width_of
-from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -26,7 +26,7 @@ LONG = "reports/磁/" + "quarterly-" * 5  #: the name of a lockspace, a lock, a 
 @pytest.fixture(scope="module")
 def cluster():
     """Node a holds two names in lockspace LONG. A client of c waits for ``z``, then eight of b for LONG."""
-    with LocalCluster() as cluster, contextlib.ExitStack() as stack:
+    with LiveCluster() as cluster, contextlib.ExitStack() as stack:
         a, b, c = (stack.enter_context(dlm.connect(node.url, space=LONG, name=LONG)) for node in cluster.nodes)
         a.set_space(LONG, recovery=True, lock_delay=3600)
         kept = [a.acquire(name, timeout=60) for name in (LONG, "z")]

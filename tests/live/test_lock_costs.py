@@ -15,8 +15,8 @@ import pytest
 import dlm
 from dlm.bench.measuring import Daemons
 from dlm.bench.pairs import ENTITY, WAYS
+from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.alone]
 
@@ -52,7 +52,7 @@ def tracing(pids, summary):
 @pytest.mark.skipif(not shutil.which("strace"), reason="strace is not installed")
 @pytest.mark.parametrize("node", ["a", "b"], ids=["at the representative", "at another node"])
 def test_a_lock_needs_few_wakeups_system_calls_and_token_hops(node, tmp_path):
-    with LocalCluster(3) as cluster, ExitStack() as stack:
+    with LiveCluster(3) as cluster, ExitStack() as stack:
         daemons = Daemons(cluster.nodes, [stack.enter_context(dlm.connect(each.url)) for each in cluster.nodes])
         pair = WAYS[ENTITY](stack.enter_context(dlm.connect(cluster[node].url)), "caller")
         repeat(pair, WARM_UP_LOCKS)

@@ -5,17 +5,17 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import dlm
+from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster
 
-pytestmark = [pytest.mark.live, pytest.mark.quick]
+pytestmark = [pytest.mark.live, pytest.mark.timing, pytest.mark.quick]
 
 PATIENCE_S = 90
 
 
 def test_a_lock_excludes_and_passes_on_when_its_node_crashes():
     with (
-        LocalCluster(3) as cluster,
+        LiveCluster(3) as cluster,
         ThreadPoolExecutor(1) as pool,
         dlm.connect(cluster["a"].url) as at_a,
         dlm.connect(cluster["b"].url) as at_b,

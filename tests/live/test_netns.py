@@ -25,6 +25,7 @@ MISSING = missing()
 pytestmark = [
     pytest.mark.live,
     pytest.mark.long,
+    pytest.mark.timing,
     pytest.mark.skipif(bool(MISSING), reason=f"network namespaces: {MISSING}"),
 ]
 

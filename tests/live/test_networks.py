@@ -9,8 +9,9 @@ import pytest
 import dlm
 from tests.live.commands import vsync
 from tests.live.helpers import log_lines, status, works
+from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster, free_ports
+from vsync.testing.local_cluster import free_ports
 from vsync.testing.network_namespaces import NetnsCluster, ip, missing
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -27,10 +28,11 @@ def links_are(cluster, name, *states):
     until(lambda: tuple(row["state"] for row in status(cluster, name)["transport"]["links"]) == states, name)
 
 
+@pytest.mark.timing
 @both
 def test_a_second_network_is_added_while_a_lock_is_held(kind):
     with (
-        LocalCluster(settings={"transport": kind}) as cluster,
+        LiveCluster(settings={"transport": kind}) as cluster,
         dlm.connect(cluster["a"].url) as locks,
         locks.acquire("held") as held,
     ):
@@ -62,13 +64,14 @@ def test_a_second_network_is_added_while_a_lock_is_held(kind):
 
 
 def test_udp_refuses_an_ipv6_node_before_it_is_ordered():
-    with LocalCluster(1, settings={"transport": "udp"}) as cluster:
+    with LiveCluster(1, settings={"transport": "udp"}) as cluster:
         done = vsync(cluster, "a", "nodes", "add", "b", f"[::1]:{free_ports(1)[0]}", "--votes", "0")
         assert done.returncode == 1
         assert "must use the same IP version" in done.stderr
         assert status(cluster, "a")["services"]["nodes"]["version"] == 1
 
 
+@pytest.mark.timing
 @both
 def test_the_own_address_comes_late_and_an_added_link_carries_the_ring(kind):
     if why := missing():

@@ -8,9 +8,9 @@ import pytest
 
 import dlm
 import vsync
+from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.health import findings
-from vsync.testing.local_cluster import LocalCluster
 from vsync.transport.cluster_key import create_key_file
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.live, pytest.mark.long]
 def cluster(tmp_path_factory):
     key = tmp_path_factory.mktemp("key") / "cluster.key"
     create_key_file(key)
-    with LocalCluster(2, settings={"key": str(key)}) as running:
+    with LiveCluster(2, settings={"key": str(key)}) as running:
         running.wait_view("ab")
         yield running
 
@@ -94,8 +94,9 @@ def test_another_key_in_the_file_is_named(cluster, tmp_path):
         until(lambda: causes(cluster) == [expected])
 
 
+@pytest.mark.timing
 def test_a_crash_that_nobody_has_seen_is_named_and_a_restart_is_not():
-    with LocalCluster(1) as alone:
+    with LiveCluster(1) as alone:
         alone.leave("a")
         alone.restart("a")
         alone.wait_view("a")

@@ -11,18 +11,18 @@ import pytest
 
 import dlm
 from tests.live.helpers import log_lines, status, works
+from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.live, pytest.mark.timeout(300), pytest.mark.long]
 
 
-def vsync(cluster: LocalCluster, at: str, *words: str) -> subprocess.CompletedProcess[str]:
+def vsync(cluster: LiveCluster, at: str, *words: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "vsync", *words, "--url", cluster[at].url]
     return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
 
 
-def nodes(cluster: LocalCluster, at: str, *words: str) -> dict[str, Any]:
+def nodes(cluster: LiveCluster, at: str, *words: str) -> dict[str, Any]:
     """The command is in force when this returns."""
     done = vsync(cluster, at, "nodes", *words, "--json")
     assert done.returncode == 0, done.stderr
@@ -30,13 +30,14 @@ def nodes(cluster: LocalCluster, at: str, *words: str) -> dict[str, Any]:
     return listing
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize(
     ("transport", "links"),
     [("zmq", 2), ("udp", 1)] + [pytest.param(*way, marks=pytest.mark.long) for way in (("zmq", 1), ("udp", 2))],
 )
 def test_grows_shrinks_and_is_repaired_while_a_lock_is_held(transport: str, links: int) -> None:
     with (
-        LocalCluster(settings={"transport": transport}, links=links) as cluster,
+        LiveCluster(settings={"transport": transport}, links=links) as cluster,
         dlm.connect(cluster["a"].url) as locks,
         locks.acquire("held") as held,
     ):
@@ -84,12 +85,13 @@ def test_grows_shrinks_and_is_repaired_while_a_lock_is_held(transport: str, link
         works(cluster)
 
 
-def status_of(cluster: LocalCluster, name: str) -> dict[str, Any] | None:
+def status_of(cluster: LiveCluster, name: str) -> dict[str, Any] | None:
     answer = cluster.status(name)
     return answer and answer["services"]["nodes"]
 
 
-def test_what_a_file_says_otherwise_is_told(cluster: LocalCluster) -> None:
+@pytest.mark.timing
+def test_what_a_file_says_otherwise_is_told(cluster: LiveCluster) -> None:
     nodes(cluster, "a", "set", "a", "--votes", "2")
     assert cluster.leave("b") == 0
     cluster.wait_view("ac")
@@ -117,7 +119,7 @@ def test_what_a_file_says_otherwise_is_told(cluster: LocalCluster) -> None:
 
 
 def test_files_that_differ_make_no_cluster() -> None:
-    cluster = LocalCluster(2)
+    cluster = LiveCluster(2)
     try:
         file = cluster["b"].config
         file.write_text(file.read_text().replace('name = "a"\n', 'name = "a"\nvotes = 3\n'))

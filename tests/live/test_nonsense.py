@@ -14,13 +14,13 @@ import pytest
 
 import dlm
 from tests.live.helpers import log_lines, status
+from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.client import client
 from vsync.errors import RequestFailed
 from vsync.ipc.framing import MAX_IPC_FRAME, Decoder, encode
 from vsync.ipc.sessions import MAX_UNSENT
 from vsync.ipc.socket_channel import connect
-from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -28,7 +28,7 @@ HELLO = encode(["vsync", 1, {"name": "nonsense", "pid": 1}])
 
 
 @contextlib.contextmanager
-def raw(cluster: LocalCluster, name: str = "a", hello: bytes = b"") -> Iterator[socket.socket]:
+def raw(cluster: LiveCluster, name: str = "a", hello: bytes = b"") -> Iterator[socket.socket]:
     """A bare connection to a node."""
     with socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(20)
@@ -50,12 +50,12 @@ def frames_until_the_end(connection: socket.socket) -> list[Any]:
 
 
 @pytest.fixture
-def others(unharmed: LocalCluster) -> Iterator[LocalCluster]:
+def others(unharmed: LiveCluster) -> Iterator[LiveCluster]:
     """The cluster, with a client at the same node that holds a lock all the time and must not notice."""
     with dlm.connect(unharmed["a"].url) as locks, locks.lock("bystander") as held:
         yield unharmed
         held.check()
-        with locks.lock("another", timeout=10):
+        with locks.lock("another", timeout=60):
             pass
         assert not held.lost
 
@@ -80,7 +80,7 @@ NONSENSE = {
 
 
 @pytest.mark.parametrize("words", [*NONSENSE.values(), encode(["vsync", 2, {"name": "x"}])], ids=[*NONSENSE, "v2"])
-def test_nonsense_instead_of_a_greeting(others: LocalCluster, words: bytes) -> None:
+def test_nonsense_instead_of_a_greeting(others: LiveCluster, words: bytes) -> None:
     with raw(others, hello=words) as connection:
         (last,) = frames_until_the_end(connection)
     assert last[:2] == ["error", "protocol"]
@@ -104,14 +104,14 @@ BAD_REQUESTS = {
 @pytest.mark.parametrize(
     "words", [*NONSENSE.values(), *map(encode, BAD_REQUESTS.values())], ids=[*NONSENSE, *BAD_REQUESTS]
 )
-def test_nonsense_instead_of_a_request(others: LocalCluster, words: bytes) -> None:
+def test_nonsense_instead_of_a_request(others: LiveCluster, words: bytes) -> None:
     with raw(others, hello=HELLO + words) as connection:
         welcome, *_, last = frames_until_the_end(connection)
     assert welcome[0] == "welcome"
     assert last[:2] == ["error", "protocol"]
 
 
-def test_half_a_frame_waits_and_half_a_frame_ends(others: LocalCluster) -> None:
+def test_half_a_frame_waits_and_half_a_frame_ends(others: LiveCluster) -> None:
     request = encode([1, "node", "members", {}])
     with raw(others, hello=HELLO) as slow, raw(others, hello=HELLO + request[:7]):
         for byte in request[:-1]:
@@ -171,7 +171,7 @@ TAKEN = {
 
 
 @pytest.mark.parametrize(("service", "verb"), VERBS, ids=[".".join(each) for each in VERBS])
-def test_wrong_arguments_are_refused_by_name(others: LocalCluster, service: str, verb: str) -> None:
+def test_wrong_arguments_are_refused_by_name(others: LiveCluster, service: str, verb: str) -> None:
     right = VERBS[service, verb]
     channel = connect(others["a"].url)
     try:
@@ -197,7 +197,7 @@ def test_wrong_arguments_are_refused_by_name(others: LocalCluster, service: str,
         channel.close()
 
 
-def test_unknown_services_and_verbs(others: LocalCluster) -> None:
+def test_unknown_services_and_verbs(others: LiveCluster) -> None:
     channel = connect(others["a"].url)
     for service, verb in [("nosuch", "x"), ("node", "nosuch"), ("dlm", "nosuch"), ("group", "nosuch"), ("", "")]:
         with pytest.raises(RequestFailed) as refused:
@@ -207,7 +207,7 @@ def test_unknown_services_and_verbs(others: LocalCluster) -> None:
     channel.close()
 
 
-def test_a_message_that_is_too_large(others: LocalCluster) -> None:
+def test_a_message_that_is_too_large(others: LiveCluster) -> None:
     with client.connect(others["a"].url) as session:
         group = session.join("large")
         with pytest.raises(ValueError, match="1048576"):
@@ -215,7 +215,7 @@ def test_a_message_that_is_too_large(others: LocalCluster) -> None:
         group.send(bytes(1 << 20), wait=True)
 
 
-def test_many_connections_opened_and_dropped(others: LocalCluster) -> None:
+def test_many_connections_opened_and_dropped(others: LiveCluster) -> None:
     before = status(others, "a")["io"]["sessions"]
     with contextlib.ExitStack() as stack:
         for number in range(200):
@@ -225,7 +225,7 @@ def test_many_connections_opened_and_dropped(others: LocalCluster) -> None:
     until(lambda: status(others, "a")["io"]["sessions"] == before, "the end of their sessions")
 
 
-def test_a_client_that_does_not_read_is_put_out(others: LocalCluster) -> None:
+def test_a_client_that_does_not_read_is_put_out(others: LiveCluster) -> None:
     join = encode([1, "group", "join", {"group": "flood"}])
     with (
         raw(others, hello=HELLO + join),
@@ -243,7 +243,7 @@ def test_a_client_that_does_not_read_is_put_out(others: LocalCluster) -> None:
         assert len(gone.members) == 2
 
 
-def test_a_client_that_does_not_read_its_answers_has_to_wait(others: LocalCluster) -> None:
+def test_a_client_that_does_not_read_its_answers_has_to_wait(others: LiveCluster) -> None:
     """Requests are cheap to send and answers pile up: it is slowed down, and served when it reads."""
     count = 3000
     requests = b"".join(encode([rid, "node", "status", {}]) for rid in range(1, count + 1))
@@ -251,7 +251,7 @@ def test_a_client_that_does_not_read_its_answers_has_to_wait(others: LocalCluste
         connection.settimeout(60)
         sender = threading.Thread(target=connection.sendall, args=(requests,), daemon=True)
         sender.start()
-        with dlm.connect(others["a"].url) as locks, locks.lock("meanwhile", timeout=10):
+        with dlm.connect(others["a"].url) as locks, locks.lock("meanwhile", timeout=60):
             until(lambda: status(others, "a")["io"]["requests"] > 300, "some requests that were taken")
         taken = status(others, "a")["io"]["requests"]
         decoder, rids = Decoder(), []
@@ -265,7 +265,8 @@ def test_a_client_that_does_not_read_its_answers_has_to_wait(others: LocalCluste
     assert status(others, "a")["io"]["requests"] > taken  # the rest was taken while it read
 
 
-def test_requests_that_take_long_do_not_keep_the_token(others: LocalCluster) -> None:
+@pytest.mark.timing
+def test_requests_that_take_long_do_not_keep_the_token(others: LiveCluster) -> None:
     """A client that asks for long lists as fast as it can must not cost the node its place in the ring."""
     listing = encode([1, "dlm", "ls", {"prefix": b"long", "limit": 5000}])
     with dlm.connect(others["a"].url) as locks, raw(others, hello=HELLO) as connection:

@@ -17,11 +17,11 @@ import dlm
 import vsync
 from dlm.cli import commands
 from tests.live.all_commands import ODD, OTHERS, OUTPUTS, SHOWING, run
+from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync import cli
-from vsync.testing.local_cluster import LocalCluster
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 NO_TEXT = "x\nFORGED\udcff"  #: an argument that is not UTF-8
 
@@ -35,7 +35,7 @@ def check(text):
 @pytest.fixture(scope="module")
 def scene():
     """Program, lockspace, lock, value and group have the odd name. A node has died with a lock there."""
-    with LocalCluster() as cluster, contextlib.ExitStack() as stack:
+    with LiveCluster() as cluster, contextlib.ExitStack() as stack:
         locks = stack.enter_context(dlm.connect(cluster["a"].url, space=ODD, name=ODD))
         locks.set_space(ODD, recovery=True, lock_delay=3600)
         locks.create_space(f"{ODD}f", fencing=True)
@@ -61,6 +61,15 @@ def at_node_a(scene, monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
 
 
+@pytest.mark.parametrize("output", OUTPUTS)
+@pytest.mark.parametrize("line", SHOWING)
+def test_names_of_others(line, output):
+    text = run(line, output=output)
+    check(text)
+    assert r"x\nFORGED" in text
+    assert "[b]" in text, "taken for markup"
+
+
 def test_no_command_is_left_out():
     def leaves(words, command):
         if not isinstance(command, click.Group):
@@ -70,15 +79,6 @@ def test_no_command_is_left_out():
 
     every = leaves("vsync", cli.cli) + leaves("dlm", commands.program)
     assert [each for each in every if not any(f"{line} ".startswith(f"{each} ") for line in SHOWING + OTHERS)] == []
-
-
-@pytest.mark.parametrize("output", OUTPUTS)
-@pytest.mark.parametrize("line", SHOWING)
-def test_names_of_others(line, output):
-    text = run(line, output=output)
-    check(text)
-    assert r"x\nFORGED" in text
-    assert "[b]" in text, "taken for markup"
 
 
 @pytest.mark.parametrize("line", SHOWING)

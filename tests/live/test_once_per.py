@@ -12,7 +12,7 @@ import pytest
 from dlm.testing.clusters import DaemonCluster
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(600)]
 
 PERIOD_S = 60
 SKEW_S = 59  #: just below the documented bound of one period

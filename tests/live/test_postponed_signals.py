@@ -12,15 +12,15 @@ import pytest
 import dlm
 import vsync
 from dlm.cli.record import STOP, _follow
+from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
 
 @pytest.fixture(scope="module")
 def url():
-    with LocalCluster(1) as cluster:
+    with LiveCluster(1) as cluster:
         yield cluster["a"].url
 
 

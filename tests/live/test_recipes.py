@@ -14,8 +14,9 @@ import pytest
 
 import dlm
 from dlm.recipes import Election, Leader, Permit, Term
+from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster, LocalNode, die_with_parent
+from vsync.testing.local_cluster import LocalNode, die_with_parent
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 LONG_S = 30.0
@@ -110,7 +111,7 @@ class Changes:
         return [leader and leader.identity for leader in self.seen]
 
 
-def test_a_killed_leader_is_followed(unharmed: LocalCluster) -> None:
+def test_a_killed_leader_is_followed(unharmed: LiveCluster) -> None:
     with dlm.connect(unharmed["b"].url) as there, dlm.connect(unharmed["c"].url) as watching:
         with program(LEADER, unharmed["a"], "jobs") as (leader, fence):
             old = fence()
@@ -128,7 +129,8 @@ def test_a_killed_leader_is_followed(unharmed: LocalCluster) -> None:
         until(lambda: changes.identities()[-1] is None, "the observer sees that nobody leads")
 
 
-def test_a_killed_leaders_node_is_followed(cluster: LocalCluster) -> None:
+@pytest.mark.timing
+def test_a_killed_leaders_node_is_followed(cluster: LiveCluster) -> None:
     """… by a term of the next ring; the old leader knows that it leads no more."""
     with dlm.connect(cluster["a"].url) as here, dlm.connect(cluster["b"].url) as there:
         old = here.election("jobs", "old").campaign(LONG_S)
@@ -144,7 +146,7 @@ def test_a_killed_leaders_node_is_followed(cluster: LocalCluster) -> None:
         term.resign()
 
 
-def test_a_killed_holders_permits_come_back(unharmed: LocalCluster) -> None:
+def test_a_killed_holders_permits_come_back(unharmed: LiveCluster) -> None:
     with dlm.connect(unharmed["b"].url) as there, dlm.connect(unharmed["c"].url) as third:
         with program(PERMITS, unharmed["a"], "pool") as (holder, fence):
             old = fence()
@@ -160,7 +162,8 @@ def test_a_killed_holders_permits_come_back(unharmed: LocalCluster) -> None:
             permit.release(wait=True)
 
 
-def test_permits_of_a_killed_node_come_back(cluster: LocalCluster) -> None:
+@pytest.mark.timing
+def test_permits_of_a_killed_node_come_back(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["c"].url) as here, dlm.connect(cluster["a"].url) as there:
         permit = here.semaphore("pool", 1).acquire(LONG_S)
         waits = Later(lambda: there.semaphore("pool", 1).acquire(LONG_S))
@@ -177,7 +180,7 @@ def arrived(locks: dlm.Client, name: str) -> bool:
     return any(row.holders for row in locks.ls(f"{name}/barrier/"))
 
 
-def test_a_killed_party_does_not_count(unharmed: LocalCluster) -> None:
+def test_a_killed_party_does_not_count(unharmed: LiveCluster) -> None:
     with contextlib.ExitStack() as stack:
         first, second, third = (stack.enter_context(dlm.connect(unharmed[name].url)) for name in "abc")
         with program(ARRIVES, unharmed["a"], "meet") as (process, begins):
@@ -191,7 +194,7 @@ def test_a_killed_party_does_not_count(unharmed: LocalCluster) -> None:
         waits.result()
 
 
-def test_leaving_together_does_not_wait_for_the_killed(unharmed: LocalCluster) -> None:
+def test_leaving_together_does_not_wait_for_the_killed(unharmed: LiveCluster) -> None:
     with dlm.connect(unharmed["b"].url) as there, program(PARTY, unharmed["a"], "meet") as (process, inside):
         barrier = there.barrier("meet", 2, timeout=LONG_S)
         with barrier:
@@ -199,7 +202,8 @@ def test_leaving_together_does_not_wait_for_the_killed(unharmed: LocalCluster) -
             process.kill()
 
 
-def test_parties_whose_node_is_killed(cluster: LocalCluster) -> None:
+@pytest.mark.timing
+def test_parties_whose_node_is_killed(cluster: LiveCluster) -> None:
     """One that waits there hears of it; those that live elsewhere meet without it."""
     with contextlib.ExitStack() as stack:
         here, second, third = (stack.enter_context(dlm.connect(cluster[name].url)) for name in "abc")

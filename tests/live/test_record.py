@@ -17,8 +17,8 @@ import pytest
 
 import dlm
 from tests.live.helpers import start
+from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster
 
 INSTALLED = any(point.value == "dlm.plugin:service" for point in entry_points(group="vsync.services"))
 LONG_S = 30.0
@@ -56,7 +56,7 @@ def events_of_b(locks: dlm.Client) -> list[str]:
 
 def test_record_and_replay(tmp_path: Path) -> None:
     file = tmp_path / "a.dlmrec"
-    with LocalCluster(3) as cluster:
+    with LiveCluster(3) as cluster:
         url_a, url_b = cluster["a"].url, cluster["b"].url
         with dlm.connect(url_a) as at_a, dlm.connect(url_b) as at_b:
             held = at_a.acquire("nightly")

@@ -6,7 +6,7 @@ import pytest
 
 from tests.effort import effort
 from tests.live.replica_fleet import SHARED, Fleet
-from vsync.testing.local_cluster import LocalCluster
+from tests.timers import LiveCluster
 from vsync.testing.remote_access import RemoteAccess
 
 ROUNDS = effort(2, 20)
@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(effort(240
 @pytest.fixture
 def site():
     """A cluster, and the kind and URL of a local, a remote and an asyncio program."""
-    with contextlib.closing(LocalCluster()) as cluster:
+    with contextlib.closing(LiveCluster()) as cluster:
         remote = RemoteAccess(cluster)
         cluster.start()
         places = {
@@ -33,6 +33,7 @@ def with_own_states(place):
     return (*SHARED, f"busy-{place}-tally", f"idle-{place}")
 
 
+@pytest.mark.timing
 def test_rolling_restarts_of_the_daemons(site):
     cluster, places = site
     with Fleet() as fleet:

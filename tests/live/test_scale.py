@@ -17,6 +17,8 @@ def in_a_hurry(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scale, "WATCHED_S", 1.0)
 
 
+@pytest.mark.live
+@pytest.mark.timing
 def test_all_figures(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("vsync.bench.report.progress.QUIET_S", 0)  # or a pipe gets no steps
     assert scale.main(["--names", "2000", "--locks", "1000", "--rounds", "1", "--json"]) == 0

@@ -8,16 +8,16 @@ import pytest
 
 import dlm
 from tests.live.helpers import view_ids, works
+from tests.timers import CALM_MS, LiveCluster
 from tests.waiting import until
 from vsync.testing import SimCluster
-from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = pytest.mark.long
 
 NODES = 16
-#: Eight processes on few cores: one that waits for its turn must not be taken for dead.
 DAEMONS = 8
-CALM_MS = {"token_ms": 3000, "consensus_ms": 1500, "lease_ms": 6000}
+#: Eight processes on few cores: one that waits for its turn must not be taken for dead, even on an idle machine.
+CROWDED_MS = CALM_MS | {"consensus_ms": 1500}
 HALF, OTHER = set(range(1, 9)), set(range(9, 17))
 
 
@@ -84,7 +84,7 @@ def test_daemons_roll_split_and_merge() -> None:
     """Eight, as two processors cannot run more of them in time. The split is the only one that real daemons of one
     host can have: a half stands still (SIGSTOP).
     """
-    with LocalCluster(DAEMONS, timing=CALM_MS) as cluster:
+    with LiveCluster(DAEMONS, timing=CROWDED_MS) as cluster:
         assert len(set(view_ids(cluster))) == 1
         works(cluster)
         with dlm.connect(cluster["a"].url) as locks, locks.lock("kept", timeout=20) as held:

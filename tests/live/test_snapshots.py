@@ -12,15 +12,16 @@ from pathlib import Path
 import pytest
 
 from tests.repo.pages import ROOT
+from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster, die_with_parent, free_ports
+from vsync.testing.local_cluster import die_with_parent, free_ports
 from vsync.testing.remote_access import RemoteAccess
 from vsync.transport.cluster_key import create_key_file
 
 PROGRAM = Path(__file__).with_name("snapshot_program.py")
 STATES = ("dict", "tally")
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(300)]
 
 
 class Programs:
@@ -84,7 +85,7 @@ def programs():
 
 @pytest.fixture
 def cluster():
-    with contextlib.closing(LocalCluster()) as daemons:
+    with contextlib.closing(LiveCluster()) as daemons:
         yield daemons
 
 
@@ -144,7 +145,7 @@ def test_programs_stop_alone_with_their_daemons_and_after_them(programs, cluster
 
 
 def test_a_single_program_on_a_single_node(programs):
-    with LocalCluster(1) as cluster:
+    with LiveCluster(1) as cluster:
         programs.targets = {"only": cluster["a"].url}
         programs.start()
         for daemon_goes_first in False, True:

@@ -20,6 +20,7 @@ pytestmark = [pytest.mark.live, pytest.mark.long]
 SMALL = SoakPlan(nodes=1, clients=2, pace=0.02, namespaces=False)
 
 
+@pytest.mark.timing
 @pytest.mark.timeout(600)
 def test_a_short_soak(tmp_path, capsys):
     """Without root it has neither cuts nor a full disk. Growth is judged only in the thorough run, which is long
@@ -32,6 +33,7 @@ def test_a_short_soak(tmp_path, capsys):
     assert "MiB/descriptors: node a" in out
 
 
+@pytest.mark.timing
 def test_a_stuck_waiter_and_a_left_lock_are_found(tmp_path, monkeypatch):
     with Soak(SMALL, short(tmp_path)) as soak, dlm.connect(soak.cluster["a"].url) as locks:
         soak.stuck_s = 0.3

@@ -13,8 +13,9 @@ import pytest
 
 import dlm
 from tests.live.helpers import run
+from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster, LocalNode
+from vsync.testing.local_cluster import LocalNode
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -44,14 +45,14 @@ def as_user(node: LocalNode, uid: int, gid: int, expression: str) -> str:
 
 
 @pytest.fixture(scope="module")
-def shared_cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(3) as cluster:
+def shared_cluster() -> Iterator[LiveCluster]:
+    with LiveCluster(3) as cluster:
         Path(cluster.folder).chmod(0o755)  # as /run/vsync is: who may connect is not the question here
         yield cluster
 
 
 @pytest.fixture
-def cluster(shared_cluster: LocalCluster) -> Iterator[LocalCluster]:
+def cluster(shared_cluster: LiveCluster) -> Iterator[LiveCluster]:
     """Without lockspaces but the default one."""
     yield shared_cluster
     with dlm.connect(shared_cluster["a"].url) as locks:
@@ -65,22 +66,22 @@ def names(node: LocalNode) -> list[str]:
         return [space.name for space in locks.spaces()]
 
 
-def test_made_here_used_there(cluster: LocalCluster) -> None:
+def test_made_here_used_there(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["a"].url, space="web") as at_a, dlm.connect(cluster["b"].url) as plain:
         at_b = plain.space("web", create=False)
-        with at_a.acquire("x", timeout=10) as held, plain.acquire("x", timeout=10):
+        with at_a.acquire("x", timeout=60) as held, plain.acquire("x", timeout=60):
             assert at_b.try_lock("x") is None
             fence = held.fence
-        with at_b.acquire("x", timeout=10) as again:
+        with at_b.acquire("x", timeout=60) as again:
             assert again.fence > fence
         with pytest.raises(dlm.SpaceExists):
             plain.create_space("web")
 
 
-def test_release_asks_the_owners_and_takes_locks_away_if_it_must(cluster: LocalCluster) -> None:
+def test_release_asks_the_owners_and_takes_locks_away_if_it_must(cluster: LiveCluster) -> None:
     at_a = dlm.connect(cluster["a"].url, space="web")
     at_b = dlm.connect(cluster["b"].url, space="web")
-    held = at_b.acquire("x", timeout=10)  # private to b: a does not know whether it has locks
+    held = at_b.acquire("x", timeout=60)  # private to b: a does not know whether it has locks
     with pytest.raises(dlm.SpaceBusy):
         at_a.release_space("web")
     held.release(wait=True)
@@ -91,7 +92,7 @@ def test_release_asks_the_owners_and_takes_locks_away_if_it_must(cluster: LocalC
     at_b.close()
 
     at_b = dlm.connect(cluster["b"].url, space="web")
-    held = at_b.acquire("x", timeout=10)
+    held = at_b.acquire("x", timeout=60)
     at_a.release_space("web", force=1)
     assert held.lost.wait(20)
     assert held.lost.reason == "released"
@@ -99,7 +100,8 @@ def test_release_asks_the_owners_and_takes_locks_away_if_it_must(cluster: LocalC
     at_b.close()
 
 
-def test_a_joiner_gets_the_registry(cluster: LocalCluster) -> None:
+@pytest.mark.timing
+def test_a_joiner_gets_the_registry(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["a"].url) as locks:
         made = locks.create_space("web", permissions=0o640, value_limit=2000)
         cluster.kill("c")
@@ -113,12 +115,12 @@ def test_a_joiner_gets_the_registry(cluster: LocalCluster) -> None:
             return [space for space in at_c.spaces() if space.name != "default"]
 
     until(lambda: known() == [later, made], "the registry at c")
-    with dlm.connect(cluster["c"].url, space="web", create=False) as at_c, at_c.acquire("x", timeout=10):
+    with dlm.connect(cluster["c"].url, space="web", create=False) as at_c, at_c.acquire("x", timeout=60):
         pass
 
 
 @pytest.mark.skipif(os.getuid() != 0, reason="only root can become somebody else")
-def test_permissions_are_the_kernels_word(cluster: LocalCluster) -> None:
+def test_permissions_are_the_kernels_word(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["a"].url) as root:
         root.create_space("roots", permissions=0o660)
         root.create_space("groups", permissions=0o606)
@@ -131,7 +133,7 @@ def test_permissions_are_the_kernels_word(cluster: LocalCluster) -> None:
     assert as_user(at_b, SOMEBODY, 0, "locks.space('roots').space_name") == "roots"  # of root's group
     assert as_user(at_b, SOMEBODY, 0, "locks.space('groups').space_name") == "PermissionDenied"
     assert as_user(at_b, SOMEBODY, SOMEBODY, "locks.release_space('all')") == "PermissionDenied"
-    own = "locks.create_space('own').uid, locks.space('own').acquire('x', timeout=10).fence > 0"
+    own = "locks.create_space('own').uid, locks.space('own').acquire('x', timeout=60).fence > 0"
     assert as_user(at_b, SOMEBODY, SOMEBODY, own) == f"({SOMEBODY}, True)"
     at_c = cluster["c"]
     until(lambda: "own" in names(at_c), "the lockspace at c")
@@ -139,7 +141,7 @@ def test_permissions_are_the_kernels_word(cluster: LocalCluster) -> None:
     assert as_user(at_c, SOMEBODY, SOMEBODY, "locks.release_space('own')") == "None"
 
 
-def test_the_program(cluster: LocalCluster) -> None:
+def test_the_program(cluster: LiveCluster) -> None:
     url = cluster["a"].url
     assert run("dlm", "--url", url, "space", "create", "web", "--mode", "600").returncode == 0
     again = run("dlm", "--url", url, "space", "create", "web")

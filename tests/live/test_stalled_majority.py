@@ -7,18 +7,18 @@ import pytest
 
 import dlm
 from tests.live.helpers import status, works
+from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster
 from vsync.transport.config import TRANSPORTS
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 STALL_S = 5
 
 
 @pytest.mark.parametrize("transport", TRANSPORTS)
 def test_the_node_that_did_not_stall_keeps_its_lock(transport):
-    with LocalCluster(settings={"transport": transport}) as cluster, ExitStack() as opened:
+    with LiveCluster(settings={"transport": transport}) as cluster, ExitStack() as opened:
         clients = {node.name: opened.enter_context(dlm.connect(node.url)) for node in cluster.nodes}
         held = {name: client.acquire(name, timeout=90) for name, client in clients.items()}
         fences = {name: lock.fence for name, lock in held.items()}

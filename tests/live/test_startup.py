@@ -159,6 +159,7 @@ def test_a_state_directory_that_cannot_be_used(file: Path) -> None:
     assert "make it writable or set a different state_dir" in line
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("name", ["record", "incarnation"])
 def test_a_torn_record(file: Path, name: str) -> None:
     runs(file)
@@ -197,6 +198,7 @@ def test_a_socket_in_use(file: Path) -> None:
         serving(file, log)
 
 
+@pytest.mark.timing
 def test_a_stale_socket_is_taken_over(file: Path) -> None:
     with vsyncd(file) as (process, log):
         serving(file, log)
@@ -219,6 +221,7 @@ def test_a_socket_that_cannot_be_made(file: Path) -> None:
     assert f"the socket {file}/x.sock cannot be created" in refused(file, "--socket", f"{file}/x.sock")
 
 
+@pytest.mark.timing
 def test_one_wish_may_come_as_two_signals(file: Path) -> None:
     with vsyncd(file) as (process, log):
         serving(file, log)

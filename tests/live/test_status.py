@@ -12,11 +12,11 @@ from functools import partial
 import pytest
 
 import vsync
+from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.cli import run
 from vsync.client.probe import probe
 from vsync.client.process_state import holder_of
-from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -33,6 +33,7 @@ def says(capsys, cluster, name, *wanted, no_more=()):
     until(there, f"{name} says {wanted} and not {no_more}")
 
 
+@pytest.mark.timing
 def test_who_left_and_why(cluster, capsys):
     at, c = partial(says, capsys, cluster), cluster["c"]
     at("a", "a  .  +  +", "b  +  .  +", "c  +  +  .", no_more=["Absent", "persists="])
@@ -52,6 +53,7 @@ def test_who_left_and_why(cluster, capsys):
     at("a", "Absent  c, its process seems to have exited ")
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("kind", ["zmq", "udp"])
 def test_a_disk_that_hangs_and_then_fails_is_named_at_every_node(kind, capsys, monkeypatch):
     goes_on = threading.Event()
@@ -60,7 +62,7 @@ def test_a_disk_that_hangs_and_then_fails_is_named_at_every_node(kind, capsys, m
         goes_on.wait()
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    with LocalCluster(settings={"transport": kind}) as cluster:
+    with LiveCluster(settings={"transport": kind}) as cluster:
         at, c, state = partial(says, capsys, cluster), cluster["c"], cluster.folder / "hangs"
         cluster.leave("c")
         with vsync.Node(config=c.config, state_dir=state, socket=c.socket):
@@ -87,6 +89,7 @@ def test_a_daemon_without_descriptors_says_so(shared, capsys):
     at("c", "PRIMARY", no_more=["Limit"])
 
 
+@pytest.mark.timing
 def test_a_corrected_file_is_not_complained_about(shared, capsys):
     at, c = partial(says, capsys, shared), shared["c"]
     good = c.config.read_text()

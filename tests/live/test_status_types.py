@@ -40,12 +40,7 @@ def faults(value, kind, where="") -> list[str]:
     return [] if fits or (kind is float and type(value) is int) else [f"{where} is {value!r}"]
 
 
-def test_the_check_finds_faults():
-    assert faults({"since_us": "5", "more": 1}, locks.Draining) == [
-        ".by is missing", ".more has no type", ".since_us is '5'",
-    ]  # fmt: skip
-
-
+@pytest.mark.timing
 def test_status_and_rows(cluster):
     cluster.kill("c")
     with (
@@ -63,3 +58,9 @@ def test_status_and_rows(cluster):
         assert not faults(ask("dlm", "show", {"name": b"x"}), rows.NameRow)
         assert not faults(ask("dlm", "why", {"name": b"x"})["waits"][0], rows.Explained)
         assert not faults(ask("dlm", "space_ls", {})[0], rows.SpaceRow)
+
+
+def test_the_check_finds_faults():
+    assert faults({"since_us": "5", "more": 1}, locks.Draining) == [
+        ".by is missing", ".more has no type", ".since_us is '5'",
+    ]  # fmt: skip

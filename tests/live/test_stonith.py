@@ -17,10 +17,10 @@ import pytest
 
 import dlm
 from tests.live.helpers import holder, log_lines, run, works
+from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.local_cluster import LocalCluster
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 PAGE = Path(__file__).parents[2] / "docs/testing-programs.md"
 NAME = "journal"
@@ -36,7 +36,7 @@ while [ -f "$orders" ]; do sleep 0.05; done
 """
 
 
-class Range(LocalCluster):
+class Range(LiveCluster):
     """A cluster whose nodes can be fenced. ``folder/NODE.plug`` is what the agent of that node looks at."""
 
     def __init__(

@@ -20,7 +20,7 @@ from dlm.testing.storm.__main__ import main
 from dlm.testing.storm.run import Plan, Storm, StormError
 from tests.live.arena import Arena, needs_network, short
 
-pytestmark = [pytest.mark.live, pytest.mark.timeout(180), pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.timing, pytest.mark.timeout(180), pytest.mark.long]
 
 
 @pytest.fixture(scope="module")

@@ -10,7 +10,7 @@ from dlm.testing.storm.faults import FAULTS
 from dlm.testing.storm.run import Plan
 from tests.live.arena import KEEP_TIMES, Arena, needs_network
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(400)]
 
 
 @pytest.fixture(scope="module", params=KEEP_TIMES)

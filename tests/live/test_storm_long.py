@@ -14,7 +14,7 @@ from dlm.testing.storm.space_faults import SPACE_FAULTS
 from tests.effort import effort
 from tests.live.arena import KEEP_TIMES, needs_network, short
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(400)]
 
 
 @needs_network

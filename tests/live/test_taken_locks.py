@@ -9,7 +9,7 @@ import pytest
 import dlm
 from tests.waiting import until
 
-pytestmark = pytest.mark.live
+pytestmark = [pytest.mark.live, pytest.mark.timing]
 
 
 @pytest.mark.long

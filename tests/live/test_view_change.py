@@ -19,7 +19,7 @@ from vsync.testing import network_namespaces as netns
 from vsync.transport.config import TRANSPORTS
 from vsync.types import Timing
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 Way = AbstractContextManager[tuple[LocalSubject, cables.Cables]]
 TOKEN_MS = Timing().token / 1000

@@ -16,13 +16,13 @@ import dlm
 import vsync
 from tests.live.helpers import start
 from tests.monitoring.stage import becomes, exporter, get, samples
+from tests.timers import LiveCluster
 from vsync import cli
 from vsync.client.probe import Probe, Trouble
 from vsync.metrics import reader
 from vsync.metrics.probes import why_not_live, why_not_ready
 from vsync.metrics.server import MAX_CONNECTIONS
 from vsync.service import Service
-from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 OK = (200, "ok\n")
@@ -30,7 +30,7 @@ OK = (200, "ok\n")
 
 @pytest.fixture(scope="module")
 def cluster():
-    with LocalCluster(1) as cluster:
+    with LiveCluster(1) as cluster:
         yield cluster
 
 
@@ -114,6 +114,7 @@ def test_a_node_without_view_facts_and_lock_service(cluster, port, monkeypatch):
     assert not [series for series in found if series.startswith(("dlm_", "vsync_open_fds"))]
 
 
+@pytest.mark.timing
 def test_only_the_rings_thread_hangs():
     class Stuck(Service):
         name, tag = "stuck", 9
@@ -123,7 +124,7 @@ def test_only_the_rings_thread_hangs():
             self.host.reply(session, rid, {})
 
     over = threading.Event()
-    with contextlib.closing(LocalCluster(1)) as files, exporter(files["a"].url) as port:
+    with contextlib.closing(LiveCluster(1)) as files, exporter(files["a"].url) as port:
         a = files["a"]
         with vsync.Node(config=a.config, socket=a.socket, services=[Stuck()]), vsync.connect(a.url) as client:
             becomes(lambda: get(port, "/readyz"), OK)

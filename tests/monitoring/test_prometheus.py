@@ -17,12 +17,12 @@ import dlm
 import vsync
 from dlm.cli import main as dlm_main
 from tests.monitoring.stage import CONFIGS, Prometheus, becomes, exporter, get, promtool, samples, tool
+from tests.timers import LiveCluster
 from vsync import cli
 from vsync.bench.failover.cables import RelayCables
 from vsync.metrics import reader
 from vsync.metrics.locks import LOCKS
 from vsync.metrics.node import NODE
-from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 OK = (200, "ok\n")
@@ -35,7 +35,7 @@ def scene(tmp_path_factory):
         patch = stack.enter_context(pytest.MonkeyPatch.context())
         patch.setattr(reader, "KEEP_S", 0.1)
         patch.setattr(reader, "TIMEOUT_S", 0.2)  # a scrape may take only as long as the short interval
-        cluster = stack.enter_context(contextlib.closing(LocalCluster(links=2, settings={"transport": "udp"})))
+        cluster = stack.enter_context(contextlib.closing(LiveCluster(links=2, settings={"transport": "udp"})))
         cables = stack.enter_context(contextlib.closing(RelayCables(cluster, "udp")))
         ports = {node.name: stack.enter_context(exporter(node.url)) for node in cluster.nodes}
         deaf = stack.enter_context(socket.socket())
@@ -71,15 +71,6 @@ def test_every_query_of_the_dashboard_has_data(prometheus):
     queries = [target["expr"] for panel in json.loads(text)["panels"] for target in panel.get("targets", ())]
     assert len(queries) > 30
     becomes(lambda: [query for query in queries if not prometheus.query(query)], [])
-
-
-def test_a_cut_cable(scene, prometheus):
-    scene.cables.cut()
-    prometheus.fires("VsyncLinkDown", instance="a", peer="b", link="0")
-    prometheus.fires("VsyncCheckFinding", check="links")
-    becomes(lambda: get(scene.ports["a"], "/readyz"), OK)
-    scene.cables.heal()
-    prometheus.ends("VsyncLinkDown")
 
 
 def test_a_long_wait_that_becomes_a_deadlock(scene, prometheus):
@@ -119,6 +110,17 @@ def test_few_descriptors(scene, prometheus):
         prometheus.fires("VsyncFewDescriptors", instance="a")
 
 
+@pytest.mark.timing
+def test_a_cut_cable(scene, prometheus):
+    scene.cables.cut()
+    prometheus.fires("VsyncLinkDown", instance="a", peer="b", link="0")
+    prometheus.fires("VsyncCheckFinding", check="links")
+    becomes(lambda: get(scene.ports["a"], "/readyz"), OK)
+    scene.cables.heal()
+    prometheus.ends("VsyncLinkDown")
+
+
+@pytest.mark.timing
 def test_a_node_freezes_with_a_lock_and_nobody_fences_it(scene, prometheus):
     """The remedies of the alerts end them."""
     cluster = scene.cluster
@@ -144,6 +146,7 @@ def test_a_node_freezes_with_a_lock_and_nobody_fences_it(scene, prometheus):
         prometheus.fires("VsyncLocksLost", instance="c")
 
 
+@pytest.mark.timing
 def test_two_nodes_die(scene, prometheus):
     for name in "bc":
         scene.cluster.kill(name)

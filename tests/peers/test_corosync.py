@@ -13,7 +13,12 @@ from vsync.bench.corosync.cluster import CorosyncSubject
 from vsync.bench.corosync.load import CorosyncLoad
 
 MISSING, NO_LOAD = corosync.missing(), corosync_load.missing()
-pytestmark = [pytest.mark.long, pytest.mark.skipif(bool(MISSING), reason=f"corosync: {MISSING}")]
+pytestmark = [
+    pytest.mark.live,
+    pytest.mark.long,
+    pytest.mark.timing,
+    pytest.mark.skipif(bool(MISSING), reason=f"corosync: {MISSING}"),
+]
 
 
 def test_three_daemons_a_kill_a_restart_and_a_cut_cable() -> None:

@@ -18,6 +18,8 @@ from dlm.bench.peers.services import ALL_PEERS, Server, missing
 
 
 @pytest.mark.long
+@pytest.mark.live
+@pytest.mark.timing
 @pytest.mark.parametrize("peer", sorted(ALL_PEERS))
 def test_its_servers_start_and_a_pair_works(peer: str) -> None:
     if why := missing(peer):
@@ -38,6 +40,7 @@ def test_what_is_not_installed_is_named(peer: str, monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.long
+@pytest.mark.live
 def test_redlock_needs_a_majority_and_leaves_other_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     if why := missing("redlock"):
         pytest.skip(why)
@@ -58,6 +61,7 @@ def test_redlock_needs_a_majority_and_leaves_other_keys(monkeypatch: pytest.Monk
 
 
 @pytest.mark.long
+@pytest.mark.live
 def test_etcd_over_grpc_polls_until_the_holder_releases() -> None:
     if why := missing("etcd-grpc"):
         pytest.skip(why)
@@ -77,6 +81,7 @@ def test_etcd_over_grpc_polls_until_the_holder_releases() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.live
 def test_postgres_shows_the_advisory_lock_until_its_release() -> None:
     if why := missing("postgres"):
         pytest.skip(why)

@@ -17,9 +17,10 @@ from dlm.testing.clusters import ClusterError, DaemonCluster, MemoryCluster
 from tests.waiting import until
 
 long = pytest.mark.long
+DAEMONS = pytest.param(DaemonCluster, marks=[long, pytest.mark.live, pytest.mark.timing])
 
 
-@pytest.fixture(scope="module", params=[MemoryCluster, pytest.param(DaemonCluster, marks=[long, pytest.mark.live])])
+@pytest.fixture(scope="module", params=[MemoryCluster, DAEMONS])
 def shared(request):
     with request.param() as cluster:
         yield cluster
@@ -258,7 +259,7 @@ def test_a_long_temporary_folder_is_avoided(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("init_settings", [False, True])
-@pytest.mark.parametrize("kind", [MemoryCluster, pytest.param(DaemonCluster, marks=[long, pytest.mark.live])])
+@pytest.mark.parametrize("kind", [MemoryCluster, DAEMONS])
 def test_a_lock_survives_a_graceful_restart_only_with_the_settings_of_init(kind, init_settings):
     with kind(init_settings=init_settings) as cluster:
         held = cluster.connect("a").acquire("job")

@@ -27,6 +27,7 @@ def run(pytester, monkeypatch):
 
 
 @pytest.mark.live
+@pytest.mark.timing
 def test_the_examples_of_the_page_pass(run):
     text = "\n".join(re.findall(r"^```python\n(.*?)^```", PAGE.read_text(), re.DOTALL | re.MULTILINE))
     result = run(text)
@@ -35,6 +36,7 @@ def test_the_examples_of_the_page_pass(run):
 
 
 @pytest.mark.live
+@pytest.mark.timing
 def test_a_module_of_the_project_does_not_replace_one_of_the_daemons(pytester):
     pytester.makepyfile(secrets="PASSWORD = 1", test_mine="def test_it(dlm_daemons): pass")
     command = sys.executable, "-P", "-m", "pytest", "--import-mode=importlib", "-pno:hypothesispytest"

@@ -7,9 +7,9 @@ import pytest
 
 import vsync
 from tests.repo.pages import MANUAL, PAGES, ROOT, blocks, prose
+from tests.timers import timers_ms
 from vsync.testing.local_cluster import free_ports
 
-#: A node alone, with short timers so that it soon grants locks.
 CONFIG = """
 [cluster]
 name = "docs"
@@ -18,13 +18,7 @@ id = 1
 name = "a"
 address = "127.0.0.1:{port}"
 [timing]
-token_ms = 300
-token_retransmit_ms = 70
-hold_ms = 50
-join_ms = 20
-consensus_ms = 120
-merge_ms = 100
-lease_ms = 800
+{timing}
 """
 FILE = r"(?<![\w/.])((?:vsync|dlm|tests|docs|configs)/[\w./-]*\.(?:py|md|toml))"
 
@@ -38,14 +32,16 @@ def snippets(page: Path) -> list[str]:
 def node(tmp_path, monkeypatch):
     """The node of this host, as its programs find it. ``cluster.toml`` in the working directory is for another."""
     files = [tmp_path / "cluster.toml", tmp_path / "node.toml"]
+    timing = "\n".join(f"{key} = {value}" for key, value in timers_ms().items())
     for file, port in zip(files, free_ports(2), strict=True):
-        file.write_text(CONFIG.format(port=port))
+        file.write_text(CONFIG.format(port=port, timing=timing))
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("VSYNC_URL", f"unix://{tmp_path}/a.sock")
     with vsync.Node(config=files[1], socket=tmp_path / "a.sock") as node:
         yield node
 
 
+@pytest.mark.live
 @pytest.mark.parametrize("page", [page for page in PAGES if snippets(page)], ids=lambda page: page.stem)
 def test_every_snippet_of_the_page_runs(page, node):
     names = {"node": node}

@@ -78,6 +78,7 @@ def test_examples_look_like_programs():
 
 @pytest.mark.live
 @pytest.mark.long
+@pytest.mark.timing
 @pytest.mark.parametrize("name", EXAMPLES)
 def test_an_example_runs(name, env, tmp_path):
     program, output = EXAMPLES[name]
@@ -95,6 +96,7 @@ def test_an_example_runs(name, env, tmp_path):
 
 @pytest.mark.live
 @pytest.mark.long
+@pytest.mark.timing
 def test_the_tutorial():
     ((script, _),) = blocks(ROOT / "docs/tutorial.md", "sh")
     with kept_demo() as (nodes, env):
@@ -120,6 +122,7 @@ def shows_a_waiter(name, env):
 
 @pytest.mark.live
 @pytest.mark.long
+@pytest.mark.timing
 def test_the_leader_survives_an_upgrade_and_not_its_own_end():
     with kept_demo() as (nodes, env), python("recipes-1", env) as leader:
         term = leader.line().split()[-1]
@@ -141,6 +144,7 @@ def test_the_leader_survives_an_upgrade_and_not_its_own_end():
 
 @pytest.mark.live
 @pytest.mark.long
+@pytest.mark.timing
 def test_the_programs_of_the_rules_outlast_a_crash_of_their_daemon(tmp_path):
     update, lead, job = (f"rules-for-locking-{number}" for number in (1, 2, 3))
     day = time.time() // DAY_S
@@ -183,6 +187,7 @@ def test_the_most_used_calls_have_examples():
 
 @pytest.mark.live
 @pytest.mark.long
+@pytest.mark.timing
 @pytest.mark.parametrize("program", DOCSTRING_EXAMPLES, ids=DOCSTRING_EXAMPLES.get)
 def test_the_example_of_a_docstring_runs(program, env, tmp_path):
     with running(sys.executable, "-c", program, env=env, cwd=tmp_path) as process:

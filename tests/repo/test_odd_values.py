@@ -19,10 +19,10 @@ import dlm.cli
 import vsync.cli
 from dlm.cli.commands import program
 from dlm.cli.run.command_line import parse
+from tests.timers import LiveCluster
 from vsync import daemon
 from vsync.helpers.files import read_file
 from vsync.helpers.timeouts import MAX_SECONDS, seconds_to_wait
-from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.tools.command import main as simulator
 
 ROOT = Path(__file__).parents[2]
@@ -105,13 +105,14 @@ def test_a_pipe_is_read_up_to_the_limit(limit_mib):
 
 @pytest.fixture(scope="module")
 def running():
-    with contextlib.closing(LocalCluster(1)) as files:
+    with contextlib.closing(LiveCluster(1)) as files:
         a = files["a"]
         with vsync.Node(config=a.config, socket=a.socket) as node:
             files.wait_view("a")
             yield node, a.url
 
 
+@pytest.mark.live
 @pytest.mark.long
 def test_a_name_that_begins_with_a_dash(running, capsys):
     node, url = running
@@ -126,6 +127,7 @@ def test_a_name_that_begins_with_a_dash(running, capsys):
         assert dlm.cli.main(["-u", url, "show", "--", "-x"]) == 0
 
 
+@pytest.mark.live
 @pytest.mark.long
 def test_the_largest_numbers_end_in_a_refusal(running, capsys):
     for words in (["history", "x", "--at", str(2**63 - 1)], ["space", "create", "x", "--mode", "7" * 30]):
@@ -133,6 +135,7 @@ def test_the_largest_numbers_end_in_a_refusal(running, capsys):
         assert capsys.readouterr().err
 
 
+@pytest.mark.live
 @pytest.mark.long
 @pytest.mark.parametrize("odd", [math.nan, "5", [1]])
 def test_what_is_no_time_is_refused_by_every_call(running, odd):
@@ -155,6 +158,7 @@ def test_what_is_no_time_is_refused_by_every_call(running, odd):
                 call(odd)
 
 
+@pytest.mark.live
 @pytest.mark.long
 def test_times_at_the_edges(running):
     times = [-1, 0.5, timedelta(minutes=1), 1e12, 10**400, math.inf]

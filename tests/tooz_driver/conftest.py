@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 import dlm
-from vsync.testing.local_cluster import LocalCluster
+from tests.timers import LiveCluster
 from vsync.testing.remote_access import RemoteAccess
 
 SPACES = itertools.count()
@@ -13,7 +13,7 @@ SPACES = itertools.count()
 
 @pytest.fixture(scope="module")
 def daemons():
-    cluster = LocalCluster(3)
+    cluster = LiveCluster(3)
     cluster.remote = RemoteAccess(cluster)
     with cluster:
         yield cluster

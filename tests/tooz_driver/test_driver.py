@@ -65,6 +65,14 @@ def candidate(coordinator):
     return terms
 
 
+def test_the_program_of_the_page_runs(cluster):
+    page = (Path(__file__).parents[2] / "docs/tooz.md").read_text()
+    (program,) = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
+    env = {**os.environ, "VSYNC_URL": cluster["a"].url}
+    done = subprocess.run([sys.executable, "-c", program], env=env, capture_output=True, text=True)
+    assert (done.returncode, done.stdout, done.stderr) == (0, "worker-1 leads\n", "")
+
+
 def test_a_generator_whose_lock_was_lost_spares_the_next_holder_in_its_thread(at):
     lock = at("a").get_lock(b"x")
 
@@ -80,14 +88,6 @@ def test_a_generator_whose_lock_was_lost_spares_the_next_holder_in_its_thread(at
     assert lock.is_still_owner()
     list(second)
     assert lock.fence is None
-
-
-def test_the_program_of_the_page_runs(cluster):
-    page = (Path(__file__).parents[2] / "docs/tooz.md").read_text()
-    (program,) = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
-    env = {**os.environ, "VSYNC_URL": cluster["a"].url}
-    done = subprocess.run([sys.executable, "-c", program], env=env, capture_output=True, text=True)
-    assert (done.returncode, done.stdout, done.stderr) == (0, "worker-1 leads\n", "")
 
 
 @pytest.mark.parametrize("query", ["timeout=nan", "timeout=0", "timeout=soon", "on_lost=", "space=", "x=%00"])
@@ -285,6 +285,7 @@ assert lock.is_still_owner() and me.get_members(b"g").get() and me.get_leader(b"
     subprocess.run([sys.executable, "-c", PROGRAM + forks, url], check=True)
 
 
+@pytest.mark.timing
 def test_a_killed_program_leaves_all_and_a_stopped_one_nothing(cluster, space, at):
     a, url = at("a"), f"vsync://{cluster['b'].socket}?space={space}"
     with subprocess.Popen(
@@ -303,6 +304,7 @@ def test_a_killed_program_leaves_all_and_a_stopped_one_nothing(cluster, space, a
     assert a.get_lock(b"x").acquire(30)
 
 
+@pytest.mark.timing
 def test_a_restart_ends_locks_and_terms_and_members_come_back(cluster, at, thread):
     a, c, hasty = at("a"), at("c", timeout=120), at("c", timeout=0.1)
     c.join_group_create(b"g", {"n": 1})
@@ -329,6 +331,7 @@ def test_a_restart_ends_locks_and_terms_and_members_come_back(cluster, at, threa
     assert (len(terms), c.get_groups().get()) == (2, [b"g"])
 
 
+@pytest.mark.timing
 def test_a_daemon_that_stands_still_makes_no_second_holder_or_leader(cluster, at):
     a, c = at("a"), at("c")
     for each in a, c:
@@ -346,6 +349,7 @@ def test_a_daemon_that_stands_still_makes_no_second_holder_or_leader(cluster, at
     assert (len(terms), c.get_leader(b"g").get()) == (1, b"a")
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("fault", ["cut", "reset"])
 def test_a_remote_member_loses_its_lock_and_joins_at_another_node(cluster, at, fault, monkeypatch):
     monkeypatch.setattr("vsync.ipc.remote.dial.NEXT_S", 10)  # a slow node is not passed over
@@ -367,6 +371,7 @@ def test_a_remote_member_loses_its_lock_and_joins_at_another_node(cluster, at, f
         assert not lock.release()
 
 
+@pytest.mark.timing
 def test_a_minority_gives_no_answer_and_members_outlive_all_nodes(cluster, at):
     a, other = at("a"), at("a", b"other")
     for each in a, other:

@@ -116,6 +116,7 @@ def test_real_threads_of_a_pool_share_it_with_green_ones(cluster, space, library
     run(cluster, space, library, where, POOLS[library] + REAL_THREADS)
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("library", PATCHES)
 def test_a_green_thread_waits_without_a_timeout_while_the_hub_has_no_other_timer(cluster, space, library):
     """eventlet passes its next timer to epoll, which refuses more than 24 days."""

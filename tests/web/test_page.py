@@ -7,9 +7,10 @@ import itertools
 
 import pytest
 
+from tests.timers import LiveCluster
 from tests.web.browser import ENTER, ESCAPE, MISSING, TAB, chromium
 from tests.web.scene import ODD_SHOWN, web
-from vsync.testing.local_cluster import LocalCluster, free_ports
+from vsync.testing.local_cluster import free_ports
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.skipif(bool(MISSING), reason=f"needs {MISSING}")]
 
@@ -69,9 +70,30 @@ def test_a_node_leaves_and_selected_text_stays(page, cluster):
     assert page.value("String(getSelection())") == ODD_SHOWN
 
 
+def test_sixteen_nodes_without_quorum_fit_any_window(browser):
+    def apart(one, other):
+        return one["right"] <= other["left"] or one["bottom"] <= other["top"]
+
+    with contextlib.closing(LiveCluster(16)) as many:
+        many.restart("a")
+        with web(many["a"].url) as address:
+            browser.open(address, scheme="dark")
+            browser.wait("#figures", "1 of 16")
+            browser.wait(".dark #verdict", "Critical")
+            for width in (1200, 400):
+                browser.resize(width)
+                boxes = browser.boxes("#ring circle, #ring text:not(.number)")
+                assert len(boxes) == 32
+                assert all(
+                    apart(one, other) or apart(other, one) for one, other in itertools.combinations(boxes, 2)
+                )
+                assert browser.value("document.documentElement.scrollWidth") <= width
+
+
+@pytest.mark.timing
 def test_it_says_what_is_gone_and_recovers(browser):
     port, secret = free_ports(1)[0], "0123456789abcdef"
-    with contextlib.closing(LocalCluster(1)) as one:
+    with contextlib.closing(LiveCluster(1)) as one:
         with web(one["a"].url, port=port, VSYNC_WEB_SECRET=secret) as address:
             assert secret not in address
             browser.open(f"http://127.0.0.1:{port}/")
@@ -89,23 +111,3 @@ def test_it_says_what_is_gone_and_recovers(browser):
         assert browser.value("document.title").startswith("Unknown")
         with web(one["a"].url, port=port, VSYNC_WEB_SECRET=secret):
             browser.wait("#data:not(.old)")
-
-
-def test_sixteen_nodes_without_quorum_fit_any_window(browser):
-    def apart(one, other):
-        return one["right"] <= other["left"] or one["bottom"] <= other["top"]
-
-    with contextlib.closing(LocalCluster(16)) as many:
-        many.restart("a")
-        with web(many["a"].url) as address:
-            browser.open(address, scheme="dark")
-            browser.wait("#figures", "1 of 16")
-            browser.wait(".dark #verdict", "Critical")
-            for width in (1200, 400):
-                browser.resize(width)
-                boxes = browser.boxes("#ring circle, #ring text:not(.number)")
-                assert len(boxes) == 32
-                assert all(
-                    apart(one, other) or apart(other, one) for one, other in itertools.combinations(boxes, 2)
-                )
-                assert browser.value("document.documentElement.scrollWidth") <= width

@@ -8,10 +8,10 @@ from contextlib import suppress
 import pytest
 
 import dlm
+from tests.timers import LiveCluster
 from tests.waiting import until
 from tests.web.browser import MISSING, chromium
 from tests.web.scene import VSYNC, Programs, web
-from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -26,7 +26,7 @@ def in_background(call):
 
 @pytest.fixture(scope="module")
 def url():
-    with LocalCluster(1, timing={"token_ms": 3000, "lease_ms": 5000}) as cluster, Programs() as programs:
+    with LiveCluster(1) as cluster, Programs() as programs:
         url = cluster["a"].url
         render, chief = programs.start(url, "render"), programs.start(url, "chief")
         held = [render.semaphore("licences", 2).acquire() for _ in range(2)], chief.election("cron").campaign()
