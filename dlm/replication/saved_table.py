@@ -20,10 +20,7 @@ from vsync.helpers.shapes import COUNT, PAIR, unpacked
 from vsync.quorum.policy import eligible, newest_primary
 from vsync.types import RingId, View
 
-__all__ = [
-    "SAVED_ASIDE", "SavedSummary", "SavedTable", "all_know_saved_tables", "newest_saved", "saved_summaries",
-    "table_pieces",
-]  # fmt: skip
+__all__ = ["SAVED_ASIDE", "SavedSummary", "SavedTable", "newest_saved", "saved_summaries", "table_pieces"]
 
 #: In the commit token: this member knows saved tables and the message STOP. It is empty or has a ``SavedSummary``.
 SAVED_ASIDE = 0xE00 | TAG
@@ -81,12 +78,6 @@ def table_pieces(table: Table, empty_wait: int) -> Iterator[bytes]:
     yield from StateCopy(table).pieces()
 
 
-def all_know_saved_tables(view: View) -> bool:
-    """True if no member with a lock service runs release 0.3.0, which would begin with an empty table."""
-    announcements = [entry.announcements for entry in view.entries.values()]
-    return all(SAVED_ASIDE in each for each in announcements if TAG in each)
-
-
 def saved_summaries(view: View) -> dict[int, SavedSummary]:
     """Return what the members that have a saved table report."""
     found = {}
@@ -105,8 +96,6 @@ def newest_saved(view: View) -> dict[int, SavedSummary]:
     Every primary view shares a member with the one before it, so no absent node can have been in a newer one. Any
     copy of that view contains all that was confirmed in it (M17).
     """
-    if not all_know_saved_tables(view):
-        return {}
     newest = newest_primary(view.entries.values())
     voters = {entry.member.node for entry in eligible(view.entries.values())}
     current = {

@@ -103,7 +103,7 @@ class Space:
         """Return the replicated part as a msgpack-able tuple."""
         release = None if self.release is None else tuple(self.release)
         if release is not None and not release[-1]:
-            release = release[:-1]  # release 0.3.0 also omits a false ``in_view``
+            release = release[:-1]  # the last release also omits a false ``in_view``
         made = self.name, self.uid, self.gid, self.permissions, self.value_limit, self.created
         return *made, tuple(self.options), release
 

@@ -168,10 +168,8 @@ def test_autopilot_is_enabled_on_a_cluster_from_init(hosts):
     hosts.refusal("a", *enable[:-1])
     hosts.stop("c")
     hosts.together("ab")
-    assert "start c" in hosts.refusal("a", *enable)
-    assert hosts.up("c", wait="90s")[0] == 0
-    hosts.settled("abc")
     assert [hosts.ask("a", *enable)["changed"] for _ in range(2)] == [True, False]
+    assert hosts.up("c", wait="90s")[0] == 0
     hosts.settled("abcd")
     changed = hosts.ask("d", "autopilot", "set", *REMOVE_AFTER)
     assert (changed["expect"], changed["remove_after_ms"]) == (3, 1000 * REMOVE_AFTER_S)

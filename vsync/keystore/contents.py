@@ -16,12 +16,11 @@ from vsync.quorum.due_votes import Due
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
 
-__all__ = ["MAX_BYTES", "UNREADABLE", "Client", "Invited", "KeyStore"]
+__all__ = ["MAX_BYTES", "Client", "Invited", "KeyStore"]
 
 VERSION = 2  #: the newest; a key store without autopilot is written in version 1
 MAX_BYTES = 2 << 20
 #: The same in all releases, so a node recognises it in the refusal of an older one.
-UNREADABLE = "the key store is not in a format that this release can read"
 
 
 class Client(NamedTuple):
@@ -93,7 +92,7 @@ class KeyStore:
         try:
             _, serial, cluster, three, pem, clients, invitations, due, *more = unpacked(packed, _SHAPE)
         except ValueError:
-            raise ValueError(UNREADABLE) from None
+            raise ValueError("the key store is not in a format that this release can read") from None
         return cls(
             serial,
             cluster,

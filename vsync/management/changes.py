@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import NamedTuple, TypeVar
 
 from vsync.errors import RequestFailed
-from vsync.keystore.contents import MAX_BYTES, UNREADABLE, KeyStore
+from vsync.keystore.contents import MAX_BYTES, KeyStore
 from vsync.management.local_store import LocalStore
 from vsync.management.members import Members
 from vsync.management.own_node import OwnNode, Standing
@@ -101,11 +101,9 @@ class Changes:
             raise RequestFailed("invalid", "the key store is full; revoke unused client keys")
         self._local.add_draft(store)
         answers = self._members.ask(standing.members, "fetch", digest=store.digest, node=self._node.id)
-        failures = {peer.name: answer for peer, answer in answers.items() if isinstance(answer, RequestFailed)}
-        if outdated := ", ".join(name for name, failure in failures.items() if UNREADABLE in str(failure)):
-            raise RequestFailed("invalid", f"the release on {outdated} does not have autopilot; upgrade it first")
-        if failures:
-            raise next(iter(failures.values()))
+        for answer in answers.values():
+            if isinstance(answer, RequestFailed):
+                raise answer
         self.name_in_list(standing, store.digest, beside)
 
     def name_in_list(self, standing: Standing, digest: bytes, beside: Change | None = None) -> None:

@@ -15,13 +15,12 @@ from vsync.ipc.remote.stored_lists import StoredLists
 from vsync.keystore.folder import Folder
 from vsync.management.own_node import OwnNode
 from vsync.node_list import NodeList
-from vsync.quorum.due_votes import have_settled, still_due
+from vsync.quorum.due_votes import next_vote, still_due
 from vsync.status.node import KeyStoreStatus
 from vsync.status.problem import Problem
 from vsync.transport.config import TransportConfig
 from vsync.transport.redundant import RedundantLinks
 from vsync.types import View
-from vsync.wire.versions import FORWARDING_ASIDE
 
 if TYPE_CHECKING:
     from vsync.management.manager import Management
@@ -119,8 +118,7 @@ class OnDemand:
             view, node_list = self._seen
             status["present"] = view.primary and node_list.key_store == store.digest
             status["votes_due"] = [due.node for due in still_due(node_list, store.due) if due.gets > due.has]
-            by_last_release = FORWARDING_ASIDE not in view.entries[min(view.nodes)].announcements
-            status["votes_settled"] = have_settled(node_list, store.due, view.nodes, by_last_release)
+            status["votes_settled"] = next_vote(node_list, store.due, view.nodes, view.nodes) is None
         if autopilot := store and store.autopilot:
             status["autopilot"] = {
                 "admits": autopilot.secret is not None,

@@ -20,7 +20,7 @@ from vsync.node_list import MAX_VOTES, NodeList
 from vsync.quorum.node_changes import Change, overlap
 from vsync.settings import QuorumConfig
 
-__all__ = ["Due", "extra_vote", "have_settled", "lasting_votes", "next_vote", "still_due"]
+__all__ = ["Due", "extra_vote", "lasting_votes", "next_vote", "still_due"]
 
 
 class Due(NamedTuple):
@@ -52,15 +52,6 @@ def next_vote(
         if each.node in ready and _is_harmless(node_list, each, present):
             return Change("set", each.node, votes=each.gets), tuple(other for other in due if other != each)
     return extra_vote(node_list, due, present, ready, 2)
-
-
-def have_settled(node_list: NodeList, due: Iterable[Due], present: Collection[int], by_last_release: bool) -> bool:
-    """True if no vote will change in this view. Release 0.3.0 gives an extra vote only to the only voter."""
-    due = still_due(node_list, due)
-    if (step := next_vote(node_list, due, present, present)) is None:
-        return True
-    is_extra_vote = len(step[1]) > len(due)
-    return by_last_release and is_extra_vote and sum(node_list.votes.values()) > 1
 
 
 def extra_vote(

@@ -31,8 +31,7 @@ class Draining(TypedDict):
 class TableOrigin(TypedDict):
     """Where this node's lock table came from."""
 
-    #: ``running``, ``saved`` or ``new``; or why it started empty: ``not_saved``, ``outdated``, ``old_release``,
-    #: ``no_proof``
+    #: ``running``, ``saved`` or ``new``; or why it started empty: ``not_saved``, ``outdated``, ``no_proof``
     code: str
     text: str
 

@@ -24,7 +24,6 @@ from vsync.ring.state_record import StateRecord
 from vsync.testing.trace import Started, Viewed
 from vsync.testing.violation import Violation
 from vsync.types import Entry, Peer, QuorumConfig, RingId, View
-from vsync.wire.versions import FORWARDING_ASIDE
 
 __all__ = ["QuorumRules"]
 
@@ -261,11 +260,10 @@ def _share_a_node(one: View, other: View) -> bool:
 
 
 def _has_stand_in(view: View, node_list: NodeList) -> bool:
-    """True if all members can tell that one without a stored view is not the machine that the list means."""
+    """True if a member without a stored view is not the machine that the list means."""
     new = [node for node, entry in view.entries.items() if not entry.last_primary.seq]
     said = {node: view.entries[node].announcements.get(ADMITTED_ASIDE) for node in new}
-    differs = any(each and int.from_bytes(each) != node_list.added_in(node) for node, each in said.items())
-    return differs and all(FORWARDING_ASIDE in entry.announcements for entry in view.entries.values())
+    return any(each and int.from_bytes(each) != node_list.added_in(node) for node, each in said.items())
 
 
 def _check_word(view: View, node_list: NodeList, counted: bool) -> None:

@@ -18,7 +18,6 @@ from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.restarts.graceful_stop import GracefulStop
 from dlm.node.restarts.pause import Pause
 from dlm.replication.replica import Replica
-from dlm.replication.saved_table import all_know_saved_tables
 from dlm.replication.surviving_state import decide_view, summaries_of
 from dlm.table import bodies
 from dlm.table.messages import Kind, Message, encode
@@ -68,7 +67,7 @@ class FullStop:
 
     def view(self, view: View) -> None:
         """A regular view has come. Without a quorum, a pause continues, so that the locks stay kept."""
-        self._view = view if view.primary and all_know_saved_tables(view) else None
+        self._view = view if view.primary else None
         self._ready, self._is_announced, self._sent = set(), False, None
         if view.primary:
             self.stopping &= set(view.members)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from dlm.replication.saved_table import all_know_saved_tables, saved_summaries
+from dlm.replication.saved_table import saved_summaries
 from dlm.replication.surviving_state import ViewDecision
 from vsync.quorum.policy import newest_primary
 from vsync.status.locks import TableOrigin
@@ -32,8 +32,6 @@ def _why_empty(view: View, name: Callable[[int], str]) -> tuple[str, str]:
     saved, newest = saved_summaries(view), newest_primary(view.entries.values())
     if not saved:
         return "not_saved", "no member had the table or a saved copy of it"
-    if not all_know_saved_tables(view):
-        return "old_release", "a member runs release 0.3.0, which cannot use a saved table"
     if all(each.ring != newest for each in saved.values()):
         return "outdated", f"the copy that {_names(frozenset(saved), name)} saved is older than view {newest}"
     return (

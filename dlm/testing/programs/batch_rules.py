@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from dlm.replication import outbox
 from dlm.table.messages import BATCH_START, Kind, decode
-from vsync.testing.simulator.former_release import FormerCore
 from vsync.testing.violation import Violation
 from vsync.types import Member
 
@@ -17,14 +16,12 @@ if TYPE_CHECKING:
 __all__ = ["watch_batches"]
 
 
-def watch_batches(node: int, locker: DlmService, seen: Counter[str]) -> None:
-    """STEP: no batch is too large, or reaches a node of the last release. ``seen`` counts them by their kinds."""
+def watch_batches(locker: DlmService, seen: Counter[str]) -> None:
+    """STEP: no batch is too large. ``seen`` counts them by their kinds."""
     inner = locker.deliver
 
     def deliver(origin: Member, position: int, payload: bytes, installing: bool, now: int) -> None:
         if payload.startswith(BATCH_START):
-            if isinstance(locker.host, FormerCore):
-                raise Violation("STEP", f"node {node} of the last release has got a batch from node {origin.node}")
             (payloads,) = decode(payload).body
             if len(payloads) > outbox.BATCH_MESSAGES or sum(map(len, payloads)) > outbox.BATCH_BYTES:
                 raise Violation("STEP", f"node {origin.node} has sent too large a batch")

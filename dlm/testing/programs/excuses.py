@@ -109,16 +109,8 @@ class Loss:
         incidents, program = self._incidents, self._program
         has_run_out = self._belief.is_kept() and program.clock() >= self._belief.kept_until
         hindered = max(incidents.hindered(program), incidents.unserved[program])
-        had_no_time = self._is_recent(hindered, program.time_to_resume()) and not self._stall_left_time()
+        had_no_time = self._is_recent(hindered, program.time_to_resume()) and not incidents.is_short_stall
         return has_run_out and had_no_time and not incidents.is_short_stop
-
-    def _stall_left_time(self) -> bool:
-        """A short stall is no excuse, unless a daemon of the last release may shut out the program's only node.
-
-        Such a daemon evicts a node that did not stall, and puts it on probation if that happens again.
-        """
-        has_former = any(node.former for node in self._program.world.cluster.nodes.values())
-        return self._incidents.is_short_stall and (self._program.roams or not has_former)
 
 
 @dataclass(frozen=True, slots=True)

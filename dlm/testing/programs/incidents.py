@@ -39,8 +39,7 @@ class Incidents:
         self.last_fault: Callable[[], int | None] = lambda: self.now
         self.unrecovered = NEVER  #: There had been a fault, and not all nodes had served together since.
         self.all_served = NEVER
-        self._other_fault = NEVER  #: A node started with an empty disk, or ran the last release.
-        self._former: set[int] = set()  #: The nodes whose latest process is of that release.
+        self._other_fault = NEVER  #: A node started with an empty disk.
         self.table_lost = NEVER
         self.table_damaged = False
         #: The only recent fault is a stall that leaves ample time to resume kept locks.
@@ -91,9 +90,6 @@ class Incidents:
             (self.served if is_served else self.unserved)[program] = now
 
     def _has_had_fault(self) -> bool:
-        """A node of the last release counts as a fault, because it neither pauses nor saves its table."""
-        if any(node.up and node.id in self._former for node in self._cluster.nodes.values()):
-            self._other_fault = self.now
         fault = self.last_fault()
         return self.table_damaged or max(self._other_fault, NEVER if fault is None else fault) > self.all_served
 
@@ -119,9 +115,7 @@ class Incidents:
                     self.node_failed[node.id] = self.now
 
     def _started(self, event: Started) -> None:
-        node = self._cluster[event.who.node]
-        self._former = self._former | {node.id} if node.former else self._former - {node.id}
-        if node.former or (not event.kept and event.who.incarnation > 1):
+        if not event.kept and event.who.incarnation > 1:
             self._other_fault = self.now
 
     def _ended(self, event: Crashed) -> None:

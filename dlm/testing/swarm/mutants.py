@@ -86,8 +86,6 @@ _OF_FULL_STOPS = (
         (Saving.pieces, "for each in undelivered:", "for each in ():")),
     Mutant("full stop: a saved table is older than the newest view", "CHAIN-K8",
         (saved_table.newest_saved, "saved.ring == newest and ", "")),
-    Mutant("full stop: a table is restored beside a node of the last release", "STEP",
-        (saved_table.newest_saved, "if not all_know_saved_tables(view):", "if False:")),
     Mutant("full stop: a restored table has no grace period", "GRANT-Q2",
         (Transitions._entered, FIRST, "self._node.replica.lease.grace_until *= not decision.restored")),
     Mutant("full stop: the rest of an empty table's wait is not saved", "GRANT-Q2",

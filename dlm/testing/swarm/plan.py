@@ -85,7 +85,7 @@ class Plan:
     episodes: tuple[str, ...] = ()  #: they replace the random faults and acts
     planned: bool = False  #: nothing fails, so no lock may be lost
     opts_in: bool = False  #: operators change the setting ``locks.answer``, and lockspace ``default`` follows it
-    mixed: bool = False  #: the last node runs the last release, so batches depend on whether it is in the view
+    mixed: bool = False  #: the last node runs the last release
     full_stop: Script | None = None  #: it replaces the random faults and acts
 
     @property

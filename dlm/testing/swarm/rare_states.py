@@ -56,7 +56,6 @@ FULL_STOP_STATES = (
     "table saved again without a primary view",
     "table lost: not_saved",
     "table lost: outdated",
-    "table lost: old_release",
     "saved table unusable",
     "old file put back after a crash",
     "pause",

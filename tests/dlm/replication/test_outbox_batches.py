@@ -39,7 +39,6 @@ class Queue:
 def batching_outbox():
     box, queue = Outbox(), Queue()
     box.begin(RING)
-    box.allow_batches(queue, True)
     return box, queue
 
 
@@ -133,7 +132,7 @@ def restart(stage, node):
     stage.until(lambda: not stage.kept(node))
 
 
-@fails_with(reverted(Outbox.collects, "return self._batching and", "return False and"))
+@fails_with(reverted(Outbox.collects, "return self.unsent <", "return False and self.unsent <"))
 def test_a_restart_needs_far_fewer_messages_than_it_has_locks():
     stage = KeepStage()
     _, handles = hold(stage, 1, 128)
@@ -176,25 +175,7 @@ def test_a_table_that_gets_batches_equals_one_that_gets_the_single_messages(seed
     assert [row for row, *_ in batched.table.history.shared] == [row for row, *_ in single.table.history.shared]
 
 
-def start_with_last_release(stage, node):
-    stage.cluster[node].former = True
-    stage.cluster.restart(node)
-
-
-@fails_with(reverted(DlmService.view, "all_know_batches(view)", "True"))
-def test_a_view_with_a_node_of_the_last_release_has_no_batches():
-    stage = KeepStage()
-    stage.stop(2)
-    start_with_last_release(stage, 2)
-    _, handles = hold(stage, 1, 20)
-    payloads = delivered_to(stage, 3)
-    restart(stage, 1)
-    assert all(held.valid for held in handles)
-    assert not [payload for payload in payloads if payload.startswith(BATCH_START)]
-
-
-@fails_with(reverted(Outbox.allow_batches, "host.withdraw(BATCH_START)", "pass"))
-def test_a_batch_that_waits_for_the_token_does_not_reach_a_returning_node_of_the_last_release(monkeypatch):
+def test_a_batch_that_waits_for_the_token_survives_a_view_change(monkeypatch):
     monkeypatch.setattr(outbox, "BATCH_MESSAGES", 4)
     stage = KeepStage()
     stage.stop(2)
@@ -202,7 +183,7 @@ def test_a_batch_that_waits_for_the_token_does_not_reach_a_returning_node_of_the
     let_go = stage.delay_messages(1)
     stage.begin(program, lambda: handles[0]._session.call("drain", {"on": True}))
     stage.until(lambda: len(stage.locks.lockers[1].replica.outbox) == len(handles))
-    start_with_last_release(stage, 2)
+    stage.cluster.restart(2)
     stage.until(lambda: stage.cluster[1].state == "gather")
     let_go()
     assert any(payload.startswith(BATCH_START) for _, payload in stage.cluster[1].core.engine.queue)

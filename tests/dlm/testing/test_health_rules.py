@@ -201,8 +201,8 @@ def test_another_fault_during_a_stall_may_evict_the_node():
     cluster.run_until(lambda: cluster.locks.lockers[1].lease(0)[0] > generation, 3)
 
 
-def test_a_stall_is_not_judged_during_a_rolling_upgrade():
-    assert not stalled(former=[3]).counted[STALLS]
+def test_a_stall_is_judged_during_a_rolling_upgrade():
+    assert stalled(former=[3]).counted[STALLS]
 
 
 @pytest.mark.long

@@ -12,7 +12,7 @@ from dlm.session import breaking
 from dlm.session.keeping.keeper import Keeper
 from dlm.session.keeping.keeps import Keeps
 from dlm.session.keeping.moves import Moves
-from dlm.testing.programs.excuses import EXCUSES, Loss
+from dlm.testing.programs.excuses import EXCUSES
 from dlm.testing.programs.lasting import Counting, Holding, Rival
 from dlm.testing.programs.losses import LossRules
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
@@ -123,16 +123,6 @@ def test_a_short_stall_is_no_excuse_for_the_loss_of_a_kept_lock():
     stage.crash(1)
     with pytest.raises(Violation, match="HELD"):
         stage.excuses()
-
-
-@fails_with(reverted(Loss._stall_left_time, "or not has_former", "or True"), raises=Violation)
-def test_a_stall_of_the_last_release_may_strand_a_program_that_has_one_node():
-    stage = JudgedStage()
-    stage.holder(remote=False)
-    stage.rules.incidents.is_short_stall = True
-    stage.cluster[3].former = True
-    stage.crash(1)
-    assert set(stage.excuses()) == {"keep time over"}
 
 
 def test_a_healthy_majority_has_no_excuse_for_a_suspension():

@@ -14,7 +14,6 @@ from vsync.management.on_demand import OnDemand
 from vsync.quorum.due_votes import Due
 from vsync.quorum.node_changes import Change
 from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
-from vsync.wire.versions import FORWARDING_ASIDE
 
 STORE = replace(WITH_AUTOPILOT, node_pem=first_store(WITH_AUTOPILOT.keys).node_pem)
 
@@ -26,10 +25,9 @@ def management_of(path, store):
     return OnDemand(SimpleNamespace(keys=SimpleNamespace(key=None)), folder)
 
 
-def view(nodes, primary=True, last_release=()):
+def view(nodes, primary=True):
     members = tuple(Member(node, 1) for node in nodes)
-    said = {node: {} if node in last_release else {FORWARDING_ASIDE: b""} for node in nodes}
-    entries = {each.node: replace(Entry(each, NO_RING, 1, {}), announcements=said[each.node]) for each in members}
+    entries = {each.node: Entry(each, NO_RING, 1, {}) for each in members}
     return View(RingId(9, 1), members, (), (), QuorumResult(primary), False, "", entries)
 
 
@@ -54,19 +52,17 @@ def test_a_view_that_the_follower_misses_restarts_the_time_until_a_removal(tmp_p
 
 
 @pytest.mark.parametrize(
-    ("votes", "present", "last_release", "is_settled"),
+    ("votes", "present", "is_settled"),
     [
-        ((1, 1, 1, 0, 0), (1, 2, 4, 5), (1,), True),
-        ((1, 1, 1, 0, 0), (1, 2, 4, 5), (2,), False),
-        ((1, 1, 1, 0, 0), (1, 2, 3, 4, 5), (1,), False),
-        ((1, 0, 0), (1, 2, 3), (1,), False),
+        ((1, 1, 1, 0, 0), (1, 2, 4), True),
+        ((1, 1, 1, 0, 0), (1, 2, 4, 5), False),
+        ((1, 1, 1, 0, 0), (1, 2, 3, 4, 5), False),
+        ((1, 0, 0), (1, 2, 3), False),
     ],
 )
-def test_nobody_waits_for_an_extra_vote_that_the_last_release_does_not_give(
-    tmp_path, votes, present, last_release, is_settled
-):
+def test_the_votes_have_settled_when_none_can_change_in_this_view(tmp_path, votes, present, is_settled):
     """``vsync start``, ``join`` and ``leave`` wait until the votes have settled."""
     due = tuple(Due(node, 1, 0, 1) for node, count in enumerate(votes, 1) if not count)
     on_demand = management_of(tmp_path, replace(STORE, due=due))
-    on_demand.view(view(present, last_release=last_release), managed_list(*votes))
+    on_demand.view(view(present), managed_list(*votes))
     assert on_demand.status()["key_store"]["votes_settled"] == is_settled

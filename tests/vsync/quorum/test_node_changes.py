@@ -25,7 +25,6 @@ from vsync.settings import FILE_SETTINGS, QuorumConfig, Settings
 from vsync.testing.mutants import MUTANTS
 from vsync.timing import Timing
 from vsync.types import NO_RING, Entry, Member, Peer, RingId
-from vsync.wire.versions import FORWARDING_ASIDE
 
 
 def peer(node: int, votes: int = 1, *addresses: str) -> Peer:
@@ -344,13 +343,12 @@ class TestAllPresent:
     MANUAL = replace(MANAGED, settings=Settings(Timing(), QuorumConfig("manual"))).under_policy(manual=True)
 
     @staticmethod
-    def is_primary(stored: NodeList | None, *admitted_in: int, node_1_speaks_wire_6: bool = True) -> bool:
-        file, wire_6 = NodeList.of_file(node_list(1, 1, 1).peers), {FORWARDING_ASIDE: b""}
+    def is_primary(stored: NodeList | None, *admitted_in: int) -> bool:
+        file = NodeList.of_file(node_list(1, 1, 1).peers)
         settings = {FILE_SETTINGS: stored.settings.encode()} if stored and stored.settings else {}
         entries = {1: entry(1, stored, voter_sets=((RingId(5, 1), ((1, 1), (2, 1), (3, 1))),))} if stored else {}
         entries = {node: entry(node, file, 0) for node in file.nodes} | entries
-        said = {1: wire_6 if node_1_speaks_wire_6 else {}}
-        said |= {node: {**wire_6, ADMITTED_ASIDE: each.to_bytes(8)} for node, each in enumerate(admitted_in, 2)}
+        said = {1: {}} | {node: {ADMITTED_ASIDE: each.to_bytes(8)} for node, each in enumerate(admitted_in, 2)}
         entries = {node: replace(each, announcements=said[node] | settings) for node, each in entries.items()}
         return evaluate(assign_votes(entries, {each.digest: each for each in (stored or file, file)})).primary
 
@@ -378,9 +376,6 @@ class TestAllPresent:
 
     def test_hosts_that_have_joined_do_not_begin_a_cluster(self) -> None:
         assert not self.is_primary(None, 2, 3)
-
-    def test_a_ring_with_the_last_release_decides_as_that_does(self) -> None:
-        assert self.is_primary(self.MANAGED, 6, 7, node_1_speaks_wire_6=False)
 
 
 class TestCounting:

@@ -25,7 +25,6 @@ from vsync.ring.membership.node_lists import is_predecessor
 from vsync.settings import FILE_SETTINGS, QuorumConfig, Settings
 from vsync.timing import Timing
 from vsync.types import NO_RING, Entry, Member, RingId
-from vsync.wire.versions import FORWARDING_ASIDE
 
 MOST_DISKS = 11
 STEPS = 20
@@ -57,7 +56,7 @@ def peer(node, votes):
 class History:
     def __init__(self, seed, quorum):
         self.random, self.settings = random.Random(seed), Settings(Timing(), quorum)
-        self.said = {FORWARDING_ASIDE: b"", FILE_SETTINGS: self.settings.encode()}
+        self.said = {FILE_SETTINGS: self.settings.encode()}
         self.kinds = self.random.choice(
             [["replace"], ["add", "replace", "replace"], ["add", "remove", "replace", "set"]]
         )

@@ -1,7 +1,5 @@
 """Under ``last_man_standing`` the roll call counts the votes of the installed ring, as the quorum does."""
 
-import pytest
-
 from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.broken_paths import primary
 from tests.vsync.scenarios.sick_nodes import flap, isolate, kill, running, sick, until_primary
@@ -69,29 +67,3 @@ SICKNESSES = {
     "cut off": isolate,
     "deaf": lambda cluster, node: [cluster.network.cut(other.id, node) for other in cluster],
 }
-
-
-@pytest.mark.parametrize("sickness", SICKNESSES)
-@pytest.mark.parametrize("former", [{1}, {2}, {1, 3}], ids=str)
-def test_a_ring_with_a_member_of_the_last_release_excludes_a_sick_host(former, sickness):
-    cluster = shrunk(3, former=former)
-    SICKNESSES[sickness](cluster, 2)
-    until_primary(cluster, [1, 3], 5)
-
-
-@pytest.mark.parametrize(("former", "callers"), [({1, 2, 3}, []), ({2, 3}, [1, 2])])
-def test_one_upgraded_member_suffices_for_a_roll_call(former, callers):
-    """A node of the last release does not begin one, but it takes part when it is called."""
-    cluster = shrunk(3, former=former)
-    isolate(cluster, 3)
-    until_primary(cluster, [1, 2], 1.4)
-    assert [node.id for node in cluster if node.core.engine.counters.get("roll_calls_tx")] == callers
-
-
-def test_a_node_of_the_last_release_returns_to_a_ring_that_has_a_roll_call():
-    cluster = shrunk(3, former={3})
-    isolate(cluster, 3)
-    until_primary(cluster, [1, 2], 1.4)
-    assert cluster[1].core.engine.roll.weights
-    cluster.heal()
-    until_primary(cluster, [1, 2, 3], 5)

@@ -154,23 +154,6 @@ def test_a_node_that_was_paused_alone_does_not_wait():
     until_primary(cluster, [1, 2, 3], 0.9)
 
 
-def test_a_node_of_the_last_release_that_did_not_stall_is_not_evicted():
-    cluster = running(3, former=[1])
-    pause(cluster, 2, 3)
-    cluster.advance(5)
-    resume(cluster, 2, 3)
-    check_that_no_node_is_evicted(cluster)
-
-
-@pytest.mark.parametrize("former", [[2], [2, 3]])
-def test_the_ring_recovers_if_nodes_of_the_last_release_stall(former):
-    cluster = running(3, former=former)
-    pause(cluster, 2, 3)
-    cluster.advance(5)
-    resume(cluster, 2, 3)
-    until_primary(cluster, [1, 2, 3], 3)
-
-
 @fails_with(reverted(Engine.flush, "self._detect_pause(now)", "pass"))
 def test_a_pause_in_the_middle_of_a_step_is_noticed():
     cluster = running(3)

@@ -19,10 +19,10 @@ from vsync.wire.versions import SPOKEN_VERSION
 
 
 class TooOld(FormerCore):
-    """Release 0.2.0."""
+    """Release 0.3.0."""
 
-    wire_min, wire_max = 3, 4
-    commit_keys = frozenset({0x101, 0x301, 0x801, 0x901, 0x102, 0x103, 0x203, 0x303})
+    wire_min, wire_max = 4, 5
+    commit_keys = FormerCore.commit_keys - {0xD01, 0xE01, 0x302, 0x703, 0x803}
 
 
 def cluster_of(cores, keep=0):
@@ -61,7 +61,7 @@ def test_a_node_that_is_too_old_is_refused_with_advice():
         assert primary(cluster) == [1, 2]
         problem = refusals(cluster[1])[3]
         assert problem["code"] == "release_too_old"
-        assert problem["hint"].startswith("upgrade all nodes to 0.3.0 first")
+        assert problem["hint"].startswith("upgrade all nodes to 0.4.0 first")
         assert pauses(cluster, 5) == 0
 
 
@@ -98,5 +98,5 @@ def test_the_design_page_lists_the_keys_of_the_commit_token():
 def test_every_key_of_the_last_release_is_still_sent():
     """A member of that release switches a feature off, or refuses this node, if its key is missing."""
     sent = KeepStage().cluster[1].view.entries[1].announcements.keys()
-    only_when_needed = {0x301, 0x901, 0x203}
+    only_when_needed = {0x301, 0x901, 0x203, 0x803}
     assert FormerCore.commit_keys - only_when_needed - sent == set()

@@ -10,7 +10,6 @@ import pytest
 from tests.vsync.transport.connections import until
 from tests.vsync.transport.networks import network, receive, settle
 from tests.vsync.transport.ports import free_ports
-from vsync.transport import redundant
 from vsync.transport.bundles import MAX_BYTES, MAX_FRAMES, by_receiver, encode_bundle
 from vsync.types import Member
 from vsync.wire.frames import FrameType, cluster_tag, encode_header
@@ -32,16 +31,6 @@ def test_a_visit_leaves_as_one_bundle(pair):
     a.send_together(VISIT)
     assert receive(b, 3) == [DATA + b"1", DATA + b"2", TOKEN]
     assert a.counters["bundles_sent"] == 1
-
-
-def test_the_question_of_the_last_release_about_bundles_is_answered(pair):
-    """Such a node sends every frame by itself until it has the answer with the number of its question."""
-    a, b = pair
-    received = []
-    a._link_frame = received.append
-    a._put_link_frame(2, 0, 5, 1234)
-    answer = redundant._FRAME.pack(b"VL", 1, 6, cluster_tag("test"), 2, 0, 1234)
-    until(lambda: answer in received, a, b)
 
 
 def test_a_bad_bundle_is_counted_and_dropped(pair):

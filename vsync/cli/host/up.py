@@ -141,7 +141,7 @@ def set_(
 ) -> int:
     """Change the settings that are specified. A new join secret revokes the previous one.
 
-    To enable autopilot, specify --expect and a join secret. All nodes must then be members, and run this release.
+    To enable autopilot, specify --expect and a join secret.
     """
     has_secret = secret_file is not None or secret_variable
     if never_remove and remove_after is not None:

@@ -152,7 +152,7 @@ class Duties:
 
         def next_draft(standing: Standing, store: KeyStore) -> Draft | None:
             nonlocal changed
-            before = store.autopilot or _first_autopilot(standing, key or None, expect)
+            before = store.autopilot or _first_autopilot(key or None, expect)
             after = rules.configured(before, key or None, revoke, expect, remove_after_ms)
             changed |= after != store.autopilot
             return None if after == store.autopilot else Draft(replace(store, autopilot=after))
@@ -173,15 +173,12 @@ def listing(store: KeyStore) -> dict[str, Any]:
     }
 
 
-def _first_autopilot(standing: Standing, secret: ClusterKey | None, expect: int | None) -> Autopilot:
-    """Release 0.3.0 cannot read a key store with autopilot. A member of that release refuses the draft."""
+def _first_autopilot(secret: ClusterKey | None, expect: int | None) -> Autopilot:
     if secret is None or expect is None:
         raise RequestFailed(
             "invalid",
             "autopilot is not enabled; to enable it, run vsync autopilot set with --expect and a join secret",
         )
-    if names := ", ".join(peer.name for peer in standing.absent):
-        raise RequestFailed("invalid", f"autopilot can be enabled only while all nodes are members; start {names}")
     return Autopilot(secret, expect)
 
 

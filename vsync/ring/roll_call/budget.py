@@ -16,7 +16,6 @@ from vsync.ring.states import OPERATIONAL
 from vsync.types import Member
 from vsync.wire.call_frame import Call, Grade, Symptom
 from vsync.wire.membership_frames import Join
-from vsync.wire.versions import ROLL_CALL
 
 __all__ = [
     "awaited", "awaits_stragglers", "awaits_verdict", "charge", "distrusts", "fresh_since", "is_outvoted",
@@ -154,8 +153,7 @@ def note_pause(e: EngineState, now: int) -> None:
     nodes that are paused frequently would never exclude a dead member.
     """
     roll = e.roll
-    is_last_release = e.info.wire_min < ROLL_CALL  # such a node, in the simulator or in a replay, does not wait
-    if not roll.weights or is_last_release:
+    if not roll.weights:
         return
     has_worked_since_last_pause = roll.progress_at >= roll.waits_until - e.timing.token
     if has_worked_since_last_pause:

@@ -2,7 +2,6 @@
 
 The data and the permissions of members travel in DATA and ACCESS messages just before the JOIN or LIST that they
 belong to. RECORDS, DETAILS, CLAIM, FAREWELL, DIRECT and FILE are sent only for replicated states (``epochs``).
-GOODBYE is only received: release 0.3.0 sends it instead of FAREWELL if it stops before its first view.
 A DOWN may list the groups to which the replicas of its session will return.
 
 A SEND without a group is for no process: its node wants to know when it is delivered.
@@ -20,9 +19,10 @@ from vsync.helpers.shapes import COUNT, fits
 from vsync.services.groups.places import FILE_PLACES
 
 TAG = 2
-JOIN, LEAVE, SEND, DOWN, LIST, BATCH, DATA, ACCESS, RECORDS, CLAIM, GOODBYE, DIRECT, DETAILS, FAREWELL = range(14)
+JOIN, LEAVE, SEND, DOWN, LIST, BATCH, DATA, ACCESS, RECORDS, CLAIM = range(10)
+DIRECT, DETAILS, FAREWELL = range(11, 14)  # older releases used 10, so do not reuse it
 FILE = 14  #: precedes the LEAVE or DOWN of a replica with a snapshot file
-# Keys in the commit token. Release 0.3.0 takes a node that omits them for an older one.
+# Keys in the commit token. The last release takes a node that omits FILES_ASIDE for an older one.
 ASIDE = 0x100 | TAG  #: always empty
 RESTARTS_ASIDE = 0x200 | TAG  #: not empty if the node has restored records
 FILES_ASIDE = 0x300 | TAG  #: always empty; the node knows FILE and the rules for the places of files
@@ -75,7 +75,7 @@ def decode(payload: bytes) -> tuple[int, str, int, Any] | None:
         elif kind in _SHAPES:
             good = fits(more, _SHAPES[kind])
         else:
-            good = kind in (LEAVE, DOWN, GOODBYE) or _rows_fit(more, _ROWS[kind])
+            good = kind in (LEAVE, DOWN) or _rows_fit(more, _ROWS[kind])
     except Exception:  # noqa: BLE001 - whatever a peer's bytes do to the decoder
         return None
     return (kind, group, session, more) if good and (type(group), type(session)) == (str, int) else None

@@ -1,7 +1,4 @@
-"""Keepers that are not sessions. Their numbers lie above those of all sessions, and tell what they stand for.
-
-Release 0.3.0 takes all of them for placeholders, so it carries them through merges and restarts of other nodes.
-"""
+"""Keepers that are not sessions. Their numbers lie above those of all sessions, and tell what they stand for."""
 
 from __future__ import annotations
 

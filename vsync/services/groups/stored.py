@@ -16,7 +16,7 @@ from vsync.services.groups.places import FILE_PLACES
 __all__ = ["Expected", "StoreReplicas", "Stored"]
 
 #: Of the stored format. A node ignores a file of a version that it does not know. Version 2 appends ``files``, and
-#: is written only if there are some, so that a downgrade keeps the records of programs without snapshot files.
+#: is written only if there are some.
 VERSION = 2
 
 _RECORD = (str, EPOCH, EPOCH, [COUNT], [COUNT], HISTORY)

@@ -80,7 +80,9 @@ MUTANTS = (
     Mutant("a returning copy counts for nothing", "DICT-PLANNED",
         (Recovery._proven_claim, FIRST, 'if self._copy.interrupted: return b""')),
     Mutant("the copies of a node count as ended when it begins to stop", "DICT-PLANNED",
-        (Epochs.farewell, "self._farewells[node] = set(staying)", "self.node_ends(node)")),
+        (Epochs.farewell, "self._farewells[node] = set(staying)",
+            "for each in self.records.values(): each.keepers = {key for key in each.keepers if key[0] != node}\n"
+            "    self._tidy()")),
     Mutant("close waits for the submitted writes for a fixed time", "DICT-FINISH",
         (Driver._finish_writes, "lambda: calls.member.progress", "int")),
     Mutant("a replica whose task is cancelled leaves without a handover", "DICT-HANDOVER",

@@ -79,7 +79,7 @@ class _Runner:
         me = Member(head["node"], head["incarnation"])
         self.result = Rerun(me, head["name"], head.get("wall_us", 0) - head.get("boot_us", 0))
         try:
-            state = snapshot.decode_state(self.records[0][1])
+            state = snapshot.decode(self.records[0][1])
             self.engine = snapshot.restore(state, recording.config, self._payload, decode_payload)
         except (ValueError, TypeError, KeyError) as e:
             raise RecordingError(f"{where}: this release cannot replay it, {recording.writer} can: {e}") from e
@@ -145,8 +145,8 @@ class _Runner:
     def _check_state(self, record: tuple[Any, ...]) -> None:
         self.result.checkpoints += 1
         state = snapshot.encode(snapshot.capture(self.engine))
-        if state != record[1] and state != (recorded := snapshot.encode(snapshot.decode_state(record[1]))):
-            differing = [str(a[0]) for a, b in zip(state[1], recorded[1], strict=False) if a != b]
+        if state != record[1]:
+            differing = [str(a[0]) for a, b in zip(state[1], record[1][1], strict=False) if a != b]
             self._diverge(f"another state than the checkpoint there: {', '.join(differing) or 'attributes'}")
 
     def _view(self, c: Configuration) -> None:

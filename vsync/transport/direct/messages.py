@@ -7,8 +7,7 @@
     probe    a sealed datagram   "VLq" | time u64 | padding
     answer   on either path      "VLa" | cluster tag u64 | sender u32 | time u64 | datagrams u16 | lost u16
 
-A knock has its sender where a sealed datagram has it. Offers and answers are only sent in response to a datagram,
-so a node of release 0.3.0 never receives one.
+A knock has its sender where a sealed datagram has it. Offers and answers are only sent in response to a datagram.
 """
 
 from __future__ import annotations

@@ -398,7 +398,7 @@ class FullStop(Episodes):
             node.lose_disk()
 
     def _between_former(self) -> Steps:
-        """A node is downgraded, and sometimes upgraded again. It then finds its file from before the downgrade."""
+        """A node is downgraded, and sometimes upgraded again."""
         node = self._rng.choice(self._nodes)
         node.former = True
         if self._rng.random() < 0.4:

@@ -5,7 +5,6 @@ RESTORE  If nothing has failed since all nodes last served, a primary view does 
 SAVED    A saved table has every operation that a member of its view has seen to be stable.
 STAMP    A node offers a saved table only from the intact file that it has written itself, and only if none of its
          processes has been in a view since.
-STEP     No table is restored in a view with a node of the last release, which would begin an empty one.
 SPARED   If all nodes are stopped at the same time and nothing fails, none of them becomes due for fencing.
          After a stop in any order, a node that is late for a restored table has time to start before it is fenced.
 """
@@ -20,7 +19,6 @@ from dlm.testing.programs.plugin import Programs
 from dlm.testing.table_watch import Entered
 from vsync.core.saved_state import Stamp, content_of
 from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.former_release import FormerCore
 from vsync.testing.simulator.host import SimNode
 from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.trace import Noted, Started, Viewed
@@ -122,9 +120,6 @@ class FullStopRules(Plugin):
                 self._check_empty(seen, view)
 
     def _check_restored(self, seen: Entered, view: View) -> None:
-        members = [self._cluster[node] for node in view.nodes]
-        if any(node.me in view.members and isinstance(node.core, FormerCore) for node in members):
-            raise Violation("STEP", f"view {seen.view} restores a table beside a node of the last release")
         met, own = self._world.met, self._loaded.get(seen.node)
         met["table restored"] += 1
         met["table restored by a single node"] += len(self._cluster.nodes) == 1

@@ -136,17 +136,6 @@ def test_a_single_node_waits_for_kept_locks_after_an_empty_start(loses_disk):
     stage.takes_over(stage.waiter(node=1), held)
 
 
-@fails_with(reverted(saved_table.newest_saved, "if not all_know_saved_tables(view):", "if False:"))
-def test_all_members_start_empty_beside_a_node_of_the_last_release():
-    stage = KeepStage()
-    held = absent_holder(stage)
-    stage.stop_together(1, 2, 3)
-    stage.cluster[3].former = True
-    stage.start(2, 3)
-    assert stage.origin(2) == "old_release"
-    stage.takes_over(stage.waiter(), held)
-
-
 @fails_with(reverted(DefaultAnswer.entered, "if is_restored and", "if False and"))
 def test_lockspaces_continue_but_default_gets_the_options_of_the_file_again():
     stage = KeepStage()

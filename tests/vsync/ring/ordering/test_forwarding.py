@@ -31,13 +31,11 @@ PROMPTLY_S = HOLD_S / 3
 class Ring:
     """A simulated ring whose token has just come to rest. ``lose`` drops frames by type, sender and receiver."""
 
-    def __init__(self, nodes=3, former=()):
+    def __init__(self, nodes=3):
         self.cluster = SimCluster(options=quiet(1, nodes))
         self.sent = Counter()
         self.lose = lambda kind, source, target: False
         self.cluster.network.drop = self._drop
-        for node in former:
-            self.cluster[node].former = True
         self.cluster.__enter__()
         self.cluster.settle()
         self.cluster.advance(1)
@@ -92,14 +90,6 @@ def test_the_packet_is_the_receipt_of_the_holder_and_the_others_send_theirs_unas
     window = ring.engine(ring.author).ring
     ring.cluster.run_until(lambda: window.received_by_all > window.stable, PROMPTLY_S)
     assert (ring.sent["RECEIPT"], ring.sent["TOKEN"]) == (3, 0)
-
-
-def test_a_ring_with_a_node_of_the_last_release_forwards_nothing():
-    ring = Ring(former=[3])
-    ring.forward(ring.author, b"x")
-    ring.await_everywhere(b"x")
-    assert ring.sent["FORWARD"] == 0
-    assert ring.sent["TOKEN"] > 0
 
 
 @fails_with(reverted(Engine._forwarding_is_late, "self._rotate(now)", "pass"))

@@ -169,7 +169,11 @@ def test_a_place_is_held_after_a_broken_connection_but_not_after_a_close(code, b
     assert Member(world, 2).claim()["accepted"] == begins_empty
 
 
-@fails_with(reverted(Epochs.farewell, "self._farewells[node] = set(staying)", "self.node_ends(node)"))
+END_KEEPERS = """for each in self.records.values(): each.keepers = {key for key in each.keepers if key[0] != node}
+    self._tidy()"""
+
+
+@fails_with(reverted(Epochs.farewell, "self._farewells[node] = set(staying)", END_KEEPERS))
 def test_a_joiner_does_not_begin_empty_beside_a_member_whose_node_is_stopping():
     world = World()
     member = Member(world, 1, reconnects=False)
@@ -440,7 +444,7 @@ def saved_member(world, node):
     return place
 
 
-@fails_with(reverted(Epochs._adopt_files, "if self.knows_files", "if False"))
+@fails_with(reverted(Epochs._adopt_files, "if key[0] not in elsewhere", "if False"))
 def test_the_place_of_a_file_outlives_a_node_that_is_removed():
     world = World()
     place = saved_member(world, 3)
@@ -448,27 +452,6 @@ def test_the_place_of_a_file_outlives_a_node_that_is_removed():
     world.cluster[1].request(SESSION, 0, "nodes", "remove", {"node": 3})
     world.cluster.advance(3)
     answer = Member(world, 2).claim()
-    assert (answer["accepted"], answer["last_write"], answer["returning"]) == (False, place, [world.name(1)])
-
-
-@fails_with(reverted(Stream.view, "all(FILES_ASIDE", "any(FILES_ASIDE"))
-def test_beside_a_node_of_the_last_release_all_nodes_judge_a_claim_alike():
-    world = World()
-    world.stop(3)
-    world.cluster[3].former = True
-    world.start(3)
-    saved_member(world, 1)
-    new, old = Member(world, 2), Member(world, 3)
-    assert new.claim()["accepted"] is dict(old.pushes)["claim"]["accepted"] is True
-
-
-def test_a_node_of_the_last_release_carries_the_place_of_a_file():
-    world = World()
-    place = saved_member(world, 1)
-    world.stop(3)
-    world.cluster[3].former = True
-    world.start(3)
-    answer = Member(world, 3).claim()
     assert (answer["accepted"], answer["last_write"], answer["returning"]) == (False, place, [world.name(1)])
 
 

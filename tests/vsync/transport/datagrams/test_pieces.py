@@ -83,7 +83,7 @@ def test_pieces_follow_a_path_whose_mtu_shrinks(start, monkeypatch):
 
 
 @pytest.mark.parametrize("kind", [FrameType.DATA, FrameType.TOKEN])
-def test_every_datagram_asks_the_last_release_for_pieces(start, kind):
+def test_every_datagram_says_that_its_sender_takes_pieces(start, kind):
     assert start(1)._wrap(2, frame_of(kind, 30))[CHANNEL_AT] & 0x80
 
 

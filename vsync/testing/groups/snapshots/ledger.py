@@ -33,7 +33,7 @@ class SnapshotLedger(Ledger):
     def __init__(self, programs: list[Program], is_planned: bool) -> None:
         super().__init__(programs, planned=False)
         self._is_planned = is_planned
-        self.nodes_remember = True  #: no node has crashed or is old, and every program has a file
+        self.nodes_remember = True  #: no node has crashed, and every program has a file
         self._saving: dict[Program, SavingProgram] = {}
         self._batches: dict[int, list[int]] = {}  # by the number of a write: all writes of its batch
 

@@ -21,7 +21,6 @@ from vsync.replication.snapshot.origin import Origin
 from vsync.services.groups.epochs import Epochs
 from vsync.services.groups.restarts import Restarts
 from vsync.services.groups.service import GroupService
-from vsync.services.groups.stream import Stream
 from vsync.testing.groups.snapshots.seeds import run_seed
 from vsync.testing.mutants import FIRST, Mutant
 from vsync.testing.tools.mutant_rates import print_rates
@@ -47,7 +46,7 @@ MUTANTS = (
         (Epochs._on_probe, "record.keepers.add(who)  # even",
             "record.keepers or record.absent or setattr(self.records.pop(group), 'epoch', NO_EPOCH)  # even")),
     Mutant("a killed member's snapshot does not keep the record", "SNAP-KEPT",
-        (Restarts.closed, "if self._epochs.knows_files:", "if is_stopping:"),
+        (Restarts.closed, "self._clients.send_soon(", "is_stopping and self._clients.send_soon("),
         (Origin.start_from, "contents.condition is not Condition.MISSING", "contents.position is not None")),
     Mutant("a member writes before its snapshot is marked", "SNAP-MARK",
         (Member._serve, "self.origin.must_mark or ", "")),
@@ -89,8 +88,6 @@ MUTANTS = (
         (Origin.accepts_proof, " and nodes_know_epoch", "")),
     Mutant("a snapshot has two owners", "SNAP-FILE",
         (SnapshotFile._acquire, "self._disk.lock(", "bool(")),
-    Mutant("the rules for snapshots apply beside a node of the last release", "DICT-EQUAL",
-        (Stream.view, "all(FILES_ASIDE", "any(FILES_ASIDE")),
     Mutant("a program loads its snapshot before it has a proof", "SNAP-PROOF",
         (Recovery._ask, FIRST, "self._copy.is_only_in_file and self._copy._machine.load(self._copy._saved_state)")),
     Mutant("a diverged copy is saved as a snapshot", "SNAP-FILE",

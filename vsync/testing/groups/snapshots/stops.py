@@ -44,7 +44,6 @@ class Stops(Operations):
         self.cluster = cluster
         for node in cluster.nodes.values():
             node.former = self._has_old_nodes and self._rng.random() < 0.5
-        self._saving.rules.nodes_remember = not self._has_old_nodes
         cluster.scheduler.after(self._world.token // 2, self._step, self._operate())
 
     def _operate(self) -> Steps:
@@ -207,9 +206,7 @@ class Stops(Operations):
         for program in survivors[:1] if self._all_are_current() else ():
             program.call(world.new_write())
             yield from self._within(world.token, lambda: not program.calls)  # noqa: B023 - it ends in this iteration
-        is_judged = (
-            self._is_quiet and not self._has_old_nodes and any(each.answered_at > began for each in survivors)
-        )
+        is_judged = self._is_quiet and any(each.answered_at > began for each in survivors)
         is_judged &= len(survivors) == len(world.instances) and all(node.up for node in self._shuffled_nodes())
         for program in survivors:
             program.end()
