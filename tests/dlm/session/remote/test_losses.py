@@ -9,7 +9,7 @@ import pytest
 from tests.waiting import until
 from vsync.health import services
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 HOLDER = """
 import sys, dlm
@@ -52,7 +52,6 @@ def test_a_program_that_ends_has_lost_nothing(site, command):
         assert lost(site) == before
 
 
-@pytest.mark.timing
 @pytest.mark.parametrize("keep", ["default", "never"])
 def test_both_sides_say_that_a_stopped_program_has_stalled(site, keep):
     before, process = lost(site), holder(site, keep)
@@ -66,7 +65,6 @@ def test_both_sides_say_that_a_stopped_program_has_stalled(site, keep):
     assert "the remote program stalled" in check(site, "a")
 
 
-@pytest.mark.timing
 def test_the_losses_of_a_stop_outlive_the_daemon(site, caplog):
     before = site.cluster.status("a")["services"]["dlm"]["lost"]
     clients = site.local("c"), site.connect(f"vsync://127.0.0.1:{site.ports['c']}?key={site.key}")

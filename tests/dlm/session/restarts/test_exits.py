@@ -125,6 +125,7 @@ child.join()
 """
 
 
+@pytest.mark.timing
 def test_the_lock_of_a_process_that_exits_after_its_threads_is_not_kept(site):
     command, rival = [sys.executable, "-c", LEAVES_AN_IDLE_POOL, site.url("a")], site.local("b")
     program = site.stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, text=True))
