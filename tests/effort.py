@@ -1,21 +1,31 @@
-"""How long the slowest tests search, and from which seed. ``THOROUGH=1 .ci/run`` is for a release."""
+"""How long the slowest tests search, and from which seed. ``THOROUGH=1 .ci/run all`` is for a release."""
 
 from __future__ import annotations
 
-import hashlib
 import os
-from functools import cache
+from collections.abc import Iterable
 from pathlib import Path
 from typing import TypeVar
 
 import pytest
 
-__all__ = ["THOROUGH", "effort", "hash_of_source", "source_seed"]
+__all__ = ["FRESH_SEED", "THOROUGH", "effort", "sample"]
+
+Size = TypeVar("Size")
+Case = TypeVar("Case")
+
+
+def _chosen_seed() -> int:
+    chosen = os.environ.get("TEST_SEED", "").strip() or "0"
+    if not chosen.isdecimal():
+        raise pytest.UsageError(f"TEST_SEED must be a whole number, not {chosen!r}")
+    return int(chosen)
+
 
 ROOT = Path(__file__).parents[1]
 THOROUGH = bool(os.environ.get("THOROUGH"))
-
-Size = TypeVar("Size")
+#: ``$TEST_SEED``, which is 0 in the gate and random in a group.
+FRESH_SEED = _chosen_seed()
 
 
 def effort(usual: Size, thorough: Size) -> Size:
@@ -23,19 +33,8 @@ def effort(usual: Size, thorough: Size) -> Size:
     return thorough if THOROUGH else usual
 
 
-def source_seed() -> int:
-    """Return the number from which seeds and samples derive: ``$TEST_SEED``, or else a hash of the source."""
-    chosen = os.environ.get("TEST_SEED", "").strip()
-    if chosen and not chosen.isdecimal():
-        raise pytest.UsageError(f"TEST_SEED must be a whole number, not {chosen!r}")
-    return int(chosen) if chosen else hash_of_source(ROOT)
-
-
-@cache
-def hash_of_source(root: Path) -> int:
-    """Hash the product's Python files. So a change of the documentation or of a test draws no other seeds."""
-    digest = hashlib.sha256()
-    for package in ("vsync", "dlm", "pytest_dlm"):
-        for path in sorted((root / package).rglob("[!.]*.py")):
-            digest.update(path.read_bytes())
-    return int(digest.hexdigest()[:7], 16)
+def sample(cases: Iterable[Case], one_in: int) -> list[Case]:
+    """Return the cases that the seed draws from a matrix that is too costly for a group. ``THOROUGH`` takes all."""
+    cases = list(cases)
+    stride = effort(min(one_in, len(cases)), 1)
+    return cases[FRESH_SEED % stride :: stride]

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from vsync.settings import INIT_SETTINGS
-from vsync.testing.local_cluster import LocalCluster
+from vsync.testing.local_cluster import KEEP_LEASES, LocalCluster
 
 CALM_MS = {"token_ms": 3000, "lease_ms": 5000}
 
@@ -24,7 +24,8 @@ def timers_ms():
 def timers(**changes):
     """Return the ``Timing`` for the current test, for nodes that have no configuration file."""
     calm = {key.removesuffix("_ms"): value * 1000 for key, value in timers_ms().items()}
-    return replace(INIT_SETTINGS.timing, **calm | changes)
+    timing = replace(INIT_SETTINGS.timing, **calm)
+    return replace(timing, **{"keep": KEEP_LEASES * timing.lease} | changes)
 
 
 class LiveCluster(LocalCluster):

@@ -4,6 +4,9 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *" # every night, the groups of costly tests
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -11,7 +14,14 @@ permissions:
 jobs:
   ci:
     runs-on: ubuntu-latest
-    timeout-minutes: 80
+    timeout-minutes: 70
+    strategy:
+      fail-fast: false
+      matrix:
+        part: >-
+          ${{ fromJSON(contains('push pull_request', github.event_name) && '["gate"]' || '["searches", "simulators",
+          "clients", "nodes", "daemons", "storms", "benchmarks", "managed", "hosts", "releases", "packages",
+          "integrations", "pythons", "stalls"]') }}
     container:
       image: buildpack-deps:bookworm # Debian 12 with git
       options: --privileged --init # the tests make network namespaces, mounts and containers
@@ -22,4 +32,4 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.part }}

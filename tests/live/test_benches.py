@@ -17,9 +17,7 @@ from vsync.bench.ordering.bare_hop import ONE_BY_ONE
 from vsync.bench.report.rows import Row
 from vsync.cli import run as vsync_main
 
-pytestmark = [pytest.mark.long, pytest.mark.bench(4)]
-
-pytestmark += [pytest.mark.live, pytest.mark.timing]
+pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timing]
 
 KEYS = [field.name for field in fields(Row)]
 SMALL = ("bench", "-n", "1", "-t", "udp", "--json")

@@ -34,7 +34,6 @@ def test_sixteen_simulated_nodes_form_a_ring() -> None:
         assert len({tuple(cluster[n].delivered) for n in range(1, 17)}) == 1
 
 
-@pytest.mark.simulated
 @pytest.mark.parametrize("graceful", [True, False], ids=["leave", "crash"])
 def test_a_simulated_rolling_restart_keeps_the_majority(graceful: bool) -> None:
     with SimCluster(n=NODES, seed=2) as cluster:

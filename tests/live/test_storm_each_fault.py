@@ -8,6 +8,7 @@ import pytest
 
 from dlm.testing.storm.faults import FAULTS
 from dlm.testing.storm.run import Plan
+from tests.effort import sample
 from tests.live.arena import KEEP_TIMES, Arena, needs_network
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(400)]
@@ -20,8 +21,7 @@ def arena(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
     arena.finish()
 
 
-@pytest.mark.rotating(4)
 @needs_network
-@pytest.mark.parametrize("fault", list(FAULTS))
+@pytest.mark.parametrize("fault", sample(FAULTS, one_in=4))
 def test_all_is_in_order_after(arena: Arena, fault: str) -> None:
     arena.strike(fault)

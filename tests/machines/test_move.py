@@ -5,14 +5,13 @@ import sys
 
 import pytest
 
-from tests.effort import effort, source_seed
+from tests.effort import sample
 from tests.machines.programs import two_holders
 from tests.machines.rig import MARKS, Rig, at_once, eventually
 
 pytestmark = [pytest.mark.long, *MARKS]
 TRANSPORTS = ["zmq", "udp"]
-#: One for each commit, and both in a thorough run.
-transports = pytest.mark.parametrize("transport", effort([TRANSPORTS[source_seed() % 2]], TRANSPORTS))
+transports = pytest.mark.parametrize("transport", sample(TRANSPORTS, one_in=2))
 
 #: Runs ``vsync``, and kills it when the function that the first argument names has returned.
 INTERRUPTED = """

@@ -10,6 +10,7 @@ import signal
 
 import pytest
 
+from tests.effort import sample
 from tests.managed.interruptions import NAMES, VOTES, Cluster, Locks
 from tests.waiting import until
 from vsync.keystore.folder import Folder
@@ -115,8 +116,7 @@ def ended(command, more=()):
     return output if command.returncode == 0 else ""
 
 
-@pytest.mark.rotating(67)
-@pytest.mark.parametrize(("size", "step", "how", "victim"), list(join_cases()))
+@pytest.mark.parametrize(("size", "step", "how", "victim"), sample(join_cases(), one_in=67))
 def test_join(cluster, size, step, how, victim):
     joiner = NAMES[size]
     with cluster.of(size) as members, Locks(cluster, survivors(size, victim)) as locks:
@@ -158,8 +158,7 @@ def only_key(cluster):
     return until(found, "one key at all nodes")
 
 
-@pytest.mark.rotating(31)
-@pytest.mark.parametrize(("step", "how", "victim"), rotate_cases())
+@pytest.mark.parametrize(("step", "how", "victim"), sample(rotate_cases(), one_in=31))
 def test_rotate(cluster, step, how, victim):
     words = "keys", "rotate", "--json"
     with cluster.of(3) as members, Locks(cluster, survivors(3, victim)) as locks:

@@ -33,7 +33,7 @@ def broken_rules():
 
 @pytest.mark.parametrize("each", SEEDED, ids=lambda each: case_id(each.mutant).replace("mutant:", "seed-of:"))
 def test_a_known_seed_breaks_no_rule(each, broken_rules):
-    """Each case fails if the product has the bug of its mutant. The quick selection takes the cheapest ones."""
+    """Each case fails if the product has the bug of its mutant."""
     run = each.workload, each.mutant.seed
     if run not in broken_rules:
         broken_rules[run] = each.broken_rule(each.mutant.seed)

@@ -7,25 +7,10 @@ from pathlib import Path
 import pytest
 
 from dlm.testing.mutants import MUTANTS
+from tests.regressions.lists import LISTS, SHORT, references, resolve
 
 ROOT = Path(__file__).parents[2]
-LISTS = ROOT / "tests/regressions"
 GUARANTEES = (ROOT / "docs/guarantees.md").read_text()
-#: Short names of files; each list says which of them it uses.
-SHORT = {
-    "tokens": "tests/vsync/scenarios/test_corosync_tokens.py",
-    "membership": "tests/vsync/scenarios/test_corosync_membership.py",
-    "others": "tests/vsync/scenarios/test_others.py",
-    "found": "tests/vsync/scenarios/test_found_here.py",
-    "flight": "tests/dlm/scenarios/test_in_flight.py",
-    "values": "tests/dlm/scenarios/test_values_and_grants.py",
-    "members": "tests/dlm/scenarios/test_members.py",
-    "relatives": "tests/dlm/scenarios/test_plocks_and_lck.py",
-    "guarantees": "tests/dlm/scenarios/test_guarantees.py",
-    "clients": "tests/dlm/client/scenarios/test_guaranteed_locks.py",
-    "majority": "tests/dlm/scenarios/test_lost_majority.py",
-    **{word: f"tests/dlm/scenarios/test_pitfalls_{word}.py" for word in ("chain", "time", "names", "join")},
-}
 DESIGN = (
     *("C1", "C2", "C3", "C4", "C5", "C10", "C11", "C14", "D1", "D2", "D3", "D7", "D9"),
     *("A1", "A2", "A3", "A4", "B2", "B3", "E1", "E2", "F1"),
@@ -52,16 +37,9 @@ def test_every_case_has_a_line(name):
 
 @pytest.mark.parametrize("name", [*CASES, "guarantees"])
 def test_every_test_that_is_named_exists(name):
-    """``file::test``, where … stands for the file named before, or for the rest of a test's name."""
-    path, named = ROOT, 0
-    for text in re.findall(r"`([^`]*(?:::|…_)[^`]*)`", (LISTS / f"{name}.md").read_text()):
-        file, test = text.split("::")[0], text.split("::")[-1]
-        if not text.startswith("…"):
-            path = ROOT / SHORT.get(file, file)
-        function = re.escape(test).replace("…", r"\w*")
-        assert re.search(rf"(def|class) {function}\b", path.read_text()), f"{text} is not in {path}"
-        named += 1
-    assert named >= (CASES[name][1] if name in CASES else len(statements(GUARANTEES)))
+    named = list(references(name))
+    assert [reference for reference in named if not resolve(*reference)] == []
+    assert len(named) >= (CASES[name][1] if name in CASES else len(statements(GUARANTEES)))
 
 
 def statements(page: str) -> list[tuple[str, str]]:

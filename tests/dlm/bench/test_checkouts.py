@@ -26,7 +26,6 @@ DlmService.request = request
 @pytest.mark.live
 @pytest.mark.long
 @pytest.mark.timing
-@pytest.mark.bench(2)
 def test_a_wasteful_checkout_costs_more(tmp_path, capsys):
     for package in ("vsync", "dlm"):
         (tmp_path / package).symlink_to(ROOT / package)

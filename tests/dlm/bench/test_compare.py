@@ -54,7 +54,6 @@ def test_each_checkout_is_measured_with_its_own_library(tmp_path, capsys):
 @pytest.mark.live
 @pytest.mark.long
 @pytest.mark.timing
-@pytest.mark.rotating(4)
 @pytest.mark.parametrize("load", LOADS)
 def test_every_load_has_a_value(load, capsys):
     (row,) = compare(capsys, ROOT, "--only", load)

@@ -138,7 +138,6 @@ def judge(bus: Bus, verb: str, rid: int, how: str) -> None:
         assert answer == {} or (how == "has the majority" and answer == "unknown")
 
 
-@pytest.mark.rotating(4)
 @pytest.mark.parametrize("how", ENDS)
 @pytest.mark.parametrize("step", STEPS)
 @pytest.mark.parametrize("verb", VERBS)

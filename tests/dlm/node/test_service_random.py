@@ -15,7 +15,6 @@ from tests.dlm.bus import Bus
 from tests.dlm.random_steps import finish, step, unanswered
 
 
-@pytest.mark.rotating(2)
 @pytest.mark.parametrize("seed", range(24))
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_random(nodes: int, seed: int) -> None:

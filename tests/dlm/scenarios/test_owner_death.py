@@ -275,7 +275,6 @@ def named(cells: Sequence[tuple[Operate, Fate, bool]]) -> list[str]:
     return [f"{operation.__name__}-{fate.__name__}-{'A' if mine else 'B'}" for operation, fate, mine in cells]
 
 
-@pytest.mark.rotating(5)
 @pytest.mark.long
 @pytest.mark.parametrize("number", range(len(CELLS)), ids=named(CELLS))
 def test_owner_drops_out_at_every_moment(number: int) -> None:

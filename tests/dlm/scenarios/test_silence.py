@@ -14,7 +14,6 @@ from vsync.testing.simulator.options import SECOND
 pytestmark = pytest.mark.long
 
 
-@pytest.mark.rotating(5)
 @pytest.mark.parametrize("seed", range(1, 16))
 def test_seeds(seed):
     nodes = 3 if seed % 4 else 5

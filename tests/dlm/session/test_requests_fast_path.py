@@ -13,7 +13,7 @@ from dlm.session import requests
 from dlm.session.deadline import CLOCK
 from dlm.session.requests import LockRequest
 from tests.dlm.client.fakes import FakeChannel
-from tests.effort import source_seed
+from tests.effort import FRESH_SEED
 from tests.mutation import fails_with, reverted
 from tests.timers import LiveCluster
 from tests.waiting import until
@@ -115,7 +115,7 @@ def test_both_paths_send_and_return_the_same(monkeypatch):
         kinds.add(type(result))
         return result
 
-    for seed in (*range(6), *range(source_seed(), source_seed() + 6)):
+    for seed in (*range(6), *range(FRESH_SEED, FRESH_SEED + 6)):
         outcomes = []
         for path in noted, general_path_only:
             for module in CALLERS:

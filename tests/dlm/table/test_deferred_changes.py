@@ -16,7 +16,6 @@ from tests.dlm.ordered import NODES, apply_all
 from tests.dlm.table_pair import A, B, C, Pair, Scene
 
 
-@pytest.mark.rotating(2)
 @pytest.mark.parametrize("seed", range(24))
 def test_it_makes_no_difference_when_it_is_done(seed: int) -> None:
     pair = Pair(seed)

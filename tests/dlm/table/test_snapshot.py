@@ -45,7 +45,6 @@ class Running:
         table.invariants()
 
 
-@pytest.mark.rotating(2)
 @pytest.mark.parametrize("seed", range(24))
 def test_it_is_what_there_was(seed: int) -> None:
     """Random histories, with what is due left undone, and up to three copies of different positions at a time."""

@@ -6,7 +6,7 @@ import pytest
 
 from dlm.replication.keep_time import KeepTime
 from dlm.testing.autopilot import Locks, has_locks
-from tests.effort import effort, source_seed
+from tests.effort import FRESH_SEED, effort
 from tests.mutation import fails_with, reverted
 from tests.seeds import SEEDS
 from vsync.testing.autopilot.plan import Plan
@@ -43,8 +43,8 @@ def test_the_first_seeds_break_no_rule_and_meet_all_that_matters():
 
 @pytest.mark.long
 def test_fresh_seeds_break_no_rule(record_property):
-    seeds = range(first := 1_000 + source_seed(), first + effort(16, 200))
-    record_property(SEEDS, f"dlm.testing.autopilot: for this source tree, {seeds[0]} to {seeds[-1]}")
+    seeds = range(first := 1_000 + FRESH_SEED, first + effort(16, 200))
+    record_property(SEEDS, f"dlm.testing.autopilot: seeds {seeds[0]} to {seeds[-1]}")
     run_all(seeds)
 
 

@@ -22,7 +22,7 @@ from dlm.testing.swarm.budgets import TINY, shrunk
 from dlm.testing.swarm.command import PROG, main
 from dlm.testing.swarm.mutants import MUTANTS, broken_rule
 from dlm.testing.swarm.run import Outcome, run_seed
-from tests.effort import effort, source_seed
+from tests.effort import FRESH_SEED, effort
 from tests.known_seeds import breaks_its_known_seed
 from tests.mutation import case_id, fails_with, reverted
 from tests.seeds import SEEDS
@@ -139,8 +139,8 @@ def test_the_command_shows_the_plan_of_one_seed(capsys: pytest.CaptureFixture[st
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_seeds_of_this_commit_break_no_rule(record_property: Callable[[str, object], None]) -> None:
-    seeds = range(1_000 + source_seed(), 1_000 + effort(40, 100) + source_seed())
-    record_property(SEEDS, f"dlm.testing.swarm: for this source tree, {seeds[0]} to {seeds[-1]}")
+    seeds = range(1_000 + FRESH_SEED, 1_000 + effort(40, 100) + FRESH_SEED)
+    record_property(SEEDS, f"dlm.testing.swarm: seeds {seeds[0]} to {seeds[-1]}")
     assert not broken(list(spread(run_seed, seeds, 2)))
 
 

@@ -14,23 +14,23 @@ from dlm.modes import NONE, PR
 from dlm.testing.mutants import CUT_OFF, keeping
 from dlm.testing.workload import LockOptions, LockPlugin, lock_plugins
 from tests.dlm.stage import Stage
-from tests.seeds import LONG_S, hunt_for
+from tests.effort import FRESH_SEED, effort
+from tests.seeds import run_seeds
 from vsync.testing import draw, run
 from vsync.testing.tools.command import main
 
-BUDGET_S = 5.0  # real time, outside the long tests
 NODES = (5, 3, 5, 4, 5, 3, 5, 2)  # by seed
 
 
 def test_seeds(record_property: Callable[[str, object], None]) -> None:
-    """Chaos, healing, and every rule, for as many seeds as there is time."""
-    hunt_for(BUDGET_S, "dlm.testing", lock_plugins, NODES, record_property, most=40)
+    """Chaos, healing, and every rule."""
+    run_seeds(4, FRESH_SEED, "dlm.testing", lock_plugins, NODES, record_property)
 
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
 def test_many_seeds(record_property: Callable[[str, object], None]) -> None:
-    hunt_for(LONG_S / 2, "dlm.testing", lock_plugins, NODES, record_property, jobs=2)
+    run_seeds(effort(12, 36), FRESH_SEED, "dlm.testing", lock_plugins, NODES, record_property, jobs=2)
 
 
 def adoptions_to_expect(seed: int) -> float:

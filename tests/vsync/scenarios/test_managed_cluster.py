@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from tests.effort import effort, source_seed
+from tests.effort import FRESH_SEED, effort
 from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.managed import Cluster
 from vsync.node_list import DIGEST_BYTES
@@ -153,14 +153,13 @@ def test_wait_for_all_waits_for_a_successor_after_an_interrupted_change_of_setti
 
 
 @pytest.mark.long
-@pytest.mark.rotating(4)
 @pytest.mark.parametrize("policy", POLICIES)
 @pytest.mark.parametrize("fault", ["crash", "cut"])
 @pytest.mark.parametrize("new", [2, 3, 4])
 def test_a_new_host_that_fails_at_any_instant_costs_no_quorum(new: int, fault: str, policy: str) -> None:
-    """The later joins have hundreds of events. Each commit takes others of them."""
+    """The later joins have hundreds of events. Each seed takes others of them."""
     stride = 1 if new == 2 else effort(13, 3)
-    steps = source_seed() % stride
+    steps = FRESH_SEED % stride
     while joiner_fails(new, policy, fault, steps):
         steps += stride
     assert steps > 8

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.effort import effort, source_seed
+from tests.effort import FRESH_SEED, effort
 from vsync.ring.state_record import PendingView, StateRecord
 from vsync.testing.faults.moves import RID, AddressChanges
 from vsync.testing.simulator.cluster import SimCluster
@@ -60,5 +60,5 @@ def run_with_moves(seed):
 @pytest.mark.long
 @pytest.mark.timeout(effort(240, 1200))
 def test_moves_among_all_faults_keep_one_chain_of_primary_views():
-    outcomes = [run_with_moves(source_seed() + number) for number in range(effort(16, 200))]
+    outcomes = [run_with_moves(FRESH_SEED + number) for number in range(effort(16, 200))]
     assert any(each["rewritten"] for each in outcomes)

@@ -13,26 +13,26 @@ from pathlib import Path
 
 import pytest
 
-from tests.seeds import LONG_S, hunt_for
+from tests.effort import FRESH_SEED, effort
+from tests.seeds import run_seeds
 from vsync.testing import Options, Plugin, SimCluster, Violation, draw, run
 from vsync.testing.simulator.host import SimNode
 from vsync.testing.simulator.plugin import no_plugins
 from vsync.testing.tools.command import main
 
 ROOT = Path(__file__).parents[3]
-BUDGET_S = 12.0  # real time, outside the long tests
 NODES = (5, 3, 5, 4, 5, 2, 5, 7)  # by seed
 
 
 def test_seeds(record_property: Callable[[str, object], None]) -> None:
-    """Chaos, healing, and every property after every event, for as many seeds as there is time."""
-    hunt_for(BUDGET_S, "vsync.testing", no_plugins, NODES, record_property, most=60)
+    """Chaos, healing, and every property after every event."""
+    run_seeds(12, FRESH_SEED, "vsync.testing", no_plugins, NODES, record_property)
 
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
 def test_many_seeds(record_property: Callable[[str, object], None]) -> None:
-    hunt_for(LONG_S, "vsync.testing", no_plugins, NODES, record_property, jobs=2)
+    run_seeds(effort(36, 108), FRESH_SEED, "vsync.testing", no_plugins, NODES, record_property, jobs=2)
 
 
 class TestReplay:

@@ -8,8 +8,7 @@ from random import Random
 
 import pytest
 
-from tests.effort import source_seed
-from tests.seeds import hunt_for
+from tests.seeds import run_seeds
 from vsync.testing import Options, Plugin, SimCluster, Violation, draw, run
 from vsync.testing.bounds import check_buffers, check_installed
 from vsync.testing.evs_views import ViewRules, _Configuration, _Process
@@ -70,7 +69,6 @@ class TestRules:
         drawn = [draw_rule(rng, 5) for _ in range(4_000)]
         assert {r.name for r in drawn} == set(CELLS)
 
-    @pytest.mark.simulated
     def test_they_meet_frames_in_runs(self) -> None:
         total = hunt(range(1, 13), 4, no_plugins)
         assert not total.failed
@@ -110,18 +108,18 @@ class TestHunt:
 class TestSelection:
     """What the suite runs of the seeds, as ``tests/seeds.py`` has it."""
 
-    def test_half_are_fixed_and_half_come_from_the_source_tree(self) -> None:
+    def test_half_are_fixed_and_half_are_fresh(self) -> None:
         told: dict[str, object] = {}
-        hunt_for(60, "vsync.testing", no_plugins, (2,), told.__setitem__, most=5)
-        fresh = 1_000 + source_seed()
-        assert "10 seeds in" in str(told["seeds"])
-        assert f"1 to 5 and, for this source tree, {fresh} to {fresh + 4}; no violation" in str(told["seeds"])
+        ran: list[int] = []
+        run_seeds(2, 7, "vsync.testing", lambda seed: ran.append(seed) or no_plugins(seed), (2,), told.__setitem__)
+        assert ran == [1, 1007, 2, 1008]
+        assert "seeds 1 to 2 and 1007 to 1008; no violation" in str(told["seeds"])
 
     def test_a_failure_says_how_to_see_it_again(self) -> None:
         told: dict[str, object] = {}
         again = r"TEST-3.*\nagain: python -m vsync.testing --seed \d+ --nodes 3"
         with pytest.raises(pytest.fail.Exception, match=again):
-            hunt_for(60, "vsync.testing", saboteurs, (3,), told.__setitem__)
+            run_seeds(60, 0, "vsync.testing", saboteurs, (3,), told.__setitem__)
         assert "BROKEN: [" in str(told["seeds"])
 
 

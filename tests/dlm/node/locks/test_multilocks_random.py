@@ -47,7 +47,6 @@ def operate(bus: Bus, rng: random.Random, node: Node) -> None:
         )
 
 
-@pytest.mark.rotating(2)
 @pytest.mark.parametrize("seed", range(24))
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_multi_random(nodes: int, seed: int) -> None:

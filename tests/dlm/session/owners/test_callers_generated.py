@@ -10,7 +10,7 @@ from dlm.session import blocks
 from dlm.session.owners import callers
 from dlm.session.owners.callers import Caller
 from tests.dlm.client.embedded import single_node
-from tests.effort import effort, source_seed
+from tests.effort import FRESH_SEED, effort
 from tests.mutation import fails_with, reverted
 
 pytest.importorskip("greenlet")
@@ -62,7 +62,7 @@ def search(node, *parts, programs, rule):
 
 @pytest.mark.timeout(effort(240, 1200))
 def test_generated_programs_keep_the_rules(node):
-    first = source_seed()
+    first = FRESH_SEED
     for seed in range(first, first + effort(200, 3000)):
         check(node, seed)
 

@@ -26,7 +26,7 @@ from tests.dlm.session.scenarios import kept_events
 from tests.dlm.session.scenarios.calls import CALLS, CLASSES, COVERED, LEFT_OUT, Stage
 from tests.dlm.session.scenarios.hosts import Embedded
 from tests.dlm.session.scenarios.preemption import SHARED
-from tests.effort import effort, source_seed
+from tests.effort import FRESH_SEED, effort
 from tests.mutation import fails_with, reverted
 
 GUARDED_S = 0.002  #: the second call may need the guard of the Lockspace, which the first one has
@@ -133,7 +133,7 @@ def test_a_conversion_does_not_reach_the_next_use_of_its_cached_lock(stages, mon
 def test_any_two_calls_leave_handles_and_node_in_agreement(stages, first):
     places = places_of(stages, first)
     assert places
-    turns = enumerate(CALLS, source_seed())
+    turns = enumerate(CALLS, FRESH_SEED)
     trials = [(second, place) for turn, second in turns for place in places[turn % STRIDE :: STRIDE]]
     assert [fault for trial in trials for fault in faults_of(stages, first, *trial)] == []
 
@@ -145,7 +145,7 @@ def test_any_two_calls_leave_handles_and_node_in_agreement(stages, first):
 @pytest.mark.timeout(effort(600, 1800))
 @pytest.mark.parametrize("story", kept_events.STORIES)
 def test_a_kept_lock_stands_any_event_at_any_line(story):
-    rng, found = Random(f"{source_seed()} {story}"), []
+    rng, found = Random(f"{FRESH_SEED} {story}"), []
     # The event has no other effect on the undisturbed story than that a restart needs one more node.
     visits = {event: kept_events.places_of(story, event) for event in ("nothing", "restart")}
     for event in kept_events.EVENTS:

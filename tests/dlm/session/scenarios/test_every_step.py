@@ -13,7 +13,7 @@ from dlm.session.keeping.keeps import Keeps
 from tests.dlm.session.scenarios.hosts import LONG_S
 from tests.dlm.session.scenarios.kept_events import Trial
 from tests.dlm.session.scenarios.steps import Stepper, Strike, strike
-from tests.effort import effort, source_seed
+from tests.effort import FRESH_SEED, effort
 from tests.mutation import fails_with, reverted
 from tests.waiting import until
 
@@ -27,8 +27,8 @@ FINE = effort(7, 1)  #: the stride of the second selection
 
 
 def steps(stride):
-    """Each commit tries other ones of the fine steps."""
-    return range(1 + (source_seed() % stride if stride == FINE else 0), MOST_STEPS, stride)
+    """Each seed tries other ones of the fine steps."""
+    return range(1 + (FRESH_SEED % stride if stride == FINE else 0), MOST_STEPS, stride)
 
 
 def block(locks, kept):
@@ -215,7 +215,7 @@ def faults_of_interrupts(work, moves, chosen):
 @pytest.mark.parametrize(("work", "moves"), KEPT_WORK)
 def test_an_exception_at_every_step_with_a_kept_lock(work, moves):
     stride = effort(29, 1)
-    assert faults_of_interrupts(work, moves, range(1 + source_seed() % stride, MOST_STEPS, stride)) == []
+    assert faults_of_interrupts(work, moves, range(1 + FRESH_SEED % stride, MOST_STEPS, stride)) == []
 
 
 @fails_with(reverted(Keeps.keep, "not new.asked_us", "False"))

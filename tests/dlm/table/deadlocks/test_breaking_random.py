@@ -300,7 +300,6 @@ def test_no_false_and_no_missed_victim(first: int) -> None:
     assert sum(trial.refused for trial in trials(first, 500)) > 30
 
 
-@pytest.mark.rotating(10)
 @pytest.mark.long
 @pytest.mark.parametrize("first", range(100_000, 1_100_000, 100_000))
 def test_no_false_and_no_missed_victim_in_ten_thousand(first: int) -> None:

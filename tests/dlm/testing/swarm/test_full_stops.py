@@ -9,7 +9,7 @@ from dlm.testing.swarm.command import PROG, main
 from dlm.testing.swarm.plan import draw_plan
 from dlm.testing.swarm.rare_states import ENOUGH_SEEDS, FULL_STOP_SEED, FULL_STOP_STATES, gaps
 from dlm.testing.swarm.run import run_full_stop
-from tests.effort import effort, source_seed
+from tests.effort import FRESH_SEED, effort
 from tests.seeds import SEEDS
 from vsync.testing.tools.spread import spread
 
@@ -51,7 +51,7 @@ def test_the_first_seeds_reach_every_state():
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_seeds_of_this_commit_break_no_rule(record_property):
-    seeds = range(1_000 + source_seed(), 1_000 + effort(60, 500) + source_seed())
-    record_property(SEEDS, f"dlm.testing.swarm --full-stops: for this source tree, {seeds[0]} to {seeds[-1]}")
+    seeds = range(1_000 + FRESH_SEED, 1_000 + effort(60, 500) + FRESH_SEED)
+    record_property(SEEDS, f"dlm.testing.swarm --full-stops: seeds {seeds[0]} to {seeds[-1]}")
     broken = [each for each in spread(run_full_stop, seeds, 2) if each.rule]
     assert not [f"{PROG} --full-stops --seed {each.seed}: {each.text}" for each in broken]

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.effort import effort, source_seed
+from tests.effort import FRESH_SEED, effort
 from tests.seeds import SEEDS
 from vsync.services.status import MANAGEMENT_VERBS
 from vsync.testing import draw, run
@@ -56,8 +56,8 @@ def test_each_change_comes_into_force_and_each_management_verb_is_refused(monkey
 
 @pytest.mark.long
 def test_seeds_of_this_commit_break_no_rule(record_property: Callable[[str, object], None]) -> None:
-    seeds = range(1_000 + source_seed(), 1_000 + effort(15, 60) + source_seed())
-    record_property(SEEDS, f"managed clusters: for this source tree, {seeds[0]} to {seeds[-1]}")
+    seeds = range(1_000 + FRESH_SEED, 1_000 + effort(15, 60) + FRESH_SEED)
+    record_property(SEEDS, f"managed clusters: seeds {seeds[0]} to {seeds[-1]}")
     for seed in seeds:
         check(seed)
 

@@ -1,0 +1,101 @@
+"""Chooses the cases of the gate, and the quick ones among them. The choice depends only on committed files."""
+
+from collections import Counter
+from functools import cache
+from pathlib import Path
+
+from tests.effort import ROOT
+from tests.regressions.lists import named_tests
+from tests.selection import record
+from tests.selection.record import file_of, function_of
+
+ADDITIONS = Path(__file__).with_name("gate.txt")
+
+# All limits are recorded seconds.
+CHEAP_CASE_CPU = 1.0
+CHEAP_CASE_REAL = 3.0
+CHEAP_FUNCTION_CPU = 2.0  #: a larger matrix contributes only its first cases
+MAIN_CASE_CPU = 8.0  #: with the shared fixtures of its file
+MAIN_CASE_REAL = 15.0
+QUICK_FUNCTION_REAL = 0.02
+QUICK_SHARED_CPU = 0.1
+#: These tests are slow, or need something that a user may not have.
+NEVER_QUICK = {"long", "live", "timing", "alone", "skipif"}
+QUICK_DIRECTORIES = ("tests/vsync/", "tests/dlm/")
+
+
+def _marks(item):
+    return {mark.name for mark in item.iter_markers()}
+
+
+def applies_mutant(item):
+    """Such a case checks a test, and says nothing about the product."""
+    return "mutant:" in item.name
+
+
+@cache
+def quick_functions():
+    """Return the functions that are cheap enough for the README's command. Their marks may still exclude them."""
+    functions, shared = record.read()
+    files = {
+        file
+        for file, cpu in shared.items()
+        if file.startswith(QUICK_DIRECTORIES) and cpu <= QUICK_SHARED_CPU and _always_runs(ROOT / file)
+    }
+    return {
+        name
+        for name, cost in functions.items()
+        if file_of(name) in files and cost.cases * max(cost.cpu, cost.real) <= QUICK_FUNCTION_REAL
+    }
+
+
+def _always_runs(path):
+    return path.exists() and not any(call in path.read_text("utf-8") for call in ("importorskip", "pytest.skip"))
+
+
+def is_quick(item):
+    return function_of(item.nodeid) in quick_functions() and not _marks(item) & NEVER_QUICK
+
+
+def additions():
+    """Return the functions and cases that ``gate.txt`` names."""
+    return [line for line in ADDITIONS.read_text("utf-8").splitlines() if line and not line.startswith("#")]
+
+
+def _cheap(items, costs):
+    """A test that has no record yet is cheap unless it is marked ``long``."""
+    spent = Counter()
+    for item in items:
+        function = function_of(item.nodeid)
+        cost = costs.functions.get(function, record.Cost(1, 0, 0))
+        if "long" not in _marks(item) and cost.cpu <= CHEAP_CASE_CPU and cost.real <= CHEAP_CASE_REAL:
+            spent[function] += cost.cpu
+            if spent[function] <= CHEAP_FUNCTION_CPU:
+                yield item
+
+
+def _main_cases(items, costs):
+    """The main case of a file is its first live case that the gate can afford."""
+    found = {}
+    for item in items:
+        file, cost = file_of(item.nodeid), costs.functions.get(function_of(item.nodeid))
+        is_affordable = cost and cost.cpu + costs.shared[file] <= MAIN_CASE_CPU and cost.real <= MAIN_CASE_REAL
+        if "live" in _marks(item) and is_affordable and not applies_mutant(item):
+            found.setdefault(file, item)
+    return found.values()
+
+
+def _named(items):
+    names = {*named_tests("guarantees"), *additions()}
+    return (
+        item
+        for item in items
+        if not names.isdisjoint((item.nodeid, function_of(item.nodeid))) and not applies_mutant(item)
+    )
+
+
+def in_gate(items):
+    """Return those of the collected items that belong to the gate, including the quick ones."""
+    costs = record.read()
+    quick = (item for item in items if "quick" in _marks(item))
+    return {*quick, *_cheap(items, costs), *_main_cases(items, costs), *_named(items)}
