@@ -2,12 +2,14 @@
 
 import contextlib
 import os
+from dataclasses import replace
 
 import pytest
 
 import vsync
 from tests.corosync.fake_libraries import Corosync
 from tests.corosync.settings import KEY, NODES
+from tests.timers import timers
 from vsync.transport.corosync import attendant
 from vsync.transport.corosync.transport import CorosyncTransport
 from vsync.types import ClusterConfig, Peer
@@ -26,7 +28,8 @@ class Hosts:
         return self.stack.enter_context(contextlib.closing(made))
 
     def node(self, node):
-        return self.stack.enter_context(vsync.Node(config=self.config(node), transport=self.transport(node)))
+        config = replace(self.config(node), timing=timers(keep=0))
+        return self.stack.enter_context(vsync.Node(config=config, transport=self.transport(node)))
 
 
 @pytest.fixture

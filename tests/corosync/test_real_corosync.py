@@ -18,6 +18,7 @@ MISSING = missing()
 pytestmark = [
     pytest.mark.live,
     pytest.mark.long,
+    pytest.mark.timing,
     pytest.mark.timeout(300),
     pytest.mark.skipif(bool(MISSING), reason=f"corosync: {MISSING}"),
 ]

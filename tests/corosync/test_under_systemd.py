@@ -11,7 +11,7 @@ from tests.operating.container import AS_NOBODY, booted
 from tests.operating.units import DROP_INS, SOURCE, unit
 from tests.waiting import until
 
-pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.long, pytest.mark.timing, pytest.mark.live, pytest.mark.timeout(300)]
 
 CONFIG = """
 cluster = { name = "test", key = "cluster.key", engine = "corosync" }

@@ -9,7 +9,7 @@ from tests.machines.advice import findings, follow, heal, healthy
 from tests.machines.incidents import diagnosed, stop, wait_for_members
 from tests.machines.rig import MARKS, Machine, Rig, eventually
 
-pytestmark = [pytest.mark.long, *MARKS]
+pytestmark = [pytest.mark.long, pytest.mark.timing, *MARKS]
 
 CLOCK_AHEAD = """
 import runpy, time

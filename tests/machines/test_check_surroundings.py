@@ -42,6 +42,7 @@ def codes(machine):
     return [row["code"] for row in findings(machine)]
 
 
+@pytest.mark.timing
 def test_a_switch_port_drops_large_packets(rig):
     a, b = rig.cluster("ab")
     for machine in (a, b):
@@ -52,6 +53,7 @@ def test_a_switch_port_drops_large_packets(rig):
     healthy([a, b])
 
 
+@pytest.mark.timing
 def test_another_machine_takes_the_address(rig):
     (a, b), printer = rig.cluster("ab"), rig.add("printer")
     hardware = "02:00:0a:00:00:03"
@@ -73,6 +75,7 @@ def test_another_machine_takes_the_address(rig):
     healthy([a, b])
 
 
+@pytest.mark.timing
 def test_a_route_diverts_the_packets_for_one_node(rig):
     a, b, c = rig.cluster()
     c.must("ip link add docker0 up type bridge && ip route add 10.0.0.0/31 dev docker0")
@@ -90,6 +93,7 @@ def test_a_route_diverts_the_packets_for_one_node(rig):
     healthy([a, b, c])
 
 
+@pytest.mark.timing
 def test_a_cable_loses_packets(rig):
     a, b, c = rig.cluster()
     c.firewall("numgen random mod 100 < 30")
@@ -98,6 +102,7 @@ def test_a_cable_loses_packets(rig):
     healthy([a, b, c])
 
 
+@pytest.mark.timing
 def test_a_signal_has_stopped_the_daemon(rig):
     (a,) = rig.cluster("a")
     a.must(f"kill -STOP {DAEMON}")
@@ -111,6 +116,7 @@ def test_a_deleted_socket_needs_no_remedy(rig):
     healthy([a])
 
 
+@pytest.mark.timing
 def test_another_program_takes_the_port(rig):
     (a,) = rig.cluster("a")
     stop(a)
@@ -141,6 +147,7 @@ def test_an_unknown_key_is_written_to_the_file_of_a_running_daemon(rig):
     healthy([a])
 
 
+@pytest.mark.timing
 def test_the_state_directory_of_a_running_daemon_is_emptied(rig):
     a, b, c = rig.cluster()
     c.must("rm -rf DIR/state/*")

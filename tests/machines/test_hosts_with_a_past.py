@@ -8,7 +8,7 @@ import pytest
 from tests.machines.programs import two_holders
 from tests.machines.rig import MARKS, Rig, at_once, eventually
 
-pytestmark = [pytest.mark.long, *MARKS]
+pytestmark = [pytest.mark.long, pytest.mark.timing, *MARKS]
 
 both_transports = pytest.mark.parametrize("transport", ["zmq", "udp"])
 

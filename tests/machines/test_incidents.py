@@ -101,14 +101,7 @@ def restart(machine):
     assert machine.boot()
 
 
-def test_the_page_has_twenty_incidents_with_two_commands_at_most():
-    assert len(sections()) == 20
-    for name, quoted in sections().items():
-        assert name in globals()
-        assert 1 <= len(quoted) <= 2
-        assert not any(says("OK: a is in a view of 3 of 3 nodes", output) for _, _, output in quoted)
-
-
+@pytest.mark.timing
 def test_unplugged_cable(rig, as_on_the_page):
     a, _, c = hosts = rig.cluster()
     rig.switch.ip("link add spare up type bridge")
@@ -122,6 +115,7 @@ def test_unplugged_cable(rig, as_on_the_page):
     cured(hosts)
 
 
+@pytest.mark.timing
 def test_network_partition(rig, as_on_the_page):
     hosts = rig.cluster("abcde")
     rig.partition(hosts[3:])
@@ -130,6 +124,7 @@ def test_network_partition(rig, as_on_the_page):
     cured(hosts)
 
 
+@pytest.mark.timing
 def test_one_broken_path(rig, as_on_the_page):
     a, _, c = hosts = rig.cluster()
     a.firewall(f"ip saddr {c.address}")
@@ -140,6 +135,7 @@ def test_one_broken_path(rig, as_on_the_page):
     cured(hosts)
 
 
+@pytest.mark.timing
 def test_loss_in_one_direction(rig, as_on_the_page):
     a, _, c = hosts = rig.cluster(options="--transport udp")
     c.firewall(f"ip saddr {a.address}")
@@ -148,6 +144,7 @@ def test_loss_in_one_direction(rig, as_on_the_page):
     cured(hosts)
 
 
+@pytest.mark.timing
 def test_missed_key_rotation(rig, as_on_the_page):
     a, _, c = hosts = rig.cluster()
     stop(c)
@@ -158,6 +155,7 @@ def test_missed_key_rotation(rig, as_on_the_page):
     cured(hosts)
 
 
+@pytest.mark.timing
 def test_second_cluster_on_a_rebuilt_host(rig, as_on_the_page):
     a, _, c = hosts = rig.cluster()
     c.power_off()
@@ -169,6 +167,7 @@ def test_second_cluster_on_a_rebuilt_host(rig, as_on_the_page):
     cured(hosts)
 
 
+@pytest.mark.timing
 def test_cloned_host(rig, as_on_the_page):
     hosts = rig.cluster()
     clone = rig["c"].clone("d")
@@ -191,6 +190,7 @@ def wrong_file(machine, old, new):
     restart(machine)
 
 
+@pytest.mark.timing
 def test_mismatched_timers(rig, as_on_the_page):
     hosts = rig.cluster()
     with wrong_file(rig["c"], "[daemon]", "[timing]\ntoken_ms = 1500\n[daemon]"):
@@ -198,6 +198,7 @@ def test_mismatched_timers(rig, as_on_the_page):
     cured(hosts)
 
 
+@pytest.mark.timing
 def test_wrong_transport(rig, as_on_the_page):
     hosts = rig.cluster()
     with wrong_file(rig["c"], 'transport = "zmq"', 'transport = "udp"'):
@@ -205,6 +206,7 @@ def test_wrong_transport(rig, as_on_the_page):
     cured(hosts)
 
 
+@pytest.mark.timing
 def test_port_in_use(rig, as_on_the_page):
     _, _, c = hosts = rig.cluster()
     stop(c)
@@ -221,6 +223,7 @@ def test_port_in_use(rig, as_on_the_page):
     cured(hosts)
 
 
+@pytest.mark.timing
 def test_disk_full(rig, as_on_the_page):
     _, _, c = hosts = rig.cluster()
     stop(c)
@@ -233,6 +236,7 @@ def test_disk_full(rig, as_on_the_page):
     cured(hosts)
 
 
+@pytest.mark.timing
 @pytest.mark.skipif(not shutil.which("bindfs"), reason="bindfs is not installed")
 def test_disk_hung(rig, as_on_the_page):
     """Imitated: the disk is a FUSE file system whose server is stopped. The write really blocks in the kernel."""
@@ -252,6 +256,7 @@ def test_disk_hung(rig, as_on_the_page):
     cured(hosts)
 
 
+@pytest.mark.timing
 def test_stopped_daemon(rig, as_on_the_page):
     a, _, c = hosts = rig.cluster()
     c.must(f"kill -STOP {DAEMON}")
@@ -261,6 +266,7 @@ def test_stopped_daemon(rig, as_on_the_page):
     assert eventually(lambda: "c stalled for" in a.run("vsync check").said, PATIENCE_S)
 
 
+@pytest.mark.timing
 def test_out_of_file_descriptors(rig, as_on_the_page):
     _, _, c = hosts = rig.cluster()
     rig.folder.chmod(0o755)
@@ -274,6 +280,7 @@ def test_out_of_file_descriptors(rig, as_on_the_page):
         cured(hosts)
 
 
+@pytest.mark.timing
 def test_clock_ahead(rig, as_on_the_page):
     """Imitated: only the daemon's clock is shifted, so a restart stands for setting it."""
     _, _, c = hosts = rig.cluster()
@@ -286,6 +293,7 @@ def test_clock_ahead(rig, as_on_the_page):
     cured(hosts)
 
 
+@pytest.mark.timing
 def test_power_loss(rig, as_on_the_page):
     """Imitated: the cable is pulled and all processes are killed; the disk loses nothing."""
     a, _, c = hosts = rig.cluster()
@@ -295,6 +303,7 @@ def test_power_loss(rig, as_on_the_page):
     cured(hosts)
 
 
+@pytest.mark.timing
 def test_no_quorum(rig, as_on_the_page):
     a, b, c = hosts = rig.cluster()
     stop(b)
@@ -304,14 +313,6 @@ def test_no_quorum(rig, as_on_the_page):
     follow(a, finding(a, "absent_left"))
     follow(a, finding(a, "absent_died"))
     cured(hosts)
-
-
-def patient_cluster(rig):
-    """Return a cluster with timers with which a busy machine costs nobody a lock."""
-    hosts = rig.cluster()
-    hosts[0].must("vsync config set timing.keep_ms=20s timing.token_ms=3s timing.lease_ms=4s")
-    rig.together(hosts)
-    return hosts
 
 
 def hold(machine, name):
@@ -333,7 +334,7 @@ def confirm(machine, code, when, answer):
 
 
 def test_stuck_client(rig, as_on_the_page):
-    a, b, c = hosts = patient_cluster(rig)
+    a, b, c = hosts = rig.cluster()
     hold(c, "backup")
     c.must("kill -STOP $(cat holder.pid)")
     waiter = b.spawn("dlm run backup -- true")
@@ -348,7 +349,7 @@ def test_deadlock_of_two_scripts(rig, as_on_the_page):
         inner = f"cd {rig.folder}; touch {first}; until [ -e {second} ]; do sleep 0.1; done"
         return host.spawn(f"dlm run {first} -- sh -c '{inner}; dlm run {second} -- true' 2>> {b.disk}/jobs.log")
 
-    a, b, _ = patient_cluster(rig)
+    a, b, _ = rig.cluster()
     older = script(a, "db", "files")
     assert eventually((rig.folder / "db").exists, PATIENCE_S)
     younger = script(b, "files", "db")
@@ -357,9 +358,10 @@ def test_deadlock_of_two_scripts(rig, as_on_the_page):
     assert [each.wait(PATIENCE_S) for each in [script(host, "db", "files") for host in (a, b)]] == [0, 0]
 
 
+@pytest.mark.timing
 def test_unanswered_stonith(rig, as_on_the_page):
     """Imitated: the power loss as in ``test_power_loss``; the agent is a script that sleeps."""
-    a, _, c = hosts = patient_cluster(rig)
+    a, _, c = hosts = rig.cluster()
     agent = rig.folder / "fence_silent"
     agent.write_text("#!/bin/sh\nexec sleep 10\n")
     agent.chmod(0o755)
@@ -377,3 +379,11 @@ def test_unanswered_stonith(rig, as_on_the_page):
         locks.acquire("journal", timeout=PATIENCE_S).release()
     assert c.boot()
     cured(hosts)
+
+
+def test_the_page_has_twenty_incidents_with_two_commands_at_most():
+    assert len(sections()) == 20
+    for name, quoted in sections().items():
+        assert name in globals()
+        assert 1 <= len(quoted) <= 2
+        assert not any(says("OK: a is in a view of 3 of 3 nodes", output) for _, _, output in quoted)

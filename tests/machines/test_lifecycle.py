@@ -59,10 +59,6 @@ def documented_outcomes():
     return {(S(row[0]), Command(name)): cell for row in rows for name, cell in zip(head[1:], row[1:], strict=True)}
 
 
-def test_the_manual_has_the_table_of_the_code():
-    assert documented_outcomes() == {cell: action.value if action else "–" for cell, action in TABLE.items()}
-
-
 @pytest.fixture(scope="module")
 def backup():
     with Rig() as rig:
@@ -283,6 +279,7 @@ EXPECTATIONS = {
 }
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("state", S, ids=lambda state: state.name.lower())
 def test_every_command_has_its_outcome(state, backup):
     with Rig(forks=True) as rig:
@@ -296,3 +293,7 @@ def test_every_command_has_its_outcome(state, backup):
             EXPECTATIONS[outcomes[command]](stage, command)
             stops_nothing = command is Command.STOP and state not in (S.MEMBER, S.WAITING)
             may_have_changed = outcomes[command] not in ("–", "nothing") and not stops_nothing
+
+
+def test_the_manual_has_the_table_of_the_code():
+    assert documented_outcomes() == {cell: action.value if action else "–" for cell, action in TABLE.items()}

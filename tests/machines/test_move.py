@@ -88,6 +88,7 @@ def client_key(machine):
     return machine.rig.folder / "web.key"
 
 
+@pytest.mark.timing
 def test_the_only_node_moves_with_its_client_keys_and_rising_fencing_tokens(rig):
     (a,) = rig.cluster("a")
     key, before = client_key(a), fence(a)
@@ -118,6 +119,7 @@ def test_a_refused_or_repeated_move_leaves_the_daemon_running(rig):
     assert (a.dir / "state/lock").read_text() == process
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("transport", TRANSPORTS)
 def test_one_of_three_moves_while_the_others_keep_their_locks_and_an_absent_node_learns_of_it(rig, transport):
     a, b, c = rig.cluster("abc", f"--transport {transport}")
@@ -134,6 +136,7 @@ def test_one_of_three_moves_while_the_others_keep_their_locks_and_an_absent_node
     rig.together([a, b, c])
 
 
+@pytest.mark.timing
 @transports
 def test_all_nodes_move_to_another_subnet_one_of_them_later(rig, transport):
     a, b, c = machines = rig.cluster("abc", f"--transport {transport}")
@@ -150,6 +153,7 @@ def test_all_nodes_move_to_another_subnet_one_of_them_later(rig, transport):
     assert fence(c) > before
 
 
+@pytest.mark.timing
 @transports
 def test_the_only_voter_of_two_moves_alone_and_an_equal_voter_needs_the_printed_line(rig, transport):
     a, b = rig.cluster("ab", f"--transport {transport}")
@@ -164,6 +168,7 @@ def test_the_only_voter_of_two_moves_alone_and_an_equal_voter_needs_the_printed_
     rig.together([a, b])
 
 
+@pytest.mark.timing
 @transports
 @pytest.mark.parametrize("votes", [1, 3])
 def test_two_nodes_swap_their_addresses_with_or_without_a_quorum_elsewhere(rig, transport, votes):
@@ -177,6 +182,7 @@ def test_two_nodes_swap_their_addresses_with_or_without_a_quorum_elsewhere(rig, 
     assert addresses(a)["b"] == "10.0.0.3:7410"
 
 
+@pytest.mark.timing
 def test_a_node_starts_without_its_first_address_and_moves_on_two_links(rig):
     a, b = rig.cluster("ab")
     for machine in a, b:
@@ -196,6 +202,7 @@ def test_a_node_starts_without_its_first_address_and_moves_on_two_links(rig):
     assert eventually(lambda: [link["state"] for link in a.status()["transport"]["links"]] == ["up", "up"], 60)
 
 
+@pytest.mark.timing
 def test_neither_a_clone_nor_a_replaced_machine_can_move(rig):
     a, b = rig.cluster("ab")
     clone = b.clone(address="10.0.0.9")
@@ -212,6 +219,7 @@ def test_neither_a_clone_nor_a_replaced_machine_can_move(rig):
     assert addresses(a)["b"] == f"{successor.address}:7410"
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("name", ["a", "b"], ids=["the only voter", "with a quorum elsewhere"])
 def test_a_move_is_repeated_after_an_interruption_and_a_boot_at_any_step(rig, name):
     machines, mover = rig.cluster("ab"), rig[name]
@@ -230,6 +238,7 @@ def test_a_move_is_repeated_after_an_interruption_and_a_boot_at_any_step(rig, na
         assert {addresses(machine)[name] for machine in machines} == {address}
 
 
+@pytest.mark.timing
 def test_adopted_nodes_move_with_and_without_a_list_in_their_files(rig):
     a, b = machines = rig.add("a"), rig.add("b")
     a.must(f"vsync keygen -o {rig.folder}/cluster.key")
@@ -252,6 +261,7 @@ def test_adopted_nodes_move_with_and_without_a_list_in_their_files(rig):
     assert b.status()["remote"]["listen"] == "10.0.1.2:8000"
 
 
+@pytest.mark.timing
 @transports
 def test_nodes_behind_address_translation_are_set_up_with_listen_and_move(rig, transport):
     a, b = machines = rig.add("a"), rig.add("b")
@@ -277,6 +287,7 @@ def test_a_client_key_comes_with_the_outer_url_if_the_ports_are_translated():
         assert "vsync://10.9.1.1:8412?key=" in a.must("vsync clients add web --user 4242").out
 
 
+@pytest.mark.timing
 def test_a_loopback_address_is_refused_unless_all_nodes_have_one():
     with Rig(forks=True) as rig:
         a, b = rig.cluster("ab")
@@ -286,6 +297,7 @@ def test_a_loopback_address_is_refused_unless_all_nodes_have_one():
         assert move(a, "--address 127.0.0.1 --wait 60")["primary"]
 
 
+@pytest.mark.timing
 def test_a_member_that_the_quorum_needs_while_a_voter_is_absent_moves_only_with_others_or_when_stopped():
     with Rig(forks=True) as rig:
         a, b, c = rig.cluster("abc")
@@ -305,6 +317,7 @@ def test_a_member_that_the_quorum_needs_while_a_voter_is_absent_moves_only_with_
         rig.together([a, c])
 
 
+@pytest.mark.timing
 def test_nodes_that_each_move_alone_at_the_same_time_return_at_their_old_addresses():
     with Rig(forks=True) as rig:
         machines = rig.cluster("abc")
@@ -318,6 +331,7 @@ def test_nodes_that_each_move_alone_at_the_same_time_return_at_their_old_address
         assert [addresses(machines[0])[each.name].endswith(":7500") for each in machines] == has_moved
 
 
+@pytest.mark.timing
 def test_a_running_node_does_not_move_alone_while_the_other_nodes_are_stopped():
     with Rig(forks=True) as rig:
         a, b, c = rig.cluster("abc")

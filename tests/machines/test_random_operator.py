@@ -10,7 +10,7 @@ from tests.machines.random_operator.sequence import play
 from tests.machines.random_operator.site import Site
 from tests.machines.rig import MARKS, Rig, eventually
 
-pytestmark = [pytest.mark.long, *MARKS]
+pytestmark = [pytest.mark.long, pytest.mark.timing, *MARKS]
 
 
 @pytest.mark.timeout(1200)

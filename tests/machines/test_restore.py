@@ -7,7 +7,7 @@ import pytest
 
 from tests.machines.rig import MARKS, Rig
 
-pytestmark = [pytest.mark.long, *MARKS]
+pytestmark = [pytest.mark.long, pytest.mark.timing, *MARKS]
 RESTORE = "vsync restore ../saved --yes --dir DIR"
 
 #: Runs ``vsync``, which waits for a line before it first starts the daemon.

@@ -14,24 +14,7 @@ def reaches(source, target):
     return "refused" in source.run(f"LC_ALL=C timeout 2 bash -c ': < /dev/tcp/{target.address}/9'").err
 
 
-def test_partitions_and_firewalls_outlast_a_boot_and_stay_in_their_rig():
-    with Rig() as rig, Rig() as other:
-        a, b, twin_a, twin_b = (each.add(name) for each in (rig, other) for name in "ab")
-        b.renumber("10.7.0.2")
-        for cut, repair in (
-            (lambda: rig.partition([b]), rig.reconnect),
-            (lambda: b.firewall("tcp dport 9"), b.firewall),
-        ):
-            cut()
-            b.power_off()
-            b.power_on()
-            assert not reaches(a, b)
-            until(lambda: reaches(twin_a, twin_b))
-            repair()
-            until(lambda: reaches(a, b))
-    assert not rig.folder.exists()
-
-
+@pytest.mark.timing
 def test_a_lock_passes_on_after_a_power_loss_and_a_copy_of_the_disk_boots():
     with Rig() as rig:
         a, b, c = rig.cluster()
@@ -52,3 +35,21 @@ def test_a_lock_passes_on_after_a_power_loss_and_a_copy_of_the_disk_boots():
         assert not second.losses()
         a.kill_daemon()
         until(second.losses)
+
+
+def test_partitions_and_firewalls_outlast_a_boot_and_stay_in_their_rig():
+    with Rig() as rig, Rig() as other:
+        a, b, twin_a, twin_b = (each.add(name) for each in (rig, other) for name in "ab")
+        b.renumber("10.7.0.2")
+        for cut, repair in (
+            (lambda: rig.partition([b]), rig.reconnect),
+            (lambda: b.firewall("tcp dport 9"), b.firewall),
+        ):
+            cut()
+            b.power_off()
+            b.power_on()
+            assert not reaches(a, b)
+            until(lambda: reaches(twin_a, twin_b))
+            repair()
+            until(lambda: reaches(a, b))
+    assert not rig.folder.exists()

@@ -7,7 +7,7 @@ import pytest
 from tests.machines.rig import MARKS, Rig
 from tests.machines.scaling.fleet import Fleet, Instance
 
-pytestmark = [pytest.mark.long, *MARKS]
+pytestmark = [pytest.mark.long, pytest.mark.timing, *MARKS]
 
 ROUNDS = 3
 

@@ -21,7 +21,7 @@ from tests.machines.rig import MARKS, ROOT, Rig, are_together, at_once, eventual
 from vsync.metrics.node import NODE
 from vsync.web.cluster import describe
 
-pytestmark = [pytest.mark.long, *MARKS]
+pytestmark = [pytest.mark.long, pytest.mark.timing, *MARKS]
 both_transports = pytest.mark.parametrize("transport", ["zmq", "udp"])
 
 SHORT_PROBATION_S = 8

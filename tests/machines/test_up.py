@@ -13,7 +13,7 @@ from vsync.keystore.folder import Folder
 from vsync.keystore.join_secret import read_secret
 from vsync.management.certificates import seeker_secret
 
-pytestmark = [pytest.mark.long, *MARKS]
+pytestmark = [pytest.mark.long, pytest.mark.timing, *MARKS]
 
 #: Writes all frames of the machine's own interface to the standard output.
 CAPTURE = """

@@ -14,10 +14,22 @@ import threading
 from pathlib import Path
 
 import vsync
+from tests.timers import timers_ms
 from tests.views import is_at_rest
 from tests.waiting import until
+from vsync.testing.local_cluster import KEEP_LEASES
 
 VSYNC = [sys.executable, "-P", "-m", "vsync"]
+
+
+def set_timers(url):
+    """Give a cluster that ``vsync init`` has just created the timers for the current test."""
+    if calm := timers_ms():
+        calm["keep_ms"] = KEEP_LEASES * calm["lease_ms"]  # otherwise vsync check finds it too short
+        changes = {f"timing.{key}": value for key, value in calm.items()}
+        with vsync.connect(url) as client:
+            if not changes.items() <= client.settings()["settings"].items():
+                client.change_settings(changes, timeout=90)
 
 
 class Hosts:
@@ -77,8 +89,10 @@ class Hosts:
         return line
 
     def init(self, name="a", *words):
-        """Return the invitations."""
-        return [row["text"] for row in json.loads(self(name, "init", "--json", *words))["invitations"]]
+        """Create a cluster with the timers for the current test. Return the invitations."""
+        invitations = json.loads(self(name, "init", "--json", *words))["invitations"]
+        set_timers(self.url(name))
+        return [row["text"] for row in invitations]
 
     def invite(self, at, *words):
         return json.loads(self(at, "invite", "--json", *words))["invitations"][0]["text"]

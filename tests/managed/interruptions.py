@@ -16,6 +16,7 @@ from tests.waiting import until
 from vsync.testing.network_namespaces import Network
 
 NAMES = "abcd"
+#: The cases check locks that are not kept, so the lease must outlast the detection of a failure by a wide margin.
 TIMERS = "timing.token_ms=500", "timing.consensus_ms=300", "timing.lease_ms=3000"
 #: By the number of nodes. The second one waits for the third.
 VOTES = {1: {"a": 1}, 2: {"a": 1, "b": 0}, 3: dict.fromkeys("abc", 1), 4: dict.fromkeys("abcd", 1)}

@@ -12,7 +12,7 @@ import vsync
 from tests.managed.seeded import SeededHosts
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 REMOVE_AFTER_S = 5
 REMOVE_AFTER = ("--remove-after", f"{REMOVE_AFTER_S}s")

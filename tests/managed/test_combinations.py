@@ -82,6 +82,7 @@ def revokes(hosts):
         vsync.connect(url)
 
 
+@pytest.mark.timing
 def test_fence_agents_go_by_the_present_nodes(hosts):
     hosts("b", "join", hosts.init()[0])
     append(hosts, "a", '[dlm.fencing.b]\nagent = "true"\n')
@@ -95,6 +96,7 @@ def test_fence_agents_go_by_the_present_nodes(hosts):
     restart(hosts, "a", "a")
 
 
+@pytest.mark.timing
 def test_a_host_with_two_networks_joins_and_follows_a_corrected_link(hosts):
     def addresses(name):
         return "--address", f"{hosts.address(name)}:7410", "--address", f"{hosts.address(name)}:7420"
@@ -112,6 +114,7 @@ def test_a_host_with_two_networks_joins_and_follows_a_corrected_link(hosts):
         links_are_up(hosts, name, 2)
 
 
+@pytest.mark.timing
 def test_a_node_moves_by_an_invitation(hosts):
     hosts("b", "join", hosts.init()[0])
     hosts.stop("b")
@@ -128,6 +131,7 @@ def test_a_node_moves_by_an_invitation(hosts):
     assert "settings_not_applied" not in log.read_text()
 
 
+@pytest.mark.timing
 def test_a_removed_host_sets_its_old_file_aside_when_it_joins(hosts):
     by_hand(hosts, "abc")
     for name in "abc":
@@ -143,6 +147,7 @@ def test_a_removed_host_sets_its_old_file_aside_when_it_joins(hosts):
     hosts.together("abc")
 
 
+@pytest.mark.timing
 def test_an_old_script_revokes_a_key_in_the_adopted_cluster(hosts):
     """One file serves all nodes, and ``vsyncd --node`` says which this one is."""
     by_hand(hosts, "ab", '[remote]\nlisten = "{host}:7412"\nkeys = "../clients.keys"\n', own=False)
@@ -156,6 +161,7 @@ def test_an_old_script_revokes_a_key_in_the_adopted_cluster(hosts):
     assert ":7413" not in hosts("a", "clients", "add", "new", "--user", "1234")  # no node listens there
 
 
+@pytest.mark.timing
 def test_an_old_script_reaches_a_daemon_whose_state_directory_is_not_in_the_file(hosts):
     by_hand(hosts, "a", '[remote]\nlisten = "{host}:7412"\nkeys = "../clients.keys"\n')
     file = config(hosts, "a")
@@ -168,6 +174,7 @@ def test_an_old_script_reaches_a_daemon_whose_state_directory_is_not_in_the_file
     revokes(hosts)
 
 
+@pytest.mark.timing
 def test_a_cluster_with_a_node_that_would_forget_its_keys_is_not_adopted(hosts):
     by_hand(hosts, "ab")
     hosts.start("a")

@@ -32,30 +32,7 @@ def hosts():
         yield hosts
 
 
-def test_the_test_clusters_have_the_settings_of_init(hosts):
-    def settings(url):
-        with vsync.connect(url) as session, dlm.connect(url) as locks, locks.lock("ready", timeout=60):
-            (space,) = locks.spaces()
-            return session.settings()["settings"] | {"answer": space.answer}
-
-    hosts.init()
-    with LocalCluster(1) as daemons, MemoryCluster(1, init_settings=True) as memory:
-        assert settings(daemons["a"].url) == settings(hosts.url("a"))
-        assert settings(memory.url()) == settings(hosts.url("a")) | {"timing.linger_ms": 0}
-
-
-def test_init_and_join_do_not_wait_for_the_keep_time(hosts):
-    def waits_for_kept_locks(name):
-        with vsync.connect(hosts.url(name)) as session:
-            locks = session.status()["services"]["dlm"]
-        return locks["grants_wait_ms"] > INIT_SETTINGS.timing.keep / 1000 / 2
-
-    invitations = hosts.init()
-    assert not waits_for_kept_locks("a")
-    hosts("b", "join", typed=invitations[0])
-    assert not waits_for_kept_locks("b")
-
-
+@pytest.mark.timing
 def test_one_host_becomes_two_and_keeps_its_quorum_alone(hosts):
     invitations = hosts.init()
     assert len(set(invitations)) == 2
@@ -70,6 +47,33 @@ def test_one_host_becomes_two_and_keeps_its_quorum_alone(hosts):
         assert held.valid
 
 
+@pytest.mark.timing
+def test_the_test_clusters_have_the_settings_of_init(hosts):
+    def settings(url):
+        with vsync.connect(url) as session, dlm.connect(url) as locks, locks.lock("ready", timeout=60):
+            (space,) = locks.spaces()
+            return session.settings()["settings"] | {"answer": space.answer}
+
+    hosts.init()
+    with LocalCluster(1) as daemons, MemoryCluster(1, init_settings=True) as memory:
+        assert settings(daemons["a"].url) == settings(hosts.url("a"))
+        assert settings(memory.url()) == settings(hosts.url("a")) | {"timing.linger_ms": 0}
+
+
+@pytest.mark.timing
+def test_init_and_join_do_not_wait_for_the_keep_time(hosts):
+    def waits_for_kept_locks(name):
+        with vsync.connect(hosts.url(name)) as session:
+            locks = session.status()["services"]["dlm"]
+        return locks["grants_wait_ms"] > INIT_SETTINGS.timing.keep / 1000 / 2
+
+    invitations = hosts.init()
+    assert not waits_for_kept_locks("a")
+    hosts("b", "join", typed=invitations[0])
+    assert not waits_for_kept_locks("b")
+
+
+@pytest.mark.timing
 def test_a_node_that_joins_after_a_change_of_the_lease_has_nothing_to_correct(hosts):
     invitation, _ = hosts.init()
     hosts("a", "config", "set", "timing.lease_ms=6000")
@@ -79,6 +83,7 @@ def test_a_node_that_joins_after_a_change_of_the_lease_has_nothing_to_correct(ho
     assert re.search(r"lease_ms +6000", hosts("b", "config", "show"))
 
 
+@pytest.mark.timing
 def test_each_command_can_be_run_twice(hosts):
     invitations = hosts.init()
     assert hosts.init() == invitations
@@ -117,13 +122,15 @@ def test_a_wrong_invitation_gets_one_sentence_and_changes_nothing(hosts):
         "hello": "is not an invitation",
     }
     for invitation, words in cases.items():
-        assert words in hosts.refusal("c", "join", invitation, "--wait", "1s")
+        wait = "1s" if words == "cannot reach any member" else "60s"  # only that case waits until the end
+        assert words in hosts.refusal("c", "join", invitation, "--wait", wait)
     assert "a node of another cluster" in hosts.refusal("f", "join", good)
     assert [path.name for path in (hosts.folder / "c").iterdir()] == ["host.secret"]
     hosts("c", "join", good)
     hosts.together("abc")
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("name", ["a", "b"])
 def test_an_empty_disk_begins_no_second_cluster(hosts, name):
     hosts.three()
@@ -138,6 +145,7 @@ def test_an_empty_disk_begins_no_second_cluster(hosts, name):
     hosts.together("abc")
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("transport", ["zmq", "udp"])
 def test_a_node_that_missed_a_key_is_told_what_to_do(hosts, transport):
     hosts.three("--transport", transport)
@@ -155,6 +163,7 @@ def test_a_node_that_missed_a_key_is_told_what_to_do(hosts, transport):
         assert held.valid
 
 
+@pytest.mark.timing
 def test_a_node_that_was_away_serves_no_revoked_key(hosts):
     def url(key):
         return f"vsync://{hosts.address('c')}?key={hosts.folder / key}.key"
@@ -249,6 +258,7 @@ def test_no_key_is_in_a_recording_a_log_a_report_or_a_status(hosts):
         assert subprocess.run(replayed, capture_output=True, timeout=120).returncode == 0
 
 
+@pytest.mark.timing
 def test_hand_written_files_are_adopted_by_one_command(hosts):
     nodes = "".join(
         f'[[nodes]]\nid = {number}\nname = "{name}"\naddress = "{hosts.address(name)}:7410"\n'

@@ -19,6 +19,7 @@ from vsync.testing.network_namespaces import missing
 MISSING = missing()
 pytestmark = [
     pytest.mark.long,
+    pytest.mark.timing,
     pytest.mark.live,
     pytest.mark.skipif(bool(MISSING), reason=f"network namespaces: {MISSING}"),
 ]

@@ -15,6 +15,7 @@ from vsync.testing.network_namespaces import missing
 MISSING = missing()
 pytestmark = [
     pytest.mark.long,
+    pytest.mark.timing,
     pytest.mark.live,
     pytest.mark.timeout(600),
     pytest.mark.skipif(bool(MISSING), reason=f"network namespaces: {MISSING}"),

@@ -10,7 +10,7 @@ from tests.live.disks import fill, small_disk
 from tests.managed.hosts import Hosts
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 
 @pytest.fixture

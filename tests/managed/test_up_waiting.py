@@ -105,6 +105,7 @@ def test_a_corrupt_file_stops_the_start_and_its_remedy_works(hosts, name):
     hosts.waits("a", "has been a node" if name == "pledge" else REASON)
 
 
+@pytest.mark.timing
 def test_a_failed_join_leaves_the_host_waiting_and_a_good_one_gets_the_usual_port(hosts):
     hosts.init("b", "--force")
     invitation = hosts.invite("b")
@@ -116,6 +117,7 @@ def test_a_failed_join_leaves_the_host_waiting_and_a_good_one_gets_the_usual_por
     hosts.together("ab")
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("then", ["up", "init"])
 def test_a_host_that_has_only_waited_is_not_a_former_member(hosts, then):
     hosts.up("a", "--transport", "udp", seeds="a", expect=2)  # this renames the first configuration
@@ -128,6 +130,7 @@ def test_a_host_that_has_only_waited_is_not_a_former_member(hosts, then):
     hosts.settled("a")
 
 
+@pytest.mark.timing
 def test_a_former_member_stays_one_until_the_operator_follows_the_printed_steps(hosts):
     hosts.found(names="a", expect=1)
     hosts.wipe("a", keep_config=True)

@@ -10,15 +10,17 @@ import pytest
 
 import dlm
 import vsync
+from tests.timers import LiveCluster
 from vsync.cli import run
 from vsync.core.flight_recorder import Recording
-from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.tools.replay import rerun
 
 
+@pytest.mark.live
+@pytest.mark.timing
 @pytest.mark.long
 def test_an_operator_leads_three_daemons_through_failures(capsys):
-    cluster = LocalCluster(3)
+    cluster = LiveCluster(3)
     for node in cluster.nodes:
         node.config.write_text(node.config.read_text() + '\n[quorum]\npolicy = "manual"\n')
 

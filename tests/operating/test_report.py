@@ -12,12 +12,12 @@ import pytest
 
 import dlm
 import vsync
+from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync import cli
 from vsync.core.flight_recorder import CHECKPOINT, NOTE, Recording
 from vsync.report import collect, host, timelines
 from vsync.report.redaction import Redaction
-from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.tools.replay import Divergence
 
 AGENT = """
@@ -47,10 +47,11 @@ def report(tmp_path, monkeypatch, capsys):
     return run
 
 
+@pytest.mark.timing
 @pytest.mark.live
 @pytest.mark.long
 def test_a_daemon_that_runs_stands_still_and_is_dead(report, monkeypatch):
-    cluster = LocalCluster(2)
+    cluster = LiveCluster(2)
     a = cluster["a"]
     a.config.write_text(a.config.read_text() + AGENT)
     with cluster, dlm.connect(a.url, space="shop") as locks, vsync.connect(a.url) as client:

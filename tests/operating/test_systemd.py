@@ -11,7 +11,7 @@ from tests.operating.container import AS_NOBODY, booted
 from tests.operating.units import DROP_INS, SOURCE, unit
 from tests.waiting import until
 
-pytestmark = [pytest.mark.long, pytest.mark.live]
+pytestmark = [pytest.mark.long, pytest.mark.timing, pytest.mark.live]
 
 CONFIG = """
 cluster = { name = "test", key = "cluster.key" }

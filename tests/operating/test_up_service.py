@@ -9,7 +9,7 @@ from tests.operating.units import unit
 from tests.waiting import until
 from vsync.testing.network_namespaces import missing
 
-pytestmark = [pytest.mark.long, pytest.mark.live]
+pytestmark = [pytest.mark.long, pytest.mark.timing, pytest.mark.live]
 
 UP = "VSYNC_SECRET=0123456789abcdef0123456789abcdef vsync up --seeds 10.0.0.1,10.0.0.2 --expect 2 --json"
 

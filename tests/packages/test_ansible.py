@@ -13,7 +13,7 @@ from tests.operating.units import unit
 from tests.packages.support import PLAIN, TOOLS, attempt, commands_of, run
 from vsync.testing.network_namespaces import missing
 
-pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.timing, pytest.mark.live, pytest.mark.timeout(600)]
 
 
 class Site:

@@ -14,7 +14,7 @@ from tests.packages.support import TOOLS, commands_of, run
 from tests.waiting import until
 from vsync.testing.network_namespaces import Network
 
-pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.timing, pytest.mark.live, pytest.mark.timeout(600)]
 
 NODES = ["node1", "node2", "node3"]
 

@@ -1,5 +1,6 @@
 """The Debian package: built as the documentation says, unpacked, and run with Debian's Python and libraries."""
 
+import json
 import re
 
 import pytest
@@ -18,15 +19,16 @@ from tests.packages.support import (
     run_demo,
     run_init_and_join,
 )
+from tests.timers import timers_ms
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 LIBRARY = "usr/lib/python3/dist-packages"
 CLUSTER = """
-import dlm
+import dlm, json, sys
 from vsync.testing.local_cluster import LocalCluster
 
-with LocalCluster(2, key=True, settings={"transport": "udp"}) as cluster:
+with LocalCluster(2, key=True, settings={"transport": "udp"}, timing=json.loads(sys.argv[1])) as cluster:
     with dlm.connect(cluster.nodes[0].url, patience=60) as locks:
         locks.acquire("job", timeout=60)
 """
@@ -79,11 +81,13 @@ def test_every_module_imports_with_the_libraries_of_debian(root):
     import_every_module("/usr/bin/python3", PLAIN | {"PYTHONPATH": str(root / LIBRARY)})
 
 
+@pytest.mark.timing
 @pytest.mark.live
 def test_the_demo(root):
     run_demo(root / "usr/bin/vsync", PLAIN | {"PYTHONPATH": str(root / LIBRARY)})
 
 
+@pytest.mark.timing
 @pytest.mark.live
 def test_init_and_join_with_the_libraries_of_debian(root):
     run_init_and_join(root / "usr/bin/vsync", PLAIN | {"PYTHONPATH": str(root / LIBRARY)})
@@ -91,7 +95,7 @@ def test_init_and_join_with_the_libraries_of_debian(root):
 
 @pytest.mark.live
 def test_udp_with_the_cryptography_of_debian(root):
-    run("/usr/bin/python3", "-c", CLUSTER, env=PLAIN | {"PYTHONPATH": str(root / LIBRARY)})
+    run("/usr/bin/python3", "-c", CLUSTER, json.dumps(timers_ms()), env=PLAIN | {"PYTHONPATH": str(root / LIBRARY)})
 
 
 def test_client_keys_with_the_cryptography_of_debian(root, tmp_path):

@@ -13,7 +13,7 @@ from tests.packages.support import IMPORT_EVERY_MODULE, MANIFEST, PACKAGES, TOOL
 from tests.waiting import until
 from vsync.testing.network_namespaces import Network, missing
 
-pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.long, pytest.mark.timing, pytest.mark.live, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")

@@ -62,13 +62,7 @@ def wheel(sdist, offline):
     return sdist.with_name(f"vsync-{VERSION}-py3-none-any.whl")
 
 
-@pytest.mark.long
-@pytest.mark.live
-def test_pip_upgrades_the_last_release_and_the_demo_runs(wheel, offline, tmp_path):
-    (released,) = LAST.glob("*.whl")
-    run_demo(installed(wheel, tmp_path / "venv", offline, over=released))
-
-
+@pytest.mark.timing
 @pytest.mark.long
 @pytest.mark.live
 def test_the_wheel_alone_runs_the_demo(wheel, offline, tmp_path):
@@ -79,6 +73,15 @@ def test_the_wheel_alone_runs_the_demo(wheel, offline, tmp_path):
     assert "vsync[metrics]" in attempt(program, "metrics", "--url", tmp_path / "socket").stderr
 
 
+@pytest.mark.timing
+@pytest.mark.long
+@pytest.mark.live
+def test_pip_upgrades_the_last_release_and_the_demo_runs(wheel, offline, tmp_path):
+    (released,) = LAST.glob("*.whl")
+    run_demo(installed(wheel, tmp_path / "venv", offline, over=released))
+
+
+@pytest.mark.timing
 @pytest.mark.long
 @pytest.mark.live
 def test_a_git_url_runs_the_demo(source, offline, tool, tmp_path):

@@ -12,26 +12,21 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import vsync
+from tests.timers import timers, timers_ms
 from tests.vsync.transport.ports import free_ports
 from tests.waiting import until
 from vsync.errors import NotConnected
+from vsync.testing.local_cluster import KEEP_LEASES
 
 TEXT = """
 [cluster]
 name = "test"
 {nodes}
+[timing]
+{timing}
 [daemon]
 socket = "{folder}/{{node}}.sock"
 state_dir = "{folder}/{{node}}.state"
-[timing]
-token_ms = 300
-token_retransmit_ms = 70
-hold_ms = 50
-join_ms = 20
-consensus_ms = 120
-merge_ms = 60
-lease_ms = 800
-keep_ms = 4000
 """
 
 
@@ -47,7 +42,9 @@ class Daemons:
             f'[[nodes]]\nid = {i}\nname = "{name}"\naddress = "127.0.0.1:{self.ports[i - 1]}"\n'
             for i, name in enumerate(names, 1)
         ]
-        self.file.write_text(TEXT.format(nodes="".join(nodes), folder=folder))
+        timing = {"keep_ms": KEEP_LEASES * timers().lease // 1000} | timers_ms()
+        lines = [f"{key} = {value}\n" for key, value in timing.items()]
+        self.file.write_text(TEXT.format(nodes="".join(nodes), timing="".join(lines), folder=folder))
 
     def start(
         self, name: str, *more: str, ignored: Sequence[int] = (), terminal: int = subprocess.PIPE, **env: str

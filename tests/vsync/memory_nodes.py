@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import vsync
+from tests.timers import timers
 from tests.waiting import until
 from vsync.transport.memory import MemoryHub
-from vsync.types import ClusterConfig, Peer, Timing
+from vsync.types import ClusterConfig, Peer
 
-FAST = Timing(300_000, 70_000, 50_000, 20_000, 120_000, 60_000, 800_000)
 WAIT = 30
 
 
@@ -22,8 +22,8 @@ class Nodes:
         return self.running[number]
 
     def start(self, number):
-        config, transport = ClusterConfig("test", number, self.peers, FAST), self.hub.transport(number)
-        state_dir = self.folder / str(number)
+        config = ClusterConfig("test", number, self.peers, timers(keep=0))
+        transport, state_dir = self.hub.transport(number), self.folder / str(number)
         node = vsync.Node(config=config, transport=transport, state_dir=state_dir, services=[], recorder_bytes=0)
         self.running[number] = node.start()
         return node

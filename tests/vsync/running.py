@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import threading
+from dataclasses import replace
 from typing import Any
 
 import vsync
-from tests.vsync.support import FakeCore
+from tests.timers import timers
+from tests.vsync.support import ALONE, FakeCore
 from vsync.runtime.loop import Loop
 from vsync.runtime.state_directory import MemoryStorage
 from vsync.transport.memory import MemoryHub
-from vsync.types import ClusterConfig, Peer, Timing
-
-FAST = Timing(300_000, 70_000, 50_000, 20_000, 120_000, 60_000, 800_000)
+from vsync.types import ClusterConfig, Peer
 
 
 class Running:
@@ -35,10 +35,14 @@ class Running:
         assert not self.thread.is_alive()
 
 
+def alone() -> ClusterConfig:
+    return replace(ALONE, timing=timers(keep=0))
+
+
 def cluster(addresses: list[str] | None = None) -> ClusterConfig:
     addresses = addresses or [f"127.0.0.1:{n}" for n in (1, 2, 3)]
     peers = tuple(Peer(n, name, (a,)) for (n, name), a in zip(enumerate("abc", 1), addresses, strict=True))
-    return ClusterConfig("test", 1, peers, FAST)
+    return ClusterConfig("test", 1, peers, timers(keep=0))
 
 
 def wait_for_members(node: vsync.Node | vsync.Client, count: int) -> vsync.ClusterView:

@@ -19,6 +19,7 @@ from vsync.errors import NotConnected
 daemons = pytest.fixture(some_daemons)
 
 
+@pytest.mark.timing
 @pytest.mark.live
 def test_two_daemons_a_crash_a_restart_and_a_leave(daemons: Daemons) -> None:
     daemons.start("a")
@@ -46,6 +47,7 @@ def test_two_daemons_a_crash_a_restart_and_a_leave(daemons: Daemons) -> None:
     assert not (daemons.folder / "a.sock").exists()
 
 
+@pytest.mark.timing
 @pytest.mark.live
 def test_a_closed_terminal_is_an_orderly_leave(daemons):
     ours, terminal = os.openpty()

@@ -34,6 +34,7 @@ def gone(pid: int) -> bool:
         return True
 
 
+@pytest.mark.timing
 def test_the_demo_shows_the_lock_moving_and_the_fence_rising() -> None:
     done = subprocess.run(DEMO, capture_output=True, text=True, timeout=90)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -54,6 +55,7 @@ def test_the_demo_shows_the_lock_moving_and_the_fence_rising() -> None:
     assert not os.path.exists(folder)
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_a_kept_cluster_runs_until_it_is_ended(number: signal.Signals) -> None:
     with subprocess.Popen([*DEMO, "--keep", "--nodes", "2", "--json"], stdout=subprocess.PIPE, text=True) as demo:
@@ -72,6 +74,7 @@ def test_a_kept_cluster_runs_until_it_is_ended(number: signal.Signals) -> None:
     assert not os.path.exists(os.path.dirname(ready["nodes"][0]["socket"]))
 
 
+@pytest.mark.timing
 def test_a_single_node_is_announced_in_the_singular() -> None:
     with subprocess.Popen([*DEMO, "--keep", "--nodes", "1"], stdout=subprocess.PIPE, text=True) as demo:
         assert demo.stdout is not None
@@ -95,6 +98,7 @@ sys.exit(main(sys.argv[1:]))
 """
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("keeps", [True, False], ids=["kept cluster", "development node"])
 def test_a_signal_that_does_not_interrupt_the_wait_still_ends_the_demo(tmp_path: Path, keeps: bool) -> None:
     words = (
@@ -110,6 +114,7 @@ def test_a_signal_that_does_not_interrupt_the_wait_still_ends_the_demo(tmp_path:
     assert demo.returncode == 0
 
 
+@pytest.mark.timing
 def test_the_daemons_die_with_a_demo_that_is_killed(tmp_path: Path) -> None:
     surroundings = {**os.environ, "TMPDIR": str(tmp_path)}
     with subprocess.Popen(

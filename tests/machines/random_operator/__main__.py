@@ -22,7 +22,7 @@ def seeds(text):
 def run_seed(seed, length, folder, keep_all):
     """Print the seed's line. Return whether it has passed, and its operations."""
     rounds, fault, trace = [], "", ""
-    with Rig(forks=True) as rig:
+    with Rig(forks=True, init_timers=True) as rig:
         try:
             play(rig, seed, rounds, length)
         except Exception as error:  # noqa: BLE001 - the other seeds go on

@@ -12,6 +12,7 @@ from vsync.transport.config import TransportConfig
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.timing
 @pytest.mark.live
 @pytest.mark.parametrize("kind", ["zmq", "udp"])
 def test_three_processes_carry_load(kind: str) -> None:

@@ -18,6 +18,7 @@ def test_sealing_a_large_frame_costs_something(kind: str) -> None:
     assert receive > 0
 
 
+@pytest.mark.timing
 @pytest.mark.live
 def test_an_idle_daemon() -> None:
     assert 0 <= costs.idle_percent("zmq", 2, 1.0) < 50

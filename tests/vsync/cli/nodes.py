@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import vsync
+from tests.timers import timers
 from vsync.transport.memory import MemoryHub
-from vsync.types import ClusterConfig, Peer, Timing
+from vsync.types import ClusterConfig, Peer
 
-TIMING = Timing(300_000, 70_000, 50_000, 20_000, 120_000, 60_000, 800_000)
 CONFIG = ClusterConfig(
     "prod",
     1,
     (Peer(1, "alpha", ("127.0.0.1:7001",), votes=2), Peer(2, "beta", ("127.0.0.1:7002",))),
-    TIMING,
 )
 
 
 def start(folder: Path, config: ClusterConfig) -> vsync.Node:
+    config = replace(config, timing=timers(keep=0))
     node = vsync.Node(config=config, transport=MemoryHub().transport(1), services=[], socket=folder / "s")
     node.start()
     next(v for v in node.views() if not v.transitional)

@@ -7,19 +7,20 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.cli import run
-from vsync.testing.local_cluster import LocalCluster
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
-TIMING = {"token_ms": 10_000, "consensus_ms": 2_000, "lease_ms": 20_000}  #: a busy machine changes no view
+#: The tests show and change these values. Each change forms a new ring, which must wait for a slow daemon.
+TIMING = {"token_ms": 10_000, "consensus_ms": 2_000, "lease_ms": 20_000}
 
 
 class Command:
     """Runs ``vsync config`` at a node and checks the exit code."""
 
-    def __init__(self, cluster: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
+    def __init__(self, cluster: LiveCluster, capsys: pytest.CaptureFixture[str]) -> None:
         self.cluster, self.capsys = cluster, capsys
 
     def __call__(self, *words: str, at: str = "a", code: int = 0):
@@ -37,13 +38,13 @@ def rows(text: str) -> list[str]:
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(2, links=2, timing=TIMING) as started:
+def cluster() -> Iterator[LiveCluster]:
+    with LiveCluster(2, links=2, timing=TIMING) as started:
         yield started
 
 
 @pytest.fixture
-def config(cluster: LocalCluster, capsys: pytest.CaptureFixture[str]) -> Command:
+def config(cluster: LiveCluster, capsys: pytest.CaptureFixture[str]) -> Command:
     command = Command(cluster, capsys)
     until(lambda: command.json("show")["agreed"])
     return command
@@ -114,7 +115,7 @@ def test_bad_input_changes_nothing(config: Command, words: str, code: int, said:
 
 
 def test_a_node_that_has_not_met_the_others(capsys: pytest.CaptureFixture[str]) -> None:
-    cluster = LocalCluster(2, settings={"transport": "udp"})
+    cluster = LiveCluster(2, settings={"transport": "udp"})
     try:
         cluster.restart("a")
         until(lambda: cluster.status("a"))
@@ -123,6 +124,6 @@ def test_a_node_that_has_not_met_the_others(capsys: pytest.CaptureFixture[str]) 
         assert rows(out)[-3:-1] == ["Transport udp", "Links 1"]
         assert "have not agreed" in err
         assert "have not agreed" in config("diff").out
-        assert "primary" in config("set", "timing.lease_ms=3000", code=1).err
+        assert "primary" in config("set", "timing.lease_ms=6000", code=1).err
     finally:
         cluster.close()

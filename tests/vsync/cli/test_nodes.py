@@ -11,21 +11,21 @@ from pathlib import Path
 import pytest
 
 import vsync
+from tests.timers import timers
 from vsync.cli import nodes as command
 from vsync.cli import run
 from vsync.config.file import load
 from vsync.transport.config import TransportConfig
 from vsync.transport.memory import MemoryHub
-from vsync.types import ClusterConfig, Peer, Timing
+from vsync.types import ClusterConfig, Peer
 
-TIMING = Timing(300_000, 70_000, 50_000, 20_000, 120_000, 60_000, 800_000)
 ALPHA = Peer(1, "alpha", ("127.0.0.1:7001",), votes=2)
 
 
 @pytest.fixture
 def url(tmp_path: Path) -> Iterator[str]:
     node = vsync.Node(
-        config=ClusterConfig("prod", 1, (ALPHA,), TIMING),
+        config=ClusterConfig("prod", 1, (ALPHA,), timers(keep=0)),
         transport=MemoryHub().transport(1),
         services=[],
         socket=tmp_path / "s",
@@ -126,7 +126,7 @@ def test_addresses_that_the_transport_cannot_use(tmp_path: Path, capsys: pytest.
     from vsync.testing.local_cluster import free_ports
 
     peer = Peer(1, "alpha", (f"127.0.0.1:{free_ports(1)[0]}",))
-    config, transport = ClusterConfig("prod", 1, (peer,), TIMING), TransportConfig("zmq")
+    config, transport = ClusterConfig("prod", 1, (peer,), timers(keep=0)), TransportConfig("zmq")
     with vsync.Node(config=config, transport=transport, services=[], socket=tmp_path / "s") as node:
         next(v for v in node.views() if v.primary)
         said = out(capsys, f"unix://{tmp_path}/s", "add", "beta", "10.1.2.3:7002", "--votes", "0", code=1)
@@ -149,7 +149,7 @@ def test_the_stored_nodes_go_before_the_file(tmp_path: Path, capsys: pytest.Capt
 
     def node(*peers: Peer) -> vsync.Node:
         return vsync.Node(
-            config=ClusterConfig("prod", 1, peers, TIMING), transport=MemoryHub().transport(1), services=[],
+            config=ClusterConfig("prod", 1, peers, timers(keep=0)), transport=MemoryHub().transport(1), services=[],
             socket=tmp_path / "s", state_dir=tmp_path / "state",
         )  # fmt: skip
 

@@ -10,7 +10,7 @@ import pytest
 
 import vsync
 from tests.vsync.memory_nodes import WAIT, Nodes
-from tests.vsync.support import ALONE
+from tests.vsync.running import alone
 from tests.waiting import until
 from vsync.client import client as client_module
 from vsync.runtime.node import post_to_ring
@@ -21,7 +21,7 @@ MIB = 1 << 20
 
 @pytest.fixture
 def node(tmp_path):
-    with vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[], socket=tmp_path / "s") as node:
+    with vsync.Node(config=alone(), transport=MemoryHub().transport(1), services=[], socket=tmp_path / "s") as node:
         node.url = str(tmp_path / "s")
         yield node
 
@@ -67,6 +67,8 @@ def test_b5_a_node_that_stops_gives_the_others_what_was_sent(tmp_path):
         assert len(messages(reader, 2000)) == 2000
 
 
+@pytest.mark.long
+@pytest.mark.timing
 def test_b5_a_node_that_stops_just_after_it_was_cut_off_says_that_messages_may_be_lost(tmp_path):
     with Nodes(tmp_path) as nodes:
         group = nodes[3].join("g")
@@ -78,6 +80,8 @@ def test_b5_a_node_that_stops_just_after_it_was_cut_off_says_that_messages_may_b
             nodes.running.pop(3).stop()
 
 
+@pytest.mark.long
+@pytest.mark.timing
 def test_a_node_that_stops_after_it_was_cut_off_says_nothing_if_all_have_its_messages(tmp_path):
     with Nodes(tmp_path) as nodes:
         group, shared = nodes[3].join("g"), vsync.ReplicatedDict(nodes[3], "d")
@@ -125,6 +129,8 @@ def test_leaving_again_spares_a_later_membership(node):
         second.send(b"still here", wait=True)
 
 
+@pytest.mark.long
+@pytest.mark.timing
 def test_b1_a_safe_send_raises_when_its_node_is_cut_off(tmp_path):
     with Nodes(tmp_path) as nodes:
         group = nodes[3].join("g")

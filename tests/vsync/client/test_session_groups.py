@@ -13,9 +13,9 @@ import pytest
 
 import vsync
 from tests.dlm.session.scenarios.steps import Stepper, Strike
+from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.client.send_buffer import SendBuffer
-from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -36,7 +36,7 @@ def start(stack, cluster, name, kind):
 @pytest.fixture(scope="module", params=KINDS)
 def host(request):
     with ExitStack() as stack:
-        cluster = LocalCluster(1)
+        cluster = LiveCluster(1)
         stack.callback(cluster.close)
         made, _ = start(stack, cluster, "a", request.param)
         cluster.wait_view("a")
@@ -135,10 +135,11 @@ def test_no_batch_follows_an_interrupted_one_that_waits_at_the_node():
     assert msgpack.unpackb(requests[2][0]) == [b"two"]
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("kind", KINDS)
 def test_16_the_stream_ends_and_nothing_is_sent_twice_when_the_node_dies_under_a_sender(kind):
     with ExitStack() as stack:
-        cluster = LocalCluster(2)
+        cluster = LiveCluster(2)
         stack.callback(cluster.close)
         other, _ = start(stack, cluster, "a", "embedded")
         host, kill = start(stack, cluster, "b", kind)
@@ -172,7 +173,7 @@ def test_16_the_stream_ends_and_nothing_is_sent_twice_when_the_node_dies_under_a
 
 
 def test_a_join_after_the_end_of_the_daemon_is_not_connected():
-    with LocalCluster(1) as cluster, vsync.connect(cluster["a"].url) as client:
+    with LiveCluster(1) as cluster, vsync.connect(cluster["a"].url) as client:
         with client.join("g") as group, pytest.raises(vsync.NotConnected):
             cluster.kill("a")
             list(group)

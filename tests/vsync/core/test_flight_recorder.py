@@ -15,6 +15,7 @@ from zlib import crc32
 import pytest
 
 import vsync
+from tests.timers import LiveCluster, timers
 from tests.vsync.recorders import LARGE, Recorders, runs
 from tests.waiting import until
 from vsync.cli import run as cli
@@ -36,7 +37,6 @@ from vsync.ring import checkpoint as snapshot
 from vsync.ring.outputs import Received
 from vsync.runtime.recordings import Recordings
 from vsync.testing import SimCluster, draw
-from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.simulator.run import run
 from vsync.testing.tools.command import main
 from vsync.testing.tools.replay import Divergence, Rerun, check_rules, rerun
@@ -425,7 +425,10 @@ def test_a_dump_that_cannot_be_written_hides_nothing(tmp_path: Path) -> None:
 def test_a_core_that_fails_leaves_a_dump(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     peers = (Peer(1, "a", ("127.0.0.1:1",)),)
     with vsync.Node(
-        config=ClusterConfig("x", 1, peers), transport=MemoryHub().transport(1), state_dir=tmp_path, services=()
+        config=ClusterConfig("x", 1, peers, timers(keep=0)),
+        transport=MemoryHub().transport(1),
+        state_dir=tmp_path,
+        services=(),
     ) as node:
         group = node.join("g")
         monkeypatch.setattr("vsync.ring.ordering.token_visit.wake", fail)
@@ -440,10 +443,11 @@ def test_a_core_that_fails_leaves_a_dump(tmp_path: Path, monkeypatch: pytest.Mon
     assert recording.head["reason"] == "crash: ZeroDivisionError('on purpose')"
 
 
+@pytest.mark.timing
 @pytest.mark.live
 def test_a_live_fault_replays_the_same(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Three daemons, a kill; dumps by the command and by SIGUSR2; the command line runs them again."""
-    with LocalCluster(3) as cluster:
+    with LiveCluster(3) as cluster:
         with vsync.connect(cluster["a"].url) as client:
             group = client.join("g")
             for number in range(50):
@@ -464,12 +468,10 @@ def test_a_live_fault_replays_the_same(tmp_path: Path, capsys: pytest.CaptureFix
 
 @pytest.mark.live
 def test_the_recorder_can_be_off(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    with LocalCluster(1) as cluster:
-        cluster.leave("a")
-        config = cluster["a"].config
-        config.write_text(config.read_text().replace("[daemon]", "[daemon]\nrecorder_mb = 0"))
-        cluster.restart("a")
-        cluster.wait_view(["a"])
+    cluster = LiveCluster(1)
+    config = cluster["a"].config
+    config.write_text(config.read_text().replace("[daemon]", "[daemon]\nrecorder_mb = 0"))
+    with cluster:
         assert cli(["record", "dump", "--url", cluster["a"].url]) == 1
         assert "the flight recorder is off: set [daemon] recorder_mb" in capsys.readouterr().err
 

@@ -49,6 +49,7 @@ def is_free(port):
     return False
 
 
+@pytest.mark.timing
 @pytest.mark.live
 @pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
@@ -76,6 +77,7 @@ def test_an_env_file_stays_valid_across_runs_and_no_lock_has_two_holders(
                 assert held.valid
 
 
+@pytest.mark.timing
 @pytest.mark.live
 @pytest.mark.long
 def test_the_printed_lines_work_and_a_second_copy_is_refused(tmp_path, port, capsys):
@@ -96,6 +98,7 @@ def test_the_printed_lines_work_and_a_second_copy_is_refused(tmp_path, port, cap
     assert is_free(port)
 
 
+@pytest.mark.timing
 @pytest.mark.live
 @pytest.mark.long
 def test_the_command_fails_when_its_daemon_dies(words):
@@ -104,6 +107,7 @@ def test_the_command_fails_when_its_daemon_dies(words):
         assert command.wait(30) == 1
 
 
+@pytest.mark.timing
 @pytest.mark.live
 @pytest.mark.long
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for namespaces")

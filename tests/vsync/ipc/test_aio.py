@@ -13,8 +13,8 @@ import pytest
 
 import vsync
 from tests.in_loop import in_loop, soon
+from tests.vsync.running import alone
 from tests.vsync.served import Served
-from tests.vsync.support import ALONE
 from vsync.errors import ForkedProcess, NotConnected, RequestFailed
 from vsync.ipc.aio import LoopChannel, connect, connect_local
 from vsync.ipc.framing import Decoder, encode
@@ -250,7 +250,7 @@ async def test_nonsense_from_the_daemon_ends_the_session(tmp_path: Path) -> None
 
 def test_a_node_outlives_the_loop_of_its_client() -> None:
     """A client that ends without a word must not take the node's thread with it."""
-    with vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[]) as node:
+    with vsync.Node(config=alone(), transport=MemoryHub().transport(1), services=[]) as node:
         kept: list[LoopChannel] = []
 
         async def leave_it() -> None:
@@ -265,7 +265,7 @@ def test_a_node_outlives_the_loop_of_its_client() -> None:
 
 @in_loop
 async def test_a_node_that_does_not_run() -> None:
-    node = vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[])
+    node = vsync.Node(config=alone(), transport=MemoryHub().transport(1), services=[])
     with pytest.raises(NotConnected, match="has not been started"):
         await node.async_channel()
     with node:

@@ -321,6 +321,8 @@ def answer_or_none(shared):
         return shared.get("k", timeout=0.1)
 
 
+@pytest.mark.long
+@pytest.mark.timing
 def test_calls_in_a_minority_time_out_and_a_lost_state_needs_resume(tmp_path):
     with Nodes(tmp_path) as nodes, ReplicatedDict(nodes[3], "d") as three:
         one = ReplicatedDict(nodes[1], "d")
@@ -342,6 +344,8 @@ def test_calls_in_a_minority_time_out_and_a_lost_state_needs_resume(tmp_path):
         assert three.generation != before
 
 
+@pytest.mark.long
+@pytest.mark.timing
 @fails_with(reverted(ReplicatedDict.copy, "if has_left and", "if False and"), raises=vsync.NotMember)
 def test_the_last_copy_can_be_read_after_a_close_without_a_quorum(tmp_path):
     log = Log()
@@ -381,6 +385,7 @@ def test_a_dictionary_that_has_stopped_gives_its_old_entries_only_after_close(no
     assert shared.copy() == {"k": 1}
 
 
+@pytest.mark.timing
 @pytest.mark.long
 def test_b4_joiners_restarts_merges_and_pauses_lose_no_confirmed_write(tmp_path):
     confirmed, stop = {}, threading.Event()

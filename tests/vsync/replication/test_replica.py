@@ -100,6 +100,7 @@ def test_two_members_that_close_together_hand_the_state_to_a_joiner(nodes, name,
     assert "it was the last member" in caplog.text
 
 
+@pytest.mark.timing
 @pytest.mark.long
 def test_a_joiner_that_comes_by_a_merge_gets_the_hand_over(tmp_path):
     with Nodes(tmp_path) as nodes, ReplicatedDict(nodes[1], "d") as old:
@@ -116,6 +117,7 @@ def test_a_joiner_that_comes_by_a_merge_gets_the_hand_over(tmp_path):
             assert new.get("k", timeout=WAIT) == bytes(900_000)
 
 
+@pytest.mark.timing
 @pytest.mark.long
 def test_a_write_that_timed_out_is_not_sent_again_after_the_merge(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(log, "QUIET_S", 0.1)

@@ -28,7 +28,6 @@ print_error("the end")
 @pytest.fixture
 def daemons(tmp_path):
     daemons = Daemons(tmp_path, "abc")
-    daemons.file.write_text(daemons.file.read_text().partition("[timing]")[0])
     yield daemons
     for process in daemons.running.values():
         process.kill()
@@ -54,6 +53,7 @@ def test_lines_have_priorities_for_journald_only(tmp_path, journal):
     assert starts == (["<7>", "<6>", "<4>", "<3>", "<2>", "<2>", "<3>"] if journal else [])
 
 
+@pytest.mark.timing
 @pytest.mark.live
 @pytest.mark.long
 def test_a_view_change_is_one_line_whose_level_says_what_to_do(daemons):
@@ -85,11 +85,11 @@ def test_a_reload_says_what_other_changes_need(daemons):
     a = daemons.start("a")
     daemons.connect("a").close()
     agent = '[dlm.fencing.b]\nagent = "/bin/true"\noptions = {password = "secret"}\n'
-    daemons.file.write_text(f"{old}history = 5\n[timing]\nlease_ms = 3000\n{agent}")
+    daemons.file.write_text(old.replace("[timing]", "[timing]\nlinger_ms = 3") + f"history = 5\n{agent}")
     a.send_signal(signal.SIGHUP)
     events = events_until(a, {"event": "reloaded", "log_level": "info"})
     remedies = {event["changed"]: event["remedy"] for event in events if event["event"] == "settings_not_applied"}
-    assert "vsync config set" in remedies.pop("timing.lease_ms")
+    assert "vsync config set" in remedies.pop("timing.linger_ms")
     assert remedies == {"daemon.history, dlm.fencing": "restart this node"}
     assert "secret" not in str(events)
     daemons.file.write_text(old + 'log_format = "text"\n')

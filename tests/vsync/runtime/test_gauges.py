@@ -8,16 +8,16 @@ import pytest
 
 import vsync
 from tests.live.strangers import as_nobody
+from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync import health
-from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
 
 
 @pytest.mark.parametrize("limit", [255, 256])  # a session takes two descriptors, so one may be left over
 def test_a_daemon_that_refuses_clients_reports_a_shortage(limit):
-    with LocalCluster(1) as cluster, contextlib.ExitStack() as clients:
+    with LiveCluster(1) as cluster, contextlib.ExitStack() as clients:
         node = cluster["a"]
         cluster.folder.chmod(0o755)
         operator = clients.enter_context(vsync.connect(node.url))

@@ -12,7 +12,8 @@ from typing import Any
 import pytest
 
 import vsync
-from tests.vsync.running import FAST, Running, cluster, wait_for_members
+from tests.timers import timers
+from tests.vsync.running import Running, alone, cluster, wait_for_members
 from tests.vsync.support import ALONE
 from tests.vsync.transport.ports import free_ports
 from tests.waiting import until
@@ -118,7 +119,7 @@ class Full(Service):
 
 @pytest.mark.parametrize(("verb", "code"), [("send", "backpressure"), ("large", "too_large")])
 def test_a_full_queue_is_the_callers_matter(verb: str, code: str) -> None:
-    with vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[Full()]) as node:
+    with vsync.Node(config=alone(), transport=MemoryHub().transport(1), services=[Full()]) as node:
         with pytest.raises(RequestFailed, match="not now") as caught:
             node.channel().call("full", verb, {}, 20)
         assert caught.value.code == code
@@ -161,7 +162,7 @@ class Earlier:
 
 
 def test_a_service_of_an_earlier_release_runs() -> None:
-    with vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[Earlier()]) as node:  # type: ignore[list-item]
+    with vsync.Node(config=alone(), transport=MemoryHub().transport(1), services=[Earlier()]) as node:  # type: ignore[list-item]
         next(view for view in node.views() if not view.transitional)
         assert node.channel().call("earlier", "any", {}, 20)["views"] > 0
         assert node.status()["services"]["earlier"]["views"] > 0
@@ -273,6 +274,7 @@ def test_three_nodes_in_memory_share_one_ordered_group(caplog: pytest.LogCapture
     assert "view_installed" in caplog.text
 
 
+@pytest.mark.timing
 def test_a_ring_over_tcp_survives_a_crash_and_a_return(tmp_path: Path) -> None:
     config = cluster([f"127.0.0.1:{port}" for port in free_ports(3)])
 
@@ -304,7 +306,7 @@ def test_a_ring_over_tcp_survives_a_crash_and_a_return(tmp_path: Path) -> None:
 
 
 def test_views_begin_with_the_present_one_for_every_caller() -> None:
-    with vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[]) as node:
+    with vsync.Node(config=alone(), transport=MemoryHub().transport(1), services=[]) as node:
         first = wait_for_members(node, 1)
         assert first.primary
         assert next(node.views()) == first
@@ -321,7 +323,7 @@ def test_without_a_record_rings_are_numbered_from_the_clock() -> None:
     since_2024 = int(time.time()) - 1_704_067_200
     before = first_ring_seq()
     assert since_2024 <= before
-    config = ClusterConfig(f"new-{time.time_ns()}", 1, cluster().peers[:1], FAST)
+    config = ClusterConfig(f"new-{time.time_ns()}", 1, cluster().peers[:1], timers(keep=0))
     with vsync.Node(config=config, transport=MemoryHub().transport(1), services=()) as node:
         view = wait_for_members(node, 1)
         assert view.primary  # a cluster of one: all are there
@@ -330,7 +332,7 @@ def test_without_a_record_rings_are_numbered_from_the_clock() -> None:
 
 
 def test_joining_twice_with_one_session() -> None:
-    with vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[]) as node:
+    with vsync.Node(config=alone(), transport=MemoryHub().transport(1), services=[]) as node:
         wait_for_members(node, 1)
         client = vsync.Client(node.channel())
         client.join("g")
@@ -341,7 +343,7 @@ def test_joining_twice_with_one_session() -> None:
 
 
 def test_a_node_is_used_once() -> None:
-    node = vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[])
+    node = vsync.Node(config=alone(), transport=MemoryHub().transport(1), services=[])
     with pytest.raises(NotConnected, match="has not been started"):
         node.channel()
     node.stop()
@@ -360,7 +362,7 @@ def test_a_start_that_fails_leaves_nothing_open(tmp_path: Path) -> None:
     blocked.write_text("")
     for socket in (blocked / "d.sock", tmp_path / ("x" * 200)):
         hub, state = MemoryHub(), tmp_path / "s"
-        node = vsync.Node(config=ALONE, transport=hub.transport(1), services=[], state_dir=state, socket=socket)
+        node = vsync.Node(config=alone(), transport=hub.transport(1), services=[], state_dir=state, socket=socket)
         with pytest.raises(TransportError):
             node.start()
         StateDirectory(tmp_path / "s", "test", 1).close()
@@ -370,7 +372,7 @@ def test_an_unreadable_record_is_refused(tmp_path: Path) -> None:
     state = StateDirectory(tmp_path, "test", 1)
     state.write(b"from another version")
     state.close()
-    node = vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[], state_dir=tmp_path)
+    node = vsync.Node(config=alone(), transport=MemoryHub().transport(1), services=[], state_dir=tmp_path)
     with pytest.raises(StateDirectoryError, match="the record cannot be used"):
         node.start()
 
@@ -385,7 +387,7 @@ def test_a_node_needs_a_configuration_that_knows_it() -> None:
 
 
 def test_a_node_in_a_forked_child() -> None:
-    with vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[]) as node:
+    with vsync.Node(config=alone(), transport=MemoryHub().transport(1), services=[]) as node:
         read, write = os.pipe()
         child = os.fork()
         if child == 0:

@@ -10,6 +10,7 @@ import textwrap
 import pytest
 
 import vsync
+from tests.timers import timers
 from tests.vsync.transport.ports import free_ports
 from tests.waiting import until
 
@@ -17,8 +18,9 @@ pytestmark = pytest.mark.live
 
 HEAD = """
 import os, signal, sys, threading, warnings, vsync
+from vsync.types import Timing
 warnings.simplefilter("ignore", DeprecationWarning)
-config = vsync.ClusterConfig("t", 1, (vsync.Peer(1, "a", ("127.0.0.1:{port}",)),))
+config = vsync.ClusterConfig("t", 1, (vsync.Peer(1, "a", ("127.0.0.1:{port}",)),), {timing!r})
 node = vsync.Node(config=config, process={process})
 
 def in_child(work):
@@ -38,13 +40,13 @@ def raises(kind, call):
 
 
 def run(program, process):
-    text = HEAD.format(port=free_ports(1)[0], process=process) + textwrap.dedent(program)
+    text = HEAD.format(port=free_ports(1)[0], timing=timers(keep=0), process=process) + textwrap.dedent(program)
     done = subprocess.run([sys.executable, "-c", text], capture_output=True, text=True, timeout=100, check=False)
     assert (done.returncode, done.stderr) == (0, "")
 
 
 def config():
-    return vsync.ClusterConfig("t", 1, (vsync.Peer(1, "a", (f"127.0.0.1:{free_ports(1)[0]}",)),))
+    return vsync.ClusterConfig("t", 1, (vsync.Peer(1, "a", (f"127.0.0.1:{free_ports(1)[0]}",)),), timers(keep=0))
 
 
 @pytest.mark.parametrize("process", [False, pytest.param(True, marks=pytest.mark.long)])

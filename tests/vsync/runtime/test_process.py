@@ -15,6 +15,7 @@ import pytest
 
 import dlm
 import vsync
+from tests.timers import timers, timers_ms
 from tests.vsync.transport.ports import free_ports
 from tests.waiting import until
 from vsync.client.events import Message
@@ -28,7 +29,7 @@ pytestmark = pytest.mark.live
 def configs(count: int = 1) -> list[ClusterConfig]:
     """Of a cluster of so many nodes on the loopback."""
     peers = tuple(Peer(n, f"n{n}", (f"127.0.0.1:{port}",)) for n, port in enumerate(free_ports(count), 1))
-    return [ClusterConfig("test", peer.node, peers) for peer in peers]
+    return [ClusterConfig("test", peer.node, peers, timers(keep=0)) for peer in peers]
 
 
 @pytest.fixture
@@ -80,14 +81,14 @@ def test_it_is_used_like_any_node(node: vsync.Node) -> None:
         group.send(b"hello")
         message = next(event for event in group if isinstance(event, Message))
         assert message.data == b"hello"
-    with dlm.Client(node) as locks, locks.lock("n", timeout=10) as held:
+    with dlm.Client(node) as locks, locks.lock("n", timeout=60) as held:
         assert held.valid
         assert held.check() is None
 
 
 def test_it_is_used_by_tasks(node: vsync.Node) -> None:
     async def main() -> int:
-        async with dlm.AsyncClient(node) as locks, locks.lock("n", timeout=10) as held:
+        async with dlm.AsyncClient(node) as locks, locks.lock("n", timeout=60) as held:
             return held.fence
 
     assert asyncio.run(main()) > 0
@@ -105,16 +106,18 @@ def test_a_socket_for_others(folders: Path) -> None:
         assert session.node == node.name
 
 
+@pytest.mark.long
 def test_a_file_and_an_installed_service(folders: Path) -> None:
     (port,) = free_ports(1)
     path = folders / "cluster.toml"
     path.write_text(
         '[cluster]\nname = "test"\ntransport = "udp"\n[node]\nname = "a"\n'
         f'[[nodes]]\nid = 1\nname = "a"\naddress = "127.0.0.1:{port}"\n'
-        '[dlm.lockspace.default]\nanswer = "stable"\n'
+        '[dlm.lockspace.default]\nanswer = "stable"\n[timing]\n'
+        + "".join(f"{key} = {value}\n" for key, value in timers_ms().items())
     )
     with vsync.Node(config=path, state_dir=folders / "state", process=True) as node, dlm.Client(node) as locks:
-        assert locks.acquire("n", timeout=10).release(wait=True) is None
+        assert locks.acquire("n", timeout=60).release(wait=True) is None
         node.record("test")
         until(lambda: list((folders / "state" / "flight").glob("*")))
 
@@ -182,9 +185,10 @@ def test_no_python_to_start(monkeypatch: pytest.MonkeyPatch, folders: Path) -> N
     assert not list(folders.glob("vsync-node-*"))
 
 
+@pytest.mark.timing
 def test_its_death_is_a_failure(folders: Path) -> None:
     with vsync.Node(config=configs()[0], process=True) as node, dlm.Client(node) as locks:
-        held = locks.acquire("n", timeout=10)
+        held = locks.acquire("n", timeout=60)
         os.kill(node.pid, signal.SIGKILL)
         assert node.wait(20)
         assert str(node.failure) == "the node's process exited with code -9"
@@ -197,6 +201,7 @@ def test_its_death_is_a_failure(folders: Path) -> None:
     assert not list(folders.glob("vsync-node-*"))
 
 
+@pytest.mark.timing
 def test_its_death_is_a_failure_also_where_children_are_ignored(folders: Path) -> None:
     before = signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     try:
@@ -232,9 +237,9 @@ def test_in_a_forked_process_it_is_foreign(node: vsync.Node) -> None:
 
 PARENT = """
 import os, sys, time, tempfile, vsync
-from vsync.types import ClusterConfig, Peer
+from vsync.types import ClusterConfig, Peer, Timing
 tempfile.tempdir = sys.argv[1]
-config = ClusterConfig("test", 1, (Peer(1, "n1", (f"127.0.0.1:{sys.argv[2]}",)),))
+config = ClusterConfig("test", 1, (Peer(1, "n1", (f"127.0.0.1:{sys.argv[2]}",)),), TIMING)
 node = vsync.Node(config=config, process=True).start()
 next(node.views())
 heir = os.fork() if sys.argv[3] == "forks" else 0
@@ -249,7 +254,8 @@ time.sleep(120)
 
 @pytest.mark.parametrize("how", ["is killed", "ends", "forks"])
 def test_it_ends_with_its_parent(tmp_path: Path, how: str) -> None:
-    command = [sys.executable, "-c", PARENT, str(tmp_path), str(free_ports(1)[0]), how]
+    program = PARENT.replace("TIMING", repr(timers(keep=0)))
+    command = [sys.executable, "-c", program, str(tmp_path), str(free_ports(1)[0]), how]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as parent:
         try:
             assert parent.stdout is not None

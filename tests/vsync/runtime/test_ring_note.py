@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 
 import pytest
 
 import vsync
-from tests.vsync.running import FAST, cluster, wait_for_members
+from tests.timers import timers
+from tests.vsync.running import cluster, wait_for_members
 from vsync.runtime.ring_note import RingNote
 from vsync.transport.memory import MemoryHub
 from vsync.types import ClusterConfig
 
 CLOCK = 1000
-CONFIG = ClusterConfig("noted", 1, cluster().peers[:1], FAST)
+CONFIG = ClusterConfig("noted", 1, cluster().peers[:1])
 
 
 @pytest.fixture(autouse=True)
@@ -25,9 +27,9 @@ def folder(tmp_path, monkeypatch):
 
 
 def test_ring_numbers_rise_over_restarts_that_are_faster_than_the_clock():
-    numbers = []
+    config, numbers = replace(CONFIG, timing=timers(keep=0)), []
     for _ in range(4):
-        with vsync.Node(config=CONFIG, transport=MemoryHub().transport(1), services=()) as node:
+        with vsync.Node(config=config, transport=MemoryHub().transport(1), services=()) as node:
             wait_for_members(node, 1)
             numbers.append(node.status()["view"]["seq"])
     assert numbers == sorted(set(numbers))

@@ -7,6 +7,7 @@ import contextlib
 import pytest
 
 import vsync
+from tests.timers import timers
 from tests.vsync.transport.ports import free_ports
 from tests.waiting import until
 
@@ -21,7 +22,7 @@ def test_three_nodes_with_a_key_form_one_view(kind: str, links: int) -> None:
     )
     options = vsync.TransportConfig(kind, vsync.ClusterKey.generate())
     with contextlib.ExitStack() as stack:
-        configs = [vsync.ClusterConfig("x", n, peers) for n in (1, 2, 3)]
+        configs = [vsync.ClusterConfig("x", n, peers, timers(keep=0)) for n in (1, 2, 3)]
         nodes = [stack.enter_context(vsync.Node(config=c, transport=options, services=[])) for c in configs]
         for node in nodes:
             until(lambda node=node: len((node.status()["view"] or {"members": []})["members"]) == 3)

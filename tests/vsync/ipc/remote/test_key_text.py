@@ -20,9 +20,9 @@ import dlm
 import dlm.cli
 import vsync
 import vsync.cli
+from tests.timers import LiveCluster
 from vsync.ipc.remote import tls
 from vsync.ipc.remote.key_text import KEY_VARIABLE, KeyText
-from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.remote_access import RemoteAccess
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -65,7 +65,7 @@ WRONG = {
 
 @pytest.fixture(scope="module")
 def node():
-    cluster = LocalCluster(1)
+    cluster = LiveCluster(1)
     access = RemoteAccess(cluster)
     with cluster:
         yield cluster["a"], access

@@ -221,6 +221,7 @@ def test_the_last_member_hands_over_to_an_embedded_one_that_was_cut_off_as_slow(
     assert asyncio.run(main()) == "new"
 
 
+@pytest.mark.timing
 @pytest.mark.live
 @pytest.mark.long
 @pytest.mark.parametrize("is_killed", [True, False], ids=["killed", "stopped"])

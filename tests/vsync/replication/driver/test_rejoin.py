@@ -13,20 +13,20 @@ import pytest
 
 import vsync
 from tests import forking
+from tests.timers import LiveCluster
 from tests.vsync.memory_nodes import WAIT
 from tests.waiting import until
 from vsync import ReplicatedDict
 from vsync.ipc import restart_note
 from vsync.replication.driver import rejoin
-from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.remote_access import RemoteAccess
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 
 @pytest.fixture(scope="module")
 def daemons():
-    cluster = LocalCluster(3)
+    cluster = LiveCluster(3)
     cluster.access = RemoteAccess(cluster)
     with cluster:
         yield cluster

@@ -248,6 +248,7 @@ def test_a_member_whose_file_does_not_continue_has_neither_a_generation_nor_entr
     assert asyncio.run(generation()) == ""
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("had_record", [False, True])
 def test_nodes_that_were_put_back_from_a_backup_prove_nothing_about_a_later_file(name, path, tmp_path, had_record):
     @contextlib.contextmanager

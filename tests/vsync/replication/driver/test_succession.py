@@ -10,13 +10,13 @@ from functools import partial
 import pytest
 
 import vsync
+from tests.timers import LiveCluster
 from tests.vsync.memory_nodes import WAIT
 from tests.waiting import until
 from vsync import Replica, ReplicatedDict
 from vsync.replication.driver.succession import same_function
-from vsync.testing.local_cluster import LocalCluster
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 
 class Counter:
@@ -36,7 +36,7 @@ class Counter:
 
 @pytest.fixture(scope="module")
 def cluster():
-    with LocalCluster(3) as daemons:
+    with LiveCluster(3) as daemons:
         daemons.wait_view(daemons.names)
         yield daemons
 

@@ -32,6 +32,37 @@ def in_full(error):
     return "".join(traceback.format_exception(error)) + repr(error)
 
 
+@pytest.mark.timing
+@pytest.mark.long
+def test_three_nodes_found_a_cluster_and_a_fourth_joins_and_leaves(tmp_path, monkeypatch, caplog):
+    caplog.set_level(logging.DEBUG, "vsync")
+    monkeypatch.setenv("VSYNC_SECRET", SECRET)
+    (file := tmp_path / "cluster.toml").write_text('[cluster]\nname = "vsync"\ntransport = "udp"\n')
+    seeds, udp = [new_address() for _ in range(3)], vsync.TransportConfig("udp")
+    kinds = {"transport": udp}, {"config": file, "secret": None}, {"config": file, "process": True}
+    a, b, c = nodes = [
+        seeded(tmp_path / name, address, seeds=seeds, expect=3, **kind)
+        for name, address, kind in zip("abc", seeds, kinds, strict=True)
+    ]
+    d = seeded(tmp_path / "d", seeds=",".join(seeds), transport=udp, process=True, leave_on_stop=True)
+    with ThreadPoolExecutor(3) as pool:
+        try:
+            list(pool.map(vsync.Node.start, nodes))
+            assert [node.name for node in nodes] == ["a", "b", "c"]
+            assert sorted(node.config.node for node in nodes) == [1, 2, 3]
+            with vsync.ReplicatedDict(b, "d") as here, d, vsync.ReplicatedDict(d, "d") as there:
+                here.set("k", 1, timeout=90)
+                assert there.get("k", timeout=90) == 1
+                until(lambda: votes(c) == dict.fromkeys("abcd", 1), "the fourth vote")
+            until(lambda: votes(a) == dict.fromkeys("abc", 1), "the removal")
+            shown = repr([(node, vars(node), vars(node._seeded), node.status()) for node in nodes]) + caplog.text
+            derived = a._seeded._wishes.secret.secret
+            assert not [form for form in (SECRET, derived.hex(), repr(derived)) if form in shown]
+        finally:
+            list(pool.map(vsync.Node.stop, nodes))
+    assert [node.failure for node in (*nodes, d)] == [None] * 4
+
+
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -76,36 +107,7 @@ def test_a_file_that_lists_nodes_is_refused(tmp_path):
         seeded(tmp_path / "a", config=file)
 
 
-@pytest.mark.long
-def test_three_nodes_found_a_cluster_and_a_fourth_joins_and_leaves(tmp_path, monkeypatch, caplog):
-    caplog.set_level(logging.DEBUG, "vsync")
-    monkeypatch.setenv("VSYNC_SECRET", SECRET)
-    (file := tmp_path / "cluster.toml").write_text('[cluster]\nname = "vsync"\ntransport = "udp"\n')
-    seeds, udp = [new_address() for _ in range(3)], vsync.TransportConfig("udp")
-    kinds = {"transport": udp}, {"config": file, "secret": None}, {"config": file, "process": True}
-    a, b, c = nodes = [
-        seeded(tmp_path / name, address, seeds=seeds, expect=3, **kind)
-        for name, address, kind in zip("abc", seeds, kinds, strict=True)
-    ]
-    d = seeded(tmp_path / "d", seeds=",".join(seeds), transport=udp, process=True, leave_on_stop=True)
-    with ThreadPoolExecutor(3) as pool:
-        try:
-            list(pool.map(vsync.Node.start, nodes))
-            assert [node.name for node in nodes] == ["a", "b", "c"]
-            assert sorted(node.config.node for node in nodes) == [1, 2, 3]
-            with vsync.ReplicatedDict(b, "d") as here, d, vsync.ReplicatedDict(d, "d") as there:
-                here.set("k", 1, timeout=90)
-                assert there.get("k", timeout=90) == 1
-                until(lambda: votes(c) == dict.fromkeys("abcd", 1), "the fourth vote")
-            until(lambda: votes(a) == dict.fromkeys("abc", 1), "the removal")
-            shown = repr([(node, vars(node), vars(node._seeded), node.status()) for node in nodes]) + caplog.text
-            derived = a._seeded._wishes.secret.secret
-            assert not [form for form in (SECRET, derived.hex(), repr(derived)) if form in shown]
-        finally:
-            list(pool.map(vsync.Node.stop, nodes))
-    assert [node.failure for node in (*nodes, d)] == [None] * 4
-
-
+@pytest.mark.timing
 @BOTH
 def test_a_node_that_has_its_state_starts_without_its_seeds(process, tmp_path):
     address = new_address()
@@ -116,6 +118,7 @@ def test_a_node_that_has_its_state_starts_without_its_seeds(process, tmp_path):
         assert votes(again) == {"a": 1}
 
 
+@pytest.mark.timing
 def test_a_start_that_has_timed_out_names_the_silent_seed_and_can_be_repeated(tmp_path):
     seed = new_address()
     node = seeded(tmp_path / "b", seeds=seed, join_timeout=0.5)
@@ -135,6 +138,7 @@ def test_a_start_that_has_timed_out_names_the_silent_seed_and_can_be_repeated(tm
         node.stop()
 
 
+@pytest.mark.timing
 @pytest.mark.long
 @fails_with(
     reverted(search._in_parallel, "missing and not stopped.is_set()", "missing"), raises=vsync.StateDirectoryError
@@ -149,6 +153,7 @@ def test_a_failed_start_does_not_wait_for_a_seed_that_hangs(tmp_path, monkeypatc
         seeded(tmp_path / "a").start().stop()
 
 
+@pytest.mark.timing
 def test_a_failure_of_the_launch_is_raised_by_start(tmp_path):
     (tmp_path / "file").touch()
     address = new_address()
@@ -157,6 +162,7 @@ def test_a_failure_of_the_launch_is_raised_by_start(tmp_path):
     seeded(tmp_path / "a", address).start().stop()
 
 
+@pytest.mark.timing
 @BOTH
 @pytest.mark.parametrize("has_seeds", [True, False])
 def test_a_second_worker_is_told_to_use_the_socket(process, has_seeds, tmp_path):
@@ -224,6 +230,7 @@ def run(program, state):
     assert "Traceback" not in done.stderr, done.stderr
 
 
+@pytest.mark.timing
 @pytest.mark.long
 def test_ctrl_c_and_a_signal_handler_end_the_search_and_leave_nothing_open(tmp_path):
     run("""
@@ -240,6 +247,7 @@ def test_ctrl_c_and_a_signal_handler_end_the_search_and_leave_nothing_open(tmp_p
     """, tmp_path / "a")  # fmt: skip
 
 
+@pytest.mark.timing
 @pytest.mark.long
 @pytest.mark.parametrize("process", [False, True])
 def test_a_forked_child_neither_uses_the_node_nor_keeps_its_directory_and_ports(process, tmp_path):

@@ -12,6 +12,7 @@ import pytest
 
 import dlm
 import vsync
+from tests.timers import timers
 from tests.vsync.runtime.seeds.loopback import new_address, seeded, votes
 from tests.waiting import until
 from vsync.runtime.seeds import supervisor
@@ -71,6 +72,7 @@ async def use_with_asyncio(node, name, fences, finished):
         return [await each.get("k", timeout=PATIENCE_S) for each in (of_client, of_node)]
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("name", ["thread", "process"])
 def test_all_clients_continue_after_the_node_was_removed(name, founder, tmp_path):
     node = seeded(tmp_path / name, seeds=founder.config.peers[0].addresses, process=name == "process")
@@ -142,6 +144,7 @@ async def _acquire(node, timeout=None):
     await dlm.AsyncClient(node).acquire("x", timeout=timeout)
 
 
+@pytest.mark.timing
 @pytest.mark.parametrize("end", [end_by_stop, end_by_kill, end_between_two_nodes])
 def test_calls_without_a_timeout_fail_when_the_node_has_really_stopped(end, tmp_path, monkeypatch, caplog):
     """A new cluster grants no lock at first, so the requests wait."""
@@ -161,7 +164,7 @@ def test_calls_without_a_timeout_fail_when_the_node_has_really_stopped(end, tmp_
 
 
 def test_a_dictionary_catches_up_after_the_child_process_has_dropped_it_as_slow(tmp_path):
-    config = vsync.ClusterConfig("t", 1, (vsync.Peer(1, "a", (new_address(),)),))
+    config = vsync.ClusterConfig("t", 1, (vsync.Peer(1, "a", (new_address(),)),), timers(keep=0))
 
     async def main(node, writer):
         async with vsync.AsyncReplicatedDict(node, "d") as shared:

@@ -9,7 +9,7 @@ import pytest
 import vsync
 from tests.live.cores import Cores
 from tests.vsync.group_bus import Bus, packed
-from tests.vsync.support import ALONE
+from tests.vsync.running import alone
 from vsync.client.group import Group
 from vsync.client.watch import GroupWatch
 from vsync.config.groups import read_groups
@@ -186,7 +186,7 @@ def test_each_user_has_a_share(monkeypatch, verb, undo):
 
 def test_through_the_client(monkeypatch):
     monkeypatch.setattr(listing, "MAX_BYTES", 1)
-    node = vsync.Node(config=ALONE, transport=MemoryHub().transport(1), services=[])
+    node = vsync.Node(config=alone(), transport=MemoryHub().transport(1), services=[])
     with node, vsync.Client(node.channel()) as client, node.join("g", permissions=0o600):
         with pytest.raises(RequestFailed, match=f"exists with owner {os.getuid()}:"):
             client.join("g", permissions=0o666)
