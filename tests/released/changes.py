@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import json
 import re
+import secrets
 import sys
 from itertools import filterfalse
 from pathlib import Path
 from typing import Any
 
+import dlm
 import vsync
 from tests.managed.hosts import Hosts
 from tests.released.cluster import LIMIT_S, NAMES, Cluster, Package
@@ -27,10 +29,10 @@ def static_answers(release: Path, package: Package) -> dict[str, Any]:
     """Return the output of each command, from the release's clusters with static configuration."""
     found = {}
 
-    def ask(command: str, *arguments: str, at: str | None = "a") -> None:
+    def ask(command: str, *arguments: str, at: str | None = "a", code: int = 0) -> None:
         url = ("--url", cluster.url(at)) if at else ()
         done = package.run(*command.split(), *arguments, *url, "--json")
-        assert done.returncode == 0, (command, done.stderr)
+        assert done.returncode == code, (command, done.stderr)
         found[command] = json.loads(done.stdout)
 
     with Cluster(release, states=False) as cluster:
@@ -45,7 +47,9 @@ def static_answers(release: Path, package: Package) -> dict[str, Any]:
         with vsync.connect(cluster.url("a")) as client, vsync.ReplicatedDict(client, "prices") as prices:
             prices.set("tea", 1, timeout=LIMIT_S)
             ask("vsync groups")
-        ask("vsync config set", "timing.lease_ms=3s")
+        with dlm.connect(cluster.url("a")) as locks, locks.semaphore("permits", 2).acquire(LIMIT_S):
+            ask("dlm show permits", code=1)  # no lock has the name of a recipe
+        ask("vsync config set", "timing.lease_ms=6s")
         cluster.together()
         ask("dlm space create", "jobs")
         ask("dlm space set", "jobs", "--lock-delay", "1s")
@@ -74,7 +78,7 @@ def static_answers(release: Path, package: Package) -> dict[str, Any]:
 
 
 def managed_answers(package: Package) -> dict[str, Any]:
-    """Return the output of each command, from a managed cluster that is created, dissolved and restored."""
+    """Return the output of each command, from managed clusters that are created, dissolved and restored."""
     found = {}
 
     def ask(at: str, command: str, *arguments: str) -> Any:
@@ -96,6 +100,11 @@ def managed_answers(package: Package) -> dict[str, Any]:
             found[f"vsync {command}"] = json.loads(done.stdout)
         hosts.stop("a")
         ask("c", "restore", "cluster.backup", "--yes")
+        hosts.stop("c")
+        hosts.env["VSYNC_SECRET"] = secrets.token_hex(32)
+        ask("d", "up", "--seeds", hosts.address("d"), "--expect", "1", "--wait", "90s")
+        for command, *arguments in (("show",), ("set", "--remove-after", "1h"), ("revoke",)):
+            ask("d", f"autopilot {command}", *arguments)
     return found
 
 

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 import pytest
 
 import vsync
+from tests.timers import timers_ms
 from tests.waiting import until
 from vsync.testing.local_cluster import die_with_parent, free_ports
 
@@ -28,21 +29,24 @@ LIMIT_S = 40.0
 CONFIGS = ("cluster.toml", "remote.toml")
 PORT = re.compile(r'(?<=:)\d+(?=")')
 #: Oldest first. The second and the third both call themselves 0.2.0.
-RELEASES = [Path(__file__).with_name(commit) for commit in ("78ab309", "4fc77d6", "68a3f4d", "e4889033")]
-FIRST, SECOND, THIRD, LAST = *RELEASES[:3], RELEASES[-1]
+RELEASES = [
+    Path(__file__).with_name(commit) for commit in ("78ab309", "4fc77d6", "68a3f4d", "e4889033", "74ccb8c2")
+]
+FIRST, SECOND, THIRD, FOURTH, FIFTH, LAST = *RELEASES[:5], RELEASES[-1]
 SLOT, SECTOR = 64 * 1024, 512  #: of the file ``record``
 SLOT_HEAD = struct.Struct(">8sQII")  #: magic, number, length of the body, its CRC-32; then the CRC-32 of this
 
 
 def for_releases(*releases: Path) -> pytest.MarkDecorator:
-    """Return a mark that runs a test for these releases only."""
-    return pytest.mark.parametrize("release", releases, indirect=True, ids=lambda path: path.name)
+    """Return a mark that runs a test for these releases only, the newest first."""
+    return pytest.mark.parametrize("release", releases[::-1], indirect=True, ids=lambda path: path.name)
 
 
 first_release = for_releases(FIRST)  #: for tests of what only its directory has
 later_releases = for_releases(*RELEASES[1:])  #: for tests of features that the first release lacks
 managed_releases = for_releases(*RELEASES[2:])  #: those with ``vsync init`` and kept locks
 recent_releases = for_releases(*RELEASES[3:])  #: those with an API reference, backups and replica records
+saving_releases = for_releases(*RELEASES[4:])  #: those with saved lock tables, snapshot files and autopilot
 last_release = for_releases(LAST)  #: for tests of mixed rings: no other release forms one with the current code
 
 
@@ -86,6 +90,8 @@ class Cluster:
     """Three nodes in a temporary folder; ``with`` ends what runs and removes it.
 
     ``part``: the folder within the release that has the cluster's files, if it is not the release's own.
+    ``states``: start from the stored state directories. These also have the timers, so the test needs the mark
+    ``timing``. Without them, the cluster has the timers of ``tests/timers.py``.
     """
 
     def __init__(self, release: Path, states: bool = True, part: str = "") -> None:
@@ -96,8 +102,9 @@ class Cluster:
         stored = sorted(set(PORT.findall("".join(configs.values()))))
         free = [port for port in map(str, free_ports(2 * len(stored))) if port not in stored]  # or replaced twice
         ports = dict(zip(stored, free[: len(stored)], strict=True))
+        timers = "" if states else "".join(f"{key} = {value}\n" for key, value in timers_ms().items())
         for name, config in configs.items():
-            moved = PORT.sub(lambda port: ports[port[0]], config)
+            moved = PORT.sub(lambda port: ports[port[0]], config) + (timers and f"[timing]\n{timers}")
             # Absolute, since clients in other folders cannot use a daemon of 78ab309 with a relative path.
             (self.folder / name).write_text(re.sub(r'"\.\.?/', f'"{self.folder}/', moved))
         for key in (*release.glob("*.key"), *release.glob("*.keys")):

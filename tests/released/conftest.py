@@ -45,6 +45,19 @@ Since e4889033 no key store is older than the others, and they also have::
 Their ``locks.record`` has pins. Their ``examples/`` omit the pages for developers, and their ``surface.json`` and
 ``api.json`` have only the names of the API reference, so that no further internal name is frozen.
 
+Since 74ccb8c2 ``managed/`` was founded by ``vsync up``, no node has moved, and they also have::
+
+    */dlm.saved                 the saved lock tables of a and b, of p and q, and of the single node
+    single/                     the only node of a cluster of ``vsync init``, without autopilot
+    managed/waiting             a host of another cluster that has only waited for its second seed
+    managed/*.secret            the valid join secret, and the former one, which the waiting host uses
+    managed/snapshots/          snapshot files of replicas at p and q; ``dict-p`` is older than ``dict-q``
+
+Their ``api.json`` omits special methods that only raise an error with advice.
+
+``recordings/roll-call.rec`` is a flight recording from the last release's simulator: node 1 of four, after a path
+broke. Only the last release's flight recordings are replayed, so replace it when you add a release.
+
 To add a release, make such a folder with that release's own programs, and append it to ``RELEASES`` in
 ``cluster.py``. Run the scripts with ``python -P -m``, with the release's package in ``PYTHONPATH`` and its programs
 in ``PATH``. Existing files never change, because users have the same data on their disks.
@@ -64,9 +77,9 @@ from tests.released.cluster import LAST, NAMES, RELEASES, Cluster, Package
 collect_ignore_glob = ["*/tests"]  # ``test_programs.py`` runs them, apart from the tests of today
 
 
-@pytest.fixture(scope="session", params=RELEASES, ids=lambda path: path.name)
+@pytest.fixture(scope="session", params=RELEASES[::-1], ids=lambda path: path.name)
 def release(request: pytest.FixtureRequest) -> Path:
-    """The folder of a release."""
+    """The folder of a release. The newest comes first, because it is the main case of a test."""
     return request.param
 
 

@@ -1,11 +1,14 @@
 """What this release reads in the binary files of a release: ``python -m tests.released.contents DIRECTORY``.
 
-It covers every state directory, with its key store and replica records, the backup, and the recorded value blocks.
+It covers every state directory, with its key store, replica records and seeds, the backup, the recorded value
+blocks, and the snapshot files. ``test_saved_state.py`` checks what is in the saved lock tables.
 """
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
+import enum
 import shutil
 import sys
 import tempfile
@@ -20,8 +23,17 @@ from tests.released.surface import json_lines
 from vsync import ClusterKey
 from vsync.keystore.backup import read_backup
 from vsync.keystore.folder import Folder
+from vsync.keystore.wishes import Wishes
+from vsync.replication.snapshot.disk import Disk as SnapshotDisk
+from vsync.replication.snapshot.file import SnapshotFile
 from vsync.ring.state_record import StateRecord
+from vsync.runtime.seeds.disk import Disk
 from vsync.runtime.state_directory import StateDirectory
+
+SNAPSHOTS = {
+    "dict": "sample/dict",
+    "log": "sample/log",
+}  #: the names of the states, by the beginning of a file name
 
 
 def contents(release: Path) -> dict[str, Any]:
@@ -29,6 +41,11 @@ def contents(release: Path) -> dict[str, Any]:
     found: dict[str, Any] = {}
     for state, cluster, node in _state_directories(release):
         found[str(state.relative_to(release))] = _read_state_directory(state, cluster, node)
+    for file in sorted(release.glob("managed/*/state/seeds")):
+        found[str(file.relative_to(release))] = Wishes.read(file.parent)
+        found[str(file.with_name("pledge").relative_to(release))] = Disk(file.parent).read_pledge()
+    for lock in sorted(release.glob("managed/snapshots/*.lock")):
+        found[str(lock.with_suffix("").relative_to(release))] = _read_snapshot(lock.with_suffix(""))
     found["managed/cluster.backup"] = read_backup(str(release / "managed/cluster.backup"))
     found["locks.record"] = _final_value_blocks(release / "locks.record")
     return _plain(found)
@@ -40,9 +57,9 @@ def _state_directories(release: Path) -> Iterator[tuple[Path, str, int]]:
         config = tomllib.loads((directory / "cluster.toml").read_text())
         for node in config["nodes"]:
             yield directory / f"{node['name']}.state", config["cluster"]["name"], node["id"]
-    for state in sorted(release.glob("managed/*/state")):
-        stored = Folder(state).read()
-        yield state, stored.cluster, stored.node
+    for state in (*sorted(release.glob("managed/*/state")), *release.glob("single/state")):
+        if stored := Folder(state).read():  # a waiting host has no node
+            yield state, stored.cluster, stored.node
 
 
 def _read_state_directory(state: Path, cluster: str, node: int) -> dict[str, Any]:
@@ -62,6 +79,14 @@ def _read_state_directory(state: Path, cluster: str, node: int) -> dict[str, Any
             directory.close()
 
 
+def _read_snapshot(path: Path) -> dict[str, Any]:
+    with tempfile.TemporaryDirectory() as temporary:
+        copy = shutil.copytree(path.parent, Path(temporary) / "snapshots") / path.name
+        file = SnapshotFile(SnapshotDisk(), str(copy), SNAPSHOTS[path.name.partition("-")[0]])
+        with contextlib.closing(file):
+            return {"contents": file.open(), "id": file.id}
+
+
 def _final_value_blocks(recording: Path) -> dict[str, bytes]:
     """The value block of a pinned name is the record of a periodic job's last run."""
     rows, _ = read(recording.read_bytes(), recording.name)
@@ -74,6 +99,8 @@ def _final_value_blocks(recording: Path) -> dict[str, bytes]:
 def _plain(value: Any) -> Any:
     if isinstance(value, ClusterKey):
         return value.fingerprint
+    if isinstance(value, enum.Enum):
+        return value.name
     if isinstance(value, bytes):
         return value.hex()
     if dataclasses.is_dataclass(value):

@@ -5,33 +5,27 @@ import pytest
 from tests.managed.seeded import SeededHosts
 from tests.released.cluster import last_release
 
-pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
-
-ENABLE = "autopilot", "set", "--expect", "3", "--secret-variable"
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, last_release]
 
 
-def test_it_is_refused_until_the_last_node_is_upgraded(old, today):
+def test_hosts_of_both_releases_join_a_mixed_ring_with_a_new_secret(old, today):
     with SeededHosts() as hosts:
-        secret = {"VSYNC_SECRET": hosts.new_secret()}
-        hosts.env = old.env
-        hosts.three("--force")
-        hosts.env = today.env | secret
-        for name in "ab":
-            hosts.stop(name)
-            assert hosts.up(name, wait="90s")[0] == 0
-            hosts.settled("abc")
-        before = hosts.stored("c").store
-        refusal = hosts.refusal("a", *ENABLE)
-        assert " c " in refusal
-        assert "upgrade" in refusal
-        assert [hosts.stored(name).store for name in "abc"] == [before] * 3
 
-        hosts.env = old.env
-        hosts("c", "keys", "rotate")  # the refused change has left nothing that the old node cannot read
-        hosts.env = today.env | secret
-        hosts.stop("c")
-        hosts.start("c")
+        def use(package):
+            hosts.env = package.env | {"VSYNC_SECRET": hosts.env["VSYNC_SECRET"]}
+
+        use(old)
+        hosts.found(names="ab", expect=2)
+        hosts.stop("a")
+        use(today)
+        hosts.start("a")
+        hosts.settled("ab")
+        hosts.new_secret()
+        hosts("a", "autopilot", "set", "--expect", "3", "--remove-after", "1h", "--secret-variable")
+        hosts.together("ab")
+        assert hosts.ask("b", "autopilot", "show")["remove_after_ms"] == 3_600_000
+        hosts.up_together("c", seeds="b")
         hosts.settled("abc")
-        hosts("a", *ENABLE)
-        hosts.up_together("d")
+        use(old)
+        hosts.up_together("d", seeds="a")
         hosts.settled("abcd")

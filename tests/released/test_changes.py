@@ -8,7 +8,7 @@ from tests.released.changes import managed_answers, static_answers
 from tests.released.cluster import LAST, THIRD, managed_releases
 from tests.released.surface import fields
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]  # nodes restart, move and leave
 
 
 @pytest.fixture(scope="module")

@@ -9,7 +9,7 @@ import pytest
 from tests.released.cluster import LAST, NAMES, Cluster, Package, for_releases
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 
 @for_releases(LAST)

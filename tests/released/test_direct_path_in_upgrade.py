@@ -1,4 +1,4 @@
-"""A node of the last release has no direct path, and is reached over TCP."""
+"""The direct path between a node of the last release and upgraded ones."""
 
 import pytest
 
@@ -9,15 +9,17 @@ from tests.waiting import until
 pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
 
 
-def test_only_upgraded_nodes_use_the_direct_path(mixed):
+def test_nodes_of_both_releases_use_the_direct_path(mixed):
     def paths(node):
-        return {row["name"]: row["path"] for row in mixed.status(node)["transport"]["links"]}
+        return [row["path"] for row in mixed.status(node)["transport"]["links"]]
 
-    until(lambda: paths("b") == {"a": "tcp", "c": "direct"} and paths("c") == {"a": "tcp", "b": "direct"}, "paths")
+    until(lambda: all(paths(node) == ["direct"] * 2 for node in NAMES), "direct paths")
     fences = []
     for node in NAMES * 3:
         with dlm.connect(mixed.url(node)) as locks, locks.lock("plan", timeout=LIMIT_S) as held:
             fences.append(held.fence)
     assert fences == sorted(set(fences))
-    assert mixed.status("b")["io"]["frames_direct"] > 0
-    assert mixed.status("a")["io"]["link_frames_bad"] == mixed.status("a")["io"]["auth_failures"] == 0
+    for node in NAMES:
+        counters = mixed.status(node)["io"]
+        assert counters["frames_direct"] > 0
+        assert counters["link_frames_bad"] == counters["auth_failures"] == 0

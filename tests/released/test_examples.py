@@ -175,6 +175,7 @@ def test_a_whole_program_runs(name: str, terminal: dict[str, str], tmp_path: Pat
 @later_releases
 @pytest.mark.live
 @pytest.mark.long
+@pytest.mark.timing  # they kill a daemon, and have the timers of the plugin
 def test_the_examples_of_the_pytest_plugin_pass(release: Path, today: Package, tmp_path: Path) -> None:
     text = "\n".join(programs(release / "examples/pytest.md"))
     (tmp_path / "test_mine.py").write_text(text)

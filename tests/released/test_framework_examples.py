@@ -18,7 +18,7 @@ from tests.frameworks.pages import needs
 from tests.live.programs import python
 from tests.released.cluster import LIMIT_S, RELEASES, Package, later_releases
 from tests.repo.pages import blocks
-from vsync.testing.local_cluster import LocalCluster
+from tests.timers import LiveCluster
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -70,7 +70,7 @@ PROGRAMS = {
 
 @pytest.fixture(scope="module")
 def env(today: Package) -> Iterator[dict[str, str]]:
-    with LocalCluster(1) as cluster:
+    with LiveCluster(1) as cluster:
         with dlm.connect(cluster["a"].url) as locks:
             locks.acquire("ready", timeout=LIMIT_S).release(wait=True)
         yield today.env | {"VSYNC_URL": cluster["a"].url}

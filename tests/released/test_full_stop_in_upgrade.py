@@ -1,4 +1,4 @@
-"""A graceful stop of all nodes, with a library or a node of the last release."""
+"""A graceful stop of all nodes, with nodes of the last release or an old library."""
 
 import json
 import subprocess
@@ -8,10 +8,10 @@ import pytest
 
 import dlm
 from tests.live.programs import python
-from tests.released.cluster import LIMIT_S, NAMES, last_release
+from tests.released.cluster import LIMIT_S, NAMES, last_release, recent_releases
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(300), last_release]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(300)]
 
 HOLDER = Path(__file__).with_name("holder.py")
 KEEP_MS = 60_000  #: a busy machine starts a daemon slowly
@@ -35,6 +35,25 @@ def set_keep_time(cluster, today):
     cluster.together()
 
 
+@last_release
+@pytest.mark.parametrize(("before", "after"), [("abc", "c"), ("c", "ab")], ids=["upgrade", "downgrade"])
+def test_the_table_continues_in_a_mixed_ring(fresh, old, today, before, after):
+    """``before`` and ``after`` are the nodes that run the last release."""
+    start(fresh, [old if node in before else today for node in NAMES])
+    set_keep_time(fresh, today)
+    with dlm.connect(fresh.url("a")) as locks:
+        held = locks.acquire("job", timeout=LIMIT_S, keep=True)
+        for node in NAMES:
+            fresh.leave(node)
+        start(fresh, [old if node in after else today for node in NAMES])
+        assert held.wait_valid(LIMIT_S)
+        for node in NAMES:
+            with dlm.connect(fresh.url(node)) as other:
+                other.acquire("new", timeout=LIMIT_S).release()  # an empty table would wait for the keep time
+                assert [each.fence for each in other.holders("job", fresh=True)] == [held.fence]
+
+
+@recent_releases
 def test_the_locks_of_an_old_library_survive(fresh, old, today):
     """The holder's node stops last, so the library has to keep its locks when that node pauses."""
     start(fresh, [today] * 3)
@@ -51,21 +70,3 @@ def test_the_locks_of_an_old_library_survive(fresh, old, today):
             assert {name: locks.holders(name, fresh=True)[0].fence for name in fences} == fences
         print(file=holder.stdin, flush=True)
         assert json.loads(holder.stdout.readline()) == {"valid": True, "lost": {}}
-
-
-def test_with_an_old_node_the_table_starts_empty_and_all_wait(fresh, old, today):
-    """Node b stays away at first, because a and b would continue the table if they formed a view by themselves."""
-    start(fresh, [today, today, old])
-    set_keep_time(fresh, today)
-    with dlm.connect(fresh.url("a")) as locks:
-        held = locks.acquire("job", timeout=LIMIT_S, keep=True)
-        for node in NAMES:
-            fresh.leave(node)
-        fresh.start("a", today)
-        fresh.start("c", old)
-        fresh.together("ac")
-        assert locks_of(fresh, "a")["table_origin"]["code"] == "old_release"
-        fresh.start("b", today)
-        fresh.together()
-        assert all(locks_of(fresh, node)["grants_wait_ms"] > KEEP_MS / 2 for node in NAMES)
-        until(held.lost.is_set)

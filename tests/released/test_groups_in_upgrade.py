@@ -7,7 +7,7 @@ import pytest
 import vsync
 from tests.released.cluster import LIMIT_S, NAMES, last_release
 
-pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, last_release]
 
 
 def next_message(group):

@@ -6,7 +6,7 @@ import pytest
 
 from tests.released.cluster import NAMES, Cluster, Package, last_release
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 KEEP_MS = 600_000
 

@@ -1,16 +1,9 @@
-"""The managed cluster that a release has stored: key stores, settings, keys, invitations and its backup."""
+"""The managed cluster that a release has stored: key stores, settings, keys, invitations, seeds and its backup."""
 
 from __future__ import annotations
 
-import base64
-import hashlib
 import json
-import os
-import random
-import re
-import shutil
 from collections.abc import Iterator
-from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -20,12 +13,22 @@ import pytest
 import dlm
 import vsync
 from tests.managed.hosts import Hosts
-from tests.released.cluster import LIMIT_S, has_operator_rights, managed_releases, recent_releases, with_addresses
+from tests.released.cluster import (
+    FOURTH,
+    LIMIT_S,
+    for_releases,
+    has_operator_rights,
+    managed_releases,
+    recent_releases,
+    saving_releases,
+)
+from tests.released.stored_hosts import StoredHosts
 from tests.waiting import until
-from vsync.keystore.folder import Folder
-from vsync.keystore.invitation import Invitation
+from vsync.runtime.seeds.disk import Disk
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]  # the timers are the stored ones
+
+BACKUP_KEEP_MS = 9000
 
 
 class Known(NamedTuple):
@@ -36,6 +39,7 @@ class Known(NamedTuple):
     expiry: datetime  #: the day on which the invitations expire
     answer: str  #: the setting ``locks.answer``
     clients: list[tuple[str, int, bool]]  #: name, user, and whether the key has operator rights
+    keep_ms: int = BACKUP_KEEP_MS  #: the setting ``timing.keep_ms``
 
 
 KNOWN = {
@@ -49,58 +53,20 @@ KNOWN = {
         "stable",
         [("live", 4244, False), ("operator", 4247, True)],
     ),
+    "74ccb8c2": Known(
+        "f5a97054",
+        406984834611675138,
+        datetime(2027, 1, 31, tzinfo=UTC),
+        "stable",
+        [("live", 4244, False), ("operator", 4247, True)],
+        keep_ms=120_000,
+    ),
 }
 NODES = "pqr"
-STORED_HOST = "127.0.0.1"
 MOVED_TO, RESTORED_AT = 27586, 27594  #: ports: that of r since its move, and an unused one
-CHECKSUM_BYTES = 16  #: at the end of a key store and of a backup
-#: A ``sitecustomize.py`` whose own modification time is the date, so that no test depends on the real one.
-CALENDAR = "import os, time\ntime.time = lambda: os.stat(__file__).st_mtime\n"
-
-
-class StoredHosts(Hosts):
-    """A copy of the stored nodes. It has a loopback address of its own, because the stored ports may be in use."""
-
-    def __init__(self, release: Path) -> None:
-        super().__init__()
-        self.host = "127.{}.{}.{}".format(*random.SystemRandom().choices(range(1, 10), k=3))
-        shutil.copytree(release / "managed", self.folder, dirs_exist_ok=True)
-        for path in (self.folder, *self.folder.rglob("*")):
-            path.chmod(0o700 if path.is_dir() else 0o600)  # git does not store these permissions
-        for node in self.names:
-            self._relocate(self.folder / node)
-        (self.folder / "sitecustomize.py").write_text(CALENDAR)
-        self.env["PYTHONPATH"] = str(self.folder)
-
-    def _relocate(self, node: Path) -> None:
-        config, record, store = node / "vsyncd.toml", node / "state/record", node / "state/key_store/present"
-        config.write_text(config.read_text().replace('"./', f'"{node}/'))
-        record.write_bytes(with_addresses(record.read_bytes(), {STORED_HOST: self.host}))
-        store.write_bytes(self._relocated(store.read_bytes()))
-
-    def _relocated(self, data: bytes) -> bytes:
-        body = data[:-CHECKSUM_BYTES].replace(STORED_HOST.encode(), self.host.encode())
-        return body + hashlib.sha256(body).digest()[:CHECKSUM_BYTES]
-
-    def set_date(self, date: datetime) -> None:
-        os.utime(self.folder / "sitecustomize.py", (date.timestamp(),) * 2)
-
-    def invitation(self, name: str) -> str:
-        """Return a stored invitation with the addresses of this copy."""
-        stored = Invitation.parse((self.folder / f"{name}.invitation").read_text())
-        addresses = tuple(address.replace(STORED_HOST, self.host) for address in stored.addresses)
-        return replace(stored, addresses=addresses).text()
-
-    def backup(self) -> str:
-        """Give the stored backup the addresses of this copy, because a restore probes them. Return its path."""
-        path = self.folder / "cluster.backup"
-        head, letters, tail = re.split(r"(?<=-----\n)([^-]+)", path.read_text())
-        path.write_text(head + base64.encodebytes(self._relocated(base64.b64decode(letters))).decode() + tail)
-        return str(path)
-
-    def remote_url(self, node: str, key: str) -> str:
-        port = int(Folder(self.folder / node / "state").read().own.addresses[0].partition(":")[2])
-        return f"vsync://{self.host}:{port + 2}?key={self.folder / key}"
+SEEDS = {"p": 27674, "q": 27678, "r": 27682}  #: the ports of the hosts that ran ``vsync up``
+LATER_SEEDS = {"waiting": 27690, "second": 27694}
+NEWCOMER_AT = 27698
 
 
 def ask(hosts: Hosts, node: str, *words: str) -> dict[str, Any]:
@@ -116,14 +82,13 @@ def stored(release: Path) -> Iterator[StoredHosts]:
             hosts.start(node)
         hosts.together(NODES)
         yield hosts
-        for log in hosts.folder.glob("*/vsyncd.log"):
-            assert not any(word in log.read_text() for word in ("Traceback", "state_repaired")), hosts.logs()
+        hosts.check_logs()
 
 
 def check_settings_and_client_keys(hosts: StoredHosts, nodes: str, known: Known) -> None:
     for node in nodes:
         settings = ask(hosts, node, "config", "show")["settings"]
-        assert (settings["timing.keep_ms"], settings["locks.answer"]) == (9000, known.answer)
+        assert (settings["timing.keep_ms"], settings["locks.answer"]) == (known.keep_ms, known.answer)
         clients = ask(hosts, node, "clients", "ls")["clients"]
         assert [(row["name"], row["uid"], row["operator"]) for row in clients] == known.clients
         with dlm.connect(hosts.remote_url(node, "live.key")) as locks, locks.lock("x", timeout=LIMIT_S) as held:
@@ -154,7 +119,7 @@ def test_a_stored_invitation_admits_a_host_unless_revoked_or_expired(release: Pa
     stored.together(NODES + "s")
 
 
-@recent_releases
+@for_releases(FOURTH)
 def test_the_stored_replica_records_await_the_moved_node_that_had_the_only_copy(release: Path) -> None:
     with StoredHosts(release) as hosts:
         for node in "pq":
@@ -195,4 +160,39 @@ def test_a_removed_node_remembers_its_removal(release: Path) -> None:
 def test_the_stored_backup_restores_settings_and_client_keys(release: Path) -> None:
     with StoredHosts(release) as hosts:
         hosts("t", "restore", hosts.backup(), "--yes", "--address", f"{hosts.host}:{RESTORED_AT}")
-        check_settings_and_client_keys(hosts, "t", KNOWN[release.name])
+        check_settings_and_client_keys(hosts, "t", KNOWN[release.name]._replace(keep_ms=BACKUP_KEEP_MS))
+
+
+def up(hosts: StoredHosts, name: str, port: int, secret: str, seeds: dict[str, int], *words: str) -> Any:
+    """Run ``vsync up`` with a stored join secret, and return its JSON output. It waits unless told otherwise."""
+    addresses = ",".join(f"{hosts.host}:{each}" for each in seeds.values())
+    place = "--address", f"{hosts.host}:{port}", "--seeds", addresses, "--secret-file", f"{secret}.secret"
+    done = hosts.attempt(name, "up", *place, "--json", "--wait", "90s", *words)
+    assert done.returncode in (0, 3), done.stderr
+    return json.loads(done.stdout)
+
+
+@saving_releases
+def test_autopilot_continues_with_its_stored_settings_seeds_and_join_secret(stored: StoredHosts) -> None:
+    wanted = {"enabled": True, "secret": "751e7a2d", "expect": 3, "remove_after_ms": 30 * 86_400_000}
+    for node in NODES:
+        assert ask(stored, node, "autopilot", "show").items() >= wanted.items()
+    assert not up(stored, "p", SEEDS["p"], "join", SEEDS, "--expect", "3", "--remove-after", "30d")["changed"]
+
+    newcomer = "--cluster", "released-managed"
+    assert not up(stored, "t", NEWCOMER_AT, "former", SEEDS, *newcomer, "--wait", "0")["ready"]
+    until(lambda: "not accept" in Disk(stored.folder / "t/state").why_waiting(), "the refusal of the former secret")
+    assert up(stored, "t", NEWCOMER_AT, "join", SEEDS, *newcomer)["ready"]
+    stored.together(NODES + "t")
+
+
+@saving_releases
+def test_a_waiting_host_founds_a_cluster_with_its_second_seed(release: Path) -> None:
+    """It does so only if its pledge says that it has never been a node."""
+    options = "--cluster", "released-later", "--expect", "2", "--remove-after", "90m", "--leave-on-stop"
+    with StoredHosts(release) as hosts:
+        hosts.launch("waiting")
+        assert up(hosts, "second", LATER_SEEDS["second"], "former", LATER_SEEDS, *options)["ready"]
+        hosts.together(list(LATER_SEEDS))
+        assert not up(hosts, "waiting", LATER_SEEDS["waiting"], "former", LATER_SEEDS, *options)["changed"]
+        hosts.check_logs()

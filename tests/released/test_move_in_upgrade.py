@@ -7,7 +7,7 @@ import pytest
 from tests.managed.hosts import Hosts
 from tests.released.cluster import last_release
 
-pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, last_release]
 
 
 def test_nodes_of_both_releases_move_and_learn_of_each_others_moves(old, today):

@@ -7,11 +7,11 @@ import sys
 import pytest
 
 import vsync
-from tests.released.cluster import LIMIT_S, NAMES, THIRD, last_release
+from tests.released.cluster import FOURTH, LIMIT_S, NAMES, THIRD, Cluster, last_release
 from tests.waiting import until
 from vsync.testing.local_cluster import die_with_parent
 
-pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 #: Writes to a dictionary and prints the outcome. When its input closes, it prints the outcome of a read.
 PROGRAM = """
@@ -65,10 +65,21 @@ def start_old(installed):
             process.kill()
 
 
+@pytest.fixture(scope="module")
+def tolerant(installed):
+    """A cluster of 0.3.0, the last release whose daemons accept such replicas."""
+    with Cluster(FOURTH, states=False) as cluster:
+        for node in NAMES:
+            cluster.start(node, installed(FOURTH))
+        cluster.together()
+        yield cluster
+
+
 def outcomes(process):
     return [json.loads(line) for line in process.communicate(timeout=LIMIT_S)[0].splitlines()]
 
 
+@last_release
 @pytest.mark.parametrize("kind", ["threads", "asyncio"])
 def test_the_daemon_refuses_an_old_replica_before_and_after_a_current_one_joins(mixed, start_old, kind):
     name = f"refused-{kind}"
@@ -81,25 +92,25 @@ def test_the_daemon_refuses_an_old_replica_before_and_after_a_current_one_joins(
         until(lambda: len(client.groups()[name]) == 1)
 
 
-def test_an_old_joiner_at_a_daemon_of_the_last_release_stops_and_is_reported(mixed, start_old, caplog):
-    with vsync.connect(mixed.url("b")) as client, vsync.ReplicatedDict(client, "old-joiner") as shared:
+@last_release
+def test_an_old_library_still_uses_locks_and_plain_groups(mixed, start_old):
+    assert outcomes(start_old("group", mixed.url("b"), "plain")) == [{"result": "hello"}]
+
+
+def test_an_old_joiner_at_an_old_daemon_stops_and_is_reported(tolerant, start_old, caplog):
+    with vsync.connect(tolerant.url("b")) as client, vsync.ReplicatedDict(client, "old-joiner") as shared:
         shared.set("new", 2, timeout=LIMIT_S)
-        old = start_old("threads", mixed.url("a"), "old-joiner")
+        old = start_old("threads", tolerant.url("a"), "old-joiner")
         assert "error" in outcomes(old)[0]
         assert f"pid {old.pid} " in caplog.text
         assert shared.copy() == {"new": 2}
 
 
-@pytest.mark.parametrize("node", NAMES[:2], ids=["last daemon", "current daemon"])
-def test_a_current_joiner_stops_and_leaves_the_state_with_the_old_member(mixed, start_old, node):
-    name = f"old-holder-{node}"
-    old = start_old("threads", mixed.url("a"), name)
+def test_a_current_joiner_stops_and_leaves_the_state_with_the_old_member(tolerant, start_old):
+    name = "old-holder"
+    old = start_old("threads", tolerant.url("a"), name)
     assert json.loads(old.stdout.readline()) == {"result": None}
     refusal = pytest.raises(vsync.VsyncError, match=f"pid {old.pid} ")
-    with vsync.connect(mixed.url(node)) as client, vsync.ReplicatedDict(client, name) as shared, refusal:
+    with vsync.connect(tolerant.url("b")) as client, vsync.ReplicatedDict(client, name) as shared, refusal:
         shared.set("new", 2, timeout=LIMIT_S)
     assert outcomes(old) == [{"result": {"old": 1}}]
-
-
-def test_an_old_library_still_uses_locks_and_plain_groups(mixed, start_old):
-    assert outcomes(start_old("group", mixed.url("b"), "plain")) == [{"result": "hello"}]

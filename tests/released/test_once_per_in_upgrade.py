@@ -6,7 +6,7 @@ import dlm
 from tests.live.programs import python
 from tests.released.cluster import LIMIT_S, NAMES, last_release
 
-pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, last_release]
 
 OFFER = """
 import dlm, sys

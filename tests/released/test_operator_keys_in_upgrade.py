@@ -8,7 +8,7 @@ import pytest
 from tests.managed.hosts import Hosts
 from tests.released.cluster import last_release
 
-pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, last_release]
 
 DAEMON_UID = os.getuid() or 998
 

@@ -8,7 +8,7 @@ import dlm
 from tests.released.cluster import LIMIT_S, NAMES, last_release
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, last_release]
 
 
 def start(cluster, package, policy, nodes=NAMES):

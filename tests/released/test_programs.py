@@ -50,6 +50,7 @@ def test_they_import_public_names_only(release: Path) -> None:
 @pytest.mark.live
 @pytest.mark.timeout(400)
 @pytest.mark.long
+@pytest.mark.timing  # the stored tests choose their own timers
 def test_they_pass(release: Path, tmp_path: Path) -> None:
     """In a process and a folder of their own: the modules of today's tests have the same names.
 

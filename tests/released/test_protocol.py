@@ -23,8 +23,11 @@ OTHERS = {
     "dlm.keep_secrets:SECRET_BYTES": (16, "any node must recognize the secret that resumes a kept lock"),
     "dlm.replication.keep_time:KEEP_ASIDE": (0x901, TOKEN_KEY),
     "dlm.replication.lease:ASIDE": (0x101, TOKEN_KEY),
+    "dlm.replication.present_rules:BATCHES_ASIDE": (0xD01, TOKEN_KEY),
     "dlm.replication.present_rules:RULES_ASIDE": (0x801, TOKEN_KEY),
+    "dlm.replication.present_rules:TOKENS_ASIDE": (0xC01, TOKEN_KEY),
     "dlm.replication.remote_holders:REMOTE_ASIDE": (0x301, TOKEN_KEY),
+    "dlm.replication.saved_table:SAVED_ASIDE": (0xE01, TOKEN_KEY),
     "dlm.table.grants.kept_locks:SEALED": (1 << 32, "every member stores it in a kept lock that is being broken"),
     "vsync.keystore.contents:MAX_BYTES": (2 << 20, "every node must accept the largest key store of the others"),
     "vsync.management.messages:MAX_REQUEST": (8192, "a join port refuses a longer request"),
@@ -34,6 +37,7 @@ OTHERS = {
     "vsync.node_list:MAX_LINKS": (8, "a node refuses a node list with more addresses"),
     "vsync.node_list:MAX_VOTES": (1000, "a node refuses a node list with more votes"),
     "vsync.quorum.node_changes:REMEMBERED": (64, "every member computes the next node list with it"),
+    "vsync.quorum.policy:ADMITTED_ASIDE": (0x803, TOKEN_KEY),
     "vsync.ring.membership.connectivity:EXACT": (20, "all nodes must choose the same nodes for a ring"),
     "vsync.ring.membership.interrupted:MAX_NOT_RECOVERED": (16, "the quorum relies on what others remember"),
     "vsync.ring.membership.interrupted:MAX_PENDING": (16, "the quorum relies on what others remember"),
@@ -41,10 +45,12 @@ OTHERS = {
     "vsync.replication.copy:EPOCHS_KEPT": (256, "a replica judges by it whether another has forgotten epochs"),
     "vsync.services.groups.epochs:VOIDS": (16, "all members must remember the same void rings"),
     "vsync.services.groups.messages:ASIDE": (0x102, TOKEN_KEY),
+    "vsync.services.groups.messages:FILES_ASIDE": (0x302, TOKEN_KEY),
     "vsync.settings:FILE_KEEP": (0x303, TOKEN_KEY),
     "vsync.settings:FILE_SETTINGS": (0x103, TOKEN_KEY),
     "vsync.types:INDEX_BITS": (16, "every member computes the position of a message with it"),
     "vsync.types:MAX_MESSAGE": (1 << 20, "every member must take the largest message of the others"),
+    "vsync.wire.versions:FORWARDING_ASIDE": (0x703, TOKEN_KEY),
 }
 UPGRADE = (
     "Do not just update this test. A cluster is upgraded node by node, so nodes with the released value share a "

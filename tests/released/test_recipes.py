@@ -10,7 +10,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 import dlm
-from tests.released.cluster import LAST, Cluster, Package, for_releases
+from tests.released.cluster import LAST, Cluster, Package, for_releases, recent_releases
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -56,7 +56,7 @@ for line in sys.stdin:
 """
 
 
-@for_releases(LAST)
+@recent_releases
 @pytest.mark.parametrize(("before", "after"), [(2, 4), (4, 2)])
 @pytest.mark.parametrize("first", ["old", "new"])
 def test_a_rolling_deploy_changes_the_size(

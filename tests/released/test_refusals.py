@@ -12,9 +12,9 @@ import dlm
 from tests.released.cluster import LAST, LIMIT_S, NAMES, RELEASES, THIRD, Cluster, Package, for_releases
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
-REMEDY = "upgrade all nodes to 0.3.0 first"
+REMEDY = "upgrade all nodes to 0.4.0 first"
 
 
 def check_advice(cluster: Cluster, node: str, today: Package) -> None:
@@ -84,7 +84,7 @@ def test_an_old_node_is_still_refused_after_the_keep_time_went_back_to_zero(
         assert held.wait_valid(LIMIT_S)
 
 
-@for_releases(THIRD)
+@for_releases(RELEASES[-2])
 def test_a_node_of_the_last_release_does_not_bring_an_older_one_into_the_ring(
     release: Path, fresh: Cluster, installed: Callable[[Path], Package], today: Package
 ) -> None:

@@ -12,11 +12,16 @@ import vsync
 from tests.released.cluster import LIMIT_S, Cluster, Package, has_operator_rights, later_releases
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long, later_releases]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, later_releases]
 
 #: The last fencing token that each stored cluster issued, and its keep time.
-STORED_FENCE = {"4fc77d6": 404448381545492486, "68a3f4d": 405058524599549953, "e4889033": 406060407325720575}
-STORED_KEEP_MS = {"4fc77d6": 0, "68a3f4d": 12000, "e4889033": 12000}
+STORED_FENCE = {
+    "4fc77d6": 404448381545492486,
+    "68a3f4d": 405058524599549953,
+    "e4889033": 406060407325720575,
+    "74ccb8c2": 406984753007296538,
+}
+STORED_KEEP_MS = {"4fc77d6": 0, "68a3f4d": 12000, "e4889033": 12000, "74ccb8c2": 12000}
 
 
 @pytest.mark.parametrize("daemons", ["old", "today"])

@@ -12,7 +12,7 @@ import dlm
 from tests.released.cluster import LIMIT_S, Cluster, Package, last_release
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, last_release]
 
 WAITS_AND_STALLS = """
 import ctypes, sys, dlm

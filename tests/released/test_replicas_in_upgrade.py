@@ -1,4 +1,4 @@
-"""Replicated state while the programs' library or the daemons are upgraded from the last release."""
+"""Replicated state while the programs' library or the daemons are upgraded."""
 
 import subprocess
 import sys
@@ -7,13 +7,14 @@ import pytest
 
 import vsync
 from tests.live.replica_fleet import SHARED, Fleet
-from tests.released.cluster import LIMIT_S, NAMES, last_release
+from tests.released.cluster import LIMIT_S, NAMES, last_release, recent_releases
 
-pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 KINDS = {"a": "threads", "b": "asyncio", "c": "threads"}
 
 
+@recent_releases
 def test_old_and_new_libraries_share_states_through_a_deploy_and_a_rollback(mixed, old, today):
     where = [sys.executable, "-P", "-c", "import vsync; print(vsync.__file__)"]
     assert subprocess.check_output(where, env=old.env, text=True).startswith(str(old.modules))
@@ -28,6 +29,7 @@ def test_old_and_new_libraries_share_states_through_a_deploy_and_a_rollback(mixe
         fleet.verify()
 
 
+@recent_releases
 def test_a_sole_member_hands_over_to_the_other_library(mixed, old, today):
     states = ("busy-sole-tally", "idle-sole")
     with Fleet() as fleet:
@@ -40,6 +42,7 @@ def test_a_sole_member_hands_over_to_the_other_library(mixed, old, today):
         fleet.verify()
 
 
+@last_release
 def test_new_libraries_keep_their_states_through_a_rolling_upgrade_of_the_daemons(fresh, old, today):
     for name in NAMES:
         fresh.start(name, old)
@@ -63,7 +66,8 @@ def test_new_libraries_keep_their_states_through_a_rolling_upgrade_of_the_daemon
         fleet.verify()
 
 
-def test_snapshot_files_need_resume_until_all_daemons_are_upgraded(fresh, old, today, tmp_path):
+@last_release
+def test_snapshot_files_continue_in_a_mixed_ring(fresh, old, today, tmp_path):
     for name in NAMES:
         fresh.start(name, old if name == "a" else today)
     fresh.together()
@@ -71,14 +75,13 @@ def test_snapshot_files_need_resume_until_all_daemons_are_upgraded(fresh, old, t
         with vsync.connect(fresh.url(name)) as client:
             with vsync.ReplicatedDict(client, name, snapshot=tmp_path / name) as shared:
                 shared.set("key", 1, timeout=LIMIT_S)
+                generation = shared.generation
             with vsync.ReplicatedDict(client, name, snapshot=tmp_path / name) as shared:
-                with pytest.raises(vsync.StateLost):
-                    shared.get("key", timeout=LIMIT_S)
-                shared.resume(timeout=LIMIT_S)
-                assert shared.get("key", timeout=LIMIT_S) == 1
+                assert (shared.get("key", timeout=LIMIT_S), shared.generation) == (1, generation)
             assert not client.status()["bad_messages"]
 
 
+@recent_releases
 def test_an_old_library_waits_for_a_snapshot_and_gets_its_state(fresh, old, today, tmp_path):
     for name in NAMES:
         fresh.start(name, today)

@@ -17,6 +17,7 @@ from tests.released.cluster import LAST, LIMIT_S, NAMES, Cluster, Package, recen
 from tests.released.contents import contents, differences
 from tests.released.facts import facts
 from tests.released.surface import answers
+from vsync.core import flight_recorder
 from vsync.testing.tools import replay
 
 #: The position that ``locks.table`` shows, if the table is empty at the end. Two kept locks are parked there.
@@ -32,7 +33,7 @@ def test_every_field_of_the_state_record_is_read(release: Path) -> None:
 
 @recent_releases
 def test_everything_in_the_binary_files_is_read(release: Path) -> None:
-    """State records, key stores, replica records, the backup, and the records of periodic jobs."""
+    """State records, key stores, replica records, the backup, records of periodic jobs, seeds and snapshots."""
     assert list(differences(json.loads((release / "contents.json").read_text()), contents(release))) == []
 
 
@@ -54,6 +55,7 @@ def running(release: Path, today: Package) -> Iterator[Cluster]:
 
 @pytest.mark.live
 @pytest.mark.long
+@pytest.mark.timing
 def test_a_cluster_goes_on_from_its_state_directories(release: Path, running: Cluster) -> None:
     """With the votes and in the chain of views that are on its disks; it does not begin anew."""
     known = json.loads((release / "facts.json").read_text())
@@ -76,6 +78,7 @@ def test_a_cluster_goes_on_from_its_state_directories(release: Path, running: Cl
 
 @pytest.mark.live
 @pytest.mark.long
+@pytest.mark.timing
 def test_scripts_find_every_field_of_json(release: Path, running: Cluster) -> None:
     running.together()
     before, now = json.loads((release / "surface.json").read_text())["answers"], answers(running)
@@ -123,16 +126,11 @@ def cells(table: str) -> list[dict[str, str]]:
 
 
 def test_a_flight_recording_of_a_roll_call_in_the_last_release_is_replayed() -> None:
-    """The simulator of release e4889033 wrote it while a path was broken."""
+    """Its simulator wrote it while a path was broken."""
     assert replay.main([str(RECORDINGS / "roll-call.rec")]) == 0
 
 
-@pytest.mark.long
-def test_a_replay_that_differs_names_the_release_that_replays_the_file(installed, capsys) -> None:
-    """The same under ``last_man_standing``, where a loss report chose the node to fail."""
-    file = str(RECORDINGS / "loss-report.rec")
-    assert replay.main([file]) == 1
-    assert re.fullmatch(r"DIVERGED .*; replay it with vsync 0\.3\.0\n", capsys.readouterr().out)
-    command = [sys.executable, "-P", "-m", "vsync.testing", "--replay", file]
-    env = installed(RECORDINGS.with_name("e4889033")).env
-    assert subprocess.run(command, env=env, capture_output=True, timeout=60, check=False).returncode == 0
+def test_a_replay_that_differs_names_the_release_that_replays_the_file(monkeypatch, capsys) -> None:
+    monkeypatch.setattr(flight_recorder, "digest", lambda outputs: 0)  # as if the engine had changed
+    assert replay.main([str(RECORDINGS / "roll-call.rec")]) == 1
+    assert re.fullmatch(rf"DIVERGED .*; replay it with vsync {version_of(LAST)}\n", capsys.readouterr().out)

@@ -121,51 +121,6 @@ def operate_across_releases(cluster: Cluster, upgraded: str, old: Package, today
         assert done.returncode == 0, done.stderr
 
 
-@last_release
-@pytest.mark.alone  # a disk that others keep busy may delay a view change beyond the lease
-@pytest.mark.timeout(400)
-def test_without_a_keep_time_an_upgrade_costs_only_the_clients_of_the_node_that_restarts(
-    fresh: Cluster, old: Package, today: Package
-) -> None:
-    for node in NAMES:
-        fresh.start(node, old)
-    fresh.together()
-    with at_work(fresh, {"old": old, "new": today}) as workers:
-        all_take_turns(workers)
-        for node in NAMES:
-            leave_an_orphan(fresh, node)
-        with dlm.connect(fresh.url("a")) as locks, locks.lock("plan") as held:
-            held.value = b"step 7"
-            held.release(wait=True)  # else the node may be told to leave before it has read the release
-        for upgraded in NAMES:
-            losses = {worker.name: len(worker.said("loses")) for worker in workers}
-            fresh.leave(upgraded)
-            fresh.start(upgraded, today)
-            fresh.together()
-            if upgraded != NAMES[-1]:
-                operate_across_releases(fresh, upgraded, old, today)
-            all_take_turns(workers)
-            for worker in workers:
-                lost = worker.said("loses")[losses[worker.name] :]
-                assert bool(lost) == (worker.node == upgraded), (worker.name, lost)
-            for node in NAMES:
-                there = set(NAMES) - {upgraded}  # a node's own end with it
-                until(lambda node=node, there=there: orphans(fresh, node) == there, f"orphans of {there} at {node}")
-                with dlm.connect(fresh.url(node)) as locks, locks.lock("plan", mode=Mode.PR, timeout=20) as held:
-                    assert (held.value, held.value_valid) == (b"step 7", True)
-            for package, node in ((old, upgraded), (today, NAMES[-1])):  # each asks a daemon of the other release
-                done = package.run("vsync", "status", "--url", fresh.url(node))
-                assert done.returncode == 0, done.stderr
-                assert "PRIMARY  3 of 3 votes" in done.stdout
-            leave_an_orphan(fresh, upgraded)
-        turns = [turn for worker in workers for turn in worker.said("turn")]
-    for log in fresh.folder.glob("*.log"):
-        assert not any(word in log.read_text() for word in ("Traceback", "diverged")), fresh.logs()
-    check_turns(turns)
-    with dlm.connect(fresh.url("c")) as locks:
-        locks.acquire("orphan/c", flags=Flag.ORPHAN, timeout=20).release(wait=True)
-
-
 @pytest.fixture
 def managed(old: Package, today: Package, transport: str) -> Iterator[Hosts]:
     """Three nodes made by the release's ``vsync init`` and ``join``. A node that is restarted is upgraded."""
@@ -281,3 +236,48 @@ def test_a_busy_node_loses_no_lock_in_a_rolling_upgrade(managed: Hosts, old: Pac
         for node in NAMES:
             upgrade(managed, node)
             check_locks()
+
+
+@last_release
+@pytest.mark.alone  # a disk that others keep busy may delay a view change beyond the lease
+@pytest.mark.timeout(400)
+def test_without_a_keep_time_an_upgrade_costs_only_the_clients_of_the_node_that_restarts(
+    fresh: Cluster, old: Package, today: Package
+) -> None:
+    for node in NAMES:
+        fresh.start(node, old)
+    fresh.together()
+    with at_work(fresh, {"old": old, "new": today}) as workers:
+        all_take_turns(workers)
+        for node in NAMES:
+            leave_an_orphan(fresh, node)
+        with dlm.connect(fresh.url("a")) as locks, locks.lock("plan") as held:
+            held.value = b"step 7"
+            held.release(wait=True)  # else the node may be told to leave before it has read the release
+        for upgraded in NAMES:
+            losses = {worker.name: len(worker.said("loses")) for worker in workers}
+            fresh.leave(upgraded)
+            fresh.start(upgraded, today)
+            fresh.together()
+            if upgraded != NAMES[-1]:
+                operate_across_releases(fresh, upgraded, old, today)
+            all_take_turns(workers)
+            for worker in workers:
+                lost = worker.said("loses")[losses[worker.name] :]
+                assert bool(lost) == (worker.node == upgraded), (worker.name, lost)
+            for node in NAMES:
+                there = set(NAMES) - {upgraded}  # a node's own end with it
+                until(lambda node=node, there=there: orphans(fresh, node) == there, f"orphans of {there} at {node}")
+                with dlm.connect(fresh.url(node)) as locks, locks.lock("plan", mode=Mode.PR, timeout=20) as held:
+                    assert (held.value, held.value_valid) == (b"step 7", True)
+            for package, node in ((old, upgraded), (today, NAMES[-1])):  # each asks a daemon of the other release
+                done = package.run("vsync", "status", "--url", fresh.url(node))
+                assert done.returncode == 0, done.stderr
+                assert "PRIMARY  3 of 3 votes" in done.stdout
+            leave_an_orphan(fresh, upgraded)
+        turns = [turn for worker in workers for turn in worker.said("turn")]
+    for log in fresh.folder.glob("*.log"):
+        assert not any(word in log.read_text() for word in ("Traceback", "diverged")), fresh.logs()
+    check_turns(turns)
+    with dlm.connect(fresh.url("c")) as locks:
+        locks.acquire("orphan/c", flags=Flag.ORPHAN, timeout=20).release(wait=True)

@@ -1,4 +1,4 @@
-"""Versioned and bulk writes in a group that has members with the library of the last release."""
+"""Versioned and bulk writes in a group that has members with the library of a release."""
 
 import contextlib
 import json
@@ -8,12 +8,12 @@ import sys
 import pytest
 
 import vsync
-from tests.released.cluster import LIMIT_S, NAMES, last_release
+from tests.released.cluster import FOURTH, LIMIT_S, for_releases, recent_releases, saving_releases
 from tests.waiting import until
 from vsync.replication import entries
 from vsync.testing.local_cluster import die_with_parent
 
-pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 #: Prints the value of each expression on its input, or the type of its exception.
 PROGRAM = """
@@ -40,7 +40,7 @@ READ = f"member.sync({LIMIT_S}) or log.decode()"
 
 @pytest.fixture
 def start_old(old):
-    """A context manager that runs ``PROGRAM`` with the last library, and gives a function that asks it."""
+    """A context manager that runs ``PROGRAM`` with the old library, and gives a function that asks it."""
 
     @contextlib.contextmanager
     def start(url, name, version):
@@ -68,8 +68,9 @@ def replica(client, name, log, version):
     return vsync.Replica(client, name, **functions, version=version)
 
 
-@pytest.mark.parametrize("node", NAMES[:2], ids=["last daemon", "current daemon"])
-def test_the_last_library_loads_follows_and_passes_on_a_state_with_a_version(mixed, start_old, node):
+@recent_releases
+@pytest.mark.parametrize("node", "ab")
+def test_an_old_library_loads_follows_and_passes_on_a_state_with_a_version(mixed, start_old, node):
     name, log, later = f"versioned-{node}", bytearray(), bytearray()
     with vsync.connect(mixed.url(node)) as client, replica(client, name, log, 3) as first:
         first.write(b"a", LIMIT_S, version=2)
@@ -83,17 +84,35 @@ def test_the_last_library_loads_follows_and_passes_on_a_state_with_a_version(mix
                 assert (ask(READ), later) == ("abcd", b"abcd")
 
 
-def test_an_older_program_with_the_last_library_does_not_get_the_state(mixed, start_old):
+@recent_releases
+def test_an_older_program_with_an_old_library_does_not_get_the_state(release, mixed, start_old):
     log = bytearray()
     with vsync.connect(mixed.url("b")) as client, replica(client, "outdated", log, 2) as new:
         new.write(b"a", LIMIT_S, version=2)
         with start_old(mixed.url("a"), "outdated", 1) as ask:
-            assert ask(READ) == "TransferFailed"
+            assert ask(READ) == ("TransferFailed" if release == FOURTH else "OutdatedMember")
             new.write(b"b", LIMIT_S, version=2)
             assert (ask("[member.current, log.decode()]"), log) == ([False, ""], b"ab")
 
 
-def test_update_and_clear_are_refused_only_while_the_last_library_is_a_member(mixed, start_old):
+@saving_releases
+def test_both_libraries_apply_each_others_bulk_writes(mixed, start_old):
+    with (
+        vsync.connect(mixed.url("a")) as client,
+        vsync.ReplicatedDict(client, "bulk") as shared,
+        start_old(mixed.url("b"), "bulk", "dictionary") as ask,
+    ):
+        assert ask("member.copy()") == {}
+        shared.update({"a": 1, "b": 2}, timeout=LIMIT_S)
+        assert ask("member.copy()") == {"a": 1, "b": 2}
+        assert ask("[member.clear(), member.update(c=3, d=4)]") == [None, None]
+        assert shared.copy() == {"c": 3, "d": 4}
+        shared.clear(timeout=LIMIT_S)
+        assert ask("member.copy()") == {}
+
+
+@for_releases(FOURTH)
+def test_update_and_clear_are_refused_only_while_a_library_without_them_is_a_member(mixed, start_old):
     with vsync.connect(mixed.url("a")) as client, vsync.ReplicatedDict(client, "bulk") as shared:
         shared.update({"a": 1, "b": 2}, timeout=LIMIT_S)
         with start_old(mixed.url("b"), "bulk", "dictionary") as ask:

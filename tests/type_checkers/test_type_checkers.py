@@ -28,8 +28,10 @@ RELEASED_PAGES = (
     "libdlm",
     "locks",
     "lockspaces",
+    "migrating",
     "modes",
     "recipes",
+    "rules-for-locking",
     "sessions",
     "tutorial",
 )
@@ -39,6 +41,8 @@ NEVER_PASSED = {
     ("released_68a3f4d_recipes_2.py", 7),
     ("released_e4889033_libdlm_0.py", 6),
     ("released_e4889033_recipes_3.py", 7),
+    ("released_74ccb8c2_libdlm_0.py", 6),
+    ("released_74ccb8c2_recipes_3.py", 7),
 }
 
 
@@ -100,7 +104,8 @@ def misspelt_calls():
 def test_exactly_the_wrong_lines_are_rejected(checker, tmp_path):
     programs = {"program.py": PROGRAM, "misspelt.py": "\n".join(misspelt_calls())}
     for release, page in itertools.product(RELEASES[2:], RELEASED_PAGES):  # earlier examples are fragments
-        for number, (text, _) in enumerate(blocks(release / "examples" / f"{page}.md", "python")):
+        path = release / "examples" / f"{page}.md"
+        for number, (text, _) in enumerate(blocks(path, "python") if path.exists() else ()):
             programs[f"released_{release.name}_{page.replace('-', '_')}_{number}.py"] = text
     lines = {}
     for name, text in programs.items():
