@@ -39,7 +39,9 @@ class Meter:
     def _now(self):
         """Return the CPU time and the real time so far, both without the set-up of shared fixtures."""
         used = int(re.search(r"usage_usec (\d+)", (self._group / "cpu.stat").read_text())[1]) / 1e6
-        return used - self._shared_cpu, time.monotonic() - self._shared_real
+        # The time for which this thread has waited for a CPU is due to other load, not to the test.
+        waited = int(Path("/proc/thread-self/schedstat").read_text().split()[1]) / 1e9
+        return used - self._shared_cpu, time.monotonic() - waited - self._shared_real
 
     def _since(self, before):
         return [after - then for after, then in zip(self._now(), before, strict=True)]
