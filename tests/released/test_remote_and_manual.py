@@ -24,7 +24,7 @@ STORED_FENCE = {
 STORED_KEEP_MS = {"4fc77d6": 0, "68a3f4d": 12000, "e4889033": 12000, "74ccb8c2": 12000}
 
 
-@pytest.mark.parametrize("daemons", ["old", "today"])
+@pytest.mark.parametrize("daemons", ["today", "old"])
 def test_stored_keys_serve_clients_of_both_releases(
     release: Path, old: Package, today: Package, daemons: str
 ) -> None:

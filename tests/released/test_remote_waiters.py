@@ -22,7 +22,7 @@ with dlm.connect(sys.argv[1]) as locks, locks.lock("x") as held:
 """
 
 
-@pytest.mark.parametrize("daemons", ["old", "today"])
+@pytest.mark.parametrize("daemons", ["today", "old"])
 def test_a_remote_waiter_of_the_other_release_survives_a_stall_after_its_grant(
     release: Path, old: Package, today: Package, daemons: str
 ) -> None:
