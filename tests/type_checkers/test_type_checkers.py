@@ -43,7 +43,7 @@ NEVER_PASSED = {
     ("released_e4889033_recipes_3.py", 7),
     ("released_74ccb8c2_libdlm_0.py", 6),
     ("released_74ccb8c2_migrating_1.py", 7),
-    ("released_74ccb8c2_recipes_3.py", 7),
+    ("released_74ccb8c2_recipes_4.py", 7),
 }
 
 
