@@ -344,7 +344,11 @@ def test_packet_loss_explains_a_silent_path_a_closed_port_and_a_probation(seen, 
 
 @pytest.mark.parametrize(
     ("fact", "remedies"),
-    [({}, ["open UDP port 7410 of c for the other nodes"]), ({"version": "0.3.0"}, []), ({"uptime_us": S}, [])],
+    [
+        ({}, ["open UDP port 7410 of c for the other nodes"]),
+        ({"version": "0.9.0"}, ["open UDP port 7410 of c for the other nodes"]),
+        ({"uptime_us": S}, []),
+    ],
 )
 def test_a_closed_direct_path_is_a_note(status, fact, remedies):
     for link in status["transport"]["links"]:

@@ -90,11 +90,11 @@ def reached_by_tcp_only(status: Status) -> list[int]:
 
 
 def closed_direct_paths(status: Status) -> Iterator[Diagnosis]:
-    """Return notes, because locks only become slower. Older releases have no direct path."""
+    """Return notes, because locks only become slower."""
     facts = {row["id"]: row for row in fresh_facts(status) if row["uptime_us"] > STARTED_US}
     own, lossy, tcp_only = facts.get(status["node"]["id"]), troubled_nodes(status), reached_by_tcp_only(status)
     for row in (row for row in status["nodes"] if row["member"] and row["id"] in tcp_only):
-        if own and row["id"] in facts and facts[row["id"]]["version"] == own["version"] and row["id"] not in lossy:
+        if own and row["id"] in facts and row["id"] not in lossy:
             ports = dict.fromkeys(str(parse_address(address)[1]) for address in row["address"].split(", "))
             cause = (
                 f"locks are slower, because the direct path to {row['name']} is closed and TCP carries all frames"

@@ -20,7 +20,6 @@ __all__ = ["MAX_BYTES", "Client", "Invited", "KeyStore"]
 
 VERSION = 2  #: the newest; a key store without autopilot is written in version 1
 MAX_BYTES = 2 << 20
-#: The same in all releases, so a node recognises it in the refusal of an older one.
 
 
 class Client(NamedTuple):
