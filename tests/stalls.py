@@ -59,10 +59,11 @@ class DelayWatch:
 class Staller:
     """A plugin that draws a sample of the live tests with calm timers, and pauses one daemon during each."""
 
-    SAMPLE = 50
+    SAMPLE = 75
+    REQUIRED = 50  #: a test may finish before its moment, or start its daemons in a way that hides them
 
     def __init__(self, seconds):
-        self._seconds = seconds
+        self._seconds, self._stalled = seconds, 0
         os.environ["STALLED_BY"] = str(os.getpid())  # so that only daemons of this process are paused
 
     @pytest.hookimpl(trylast=True)
@@ -77,20 +78,20 @@ class Staller:
         rng, is_over = random.Random(f"{FRESH_SEED} {item.nodeid}"), threading.Event()
         cost = record.read().functions.get(record.function_of(item.nodeid))
         delay = rng.uniform(0, cost.real / 2 if cost else 0)  # the other half may be set-up and teardown
+        daemons = _own_daemons()  # the search takes longer than some tests
 
-        def stall():
+        def stall(daemons):
             is_over.wait(delay)
-            while not (daemons := _own_daemons()) and not is_over.wait(0.05):
-                pass
-            if daemons:
-                pid = rng.choice(daemons)
+            while not daemons and not is_over.wait(0.05):
+                daemons = _own_daemons()
+            if not is_over.is_set():
                 with contextlib.suppress(ProcessLookupError):
-                    os.kill(pid, signal.SIGSTOP)
+                    os.kill(pid := rng.choice(daemons), signal.SIGSTOP)
                     item.user_properties.append(("stalled", pid))
                     time.sleep(self._seconds)
                     os.kill(pid, signal.SIGCONT)
 
-        thread = threading.Thread(target=stall)
+        thread = threading.Thread(target=stall, args=[daemons])
         thread.start()
         try:
             return (yield)
@@ -98,10 +99,15 @@ class Staller:
             is_over.set()
             thread.join()
 
+    def pytest_runtest_logreport(self, report):
+        self._stalled += report.when == "call" and "stalled" in dict(report.user_properties)
+
+    def pytest_sessionfinish(self, session):
+        if self._stalled < self.REQUIRED and not hasattr(session.config, "workerinput"):
+            session.exitstatus = pytest.ExitCode.TESTS_FAILED
+
     def pytest_terminal_summary(self, terminalreporter):
-        reports = [each for kind in ("passed", "failed") for each in terminalreporter.stats.get(kind, ())]
-        count = sum("stalled" in dict(each.user_properties) for each in reports if each.when == "call")
-        terminalreporter.line(f"a daemon was paused for {self._seconds:g} s in {count} tests")
+        terminalreporter.line(f"a daemon was paused during {self._stalled} tests; {self.REQUIRED} are required")
 
 
 def _own_daemons():

@@ -41,6 +41,9 @@ def print_costs(items):
         cpu = sum(cost.cpu for cost in costs) + sum(shared.get(file, 0) for file in set(map(file_of, cases)))
         real = sum(cost.real for cost in costs)
         print(f"{part:14} {len(cases):7} {len(cases) - len(costs):10} {cpu:7.0f} {real:7.0f}")
+    live = {item.nodeid for item in items if item.get_closest_marker("live")}
+    left_out = set(map(file_of, live)) - set(map(file_of, live.intersection(by_part["gate"])))
+    print("live files that are too costly for a main case:", *sorted(left_out), sep="\n  ")
 
 
 def main():

@@ -10,6 +10,7 @@ from tests.selection import record
 from tests.selection.record import file_of, function_of
 
 ADDITIONS = Path(__file__).with_name("gate.txt")
+NO_RECORD = record.Cost(1, 0, 0)  #: a new test counts as free until it is measured
 
 # All limits are recorded seconds.
 CHEAP_CASE_CPU = 1.0
@@ -62,12 +63,16 @@ def additions():
     return [line for line in ADDITIONS.read_text("utf-8").splitlines() if line and not line.startswith("#")]
 
 
+def missing_additions(items):
+    existing = {name for item in items for name in (item.nodeid, function_of(item.nodeid))}
+    return [name for name in additions() if name not in existing]
+
+
 def _cheap(items, costs):
-    """A test that has no record yet is cheap unless it is marked ``long``."""
     spent = Counter()
     for item in items:
         function = function_of(item.nodeid)
-        cost = costs.functions.get(function, record.Cost(1, 0, 0))
+        cost = costs.functions.get(function, NO_RECORD)
         if "long" not in _marks(item) and cost.cpu <= CHEAP_CASE_CPU and cost.real <= CHEAP_CASE_REAL:
             spent[function] += cost.cpu
             if spent[function] <= CHEAP_FUNCTION_CPU:
@@ -78,8 +83,8 @@ def _main_cases(items, costs):
     """The main case of a file is its first live case that the gate can afford."""
     found = {}
     for item in items:
-        file, cost = file_of(item.nodeid), costs.functions.get(function_of(item.nodeid))
-        is_affordable = cost and cost.cpu + costs.shared[file] <= MAIN_CASE_CPU and cost.real <= MAIN_CASE_REAL
+        file, cost = file_of(item.nodeid), costs.functions.get(function_of(item.nodeid), NO_RECORD)
+        is_affordable = cost.cpu + costs.shared.get(file, 0) <= MAIN_CASE_CPU and cost.real <= MAIN_CASE_REAL
         if "live" in _marks(item) and is_affordable and not applies_mutant(item):
             found.setdefault(file, item)
     return found.values()

@@ -54,6 +54,9 @@ def pytest_collection_modifyitems(config, items):
         item.add_marker(pytest.mark.quick)
     if config.option.markexpr == "quick":  # all workers need the same order, and the main job takes longest
         items.sort(key=lambda item: (not item.nodeid.startswith(MAIN_JOB), item.path))
+    is_whole_gate = config.option.part == "gate" and config.args_source is pytest.Config.ArgsSource.TESTPATHS
+    if is_whole_gate and (missing := gate.missing_additions(items)):
+        raise pytest.UsageError(f"{gate.ADDITIONS} names cases that do not exist: {missing}")
     if part := config.option.part:
         parts = parts_of(items)
         config.hook.pytest_deselected(items=[item for item in items if part not in parts[item]])

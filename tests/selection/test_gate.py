@@ -4,10 +4,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.regressions.lists import named_tests, resolve
+from tests.regressions.lists import named_tests
 from tests.selection import gate, record
 from tests.selection.parts import parts_of
-from tests.selection.record import Cost, Record, file_of, function_of
+from tests.selection.record import Cost, Record
 
 FILE = "tests/live/test_it.py"
 
@@ -48,6 +48,10 @@ def test_the_main_case_is_the_first_affordable_one(chosen):
     assert chosen(items, shared=100, soak=100, main=3, other=1) == []
 
 
+def test_a_new_live_file_has_a_main_case(chosen):
+    assert chosen([Item(name, "live", "long") for name in ("main", "other")]) == ["main"]
+
+
 def test_a_test_of_a_guarantee_is_in_the_gate_although_it_is_long():
     file, _, name = named_tests("guarantees")[0].partition("::")
     real, mutant = (Item(f"{name}[{case}]", "long", file=file) for case in ("real", "mutant:x"))
@@ -60,7 +64,6 @@ def test_only_a_file_that_depends_on_the_seed_runs_twice():
     assert parts_of([fixed, seeded, costly]) == {fixed: {"gate"}, seeded: {"gate", "daemons"}, costly: {"daemons"}}
 
 
-def test_every_addition_exists():
-    assert [
-        case for case in gate.additions() if not resolve(file_of(case), function_of(case).split("::")[-1])
-    ] == []
+def test_an_addition_whose_case_was_renamed_is_noticed(monkeypatch):
+    monkeypatch.setattr(gate, "additions", lambda: [f"{FILE}::upgrade{case}" for case in ("", "[old]", "[new]")])
+    assert gate.missing_additions([Item("upgrade[new]")]) == [f"{FILE}::upgrade[old]"]
