@@ -1,6 +1,6 @@
 """The timers of our own live clusters: calm ones, or those of ``vsync init`` in a test with the mark ``timing``.
 
-With the timers of ``vsync init``, a daemon that a busy machine delays for a second is excluded from the ring. A test
+With the timers of ``vsync init``, a daemon that a busy machine delays for a second is excluded. A test
 that is not about failures, restarts or timing must not fail for that reason.
 """
 

@@ -39,7 +39,9 @@ def _functions_in(file):
     found = []
     for node in ast.parse((ROOT / file).read_bytes()).body:
         prefix, members = (f"{node.name}::", node.body) if isinstance(node, ast.ClassDef) else ("", [node])
-        found += [prefix + each.name for each in members if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef)]
+        found += [
+            prefix + each.name for each in members if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef)
+        ]
     return found
 
 
