@@ -81,6 +81,8 @@ class _Runner:
         try:
             state = snapshot.decode(self.records[0][1])
             self.engine = snapshot.restore(state, recording.config, self._payload, decode_payload)
+            if not recording.has_first_config:
+                self.engine.update_settings()
         except (ValueError, TypeError, KeyError) as e:
             raise RecordingError(f"{where}: this release cannot replay it, {recording.writer} can: {e}") from e
         ring = self.engine.ring
