@@ -63,6 +63,10 @@ def test_a_checkpoint_of_0_4_0_replays_with_the_settings_of_its_node_list():
         cluster.settle()
         engine = cluster[1].core.engine
         engine.recorder.begin(engine)
+        cluster.partition({1}, {2})  # so that the old timers expire
+        cluster.advance(2)
+        cluster.heal()
+        cluster.settle()
         configure(cluster)
     recording = recorders.recordings()[0]
     records = [record[:2] if record[0] == CHECKPOINT else record for record in recording.records]
