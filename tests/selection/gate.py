@@ -1,6 +1,6 @@
 """Chooses the cases of the gate, and the quick ones among them. The choice depends only on committed files."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from functools import cache
 from pathlib import Path
 
@@ -11,13 +11,14 @@ from tests.selection.record import file_of, function_of
 
 ADDITIONS = Path(__file__).with_name("gate.txt")
 NO_RECORD = record.Cost(1, 0, 0)  #: a new test counts as free until it is measured
+PROCESSES_PER_CPU = 2  #: so many tests run simultaneously, so waiting costs less than computing
 
 # All limits are recorded seconds.
 CHEAP_CASE_CPU = 1.0
 CHEAP_CASE_REAL = 3.0
 CHEAP_FUNCTION_CPU = 2.0  #: a larger matrix contributes only its first cases
-MAIN_CASE_CPU = 8.0  #: with the shared fixtures of its file
-MAIN_CASE_REAL = 15.0
+AFFORDABLE_MAIN_CASE = 8.0  #: CPU time, with the shared fixtures of its file
+MAX_MAIN_CASE = 25.0
 QUICK_FUNCTION_REAL = 0.02
 QUICK_SHARED_CPU = 0.1
 #: These tests are slow, or need something that a user may not have.
@@ -80,14 +81,19 @@ def _cheap(items, costs):
 
 
 def _main_cases(items, costs):
-    """The main case of a file is its first live case that the gate can afford."""
-    found = {}
+    """The main case of a file is its first live case that is affordable, or else its cheapest one."""
+
+    def price(item):
+        cost = costs.functions.get(function_of(item.nodeid), NO_RECORD)
+        cpu = cost.cpu + costs.shared.get(file_of(item.nodeid), 0)
+        return max(cpu, cost.real / PROCESSES_PER_CPU, AFFORDABLE_MAIN_CASE)
+
+    by_file = defaultdict(list)
     for item in items:
-        file, cost = file_of(item.nodeid), costs.functions.get(function_of(item.nodeid), NO_RECORD)
-        is_affordable = cost.cpu + costs.shared.get(file, 0) <= MAIN_CASE_CPU and cost.real <= MAIN_CASE_REAL
-        if "live" in _marks(item) and is_affordable and not applies_mutant(item):
-            found.setdefault(file, item)
-    return found.values()
+        if "live" in _marks(item) and not applies_mutant(item):
+            by_file[file_of(item.nodeid)].append(item)
+    main_cases = (min(cases, key=price) for cases in by_file.values())
+    return (item for item in main_cases if price(item) <= MAX_MAIN_CASE)
 
 
 def _named(items):

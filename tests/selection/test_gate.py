@@ -42,9 +42,10 @@ def test_a_large_matrix_contributes_its_first_cases(chosen):
     assert chosen([Item(f"matrix[{case}]") for case in range(9)], matrix=0.9) == ["matrix[0]", "matrix[1]"]
 
 
-def test_the_main_case_is_the_first_affordable_one(chosen):
+def test_the_main_case_is_the_first_affordable_one_or_else_the_cheapest(chosen):
     items = [Item(name, "live", "long") for name in ("soak", "main[mutant:x]", "main[real]", "other")]
     assert chosen(items, soak=100, main=3, other=1) == ["main[real]"]
+    assert chosen(items, soak=100, main=20, other=10) == ["other"]
     assert chosen(items, shared=100, soak=100, main=3, other=1) == []
 
 
