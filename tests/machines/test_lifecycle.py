@@ -224,11 +224,6 @@ def expect_seek(stage, command):
     is_out = stage.state in (S.REMOVED, S.REPLACED)
     assert eventually(host.status if is_out else lambda: "join secret" in host.why_waiting() or before[0], 60)
     assert (stage.stored(), stage.listed()) == before
-    if absent := set(stage.listed()).difference(stage.first.members()):
-        assert stage.first.run(f"vsync autopilot set --expect 1 --secret-file {stage.rig.secret}").code == 1
-        assert absent == {"b"}
-        assert eventually(host.why_waiting, 60)
-        return
     stage.first.must(f"vsync autopilot set --expect 1 --secret-file {stage.rig.secret}")
     if is_out:
         host.must("vsync stop --dir DIR")
