@@ -1,6 +1,8 @@
 """Update the record of costs from the output of ``pytest --costs FILE``, and print what each part costs."""
 
 import argparse
+import contextlib
+import io
 import json
 import os
 import sys
@@ -23,8 +25,10 @@ def collect():
             items.extend(session.items)
 
     items = []
-    if code := pytest.main(["--collect-only", "-qqqq"], plugins=[Listener()]):
-        sys.exit(code)
+    with contextlib.redirect_stdout(io.StringIO()) as output:
+        code = pytest.main(["--collect-only", "-qq"], plugins=[Listener()])
+    if code:
+        sys.exit(output.getvalue())
     return items
 
 

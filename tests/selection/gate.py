@@ -19,7 +19,9 @@ CHEAP_CASE_REAL = 3.0
 CHEAP_FUNCTION_CPU = 2.0  #: a larger matrix contributes only its first cases
 AFFORDABLE_MAIN_CASE = 8.0  #: CPU time, with the shared fixtures of its file
 MAX_MAIN_CASE = 25.0
-QUICK_FUNCTION_REAL = 0.02
+#: These files share one build of the packages and the image, which the record charges to only one of them.
+NO_MAIN_CASES = "tests/packages/"
+QUICK_FUNCTION_REAL = 0.04
 QUICK_SHARED_CPU = 0.1
 #: These tests are slow, or need something that a user may not have.
 NEVER_QUICK = {"long", "live", "timing", "alone", "skipif"}
@@ -90,7 +92,7 @@ def _main_cases(items, costs):
 
     by_file = defaultdict(list)
     for item in items:
-        if "live" in _marks(item) and not applies_mutant(item):
+        if "live" in _marks(item) and not applies_mutant(item) and not item.nodeid.startswith(NO_MAIN_CASES):
             by_file[file_of(item.nodeid)].append(item)
     main_cases = (min(cases, key=price) for cases in by_file.values())
     return (item for item in main_cases if price(item) <= MAX_MAIN_CASE)

@@ -62,7 +62,7 @@ def test_a_test_of_a_guarantee_is_in_the_gate_although_it_is_long():
 def test_only_a_file_that_depends_on_the_seed_runs_twice():
     fixed, seeded = Item("fixed"), Item("seeded", module=SimpleNamespace(FRESH_SEED=0))
     costly = Item("costly", "long")
-    assert parts_of([fixed, seeded, costly]) == {fixed: {"gate"}, seeded: {"gate", "daemons"}, costly: {"daemons"}}
+    assert parts_of([fixed, seeded, costly]) == {fixed: {"gate"}, seeded: {"gate", "storms"}, costly: {"storms"}}
 
 
 def test_an_addition_whose_case_was_renamed_is_noticed(monkeypatch):
