@@ -102,6 +102,7 @@ def test_the_command_of_dlm_run_has_ended_before_the_lock_is_free(cluster, locks
         assert run.wait(LONG_S) == 76
 
 
+@pytest.mark.timing  # vsync status fails if the daemon is paused
 def test_drain(cluster, holder, capsys):
     url = ["--url", cluster["a"].url]
     with holder.lock("busy"):

@@ -118,6 +118,7 @@ def test_what_a_file_says_otherwise_is_told(cluster: LiveCluster) -> None:
     assert "Nodes" not in vsync(cluster, "b", "status").stdout
 
 
+@pytest.mark.timing  # vsync status fails if the daemon is paused
 def test_files_that_differ_make_no_cluster() -> None:
     cluster = LiveCluster(2)
     try:

@@ -41,6 +41,7 @@ def url():
         assert held[1].valid
 
 
+@pytest.mark.timing  # the command fails if the daemon is paused
 def test_top_names_the_real_holders(url):
     lines = subprocess.run(
         [*VSYNC, "top", "-u", url], capture_output=True, text=True, check=True
