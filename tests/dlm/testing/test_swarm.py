@@ -138,7 +138,7 @@ def test_the_command_shows_the_plan_of_one_seed(capsys: pytest.CaptureFixture[st
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-def test_seeds_of_this_commit_break_no_rule(record_property: Callable[[str, object], None]) -> None:
+def test_fresh_seeds_break_no_rule(record_property: Callable[[str, object], None]) -> None:
     seeds = range(1_000 + FRESH_SEED, 1_000 + effort(40, 100) + FRESH_SEED)
     record_property(SEEDS, f"dlm.testing.swarm: seeds {seeds[0]} to {seeds[-1]}")
     assert not broken(list(spread(run_seed, seeds, 2)))

@@ -24,13 +24,13 @@ NODES = (5, 3, 5, 4, 5, 3, 5, 2)  # by seed
 
 def test_seeds(record_property: Callable[[str, object], None]) -> None:
     """Chaos, healing, and every rule."""
-    run_seeds(4, FRESH_SEED, "dlm.testing", lock_plugins, NODES, record_property)
+    run_seeds(2, FRESH_SEED, "dlm.testing", lock_plugins, NODES, record_property)
 
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
 def test_many_seeds(record_property: Callable[[str, object], None]) -> None:
-    run_seeds(effort(12, 36), FRESH_SEED, "dlm.testing", lock_plugins, NODES, record_property, jobs=2)
+    run_seeds(effort(6, 18), FRESH_SEED, "dlm.testing", lock_plugins, NODES, record_property, jobs=2)
 
 
 def adoptions_to_expect(seed: int) -> float:

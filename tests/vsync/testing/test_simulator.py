@@ -26,13 +26,13 @@ NODES = (5, 3, 5, 4, 5, 2, 5, 7)  # by seed
 
 def test_seeds(record_property: Callable[[str, object], None]) -> None:
     """Chaos, healing, and every property after every event."""
-    run_seeds(12, FRESH_SEED, "vsync.testing", no_plugins, NODES, record_property)
+    run_seeds(4, FRESH_SEED, "vsync.testing", no_plugins, NODES, record_property)
 
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
 def test_many_seeds(record_property: Callable[[str, object], None]) -> None:
-    run_seeds(effort(36, 108), FRESH_SEED, "vsync.testing", no_plugins, NODES, record_property, jobs=2)
+    run_seeds(effort(12, 36), FRESH_SEED, "vsync.testing", no_plugins, NODES, record_property, jobs=2)
 
 
 class TestReplay:

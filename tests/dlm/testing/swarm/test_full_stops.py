@@ -50,7 +50,7 @@ def test_the_first_seeds_reach_every_state():
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-def test_seeds_of_this_commit_break_no_rule(record_property):
+def test_fresh_seeds_break_no_rule(record_property):
     seeds = range(1_000 + FRESH_SEED, 1_000 + effort(60, 500) + FRESH_SEED)
     record_property(SEEDS, f"dlm.testing.swarm --full-stops: seeds {seeds[0]} to {seeds[-1]}")
     broken = [each for each in spread(run_full_stop, seeds, 2) if each.rule]

@@ -55,7 +55,7 @@ def test_each_change_comes_into_force_and_each_management_verb_is_refused(monkey
 
 
 @pytest.mark.long
-def test_seeds_of_this_commit_break_no_rule(record_property: Callable[[str, object], None]) -> None:
+def test_fresh_seeds_break_no_rule(record_property: Callable[[str, object], None]) -> None:
     seeds = range(1_000 + FRESH_SEED, 1_000 + effort(15, 60) + FRESH_SEED)
     record_property(SEEDS, f"managed clusters: seeds {seeds[0]} to {seeds[-1]}")
     for seed in seeds:
