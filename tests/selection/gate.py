@@ -19,8 +19,10 @@ CHEAP_CASE_REAL = 3.0
 CHEAP_FUNCTION_CPU = 2.0  #: a larger matrix contributes only its first cases
 AFFORDABLE_MAIN_CASE = 8.0  #: CPU time, with the shared fixtures of its file
 MAX_MAIN_CASE = 25.0
-#: These files share one build of the packages and the image, which the record charges to only one of them.
-NO_MAIN_CASES = "tests/packages/"
+NO_MAIN_CASES = (
+    "tests/packages/",  # they share one build of the packages and the image, which the record charges to one file
+    "tests/live/test_lock_costs.py",  # its counts of wake-ups rise while a hypervisor takes CPU time away
+)
 QUICK_FUNCTION_REAL = 0.04
 QUICK_SHARED_CPU = 0.1
 #: These tests are slow, or need something that a user may not have.
