@@ -19,8 +19,9 @@ jobs:
       fail-fast: false
       matrix:
         part: >-
-          ${{ fromJSON(contains('push pull_request', github.event_name) && '["gate"]' || '["searches", "clients", "storms",
-          "benchmarks", "managed", "hosts", "releases", "packages", "integrations", "pythons", "stalls"]') }}
+          ${{ fromJSON(contains('push pull_request', github.event_name) && '["gate"]' || '["searches", "simulators",
+          "clients", "storms", "benchmarks", "managed", "hosts", "releases", "packages", "integrations",
+          "pythons", "stalls"]') }}
     container:
       image: buildpack-deps:bookworm # Debian 12 with git
       options: --privileged --init # the tests make network namespaces, mounts and containers

@@ -2,8 +2,9 @@
 
 #: The longest matching prefix of a path decides. The prefixes are relative to ``tests/``.
 GROUPS = {
-    "searches": """dlm/node/ dlm/replication/ dlm/scenarios/ dlm/table/ dlm/testing/ vsync/core/ vsync/quorum/
-        vsync/ring/ vsync/scenarios/ vsync/services/ vsync/testing/ fuzz/ repo/test_known_seeds.py""",
+    "searches": """dlm/node/ dlm/replication/ dlm/scenarios/ dlm/table/ vsync/core/ vsync/quorum/ vsync/ring/
+        vsync/scenarios/ vsync/services/ fuzz/""",
+    "simulators": "dlm/testing/ vsync/testing/ repo/test_known_seeds.py",
     "clients": "dlm/ vsync/ manual/",
     "storms": "live/",
     "benchmarks": "live/test_benches.py live/test_scale.py dlm/bench/ vsync/bench/ peers/",
