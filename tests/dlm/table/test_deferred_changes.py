@@ -61,6 +61,16 @@ class TestAtOnce:
         assert not scene.table.handovers
         scene.table.invariants()
 
+    def test_what_has_waited_for_a_handover_is_dropped_if_its_node_has_restarted_meanwhile(self) -> None:
+        scene = Scene()
+        scene.lock(3, A)  # private to 3
+        scene.lock(2, A)
+        scene.lock(1, A)
+        scene.die(2)  # a member again, but nobody there knows of the request
+        scene.send(3, Kind.PUBLISH, A, scene.table.names[A].epoch, (b"", True, (), (), ()))
+        assert scene.table.names[A].resource.locks_per_node == {1: 1}
+        scene.table.invariants()
+
     def test_a_name_of_which_nothing_is_left_is_no_more(self) -> None:
         scene = Scene()
         scene.shared(A, (3, EX), (3, EX))  # the second waits
