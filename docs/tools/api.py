@@ -24,7 +24,7 @@ INTERNAL = {
     "may_be_kept", "note_blocking", "on_close", "on_fork", "on_push", "remark_with", "send_buffer", "serial",
     "start_leaving", "still_suspended", "take", "take_blocking", "tell", "wake", "who_with",
     "admit", "has_lost_session", "members_with_data", "reconnects", "redial", "reporter", "saves",
-    "vsync.AsyncClient.disconnect",
+    "vsync.Client.disconnect",
     "dlm.CancelOnLost.start", "dlm.CancelOnLost.stop", "vsync.Group.permissions",
     "dlm.Client.over", "dlm.Client.session", "dlm.Client.watch", "dlm.Flag.args", "dlm.Held.again",
     "dlm.Held.blocking", "dlm.Held.entry", "dlm.Held.lost_reason", "dlm.Passage.gate", "dlm.Passage.seat",
