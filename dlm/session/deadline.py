@@ -11,12 +11,16 @@ from typing import SupportsFloat
 
 from vsync.helpers.timeouts import MAX_SECONDS
 
-__all__ = ["CLOCK", "FOREVER", "GRACE_S", "TRY_PATIENCE_S", "Deadline", "Timeout", "checked_timeout"]
+__all__ = [
+    "CLOCK", "FOREVER", "GRACE_S", "MAX_HOLD", "TRY_PATIENCE_S", "Deadline", "Timeout", "checked_max_hold",
+    "checked_timeout",
+]  # fmt: skip
 
 Timeout = SupportsFloat | timedelta | None  #: seconds; ``None``: no limit
 
 TRY_PATIENCE_S = 5.0  #: how long a request with a time-out of 0 waits for a daemon that runs
 GRACE_S = 1.0  #: how long a reply may take that waits for no other holder
+MAX_HOLD = "max_hold"  #: the reason for the loss of a lock whose hold limit has expired
 
 #: The clock of the deadlines that a task makes, in seconds, if its driver does not wait by ``time.monotonic``.
 CLOCK: ContextVar[Callable[[], float] | None] = ContextVar("dlm-clock", default=None)
@@ -37,6 +41,22 @@ def checked_timeout(timeout: Timeout) -> float | None:
         return None
     if not 0 <= seconds <= MAX_SECONDS:
         raise ValueError(f"timeout must be None, 0 or a number of seconds up to {MAX_SECONDS}, not {timeout!r}")
+    return seconds
+
+
+def checked_max_hold(max_hold: Timeout) -> float | None:
+    """Return the argument ``max_hold`` in seconds, or ``None``. Raises ``ValueError`` or ``TypeError``."""
+    if max_hold is None:
+        return None
+    text = f"max_hold must be None, or a time above 0 and up to {MAX_SECONDS} seconds, not {max_hold!r}"
+    if isinstance(max_hold, bool):
+        raise TypeError(text)
+    try:
+        seconds = checked_timeout(max_hold)
+    except (TypeError, ValueError) as error:
+        raise type(error)(text) from None
+    if seconds == 0:
+        raise ValueError(text)
     return seconds
 
 
