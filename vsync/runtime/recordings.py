@@ -23,6 +23,7 @@ from vsync.helpers.logs import get_logger
 __all__ = ["Recordings"]
 
 KEPT = 8  #: files of one cause; older ones are removed
+_NAME = re.compile(r"\d{8}T\d{6}\.\d{6}Z-[a-z0-9-]*\.rec")  # a file with any other name belongs to the user
 
 _log = get_logger("vsync.node")
 
@@ -49,8 +50,7 @@ class Recordings:
             return None
 
     def start(self, reason: str, done: Callable[[bool, dict[str, Any]], None] | None = None) -> None:
-        """Write on another thread, so that the ring does not wait. ``done(ok, answer)`` is called on that thread.
-        """
+        """Write on another thread, so that the ring does not wait. That thread calls ``done(ok, answer)``."""
         recording, done = self.recorder.take(), done or (lambda ok, answer: None)
 
         def work() -> None:
@@ -82,7 +82,8 @@ class Recordings:
                 for chunk in recording.chunks(**about):
                     file.write(chunk)
             temporary.rename(path)
-            for old in sorted(each for each in self._folder.glob("*.rec") if _cause(each) == _cause(path))[:-KEPT]:
+            own = (each for each in self._folder.iterdir() if _NAME.fullmatch(each.name))
+            for old in sorted(each for each in own if _cause(each) == _cause(path))[:-KEPT]:
                 old.unlink(missing_ok=True)
         except OSError as e:
             raise RecordingError(f"{path}: {e.strerror or e}") from e

@@ -86,7 +86,7 @@ class NodeThread:
         services = load_services(settings.config) if settings.services is None else list(settings.services)
         check_services(services)
         with ExitStack() as opened:
-            storage, start_seq = self._open_storage()
+            storage, start_seq = self._open_storage(services)
             opened.callback(storage.close)
             folder = None if settings.state_dir is None else Folder(settings.state_dir)
             transport = self._open_transport(storage.incarnation, folder)
@@ -214,12 +214,14 @@ class NodeThread:
             storage.store_keep(keep)
         return keep
 
-    def _open_storage(self) -> tuple[Storage, int]:
+    def _open_storage(self, services: list[Service]) -> tuple[Storage, int]:
         """Return the storage, and where ring numbers begin if it has no record."""
         if self._settings.state_dir is None:
             note = RingNote(self.config)
             return MemoryStorage(note), note.start_seq()
-        return StateDirectory(self._settings.state_dir, self.config.cluster, self.config.node), first_ring_seq()
+        saving = [each.name for each in services if type(each).state_to_save is not Service.state_to_save]
+        owner = self.config.cluster, self.config.node
+        return StateDirectory(self._settings.state_dir, *owner, services=saving), first_ring_seq()
 
 
 def _reload_keys(options: Transport | TransportConfig, transport: Transport, force: bool) -> None:

@@ -17,7 +17,7 @@ from pathlib import Path
 from vsync.client.client import Client, connect
 from vsync.client.events import View
 from vsync.errors import ConfigError, RequestFailed, VsyncError
-from vsync.helpers.files import replace_file
+from vsync.helpers.files import read_file, replace_file
 from vsync.management.changes import PASSING, persist
 from vsync.management.inquiry import call_as_node
 from vsync.quorum.due_votes import lasting_votes
@@ -108,7 +108,7 @@ def take_votes_back(place: Place, tell: Callable[[str], None]) -> None:
         return
     try:
         with place.opened(create=False), writing(path), connect(place.socket, "vsync") as client:
-            name, _, votes = path.read_text(errors="replace").rpartition(" ")
+            name, _, votes = read_file(path, 1).decode(errors="replace").rpartition(" ")
             if name == _identity(place) and votes.isdecimal():
                 while persist(lambda: _take_one_vote(client, int(votes))):
                     tell("The node has regained a vote that an interrupted vsync leave had taken from it.")
@@ -141,7 +141,7 @@ def _note_votes(place: Place, votes: int) -> None:
     """A repeated command keeps the first number."""
     path, identity = _votes_file(place), _identity(place)
     with writing(path):
-        if not (path.exists() and path.read_text(errors="replace").startswith(f"{identity} ")):
+        if not (path.exists() and read_file(path, 1).startswith(f"{identity} ".encode())):
             replace_file(path, f"{identity} {votes}".encode(), 0o640)
 
 

@@ -23,7 +23,7 @@ from vsync.keystore.folder import Folder, StoredNode
 from vsync.node_list import Moves
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.seeds import disk
-from vsync.runtime.state_directory import StateDirectory, StateReader, delete_node
+from vsync.runtime.state_directory import StateDirectory, StateReader, delete_node, node_files
 
 __all__ = ["USER", "Displaced", "Place", "writing"]
 
@@ -77,7 +77,7 @@ class Place:
     def has_former_config(self) -> bool:
         """True if a previous configuration shows that this host has been a node of a cluster that may exist."""
         with writing(self.former_config):
-            return self.former_config.exists() and not self.former_config.read_bytes().endswith(_NO_CLUSTER)
+            return self.former_config.exists() and not self._read_former_config().endswith(_NO_CLUSTER)
 
     @property
     def has_seeds(self) -> bool:
@@ -158,7 +158,7 @@ class Place:
             return read_file(path, 1)
 
     def write_state(self, stored: StoredNode, prepare: Callable[[StateDirectory], None] | None = None) -> None:
-        """Make a new state directory. A former one gets the ending ``.old``; its daemon must have ended.
+        """Make a new state directory. A former node, whose daemon must have exited, moves to ``DIRECTORY.old``.
 
         ``prepare`` writes further files. It runs before the key store exists, so no daemon can start without them.
         """
@@ -253,10 +253,7 @@ class Place:
         """
         for directory in (self.state_dir, self._former_state_dir):
             with writing(directory):
-                (directory / wishes.FILE).unlink(missing_ok=True)  # with it, a daemon would join again
-                delete_node(directory)
-                for name in (*disk.FILES, "lock"):
-                    (directory / name).unlink(missing_ok=True)
+                _delete_own_files(directory)
             with contextlib.suppress(OSError):
                 directory.rmdir()
         with writing(self.config):
@@ -272,7 +269,7 @@ class Place:
     def note_no_cluster(self) -> None:
         """Record that the cluster of the previous configuration has ceased to exist, or never had this host."""
         with writing(self.former_config), contextlib.suppress(FileNotFoundError):
-            replace_file(self.former_config, self.former_config.read_bytes() + _NO_CLUSTER, 0o640)
+            replace_file(self.former_config, self._read_former_config() + _NO_CLUSTER, 0o640)
 
     @property
     def former_config(self) -> Path:
@@ -282,13 +279,20 @@ class Place:
     def _former_state_dir(self) -> Path:
         return self.state_dir.with_name(f"{self.state_dir.name}.old")
 
+    def _read_former_config(self) -> bytes:
+        return read_file(self.former_config, 5)  # the largest configuration file, and the note
+
     def _move_aside(self, old: Path) -> None:
+        """Both directories may hold files of the user, so only the node's own are deleted and moved."""
         if os.path.ismount(self.state_dir):
             raise ConfigError(
                 f"{self.state_dir} contains a previous node's files; empty it, and repeat the command"
             )
-        shutil.rmtree(old, ignore_errors=True)
-        self.state_dir.rename(old)
+        old.mkdir(mode=0o700, exist_ok=True)
+        _delete_own_files(old)
+        for name in (*disk.FILES, "lock", *node_files(self.state_dir)):
+            with contextlib.suppress(FileNotFoundError):
+                (self.state_dir / name).rename(old / name)
 
     def _create_parent(self) -> None:
         if self.is_system:
@@ -297,6 +301,13 @@ class Place:
 
     def _as_owner(self) -> AbstractContextManager[object]:
         return as_user(USER) if self.is_system else contextlib.nullcontext()
+
+
+def _delete_own_files(directory: Path) -> None:
+    (directory / wishes.FILE).unlink(missing_ok=True)  # with it, a daemon would join again
+    delete_node(directory)
+    for name in (*disk.FILES, "lock"):
+        (directory / name).unlink(missing_ok=True)
 
 
 @contextlib.contextmanager

@@ -18,6 +18,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from vsync.errors import StateDirectoryError
+from vsync.helpers.files import read_file
 from vsync.helpers.forked import close_in_child
 from vsync.helpers.shapes import either
 from vsync.ipc.restart_note import WaitingNote
@@ -119,7 +120,7 @@ class Disk:
     def why_waiting(self) -> str:
         """Return the last text of ``note_waiting``."""
         try:
-            return (self.path / _WAITING).read_text(encoding="utf-8", errors="replace")
+            return read_file(self.path / _WAITING, 1).decode(errors="replace")
         except OSError:
             return ""
 
