@@ -59,7 +59,8 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
     session is closed with the loop. See :doc:`/docs/asyncio`.
 
     ``async with`` opens the session of the running loop. Leaving the loop's last such block closes the session and
-    releases the locks that it still holds.
+    releases the locks that it still holds, unless the blocks only borrow a shared client; see
+    :doc:`/docs/sessions`.
 
     Example::
 
@@ -149,7 +150,8 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
             cancel_on_lost: Whether to cancel the task in the block when the lock is lost or suspended. The block
                 then raises :exc:`~dlm.LockLost`, in the same way that ``asyncio.timeout()`` raises
                 ``TimeoutError``. This applies only to ``async with``, not to ``acquire()``.
-            reentrant: Whether the task that holds the lock may acquire it again.
+            reentrant: Whether the task that holds the lock may acquire it again. Use this only for calls that are
+                nested inside the holder's block.
 
         Returns:
             An :class:`~dlm.AsyncLock`, or an :class:`~dlm.AsyncReentrantLock` if ``reentrant`` is true.
@@ -318,6 +320,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
     async def __aenter__(self) -> Self:
         if self._root:
             self._connections.current().blocks += 1
+        self._client_blocks().enter(may_own=True)
         try:
             return await self.open()
         except BaseException as error:
@@ -325,4 +328,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
             raise
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        await (self._connections.leave_block(error) if self._root else self._close())
+        if self._root:
+            await self._connections.leave_block(error)
+        elif self._client_blocks().leave():
+            await self._close()

@@ -172,7 +172,7 @@ class Connections:
         _reopen(own)
 
     async def leave_block(self, error: BaseException | None) -> None:
-        """Close the connection of the running loop at the end of its last ``async with``."""
+        """Close the connection of the running loop at the end of its last ``async with``, if a block owns it."""
         if isinstance(error, GeneratorExit):
             with contextlib.suppress(IndexError):
                 self.stranded_blocks.pop()
@@ -181,7 +181,7 @@ class Connections:
         if not connection.blocks:  # the block began in another loop
             self.end_leftovers()
         connection.blocks = max(0, connection.blocks - 1)
-        if not connection.blocks:
+        if connection.client_blocks(None).leave(releases=False) and not connection.blocks:
             await connection.close()
 
     async def close(self) -> None:

@@ -29,7 +29,7 @@ class Lock(NamedLock[Held], BlockingLock[Held]):
     """A reusable lock object with a name, a mode and a timeout, returned by :meth:`dlm.Client.lock`.
 
     Use it in a ``with`` statement, or call ``acquire()`` and ``release()``. Several threads can share the object.
-    It is not reentrant; pass ``reentrant=True`` to :meth:`dlm.Client.lock` if you need that.
+    It is not reentrant. If one use is nested inside another, pass ``reentrant=True`` to :meth:`dlm.Client.lock`.
     """
 
     holders = blocking(NamedLock._holders)
@@ -57,14 +57,15 @@ class LockAllBase(LockObject[G]):
 
     async def _take(self, claims: Claims, timeout: Timeout) -> G:
         deadline = Deadline(timeout)
+        on_lost = self._client._fitted(self._on_lost, "on_lost(held, reason)")
 
         async def request(session: Session) -> G:
             held = self.handle_class(session, self._client.handle_class, self.names)
             for part in held:
                 part._choose_keep(self._keep)
             await held._request(claims, deadline, self._no_quorum, self._xid)
-            if self._on_lost is not None:
-                session.watch.add(held, self._on_lost)
+            if on_lost is not None:
+                session.watch.add(held, on_lost)
             return held
 
         return await self._client.attempt(request, claims, deadline, text_of(self.names))

@@ -17,7 +17,7 @@ from vsync.ipc.socket_channel import url_of
 __all__ = ["restore", "state_of"]
 
 #: The attributes of ``Client`` and ``AsyncClient`` that belong to the connection. All others are pickled.
-_OF_CONNECTION = ("connection", "_connections", "_users", "_session")
+_OF_CONNECTION = ("connection", "_connections", "_users", "_session", "_creator")
 
 _first_copies: dict[tuple[object, ...], LockClient[Any]] = {}  #: each lends its connection to the later ones
 
@@ -55,6 +55,7 @@ def _first_copy(kind: Callable[..., LockClient[Any]], arguments: dict[str, Any])
     if not new.connection.reconnect:  # it has only one session, whose end would affect all later tasks
         return new
     key = kind, os.getpid(), url_of(arguments["url"]), repr(arguments)  # ``keep=True`` equals ``keep=1``
+    new.connection.is_lent = True
     first = _first_copies.setdefault(key, new)
     if first.connection.closed:
         first = _first_copies[key] = new

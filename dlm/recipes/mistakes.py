@@ -9,11 +9,11 @@ from __future__ import annotations
 import dis
 import functools
 import opcode
-import sys
-import warnings
 from collections.abc import Callable, Mapping
 from types import FrameType
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast
+
+from dlm.session.owners.surroundings import calling_frame, warn
 
 __all__ = ["ExplainsMissing", "NoDecorator", "needs_client", "no_client", "refuse_none_in_with", "warn"]
 
@@ -25,19 +25,6 @@ _ENTERS_BLOCK = {"BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL"}
 _PASSES_RESULT_ON = {"CACHE", "COPY", "END_SEND", "JUMP_BACKWARD_NO_INTERRUPT", "RESUME", "SEND", "YIELD_VALUE"}
 
 
-def _calling_frame() -> tuple[FrameType, int]:
-    """Return the frame that has called the library, and its ``stacklevel`` for the caller of this function."""
-    frame, level = sys._getframe(1), 1
-    while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith("dlm."):
-        frame, level = frame.f_back, level + 1
-    return frame, level
-
-
-def warn(text: str, category: type[Warning] = FutureWarning) -> None:
-    """Issue a warning that names the program's line, however many frames of the library lie between."""
-    warnings.warn(text, category, stacklevel=_calling_frame()[1])
-
-
 def refuse_none_in_with(result: R | None, method: str) -> R | None:
     """Return the result of a try. If that is ``None`` and the caller is about to enter it, explain the failure.
 
@@ -45,7 +32,7 @@ def refuse_none_in_with(result: R | None, method: str) -> R | None:
     know, the program gets Python's own ``TypeError``.
     """
     if result is None:
-        frame = _calling_frame()[0]
+        frame = calling_frame()[0]
         code, place = frame.f_code.co_code, frame.f_lasti + 2
         while place < len(code) and opcode.opname[code[place]] in _PASSES_RESULT_ON:
             place += 2

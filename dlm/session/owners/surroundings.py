@@ -9,15 +9,16 @@ from __future__ import annotations
 import gc
 import sys
 import threading
+import warnings
 from contextvars import Context, Token
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from types import FrameType
 from typing import Any
 
 __all__ = [
-    "context_of", "entered_contexts", "in_child_greenlet", "in_event_loop", "in_plain_pool", "is_initial_context",
-    "is_of_asgiref", "is_of_dlm", "running_generator", "running_job", "running_loop", "running_task",
-    "spawned_greenlet",
+    "calling_frame", "context_of", "entered_contexts", "in_child_greenlet", "in_event_loop", "in_plain_pool",
+    "is_initial_context", "is_of_asgiref", "is_of_dlm", "running_generator", "running_job", "running_loop",
+    "running_task", "spawned_greenlet", "warn",
 ]  # fmt: skip
 
 #: The modules of pools that run a job in the thread's initial context, unless the job brings its own.
@@ -89,6 +90,19 @@ def is_of_asgiref(job: FrameType | None) -> bool:
 def is_of_dlm(frame: FrameType | None) -> bool:
     """True if the frame runs code of this library."""
     return frame is not None and (frame.f_globals.get("__name__") or "").startswith("dlm.")
+
+
+def calling_frame() -> tuple[FrameType, int]:
+    """Return the frame that has called the library, and its ``stacklevel`` for the caller of this function."""
+    frame, level = sys._getframe(1), 1
+    while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith("dlm."):
+        frame, level = frame.f_back, level + 1
+    return frame, level
+
+
+def warn(text: str, category: type[Warning] = FutureWarning) -> None:
+    """Issue a warning that names the program's line, however many frames of the library lie between."""
+    warnings.warn(text, category, stacklevel=calling_frame()[1])
 
 
 def running_generator() -> FrameType | None:

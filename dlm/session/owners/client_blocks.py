@@ -1,0 +1,59 @@
+"""What leaving ``with client:`` does. One caller must not take away the locks of the others.
+
+The block of ``with Client() as locks:`` *owns* the client, which is closed when that block and all overlapping ones
+have ended. Any other block *borrows* the client. It leaves it open, and releases only what its own code has left.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from dlm.session.connection import Connection
+
+__all__ = ["ENCLOSING", "ClientBlock", "ClientBlocks"]
+
+
+class ClientBlock:
+    """One pass through a block."""
+
+    def __init__(self, key: object) -> None:
+        self.key = key  #: of its ``ClientBlocks``, or ``None`` after its end
+
+
+#: The blocks around the running code, the innermost last. Each lock notes them when it is requested.
+ENCLOSING: ContextVar[tuple[ClientBlock, ...]] = ContextVar("dlm-client-blocks", default=())
+
+
+class ClientBlocks:
+    """The open blocks of a connection, or of its clients for the lockspace ``space``."""
+
+    def __init__(self, connection: Connection, space: str | None) -> None:
+        self._connection = connection
+        self._space = space
+        self._key = object()  #: contexts refer to this, so that they keep no connection alive
+        self._open: list[None] = []  #: an atomic count
+        self._is_owned = False
+
+    def enter(self, may_own: bool) -> None:
+        """Begin a block. It borrows a client that other callers are already using."""
+        owns = may_own and not (self._connection.is_lent or self._open)
+        self._open.append(None)
+        self._is_owned = self._is_owned or owns
+        ENCLOSING.set((*[block for block in ENCLOSING.get() if block.key], ClientBlock(self._key)))
+
+    def leave(self, releases: bool = True) -> bool:
+        """End a block, and return True if the client must be closed. Else release its locks, with ``releases``."""
+        # A generator may end its block in another context. Then its locks are unknown, and stay.
+        block = next((each for each in ENCLOSING.get()[::-1] if each.key is self._key), None)
+        if block is not None:
+            block.key = None
+        try:
+            self._open.pop()
+        except IndexError:  # it began before a fork, in another event loop, or not at all
+            return not self._connection.is_lent
+        if self._is_owned and not self._open:
+            self._is_owned = False
+            return True
+        return False
