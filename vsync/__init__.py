@@ -13,6 +13,8 @@
 
 from __future__ import annotations
 
+import atexit as _atexit
+import sys as _sys
 from typing import TYPE_CHECKING, Any
 
 from vsync.errors import (
@@ -90,6 +92,13 @@ _HOME = {
     "connect": "vsync.client.client",
     "load_key": "vsync.transport.cluster_key",
 }
+
+
+@_atexit.register
+def _close_replicas() -> None:
+    """Exit handlers run in reverse order. This one is registered early, because others may still use a replica."""
+    if (at_exit := _sys.modules.get("vsync.replication.at_exit")) is not None:
+        at_exit.close_all()
 
 
 def __getattr__(name: str) -> Any:

@@ -12,9 +12,11 @@ from vsync.client.aio import AsyncClient, AsyncGroup, Embedded
 from vsync.client.attributes import assignable_property
 from vsync.client.inbox import Inbox
 from vsync.client.session_groups import FINISH_S
-from vsync.errors import Diverged, NotMember, VsyncError
+from vsync.errors import Diverged, NotConnected, NotMember, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
+from vsync.ipc.channel import CLOSED_BY_PROGRAM
 from vsync.ipc.reply import Reply, Signal
+from vsync.replication.at_exit import close_at_exit, next_turn
 from vsync.replication.copy import Machine
 from vsync.replication.deferred_exit import defer_exit_on_sigterm
 from vsync.replication.driver.calls import Calls, check_version, plain
@@ -63,8 +65,29 @@ class _LoopRuntime(ProcessRuntime):
         self.tasks.append(self._loop.create_task(flow, name="vsync-replica"))
 
     def post(self, function: Callable[[], None]) -> None:
-        with contextlib.suppress(RuntimeError):  # the loop is closed
+        try:
             self._loop.call_soon_threadsafe(function)
+        except RuntimeError:  # the loop is closed, so no task can be woken, but a save may wait for this
+            with contextlib.suppress(RuntimeError):
+                function()
+
+    async def close_on_exit(self, driver: Driver[AsyncGroup], snapshot: Snapshot, deadline: float) -> None:
+        """Close a replica whose program exits without the shutdown of ``asyncio.run``."""
+        loop = self._loop
+        if loop.is_running():  # in a daemon thread
+            self.post(lambda: self.spawn(_close_quietly(driver)))
+        elif not loop.is_closed():  # as in that shutdown, no task of the program may simply continue
+            for task in asyncio.all_tasks(loop):
+                task.cancel()
+        while not snapshot.closed.settled and self.now() < deadline:
+            await next_turn()  # first, so that no replica cancels the task in which another one closes
+            if loop.is_closed():
+                if driver.calls.cause is None:  # its task waits between two events, and will never run again
+                    driver.stop(NotConnected(CLOSED_BY_PROGRAM))
+            elif not loop.is_running():
+                loop.call_soon(loop.stop)
+                with contextlib.suppress(SystemExit):
+                    loop.run_forever()
 
     async def wait(
         self, ready: Callable[[], object], timeout: float | None, signal: Signal,
@@ -176,6 +199,8 @@ class AsyncReplica:
             driver.ended.then(client.disconnect)
         runtime.spawn(driver.run())
         runtime.tasks[0].add_done_callback(partial(_stop_if_never_started, driver))
+        if snapshot is not None:
+            close_at_exit(snapshot, partial(runtime.close_on_exit, driver, snapshot))
 
     @property
     def generation(self) -> str:
@@ -254,6 +279,11 @@ async def _open_snapshot(runtime: _LoopRuntime, snapshot: Snapshot) -> None:
         opened.then(snapshot.close)  # the thread cannot be interrupted
         raise
     _result(opened)
+
+
+async def _close_quietly(driver: Driver[AsyncGroup]) -> None:
+    with contextlib.suppress(VsyncError, TimeoutError):  # each write has an answer of its own
+        await driver.close(FINISH_S)
 
 
 def _result(reply: Reply) -> Any:

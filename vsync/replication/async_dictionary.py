@@ -44,8 +44,8 @@ class AsyncReplicatedDict:
             coroutine function.
         permissions: The permissions of the group. See :meth:`vsync.Client.join`.
         reconnect: Whether to reconnect after losing the connection to the daemon. See :class:`~vsync.Replica`.
-        snapshot: The path of a file in which this member saves the entries when it closes, so that they survive a
-            stop of all members. See :class:`~vsync.Replica`.
+        snapshot: The path of a file or directory in which this member saves the entries when it closes, so that
+            they survive a stop of all members. See :class:`~vsync.Replica`.
     """
 
     def __init__(

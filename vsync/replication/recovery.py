@@ -164,6 +164,10 @@ class Recovery:
         """The current copy has dropped its backlog."""
         self._skipped = True
 
+    def on_file(self, skipped: bool) -> None:
+        """The copy is now that of a snapshot file, about which the nodes have not been asked."""
+        self.stage, self.answer, self._last_claim, self._skipped = Stage.ASKING, None, None, skipped
+
     def on_detach(self) -> None:
         """The connection is lost. A new round follows."""
         self._lost_at = None

@@ -6,6 +6,7 @@ import contextlib
 import threading
 from collections.abc import Callable, Coroutine, Iterable
 from concurrent.futures import Future
+from functools import partial
 from typing import Any, Protocol, Self
 
 from vsync.client.attributes import assignable_property
@@ -16,6 +17,7 @@ from vsync.client.session_groups import FINISH_S
 from vsync.errors import Diverged, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.reply import Reply, Signal, run_blocking, wait_until
+from vsync.replication.at_exit import close_at_exit, next_turn
 from vsync.replication.copy import Machine
 from vsync.replication.driver.calls import Calls, check_version, plain
 from vsync.replication.driver.flows import Driver
@@ -47,6 +49,7 @@ class _ThreadRuntime(ProcessRuntime):
     """Its waits block the calling thread."""
 
     thread: threading.Thread  #: the replica's own
+    exiting: tuple[int, float] | None = None  #: the thread that runs the exit hook, and its deadline
 
     def spawn(self, flow: Coroutine[Any, Any, object]) -> None:
         self.thread = threading.Thread(target=_run_quietly, args=(flow,), name="vsync-replica", daemon=True)
@@ -59,10 +62,20 @@ class _ThreadRuntime(ProcessRuntime):
         self, ready: Callable[[], object], timeout: float | None, signal: Signal,
         on_cancel: Callable[[], None] | None = None,
     ) -> bool:  # fmt: skip
-        return wait_until(ready, timeout, signal)
+        if self.exiting is None or self.exiting[0] != threading.get_ident():
+            return wait_until(ready, timeout, signal)
+        limit = self.exiting[1] if timeout is None else min(self.exiting[1], self.now() + timeout)
+        while not ready() and self.now() < limit:
+            await next_turn()
+        return bool(ready())
 
     async def take(self, inbox: Inbox, timeout: float | None) -> Event | None:
         return inbox.take(timeout)
+
+
+async def _close_on_exit(runtime: _ThreadRuntime, driver: Driver[Group], deadline: float) -> None:
+    runtime.exiting = threading.get_ident(), deadline
+    await driver.close(FINISH_S)
 
 
 def _run_quietly(flow: Coroutine[Any, Any, object]) -> None:
@@ -97,10 +110,12 @@ class Replica:
         reconnect: If false, the replica stops when it loses its connection.
         version: The highest version of writes that ``apply`` understands.
         snapshot: The path of a file in which the replica saves its copy when it closes, so that the state survives
-            a stop of all members. Each member needs its own path, in an existing directory.
+            a stop of all members. Each member needs its own file, in an existing directory. If the path is a
+            directory, the replica locks the newest free file in it, so the workers of one host can share the path.
+            A normal exit of the program closes the replica, but an unhandled SIGTERM does not.
 
     Raises:
-        SnapshotError: The ``snapshot`` path is in use or unusable, or its file belongs to another state.
+        SnapshotError: The ``snapshot`` path is in use or can never be saved, or its file belongs to another state.
         OutdatedMember: The ``snapshot`` file contains writes of a higher ``version``.
         TypeError: ``apply``, ``save`` or ``load`` is a coroutine function, or ``version`` is not an integer.
         ValueError: ``version`` is out of range.
@@ -143,6 +158,8 @@ class Replica:
         )
         self._calls = self._driver.calls
         runtime.spawn(self._driver.run())
+        if file is not None:
+            close_at_exit(file, partial(_close_on_exit, runtime, self._driver))
 
     @property
     def generation(self) -> str:
@@ -253,7 +270,8 @@ class Replica:
         still hands over and leaves, and then raises their error. Calling this method again has no effect.
 
         With ``snapshot``, the call also waits until the file is written. It logs an error if that fails, and waits
-        only 2 seconds for a quorum or a daemon that is unavailable.
+        only 2 seconds for a quorum or a daemon that is unavailable. The same limit applies to a member that does
+        not respond, unless ``timeout`` is longer than the default.
 
         Args:
             timeout: Abandon the writes or the handover after this many seconds without progress. The writes get at

@@ -14,7 +14,7 @@ from vsync.replication.recovery import Recovery
 from vsync.testing.groups.replicas.state import Write
 from vsync.testing.groups.snapshots.ledger import SnapshotLedger
 from vsync.testing.groups.snapshots.mutants import MUTANTS, broken_rule
-from vsync.testing.groups.snapshots.seeds import AIMED, main, run_seed
+from vsync.testing.groups.snapshots.seeds import AIMED, WORKERS, main, run_seed
 
 
 def test_the_command_repeats_a_seed(capsys):
@@ -55,6 +55,7 @@ def test_the_seeds_break_no_rule_and_meet_all_that_matters():
         "program gives up its writes",
         "program gets StateLost",
         "program resumes",
+        "program changes to a newer file",
         "operator continues without some",
         "operator will crash everything",
         "operator will lose file",
@@ -72,7 +73,7 @@ def test_the_seeds_break_no_rule_and_meet_all_that_matters():
 def test_a_mutant_is_found(index):
     """The known seed comes first. The others are needed only after a change has shifted what the seeds do."""
     mutant = MUTANTS[index]
-    others = (seed for seed in range(1, 1000) if seed < 200 or seed % 10 in AIMED)
+    others = (seed for seed in range(1, 1000) if seed < 200 or seed % 10 in AIMED or seed % 20 == WORKERS)
     assert breaks_its_known_seed(mutant) or any(broken_rule(index, seed) == mutant.origin for seed in others), (
         "find a seed: python -m tests.known_seeds"
     )

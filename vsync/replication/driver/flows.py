@@ -26,6 +26,8 @@ __all__ = ["Driver"]
 #: How long the close of a replica with a snapshot file waits for a quorum, or for another member. When everything
 #: stops, neither comes, and a supervisor kills the program soon, often after 10 s.
 ISOLATED_S = 2.0
+#: The default timeout of ``close``. A program that passes a longer one has chosen to wait for slow members.
+_USUAL_S = FINISH_S
 
 G = TypeVar("G", bound=Membership)
 
@@ -55,6 +57,7 @@ class Driver(Generic[G]):
         self._is_closing = self._was_cancelled = False
         self._close_timeout: float | None = FINISH_S  #: that of the program's latest ``close``
         self._writes_done: Reply | None = None  #: the answer to a read that follows the last submitted write
+        self._opened_at = runtime.now()
         close_in_child(self._on_fork)
 
     # -- running
@@ -67,10 +70,8 @@ class Driver(Generic[G]):
                 await runtime.wait(calls.succession.may_step, WAIT_S, Signal())
             while True:
                 try:
-                    if self._snapshot is not None and calls.member.origin.must_mark:
-                        await self._snapshot.mark_used()
-                        calls.inbox.wake()
-                    event = await runtime.take(calls.inbox, calls.patience())
+                    patience = calls.patience() if self._snapshot is None else await self._use_disk(self._snapshot)
+                    event = await runtime.take(calls.inbox, patience)
                 except NotConnected as error:
                     event = None
                     calls.reconnect(error)
@@ -86,19 +87,32 @@ class Driver(Generic[G]):
             if not calls.is_closed:  # then it has waited already
                 await runtime.wait(left.done, FINISH_S, left)
         except BaseException as cause:
-            self.stop(cause)
+            if calls.cause is None:  # the exit has stopped it already if its event loop was closed
+                self.stop(cause)
             raise
         finally:
             self.ended.settle(self.calls.cause, None)
 
+    async def _use_disk(self, snapshot: Snapshot) -> float | None:
+        """Do what is due with the file. Return the seconds until the next step is due without an event."""
+        calls = self.calls
+        if snapshot.patience() == 0:
+            await snapshot.look_again()
+            calls.inbox.wake()
+        if calls.member.origin.must_mark:
+            await snapshot.mark_used()
+            calls.inbox.wake()
+        return min((each for each in (calls.patience(), snapshot.patience()) if each is not None), default=None)
+
     def stop(self, cause: BaseException) -> Reply:
         """Fail all calls, leave and begin to save. Return the reply to the leave. ``run`` must not step again."""
         calls = self.calls
-        calls.end(cause)
-        left = calls.leave()
-        if self._snapshot is not None:  # a successor may already be changing the program's state
-            self._snapshot.finish(calls.is_intact and not calls.succession.superseded, calls.is_within_batch)
-        return left
+        try:
+            calls.end(cause)  # the futures of a closed event loop raise
+            return calls.leave()
+        finally:
+            if self._snapshot is not None:  # a successor may already be changing the program's state
+                self._snapshot.finish(calls.is_intact and not calls.succession.superseded, calls.is_within_batch)
 
     async def _wait_until_saved(self) -> None:
         """There is no limit, because the program would exit and lose the state."""
@@ -184,7 +198,10 @@ class Driver(Generic[G]):
             return None
         error = await self._finish_writes()
         calls.begin_hand_over()
-        await self._while_progressing(calls.may_leave, lambda: calls.member.answers, self._hand_over_timeout)
+        timeout = partial(self._hand_over_timeout, self._share_of_wait())
+        has_ended = await self._while_progressing(calls.may_leave, lambda: calls.member.answers, timeout)
+        if not has_ended and self._snapshot is not None:
+            self._runtime.expired_handovers.append(self._runtime.now())
         return error
 
     async def _finish_writes(self) -> Exception | None:
@@ -205,11 +222,18 @@ class Driver(Generic[G]):
             return 0 if self.calls.not_current_s() >= ISOLATED_S else ISOLATED_S
         return None if self._close_timeout is None else max(self._close_timeout, FINISH_S)
 
-    def _hand_over_timeout(self) -> float | None:
+    def _hand_over_timeout(self, with_file: float) -> float | None:
+        """A member that hangs looks like one that stays, so a file shortens the usual wait in any case."""
         timeout = self._close_timeout
-        if self._should_save_soon():
-            return ISOLATED_S if timeout is None else min(timeout, ISOLATED_S)
+        is_usual = timeout is not None and timeout <= _USUAL_S
+        if self._should_save_soon() or (self._snapshot is not None and is_usual):
+            return with_file if timeout is None else min(timeout, with_file)
         return timeout
+
+    def _share_of_wait(self) -> float:
+        """Each handover that has just expired halves the next wait, so all together take twice ``ISOLATED_S``."""
+        since = max(self._opened_at, self._runtime.now() - _USUAL_S)
+        return ISOLATED_S / (1 << sum(at > since for at in self._runtime.expired_handovers.copy()))
 
     def _should_save_soon(self) -> bool:
         return self._snapshot is not None and self.calls.member.is_isolated

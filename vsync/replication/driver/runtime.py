@@ -10,6 +10,7 @@ import os
 import threading
 import time
 from abc import ABC, abstractmethod
+from collections import deque
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
@@ -28,6 +29,7 @@ class Runtime(ABC):
     """The surroundings of one replica. Times are seconds."""
 
     open_replicas: set[Succession]  #: all replicas of the program
+    expired_handovers: deque[float]  #: when replicas of the program last gave up a handover in order to save
     cancellation: tuple[type[BaseException], ...] = ()  #: what a wait raises when its task is cancelled
 
     @abstractmethod
@@ -73,6 +75,7 @@ class ProcessRuntime(Runtime):
     """What threads and event loops have in common."""
 
     open_replicas: set[Succession] = set()  # noqa: RUF012 - one for the process, and without a mutex: see ``Reply``
+    expired_handovers: deque[float] = deque(maxlen=32)  # noqa: RUF012 - likewise
 
     def now(self) -> float:
         return time.monotonic()

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
 import stat
 import sys
+from collections.abc import Callable
 from typing import BinaryIO
 
 __all__ = ["Disk"]
@@ -17,6 +19,42 @@ class Disk:
     def resolve(self, path: str) -> str:
         """Return the one name of a path, so that a symbolic link or ``chdir`` cannot give it a second owner."""
         return os.path.realpath(path)
+
+    def is_directory(self, path: str) -> bool:
+        """True for an existing directory."""
+        return os.path.isdir(path)
+
+    def list_files(self, directory: str, accepts: Callable[[str], object]) -> dict[str, int]:
+        """Return the paths of the files whose names are accepted, with the time of their last change."""
+        changed = {}
+        for name in filter(accepts, os.listdir(directory)):
+            with contextlib.suppress(FileNotFoundError):  # its owner has just renamed it
+                path = os.path.join(directory, name)
+                changed[path] = os.stat(path).st_mtime_ns
+        return changed
+
+    def check_replaceable(self, path: str, unfinished: str) -> None:
+        """Raise if ``unfinished`` could never be created, or never be renamed to ``path``. It must not exist."""
+        try:
+            self.open(unfinished, os.O_RDWR | os.O_CREAT | os.O_EXCL).close()
+        except OSError as error:
+            if error.errno in (errno.ENOSPC, errno.EDQUOT):  # there may be room by the time of the save
+                return
+            raise OSError(error.errno, f"{unfinished!r} cannot be created: {error.strerror}") from error
+        self.remove(unfinished)
+        if not os.path.exists(path):
+            return
+        directory = os.stat(os.path.dirname(path))
+        if directory.st_mode & stat.S_ISVTX and os.geteuid() not in (0, directory.st_uid, os.stat(path).st_uid):
+            raise OSError(errno.EPERM, "it belongs to another user in a sticky directory. Change its owner")
+        try:
+            os.link(path, unfinished)  # unlike ``ismount``, this notices a mount from the same file system
+        except OSError as error:
+            if error.errno == errno.EXDEV:  # after other errors, such as a lack of links, a rename may work
+                text = "it is a mount point, which a save cannot replace. Mount its directory instead"
+                raise OSError(errno.EBUSY, text) from None
+        else:
+            self.remove(unfinished)
 
     def random_bytes(self, size: int) -> bytes:
         """Return bytes that no other program draws."""

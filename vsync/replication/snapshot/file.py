@@ -82,18 +82,41 @@ class SnapshotFile:
 
     def open(self) -> Contents:
         """Become the owner, and read the snapshot. Raises ``SnapshotError``."""
+        if (contents := self.open_if_free()) is None:
+            raise self._error("is in use by another replica: give each member its own path, or pass a directory")
+        return contents
+
+    def open_if_free(self) -> Contents | None:
+        """Like ``open``, but return ``None`` if the path has another owner."""
         try:
             self.path = self._disk.resolve(self.path)
-            self._acquire()
+            if (lock := self._acquire()) is None:
+                self.close()
+                return None
             self._remove_unfinished()
-            contents = self._read()
+            self._disk.check_replaceable(self.path, f"{self.path}.new")
+            self._identify(lock)
+            contents = self._read(with_state=True)
         except BaseException as error:
             self.close()
+            if isinstance(error, MemoryError):
+                raise self._error("does not fit into memory: allow the program more, or remove the file") from None
             if isinstance(error, OSError) and not isinstance(error, SnapshotError):
                 raise self._error(f"cannot be used: {error.strerror or error}") from error
             raise
         self._condition = contents.condition
         return contents
+
+    def peek(self) -> Contents:
+        """Read only the head, without owning the path and without verifying the checksum."""
+        try:
+            return self._read(with_state=False)
+        except MemoryError:
+            return Contents(Condition.CORRUPT)
+        except SnapshotError:
+            raise
+        except OSError as error:
+            raise self._error(f"cannot be read: {error.strerror or error}") from error
 
     def close(self) -> None:
         """Let another replica have the path."""
@@ -125,14 +148,19 @@ class SnapshotFile:
     def _error(self, text: str) -> SnapshotError:
         return SnapshotError(f"the snapshot {self.path!r} of {self._name!r} {text}")
 
-    def _acquire(self) -> None:
+    def _acquire(self) -> BinaryIO | None:
         """The lock file is never deleted, or two programs could lock different files of that name."""
         lock = self._lock = self._disk.open(f"{self.path}.lock", os.O_RDWR | os.O_CREAT)
         try:
             self._disk.lock(lock)
         except BlockingIOError:
-            raise self._error("is in use by another replica: give each member its own path") from None
+            return None
+        return lock
+
+    def _identify(self, lock: BinaryIO) -> None:
+        """Read the id, or store one if the path has never had an owner."""
         if len(number := lock.read(_NUMBER_BYTES)) < _NUMBER_BYTES:
+            self._remove_if_empty()
             number = self._disk.random_bytes(_NUMBER_BYTES)
             with contextlib.suppress(OSError):  # with a new id, the members only wait longer after a loss
                 lock.seek(0)
@@ -140,22 +168,30 @@ class SnapshotFile:
                 self._disk.sync(lock)
         self.id = FILE_IDS[int.from_bytes(number) % len(FILE_IDS)]
 
+    def _remove_if_empty(self) -> None:
+        """Such a file was made by ``mkstemp`` or ``touch``. Once there is an id, it would count as truncated."""
+        with contextlib.suppress(FileNotFoundError):
+            with self._disk.open(self.path, os.O_RDONLY) as file:
+                is_empty = not file.read(1)
+            if is_empty:
+                self._disk.remove(self.path)
+
     def _remove_unfinished(self) -> None:
         with contextlib.suppress(FileNotFoundError):
             self._disk.remove(f"{self.path}.new")
 
-    def _read(self) -> Contents:
+    def _read(self, with_state: bool) -> Contents:
         try:
             file = self._disk.open(self.path, os.O_RDONLY)
         except FileNotFoundError:
             return Contents(Condition.MISSING)
         with io.BufferedReader(cast(io.RawIOBase, file)) as reader:  # a read of a raw file may be short
             try:
-                return self._parse(reader)
+                return self._parse(reader, with_state)
             except ValueError:
                 return Contents(Condition.CORRUPT)
 
-    def _parse(self, file: BinaryIO) -> Contents:
+    def _parse(self, file: BinaryIO, with_state: bool) -> Contents:
         size = file.seek(0, os.SEEK_END)
         file.seek(0)
         prefix = file.read(_PREFIX_BYTES)
@@ -165,13 +201,13 @@ class SnapshotFile:
         state_bytes = size - _PREFIX_BYTES - int.from_bytes(length) - _CHECKSUM_BYTES
         if not title or mark not in (_GOOD, _USED) or state_bytes < 0:
             raise ValueError("it is truncated, or not a snapshot")
-        head, state = file.read(int.from_bytes(length)), file.read(state_bytes)
+        head, state = file.read(int.from_bytes(length)), file.read(state_bytes if with_state else 0)
         checksum = hashlib.sha256(_TITLE + length + head)
         checksum.update(state)
-        if checksum.digest() != file.read():
+        if with_state and checksum.digest() != file.read():
             raise ValueError("its checksum is wrong")
         name, cluster, fields = unpacked(head, _HEAD)
-        if name != self._name:
+        if with_state and name != self._name:  # without the checksum, the name may just be damaged
             raise self._error(f"belongs to the state {name!r}: give each state its own path")
         if fields is None:
             return Contents(Condition.USED)

@@ -17,7 +17,7 @@ __all__ = ["Origin"]
 _REASONS = {
     "missing": "it does not exist",
     "corrupt": "it is corrupt or truncated",
-    "used": "the program that last used it has not saved its copy, for example because it crashed",
+    "used": "the program that last used it has not saved its copy, for example because a signal killed it",
     "foreign": "it is from another cluster",
     "unproven": "the nodes cannot confirm that it has the latest write",
     "outdated": "the state has changed since it was saved",
@@ -40,10 +40,11 @@ class Origin:
         self._existed = self._has_been_current = self._has_given_up = False
         self._announced: tuple[Membership, bool] | None = None
 
-    def start_from(self, path: str, file: int, contents: Contents) -> None:
-        """Take the file, before the first event."""
+    def start_from(self, path: str, file: int, contents: Contents, has_siblings: bool) -> None:
+        """Take a file. ``has_siblings``: other files in its directory show that the state has existed."""
+        self._has_given_up, self._announced = False, None
         self._path, self.file, self.cluster = path, file, contents.cluster
-        self._existed = contents.condition is not Condition.MISSING
+        self._existed = has_siblings or contents.condition is not Condition.MISSING
         self.verdict = _FIRST_VERDICTS.get(contents.condition, "unchecked")
         if contents.position is not None:
             self._copy.restore(contents.position, contents.state)

@@ -188,7 +188,7 @@ def test_a_full_disk_stops_no_write_and_leaves_the_previous_file(node, name, sma
         assert shared["k"] == 1
 
 
-@fails_with(reverted(Snapshot._mark, 'self._log(logging.WARNING, f"cannot be marked as used: {error}")', "pass"))
+@fails_with(reverted(Snapshot._mark, 'self.log(logging.WARNING, f"cannot be marked as used: {error}")', "pass"))
 def test_a_file_that_cannot_be_marked_is_reported_and_stops_no_write(node, name, path, caplog, monkeypatch):
     real_open, error = Disk.open, OSError(errno.EACCES, "the file is read-only")
 

@@ -42,6 +42,7 @@ def test_the_sample_is_read_and_written_again(path):
 
 
 def test_every_truncation_and_every_changed_byte_is_noticed(path):
+    assert read(path).condition is Condition.GOOD  # an empty file is truncated only if the path has had an owner
     flipped = [SAMPLE[:at] + bytes([SAMPLE[at] ^ 0x10]) + SAMPLE[at + 1 :] for at in range(len(SAMPLE))]
     for content in [*(SAMPLE[:size] for size in range(len(SAMPLE))), *flipped, SAMPLE + b"\0"]:
         path.write_bytes(content)

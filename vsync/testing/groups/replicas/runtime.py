@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Callable, Coroutine, Generator
 from typing import TYPE_CHECKING, Any
 
@@ -90,7 +91,7 @@ class SimRuntime(Runtime):
     cancellation = (Cancelled,)
 
     def __init__(self, program: Program, scheduler: Scheduler) -> None:
-        self.open_replicas = set()
+        self.open_replicas, self.expired_handovers = set(), deque()
         self.scheduler = scheduler
         self.tasks: dict[Task, None] = {}
         self.is_halted = False

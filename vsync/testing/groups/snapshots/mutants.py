@@ -16,6 +16,7 @@ from vsync.replication.driver.flows import Driver
 from vsync.replication.driver.snapshot import Snapshot
 from vsync.replication.member import Member
 from vsync.replication.recovery import Recovery
+from vsync.replication.snapshot.directory import SnapshotDirectory
 from vsync.replication.snapshot.file import SnapshotFile
 from vsync.replication.snapshot.origin import Origin
 from vsync.services.groups.epochs import Epochs
@@ -93,11 +94,17 @@ MUTANTS = (
     Mutant("a diverged copy is saved as a snapshot", "SNAP-FILE",
         (Snapshot.finish, "is_intact and not copy.applier.has_diverged", "True")),
     Mutant("a snapshot that cannot be marked stops the writes", "DICT-EQUAL",
-        (Snapshot._mark, "self._log(", "self._member.outbox.due = lambda *_: (); self._log(")),
+        (Snapshot._mark, "self.log(", "self._member.outbox.due = lambda *_: (); self.log(")),
     Mutant("members wait for a snapshot that is back", "SNAP-PROMPT",
         (Epochs._on_probe, FIRST, "former = [key for key in former if key[1] not in FILE_IDS]")),
     Mutant("a member without a snapshot leaves no used one", "SNAP-MARK",
         (SnapshotFile.mark_used, "if self._condition is Condition.MISSING:", "if False:")),
+    Mutant("a close waits for a hung member before it saves", "SNAP-PROMPT",
+        (Driver._hand_over_timeout, "and is_usual", "and False")),
+    Mutant("a worker prefers the oldest snapshot", "SNAP-PLANNED",
+        (SnapshotDirectory._ranks, "(stored_at[generation], ", "(-position.length, ")),
+    Mutant("a worker never looks for a newer snapshot", "SNAP-PLANNED",
+        (Snapshot.patience, FIRST, "return None")),
 )  # fmt: skip
 
 

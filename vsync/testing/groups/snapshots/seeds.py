@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 from vsync.helpers.option_types import SEED
 from vsync.replication import recovery
-from vsync.replication.driver import calls, flows
+from vsync.replication.driver import calls, flows, snapshot
 from vsync.replication.snapshot import file
 from vsync.services.groups import restarts
 from vsync.testing.groups.divisions import Divisions
@@ -19,6 +19,7 @@ from vsync.testing.groups.replicas.thresholds import thresholds
 from vsync.testing.groups.seeds import NEVER, Outcome, print_outcomes
 from vsync.testing.groups.snapshots.aimed import AimedStops
 from vsync.testing.groups.snapshots.stops import Stops
+from vsync.testing.groups.snapshots.workers import WorkerStops
 from vsync.testing.groups.snapshots.world import SnapshotWorld
 from vsync.testing.simulator.options import LinkOptions, Options
 from vsync.testing.simulator.plugin import Plugin
@@ -30,6 +31,7 @@ __all__ = ["main", "run_seed"]
 
 PROG = "python -m vsync.testing.groups.snapshots"
 AIMED = (6, 7)  #: seeds that end in these digits also play one of the rare sequences
+WORKERS = 10  #: in seeds with this remainder of 20, the programs share a directory
 
 
 def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
@@ -41,7 +43,7 @@ def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
     has_divisions = not is_planned and nodes > 2 and rng.random() < 0.3
     kind = "planned" if is_planned else "mixed"
     world = SnapshotWorld(seed, kind, trace)
-    operator = AimedStops if seed % 10 in AIMED else Stops
+    operator = AimedStops if seed % 10 in AIMED else WorkerStops if seed % 20 == WORKERS else Stops
     plugins: list[Plugin] = [world, operator(seed, world, is_quiet=not has_divisions)]
     if has_divisions:
         plugins.append(Divisions(seed, [world.burst]))
@@ -49,6 +51,7 @@ def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
         thresholds(seed, timing.token / SECOND, short_timers=False),
         patch.object(flows, "ISOLATED_S", rng.choice((0.3, flows.ISOLATED_S))),
         patch.object(calls, "LEAVE_S", calls.LEAVE_S if is_planned or seed % 3 else 0),
+        patch.object(snapshot, "LOOK_AGAIN_S", snapshot.LOOK_AGAIN_S if seed % 3 else 0.01),
         patch.object(file, "BUFFER_BYTES", rng.choice((10, file.BUFFER_BYTES))),
         patch.object(recovery, "RETURNING_S", recovery.RETURNING_S if is_planned else 6),
         patch.object(restarts, "HOLD_US", restarts.HOLD_US if is_planned else 3 * SECOND // 2),

@@ -6,13 +6,14 @@ import errno
 import hashlib
 import io
 import os
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
 from typing import Any, BinaryIO, cast
 
 from vsync.replication.snapshot.disk import Disk
 
-__all__ = ["PATH", "Crash", "Volume", "is_complete", "is_marked"]
+__all__ = ["PATH", "Crash", "Directory", "Volume", "is_complete", "is_marked"]
 
 PATH = "/volume/snapshot"
 _MARK = slice(25, 29)
@@ -26,6 +27,16 @@ class Crash(BaseException):
 class _Inode:
     data: bytearray = field(default_factory=bytearray)
     synced: bytes = b""
+    changed_at: int = 0
+    lock: BinaryIO | None = None
+
+
+@dataclass
+class Directory:
+    """The files at ``PATH``, if several volumes share them. Its clock counts the syncs."""
+
+    inodes: dict[str, _Inode] = field(default_factory=dict)
+    clock: int = 0
 
 
 class _File(io.RawIOBase):
@@ -63,15 +74,26 @@ class _File(io.RawIOBase):
 class Volume(Disk):
     """Names are durable immediately, and contents only after ``sync``."""
 
-    def __init__(self, rng: Random) -> None:
+    def __init__(self, rng: Random, directory: Directory | None = None) -> None:
+        self.path = PATH  #: of the snapshot that its program owns
         self.is_full = False
         self.fuse: int | None = None  #: how many more changes succeed before a ``Crash``
         self._rng = rng
-        self._inodes: dict[str, _Inode] = {}
-        self._lock: BinaryIO | None = None
+        self._is_shared, self._directory = directory is not None, directory or Directory()
+        self._inodes = self._directory.inodes
+        self._locks: list[BinaryIO] = []
 
     def resolve(self, path: str) -> str:
         return path
+
+    def is_directory(self, path: str) -> bool:
+        return self._is_shared and path == PATH
+
+    def list_files(self, directory: str, accepts: Callable[[str], object]) -> dict[str, int]:
+        return {path: inode.changed_at for path, inode in self._inodes.items() if accepts(os.path.basename(path))}
+
+    def check_replaceable(self, path: str, unfinished: str) -> None:
+        """There are no mounts and no permissions."""
 
     def random_bytes(self, size: int) -> bytes:
         return self._rng.randbytes(size)
@@ -84,14 +106,17 @@ class Volume(Disk):
         return cast(BinaryIO, _File(self, self._inodes.setdefault(path, _Inode())))
 
     def lock(self, file: BinaryIO) -> None:
-        if self._lock is not None and not self._lock.closed:
+        inode = cast(_File, file).inode
+        if inode.lock is not None and not inode.lock.closed:
             raise BlockingIOError
-        self._lock = file
+        inode.lock = file
+        self._locks.append(file)
 
     def sync(self, file: BinaryIO) -> None:
         self.operate()
         inode = cast(_File, file).inode
-        inode.synced = bytes(inode.data)
+        self._directory.clock += 1
+        inode.synced, inode.changed_at = bytes(inode.data), self._directory.clock
 
     def rename(self, old: str, new: str) -> None:
         self.operate()
@@ -113,13 +138,16 @@ class Volume(Disk):
 
     def reboot(self) -> None:
         """The program has exited, and its host loses what is not on the disk yet."""
-        self._lock = self.fuse = None
+        self.fuse = None
+        while self._locks:
+            self._locks.pop().close()
         for inode in self._inodes.values():
             inode.data = bytearray(inode.synced)
 
-    def durable(self, path: str = PATH) -> bytes | None:
+    def durable(self, path: str = "") -> bytes | None:
         """Return what a file would contain after a loss of power."""
-        return self._inodes[path].synced if path in self._inodes else None
+        inode = self._inodes.get(path or self.path)
+        return None if inode is None else inode.synced
 
     def put(self, content: bytes | None, path: str = PATH) -> None:
         """Replace or delete a file, as an operator or a faulty disk does."""

@@ -16,7 +16,7 @@ from vsync.testing.groups.replicas.program import Habits, Program
 from vsync.testing.groups.replicas.state import Log
 from vsync.testing.groups.replicas.workload import ReplicaPlugin
 from vsync.testing.groups.snapshots.ledger import SnapshotLedger
-from vsync.testing.groups.snapshots.volume import PATH, Crash, Volume, is_complete, is_marked
+from vsync.testing.groups.snapshots.volume import PATH, Crash, Directory, Volume, is_complete, is_marked
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SimNode
 
@@ -55,14 +55,18 @@ class SavingProgram(Program):
     def __init__(self, world: SnapshotWorld, number: int, instance: Instance, habits: Habits, log: Log) -> None:
         super().__init__(world, number, instance.node, habits, log)
         self.volume, self._instance, self._rules = instance.volume, instance, world.rules
-        content = self.volume.durable()
-        self.had_file = content is not None
-        self.found = instance.saved.get(content[_CHECKSUM]) if content and is_complete(content) else None
-        self.flaw = "" if content is None else _flaw(content, self.found)
         self.began_generation = False  #: its latest claim was for a new one
         self.has_waited_for_disk = False
-        self.snapshot = Snapshot(self.volume, PATH, world.name, log.version)
+        self.snapshot: Snapshot = Snapshot(self.volume, PATH, world.name, log.version)
         self.snapshot.open()
+        self._opens()
+
+    def _opens(self) -> None:
+        self.volume.path = self.snapshot.path
+        content = self.volume.durable()
+        self.had_file = content is not None
+        self.found = self._instance.saved.get(content[_CHECKSUM]) if content and is_complete(content) else None
+        self.flaw = "" if content is None else _flaw(content, self.found)
         self._rules.opens(self)
 
     def claims(self, data: bytes) -> None:
@@ -78,8 +82,12 @@ class SavingProgram(Program):
         except Crash:
             self.note("crashes while it writes its file")
             self.end()
+        if self.snapshot.path != volume.path:
+            self.note("changes to a newer file")
+            self._opens()
+            return
         content = volume.durable()
-        self._judge(self._rules.used_disk, self, before, content, volume.durable(f"{PATH}.rejected"))
+        self._judge(self._rules.used_disk, self, before, content, volume.durable(f"{volume.path}.rejected"))
         if content and content != before and is_complete(content) and not is_marked(content):
             self.note("saves", self.log.entries)
             self._judge(self._rules.saves, self)
@@ -111,6 +119,8 @@ class SnapshotWorld(ReplicaPlugin):
         self.ledger = self.rules = SnapshotLedger(self._programs, self.planned)
         self.instances: list[Instance] = []  #: those that are to run in the end
         self.is_embedded = self._rng.random() < 0.35
+        self.directory: Directory | None = None  #: if set, all instances share it
+        self._shared_saves: dict[bytes, Saved] = {}
         self._volumes = Random(f"snapshots/volumes/{seed}")
         if self.planned:  # a member that diverges or cannot save has failed
             self._kinds, self._failing_saves = [kind for kind in self._kinds if kind != "risky"], 0
@@ -128,7 +138,8 @@ class SnapshotWorld(ReplicaPlugin):
 
     def add(self, node: SimNode) -> Instance:
         """Return a new instance with an empty volume."""
-        self.instances.append(Instance(node, Volume(self._volumes)))
+        saved = {} if self.directory is None else self._shared_saves
+        self.instances.append(Instance(node, Volume(self._volumes, self.directory), saved=saved))
         return self.instances[-1]
 
     def run(self, instance: Instance) -> None:
