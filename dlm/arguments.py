@@ -41,8 +41,8 @@ from dlm.modes import (
 __all__ = [
     "FLAGS", "MAX_DELAY_MS", "MAX_NAME", "MAX_RECIPE_NAME", "MAX_SPACE_NAME", "MAX_VALUE_LIMIT", "PERMISSIONS",
     "VALUE_LIMIT", "BadArgument", "cached", "check_convert", "check_lock", "check_together", "check_unlock",
-    "deadline", "fails", "fences", "flags", "locks", "mode", "name", "number", "permissions", "prefix", "space",
-    "split_by_size", "value", "value_limit",
+    "deadline", "fails", "fences", "flags", "locks", "max_hold", "mode", "name", "number", "permissions", "prefix",
+    "space", "split_by_size", "value", "value_limit",
 ]  # fmt: skip
 
 MAX_NAME = 300  #: bytes
@@ -183,6 +183,16 @@ def deadline(args: Mapping[str, Any], now: int) -> int:
     """Return the time at which the request gives up (``timeout_us`` from now); 0 if it waits without limit."""
     timeout = number(args, "timeout_us", 0, 0)
     return now + timeout if timeout else 0
+
+
+def max_hold(args: Mapping[str, Any]) -> int:
+    """Read the hold limit of a new lock in µs; 0 if it has none."""
+    found = number(args, "max_hold_us", 0, 0)
+    if found:
+        _refuse(args.get("cache"), "", "a lock with max_hold cannot be cached: remove one of the two options")
+        stays = flags(args) & (PERSISTENT | ORPHAN)
+        _refuse(stays, "", "a persistent lock outlives its holder, so it cannot have max_hold: remove one of them")
+    return found
 
 
 def mode(args: Mapping[str, Any]) -> int:

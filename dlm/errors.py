@@ -119,6 +119,7 @@ class LockLost(LockError):
     - ``leaving``: the node is leaving the cluster gracefully.
     - ``session_closed``: the program closed the client while it held the lock.
     - ``broken``: the lock was revoked with :meth:`dlm.Client.break_lock` or ``dlm break``.
+    - ``max_hold``: the lock was held for longer than its ``max_hold``.
 
     Attributes:
         fence (int): The fencing token of the lost lock.

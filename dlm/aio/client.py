@@ -139,12 +139,13 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
         reentrant: bool = False,
         cache: bool | None = None,
         keep: Keep = None,
+        max_hold: Timeout = None,
     ) -> AsyncLock:
         """Return a reusable lock object for use in an ``async with`` statement.
 
         Entering the block acquires the lock and yields an :class:`~dlm.AsyncHeld`. See :meth:`dlm.Client.lock` for
-        the exceptions, and for ``name``, ``mode``, ``timeout``, ``no_quorum``, ``on_lost``, ``xid``, ``cache`` and
-        ``keep``.
+        the exceptions, and for ``name``, ``mode``, ``timeout``, ``no_quorum``, ``on_lost``, ``xid``, ``cache``,
+        ``keep`` and ``max_hold``.
 
         Args:
             cancel_on_lost: Whether to cancel the task in the block when the lock is lost or suspended. The block
@@ -157,25 +158,38 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
             An :class:`~dlm.AsyncLock`, or an :class:`~dlm.AsyncReentrantLock` if ``reentrant`` is true.
         """
         kind = AsyncReentrantLock if reentrant else AsyncLock
-        return kind(self, name, mode, timeout, no_quorum, on_lost, xid, cache, keep)._cancelling(cancel_on_lost)
+        lock = kind(self, name, mode, timeout, no_quorum, on_lost, xid, cache, keep, max_hold)
+        return lock._cancelling(cancel_on_lost)
 
     def exclusive(
-        self, name: str | bytes, timeout: Timeout = None, *, cancel_on_lost: bool = False, keep: Keep = None
+        self,
+        name: str | bytes,
+        timeout: Timeout = None,
+        *,
+        cancel_on_lost: bool = False,
+        keep: Keep = None,
+        max_hold: Timeout = None,
     ) -> AsyncLock:
         """Return a lock object for an exclusive lock, which excludes all other readers and writers.
 
         This is shorthand for :meth:`dlm.AsyncClient.lock` with ``mode=Mode.EX``.
         """
-        return self.lock(name, Mode.EX, timeout, cancel_on_lost=cancel_on_lost, keep=keep)
+        return self.lock(name, Mode.EX, timeout, cancel_on_lost=cancel_on_lost, keep=keep, max_hold=max_hold)
 
     def shared(
-        self, name: str | bytes, timeout: Timeout = None, *, cancel_on_lost: bool = False, keep: Keep = None
+        self,
+        name: str | bytes,
+        timeout: Timeout = None,
+        *,
+        cancel_on_lost: bool = False,
+        keep: Keep = None,
+        max_hold: Timeout = None,
     ) -> AsyncLock:
         """Return a lock object for a shared lock, which several readers can hold simultaneously.
 
         This is shorthand for :meth:`dlm.AsyncClient.lock` with ``mode=Mode.PR``.
         """
-        return self.lock(name, Mode.PR, timeout, cancel_on_lost=cancel_on_lost, keep=keep)
+        return self.lock(name, Mode.PR, timeout, cancel_on_lost=cancel_on_lost, keep=keep, max_hold=max_hold)
 
     def all(
         self,
@@ -187,15 +201,15 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
         cancel_on_lost: bool = False,
         xid: int | None = None,
         keep: Keep = None,
+        max_hold: Timeout = None,
     ) -> AsyncLockAll:
         """Return a reusable lock object that acquires several locks atomically in an ``async with`` statement.
 
         Entering the block yields an :class:`~dlm.AsyncHeldAll`. See :meth:`dlm.AsyncClient.lock` for
         ``cancel_on_lost``, and :meth:`dlm.Client.all` for the other arguments and the exceptions.
         """
-        return AsyncLockAll(self, merged(names, mode), timeout, no_quorum, on_lost, xid, keep)._cancelling(
-            cancel_on_lost
-        )
+        lock = AsyncLockAll(self, merged(names, mode), timeout, no_quorum, on_lost, xid, keep, max_hold)
+        return lock._cancelling(cancel_on_lost)
 
     acquire = async_call(check_plain_number(ClientBase[AsyncHeld, AsyncHeldAll]._acquire, 3))
     try_lock = async_call(check_plain_number(ClientBase[AsyncHeld, AsyncHeldAll]._try_lock, 3))

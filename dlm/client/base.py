@@ -48,11 +48,12 @@ class ClientBase(LockClient[H], Copyable, Generic[H, G]):
         *,
         on_lost: Callable[[H, str], object] | None = None,
         keep: Keep = None,
+        max_hold: Timeout = None,
     ) -> H | None:
         """Acquire a lock if it is free, without waiting for other holders.
 
-        See :meth:`dlm.Client.acquire` for ``name``, ``mode``, ``on_lost`` and ``keep``. This method raises the same
-        exceptions, except for :exc:`~dlm.LockTimeout`.
+        See :meth:`dlm.Client.acquire` for ``name``, ``mode``, ``on_lost``, ``keep`` and ``max_hold``. This method
+        raises the same exceptions, except for :exc:`~dlm.LockTimeout`.
 
         Returns:
             The handle of the lock, or ``None`` if the lock is not free. Test the result before you use it in a
@@ -73,7 +74,9 @@ class ClientBase(LockClient[H], Copyable, Generic[H, G]):
                     with held:
                         print("cleaning up")
         """
-        held = await none_if_taken(self._acquire(claims, name, mode, 0, on_lost=on_lost, keep=keep))
+        held = await none_if_taken(
+            self._acquire(claims, name, mode, 0, on_lost=on_lost, keep=keep, max_hold=max_hold)
+        )
         return refuse_none_in_with(held, "try_lock")
 
     async def _acquire_all(
@@ -86,6 +89,7 @@ class ClientBase(LockClient[H], Copyable, Generic[H, G]):
         on_lost: Callable[[G, str], object] | None = None,
         xid: int | None = None,
         keep: Keep = None,
+        max_hold: Timeout = None,
     ) -> G:
         """Acquire several locks atomically, without a ``with`` block.
 
@@ -96,9 +100,8 @@ class ClientBase(LockClient[H], Copyable, Generic[H, G]):
         Returns:
             A sequence of the lock handles. Its ``release()`` method releases all of them.
         """
-        return await self._multilock(self, merged(names, mode), None, no_quorum, on_lost, xid, keep)._take(
-            claims, timeout
-        )
+        lock = self._multilock(self, merged(names, mode), None, no_quorum, on_lost, xid, keep, max_hold)
+        return await lock._take(claims, timeout)
 
     async def _try_all(
         self,
@@ -107,16 +110,17 @@ class ClientBase(LockClient[H], Copyable, Generic[H, G]):
         mode: Mode | str = Mode.EX,
         on_lost: Callable[[G, str], object] | None = None,
         keep: Keep = None,
+        max_hold: Timeout = None,
     ) -> G | None:
         """Acquire several locks atomically if all are free, without waiting for other holders.
 
-        See :meth:`dlm.Client.all` for ``names``, ``mode``, ``on_lost`` and ``keep``. This method raises the same
-        exceptions as :meth:`dlm.Client.try_lock`.
+        See :meth:`dlm.Client.all` for ``names``, ``mode``, ``on_lost``, ``keep`` and ``max_hold``. This method
+        raises the same exceptions as :meth:`dlm.Client.try_lock`.
 
         Returns:
             A sequence of the lock handles, or ``None`` if any lock is not free. In that case no lock is acquired.
         """
         held = await none_if_taken(
-            self._acquire_all(claims, *names, mode=mode, timeout=0, on_lost=on_lost, keep=keep)
+            self._acquire_all(claims, *names, mode=mode, timeout=0, on_lost=on_lost, keep=keep, max_hold=max_hold)
         )
         return refuse_none_in_with(held, "try_all")

@@ -63,6 +63,7 @@ class LockAllBase(LockObject[G]):
             held = self.handle_class(session, self._client.handle_class, self.names)
             for part in held:
                 part._choose_keep(self._keep)
+                part._limit_hold(self._max_hold)
             await held._request(claims, deadline, self._no_quorum, self._xid)
             if on_lost is not None:
                 session.watch.add(held, on_lost)

@@ -44,6 +44,7 @@ CAUSES = {
     "evicted": "the cluster continued without this node",
     "diverged": "the node's lock table differed from the other members' tables",
     "broken": "broken with dlm break",
+    "max_hold": "the program held the lock for longer than its max_hold",
     "released": "the lockspace was released by force",
     "expired": "not resumed within the keep time",
     "table_lost": "the cluster lost its lock table",

@@ -11,7 +11,7 @@ import itertools
 
 from dlm.node.locks.handles import Handle, Request
 
-__all__ = ["Timeouts"]
+__all__ = ["Entry", "Timeouts"]
 
 SLACK = 64  #: entries of answered requests that are not worth a clean-up
 LOOKED_AT = 4  #: older entries with each new one, while there is a clean-up
@@ -42,12 +42,17 @@ class Timeouts:
         request = handle.request
         if request is None or not request.deadline:
             return
-        self.watching = True
-        heap, entry = self._heap, (request.deadline, next(self._order), handle, request)
+        heap = self._heap
         if heap and not self._older and heap[0][2].request is not heap[0][3]:
-            heapq.heapreplace(heap, entry)  # the first request has its reply, as is usual
-            return
-        heapq.heappush(heap, entry)
+            # The first request has its reply, as is usual.
+            heapq.heapreplace(heap, (request.deadline, next(self._order), handle, request))
+        else:
+            self.add_at(request.deadline, handle, request)
+
+    def add_at(self, deadline: int, handle: Handle, request: Request) -> None:
+        """Let a handle be due at ``deadline``, if it is still pending then."""
+        self.watching = True
+        heapq.heappush(self._heap, (deadline, next(self._order), handle, request))
         if self._older:
             self._clean()
         elif len(self._heap) > self._clean_at:
@@ -56,7 +61,7 @@ class Timeouts:
     def _clean(self) -> None:
         for _ in range(min(LOOKED_AT, len(self._older))):
             entry = self._older.pop()  # the last one: what is left is still a heap
-            if _waits(entry):
+            if self.is_pending(entry):
                 self._waiting += 1
                 heapq.heappush(self._heap, entry)
         if not self._older:
@@ -69,7 +74,7 @@ class Timeouts:
             if heap is None:
                 self.watching = False
                 return None
-            if _waits(heap[0]):
+            if self.is_pending(heap[0]):
                 return heap[0][0]
             heapq.heappop(heap)
         heap = self._first()
@@ -85,16 +90,20 @@ class Timeouts:
         """The handles whose requests give up by now, in the order of their times, each once; after looking at
         ``most`` entries the others have to be asked for again.
         """
-        found: list[Handle] = []
+        return [entry[2] for entry in self.due_entries(now, most)]
+
+    def due_entries(self, now: int, most: int) -> list[Entry]:
+        """The same, with their requests."""
+        found: list[Entry] = []
         for _ in range(most):
             heap = self._first()
             if heap is None or heap[0][0] > now:
                 break
             entry = heapq.heappop(heap)
-            if _waits(entry):
-                found.append(entry[2])
+            if self.is_pending(entry):
+                found.append(entry)
         return found
 
-
-def _waits(entry: Entry) -> bool:
-    return entry[2].request is entry[3] and not entry[2].ending
+    def is_pending(self, entry: Entry) -> bool:
+        """True if the request has no reply yet."""
+        return entry[2].request is entry[3] and not entry[2].ending

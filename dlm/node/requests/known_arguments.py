@@ -8,7 +8,7 @@ from vsync.helpers.arguments import Arguments
 __all__ = ["DLM"]
 
 _FLAGS = " ".join(FLAGS)  # the handlers refuse those that do not fit, and name the rule
-_NEW_LOCK = "h space no_quorum timeout_us xid owner parent range"
+_NEW_LOCK = "h space no_quorum timeout_us max_hold_us xid owner parent range"
 _SELECTION = "space prefix contains node pid limit"
 _OPTIONS = "space answer lock_delay_ms fencing recovery"
 
@@ -24,12 +24,12 @@ DLM = {
     "unlock": Arguments("h value", f"{_FLAGS} keep"),
     # Not ``cancel``: the handler would release the lock.
     "unlock_all": Arguments(records={"locks": Arguments("h value", "valblk ivvalblk forceunlock keep")}),
-    **dict.fromkeys(("cancel", "in_use", "unkeep", "confirm_break"), Arguments("h")),
+    **dict.fromkeys(("cancel", "in_use", "unkeep", "confirm_break", "hold_left"), Arguments("h")),
     "pin": Arguments("h on"),
     "purge": Arguments("node pid"),
     "keep": Arguments("h secret keep_us"),
     "auto_keep": Arguments("secret"),
-    "resume": Arguments("h space name secret move", grants=True),
+    "resume": Arguments("h space name secret move max_hold_us", grants=True),
     **dict.fromkeys(("farewell", "watch_keeping", "ready", "move_turn"), Arguments()),
     "space_create": Arguments(f"{_OPTIONS} permissions value_limit no_quorum", "exclusive"),
     "space_open": Arguments("space no_quorum"),

@@ -1,0 +1,100 @@
+"""Frees the locks whose hold limit (``max_hold``) has expired. docs/design/hold-limits.md has the rules.
+
+The handle has expired by its own clock before that (H1). So unlike a break, this waits for no confirmation, lease
+or keep time. The table does not know the limit: each RESUME tells the next node what is left of it.
+"""
+
+from __future__ import annotations
+
+from dlm.modes import IVVALBLK
+from dlm.node.jobs import WINDOW
+from dlm.node.locks.handles import Handle, Request, Sessions
+from dlm.node.locks.operations import Operations
+from dlm.node.locks.parked_locks import AT_ONCE, PAUSE_US
+from dlm.node.locks.replies import Replies
+from dlm.node.locks.request_timeouts import Entry, Timeouts
+from dlm.node.locks.taken_locks import TakenLocks
+from dlm.replication.lease import DRIFT, GRANULARITY_US, stretched
+from dlm.replication.replica import Replica
+from dlm.table.grants.lock import NOBODY, Lock
+from dlm.table.messages import RESUME, Kind
+
+__all__ = ["HoldLimits"]
+
+CAUSE = "max_hold"
+RETRY_US = 20_000  #: until the next look at a lock that is about to be parked
+
+
+class HoldLimits(Timeouts):
+    """The timers of one node's locks with a hold limit."""
+
+    def __init__(
+        self, replica: Replica, sessions: Sessions, replies: Replies, operations: Operations, taken: TakenLocks
+    ) -> None:
+        super().__init__()
+        self._replica = replica
+        self._sessions = sessions
+        self._replies = replies
+        self._operations = operations
+        self._taken = taken
+        self._paused_until = 0
+
+    def end_of(self, hold_us: int) -> int:
+        """Return when ``hold_us`` from now have certainly passed. Even a local client may have its own clock."""
+        return self._replica.now + stretched(hold_us)
+
+    def left_us(self, handle: Handle) -> int:
+        """Return for how long the lock certainly stays, on the clock of its client. This reverses ``end_of``."""
+        return max(handle.hold_until - GRANULARITY_US - self._replica.now, 0) * DRIFT[1] // DRIFT[0]
+
+    def granted(self, handle: Handle, request: Request) -> None:
+        """Start the timer, because the client is told about the lock. That of a RESUME counts from its arrival."""
+        if request.kind is not RESUME:
+            handle.hold_until = self.end_of(request.hold_us)
+        delay = 1000 * self._replica.table.spaces.options(handle.key).lock_delay_ms  # its work may still be running
+        self.add_at(handle.hold_until + delay, handle, request)
+        self._replica.quiet_until = 0
+
+    def next_deadline(self) -> int | None:
+        """Return when ``run`` has something to do, or earlier."""
+        due = super().next_deadline()
+        return due if due is None else max(due, self._paused_until)
+
+    def run(self, now: int) -> None:
+        """Free some of the locks whose time is over."""
+        if len(self._replica.outbox) >= WINDOW:
+            self._paused_until = now + PAUSE_US
+            return
+        for _, _, handle, request in self.due_entries(now, AT_ONCE):
+            if self._is_in_session(handle):
+                self._free(handle)
+            elif (lock := self._kept_lock(handle)) is not None and lock.kept is not None:
+                if lock.key[0] == NOBODY:
+                    self._replica.send(Kind.EXPIRE, (handle.key, *lock.key[1:], 0, 0, lock.kept.ticket))
+                else:
+                    self.add_at(now + RETRY_US, handle, request)
+
+    def _free(self, handle: Handle) -> None:
+        which = handle.session, handle.h
+        if which in self._taken.unreleased:  # it was broken before, and now its handle is certain to be invalid
+            self._taken.released(*which)
+        else:
+            self._replies.losses.add(handle, CAUSE)
+            self._replica.host.push(handle.session, "dlm", "lost", {"h": handle.h, "reason": CAUSE})
+            self._operations.unlock(handle, 0, IVVALBLK, None)
+
+    def is_pending(self, entry: Entry) -> bool:
+        """True if the lock is still held, or has outlived its session (H4)."""
+        handle = entry[2]
+        return not handle.ending and (self._is_in_session(handle) or self._kept_lock(handle) is not None)
+
+    def _is_in_session(self, handle: Handle) -> bool:
+        return self._sessions.find(handle.session, handle.h) is handle
+
+    def _kept_lock(self, handle: Handle) -> Lock | None:
+        """Return the kept lock of a handle that has ended, unless another session has it and its own timer."""
+        entry, own = self._replica.table.peek(handle.key), (self._replica.me, handle.session, handle.h)
+        for lock in entry.resource.locks.values() if entry is not None and entry.resource is not None else ():
+            if lock.kept is not None and lock.fence == handle.fence and (lock.key[0] == NOBODY or lock.key == own):
+                return lock
+        return None
