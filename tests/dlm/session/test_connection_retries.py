@@ -54,3 +54,47 @@ def test_the_first_success_wakes_all_callers(tmp_path, channel):
         assert await asyncio.wait_for(asyncio.gather(*calls), 0.1) == [locks] * 100
 
     VirtualTime().run(main())
+
+
+def logged(caplog):
+    return [(record.levelname, record.getMessage()) for record in caplog.records if record.name == "dlm"]
+
+
+@pytest.mark.parametrize("timeout", [None, 0])
+def test_tasks_that_wait_for_a_local_daemon_log_why_once(tmp_path, caplog, timeout):
+    locks, clock = dlm.AsyncClient(tmp_path / "absent", patience=None), VirtualTime()
+    locks.connection.clock_us = lambda: int(clock.now * 1e6)
+
+    async def main():
+        calls = [asyncio.create_task(locks.acquire("x", timeout=timeout)) for _ in range(2)]
+        await asyncio.sleep(1)
+        assert not logged(caplog)  # the daemon may be starting
+        assert not (await asyncio.wait(calls, timeout=65))[0]
+
+    clock.run(main())
+    ((level, message),) = logged(caplog)
+    assert level == "WARNING"
+    assert str(tmp_path / "absent") in message
+
+
+def test_a_try_logs_why_it_waits_and_obeys_its_patience(tmp_path, caplog, monkeypatch):
+    monkeypatch.setattr("dlm.session.connection.QUIET_US", 0)
+    with pytest.raises(dlm.NotConnected):
+        dlm.Client(tmp_path / "absent").try_lock("x")
+    assert not logged(caplog)  # it has not waited, and the exception says why
+    with pytest.raises(dlm.NotConnected) as failed:
+        dlm.Client(tmp_path / "absent", patience=0.5).try_lock("x")
+    assert logged(caplog) == [("WARNING", f"still trying to connect: {failed.value}")]
+
+
+def test_a_planned_restart_gets_a_warning_only_when_it_is_overdue(tmp_path, caplog):
+    locks, clock = dlm.AsyncClient(tmp_path / "absent", patience=None), VirtualTime()
+    locks.connection.clock_us = lambda: int(clock.now * 1e6)
+    locks.connection.expects_daemon = lambda url=None: clock.now < 4
+    caplog.set_level("INFO", "dlm")
+
+    async def main():
+        await asyncio.wait([asyncio.create_task(locks.open())], timeout=6)
+
+    clock.run(main())
+    assert [level for level, _ in logged(caplog)] == ["INFO", "WARNING"]
