@@ -55,7 +55,10 @@ class ThreadDriver:
 
     def usable(self) -> bool:
         if os.getpid() != self._pid:  # after ``os.fork`` the client has a new driver
-            raise ForkedProcess("this process was forked without Python's hooks; uWSGI needs --py-call-osafterfork")
+            raise ForkedProcess(
+                "this process was forked without Python's hooks; "
+                "uWSGI needs --py-call-uwsgi-fork-hooks (since 2.0.21) or --lazy-apps"
+            )
         sweep_blocks()
         return True
 

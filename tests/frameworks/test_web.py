@@ -1,5 +1,6 @@
 """docs/frameworks/gunicorn.md and docs/frameworks/fastapi.md, with the real servers."""
 
+import re
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -35,7 +36,7 @@ def serve(programs, server, changes):
         pytest.param("gunicorn", {}, id="gunicorn"),
         pytest.param("gunicorn", {"--threads 4": "--worker-class gevent"}, id="gunicorn-gevent"),
         pytest.param("uwsgi", {}, id="uwsgi"),
-        pytest.param("uwsgi", {"--py-call-osafterfork": "--lazy-apps"}, id="uwsgi-lazy"),
+        pytest.param("uwsgi", {"--py-call-uwsgi-fork-hooks": "--lazy-apps"}, id="uwsgi-lazy"),
         pytest.param("uvicorn", {}, id="uvicorn-uvloop"),
     ],
 )
@@ -78,10 +79,11 @@ def test_the_scope_of_a_dependency_decides_whether_the_caller_learns_of_a_loss(c
 
 def test_uwsgi_without_fork_hooks_is_told_the_option(programs):
     changes = {
-        "--py-call-osafterfork": "",
+        "--py-call-uwsgi-fork-hooks": "",
         "(dlm.NotConnected)": "(dlm.ForkedProcess)",
         "type(error).__name__": "str(error)",
     }
     port = serve(programs, "uwsgi", changes)
     _, body = until(lambda: post(port), "the server")
-    assert "--py-call-osafterfork" in body["error"]
+    # The cases above serve requests with each of these. --py-call-osafterfork aborts the workers on Python 3.13.
+    assert re.findall(r"--[\w-]+", body["error"]) == ["--py-call-uwsgi-fork-hooks", "--lazy-apps"]
