@@ -29,6 +29,7 @@ from dlm.libdlm.losses import LeaseWatch
 from dlm.libdlm.status import Lksb
 from dlm.modes import CANCEL, FORCEUNLOCK, IVVALBLK, VALBLK, VALUE_DIRECTION, WRITES
 from dlm.session import replies
+from dlm.session.callbacks import fitted
 from dlm.session.conversion import WRITERS, certain_mode
 from dlm.session.deadline import GRACE_S, Deadline
 from dlm.session.flows import run
@@ -97,6 +98,7 @@ class Lockspace:
         poll: bool = False,
         on_lost: OnLost | None = None,
     ) -> None:
+        on_lost = None if on_lost is None else fitted(on_lost, "on_lost(lkid, reason)")
         self._client = over if isinstance(over, Client) else Client(over, reconnect=False)
         self._own = None if self._client is over else self._client
         shared = self._client.open().session
@@ -168,6 +170,7 @@ class Lockspace:
                 parent=parent, range=range,
             )  # fmt: skip
         args, given = self._arguments(mode, flags, timeout, parent, range)
+        ast, bast = _fitted(ast, "ast(arg)"), _fitted(bast, "bast(arg, mode)")
         key = name_bytes(name)
         with replies.refusing(key):
             arguments.name({"name": key}, RESNAME_MAXLEN)
@@ -216,6 +219,7 @@ class Lockspace:
             LockLost: The lock has been lost.
         """
         args, given = self._arguments(mode, flags, timeout, parent, range)
+        ast, bast = _fitted(ast, "ast(arg)"), _fitted(bast, "bast(arg, mode)")
         with self._guard:
             self._require_open()
             lock = self._find(lkid, "E8")
@@ -574,3 +578,7 @@ class Lockspace:
         if self._closed:
             raise InvalidRequest(f"lockspace {self.name!r} has been closed", rule="E11")
         self._session.check_open()
+
+
+def _fitted(callback: Any, call: str) -> Any:
+    return callback if callback is None or callback is UNCHANGED else fitted(callback, call)
