@@ -14,7 +14,6 @@ import pytest
 import dlm
 import vsync
 from dlm.testing.clusters import ClusterError, DaemonCluster, MemoryCluster
-from tests.waiting import until
 
 long = pytest.mark.long
 DAEMONS = pytest.param(DaemonCluster, marks=[long, pytest.mark.live, pytest.mark.timing])
@@ -307,4 +306,4 @@ def test_the_restart_of_a_killed_single_node_lets_the_keep_time_pass():
         cluster.restart("a")
         cluster.advance(3)
         assert cluster.connect().try_lock("job")
-        until(lambda: not held.valid, "the failed resumption")  # the handle does not see the simulated time
+        assert not held.valid

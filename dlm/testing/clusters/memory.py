@@ -21,6 +21,7 @@ from dlm.recipes.once import CLOCK_SHIFT
 from dlm.testing.clusters.cluster import LOG_LINES, NO_ANSWER, NO_TIMING, STEP_S, Cluster, environment
 from dlm.testing.clusters.idle_time import IdleTime
 from dlm.testing.clusters.served_node import ServedNode
+from dlm.testing.clusters.simulated_pages import SimulatedPages
 from vsync.config.plugins import load_services
 from vsync.core.core import Core
 from vsync.helpers.polling import nonblocking_pipe
@@ -82,7 +83,7 @@ class MemoryCluster(Cluster):
     def _start(self, stack: contextlib.ExitStack) -> None:
         # Another cluster may have moved the clock, and its periodic jobs would fail if the clock went back.
         stack.enter_context(environment(CLOCK_SHIFT, os.environ.get(CLOCK_SHIFT, "0")))
-        self._sockets = _Sockets(self._local)
+        self._sockets = _Sockets(self._local, SimulatedPages(lambda: self._sim.scheduler.now))
         options = Options(nodes=len(self.nodes), links=LinkOptions(HOP_US, HOP_US))
         self._sim = SimCluster(options=options, plugins=[self._sockets], core_factory=_core)
         self._sim.trace = self._logs = _Logs(self._sim)
@@ -194,7 +195,7 @@ class MemoryCluster(Cluster):
             time.sleep(seconds)
         else:
             self._shift_periods(seconds)
-        self._sim.advance(seconds)
+        self._run(seconds)
 
     def _shift_periods(self, seconds: float) -> None:
         """Move the clock of ``once_per``, in this process and in those that it starts from now on."""
@@ -256,12 +257,13 @@ def _core(config: ClusterConfig, incarnation: int, _: Sequence[Service], record:
 class _Sockets(Plugin):
     """Gives each incarnation a socket."""
 
-    def __init__(self, files: LocalCluster) -> None:
+    def __init__(self, files: LocalCluster, pages: SimulatedPages) -> None:
+        self._pages = pages
         self.served: dict[int, ServedNode] = {}
         self._paths = {node.id: node.socket for node in files.nodes}
 
     def started(self, node: SimNode) -> None:
-        self.served[node.id] = ServedNode(node, self._paths[node.id])
+        self.served[node.id] = ServedNode(node, self._paths[node.id], self._pages)
 
     def stopped(self, node: SimNode) -> None:
         self._publish()
@@ -276,6 +278,7 @@ class _Sockets(Plugin):
     def close(self) -> None:
         while self.served:
             self.served.popitem()[1].close()
+        self._pages.close()
 
     def awake(self) -> list[ServedNode]:
         return [served for served in self.served.values() if not served.node.paused]
@@ -303,6 +306,7 @@ class _Sockets(Plugin):
     def _publish(self) -> None:
         for served in self.served.values():
             served.publish()
+        self._pages.publish_closed()
 
 
 class _Logs(Trace):

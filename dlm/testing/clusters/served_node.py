@@ -1,16 +1,13 @@
-"""A simulated node behind the daemon's own Unix socket, so that every client can use it unchanged.
-
-A client compares the deadline of its lease with the real clock, which says nothing about simulated time. So its
-page shows a deadline far ahead while the simulated lease lasts, and one long ago from the moment that it ends.
-"""
+"""A simulated node behind the daemon's own Unix socket, so that every client can use it unchanged."""
 
 from __future__ import annotations
 
 import itertools
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
-from vsync.helpers.clock import boot_us
+from dlm.node.service import DlmService
+from dlm.testing.clusters.simulated_pages import SimulatedPages
 from vsync.ipc.server import Server
 from vsync.ipc.sessions import Session
 from vsync.runtime.loop import welcome_of
@@ -19,23 +16,21 @@ from vsync.testing.simulator.host import SESSION, SimNode
 
 __all__ = ["ServedNode"]
 
-FAR_US = 7 * 86_400_000_000
 REQUEST_US = 5_000  #: may pass until a reply, also while the clock is frozen: some replies need a short timer
 
 
 class ServedNode:
     """The ``SessionHost`` of one incarnation of a simulated node."""
 
-    def __init__(self, node: SimNode, socket: Path) -> None:
+    def __init__(self, node: SimNode, socket: Path, pages: SimulatedPages) -> None:
         self.node = node
+        self._pages = pages
         self.releasing = frozenset((each.name, verb) for each in node.core.services for verb in each.releasing)
         self._lease = next(each.lease for each in node.core.services if each.lease)
         self._numbers = itertools.count(SESSION + 1)
         self._sessions: dict[int, Session] = {}
         self._unsent: dict[int, Session] = {}
-        self._published: dict[int, tuple[int, int]] = {}
         self._asked: dict[tuple[int, int], int] = {}  # when the requests without a reply came, oldest first
-        self._far = boot_us() + FAR_US
         self.server = Server(socket, socket.parent, self)
 
     @property
@@ -49,15 +44,11 @@ class ServedNode:
 
     def publish(self) -> None:
         """Bring the lease pages up to date."""
-        now = self.node.clock()
+        self._pages.note_keep_time(cast(DlmService, self.node.core.by_name["dlm"]).replica.keep.setting)
         for number, session in self._sessions.items():
             generation, deadline = self._lease(number)
-            lease = generation, self._far if now < deadline else min(deadline, 1)
-            if lease != (before := self._published.get(number)):
-                self._published[number] = lease
-                session.lease(*lease)
-                if before is not None:  # a client sleeps until the former deadline, or until any push
-                    self.push(number, "dlm", "lease", {})
+            if self._pages.publish(session, generation, deadline and self.node.true_time(deadline)):
+                self.push(number, "dlm", "lease", {})  # a client sleeps until the former deadline, or any push
 
     def flush(self) -> None:
         """Send what is queued."""
@@ -76,7 +67,8 @@ class ServedNode:
 
     def close(self) -> None:
         """End all sessions. The core hears nothing of it."""
-        self._sessions.clear()
+        while self._sessions:
+            self._pages.session_closed(self._sessions.popitem()[1])
         self.server.close("stopped", "the test has stopped this node")
 
     # -- SessionHost
@@ -86,6 +78,7 @@ class ServedNode:
 
     def session_opened(self, session: Session, who: Credentials) -> None:
         self._sessions[session.number] = self._unsent[session.number] = session
+        self._pages.session_opened(session)
         session.welcome(welcome_of(self.node.core))
         self.node.admit(session.number, who)
 
@@ -107,13 +100,15 @@ class ServedNode:
 
     def session_hung_up(self, session: int) -> None:
         """A client has closed its socket itself."""
+        if session in self._sessions:
+            self._pages.forget(self._sessions[session])  # its page already says that its locks are invalid
         if self.node.up:
             self.node.hung_up(session)
 
     def session_closed(self, session: int, code: str = "") -> None:
         self._unsent.pop(session, None)
-        self._published.pop(session, None)
-        if self._sessions.pop(session, None) is not None:
+        if (closed := self._sessions.pop(session, None)) is not None:
+            self._pages.session_closed(closed)
             if code and self.node.up:
                 self.node.interrupted(session, code)
             self.node.close_session(session)

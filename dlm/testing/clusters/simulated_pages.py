@@ -1,0 +1,104 @@
+"""Shows simulated time on the lease pages, which clients read in this process and in others.
+
+A client compares the deadline of its lease with the real clock, which says nothing about simulated time. So its
+page shows a deadline far ahead while the simulated lease lasts, and one long ago from the moment that it expires.
+
+A kept lock stays valid for its keep time beyond that moment, even if its node is down. So the page also shows how
+long ago the lease expired, and is updated after the session has closed.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from vsync.helpers.clock import boot_us
+from vsync.ipc.lease_page import overdue_word
+from vsync.ipc.sessions import Session
+
+__all__ = ["SimulatedPages"]
+
+FAR_US = 7 * 86_400_000_000
+
+
+@dataclass(slots=True)
+class _Page:
+    descriptor: int  #: a duplicate, because the node closes its own together with the session
+    opened: int
+    lease: tuple[int, int] | None = None  #: as published
+    deadlines: dict[int, int] = field(default_factory=dict)  #: by generation: the latest one
+    overdue: dict[int, int] = field(default_factory=dict)  #: by generation: as published
+
+
+class SimulatedPages:
+    """The lease pages of all nodes. Times are µs of the simulator's clock, which ``now`` returns."""
+
+    def __init__(self, now: Callable[[], int]) -> None:
+        self._now = now
+        self._far = boot_us() + FAR_US
+        self._longest_keep = 0
+        self._pages: dict[Session, _Page] = {}
+        self._closed: set[Session] = set()
+
+    def note_keep_time(self, keep: int) -> None:
+        """Remember a node's keep time. A lock retains its own if the setting is lowered."""
+        self._longest_keep = max(self._longest_keep, keep)
+
+    def session_opened(self, session: Session) -> None:
+        """Begin to update the page of a session."""
+        assert session.page is not None
+        self._pages[session] = _Page(os.dup(session.page.fileno()), self._now())
+
+    def session_closed(self, session: Session) -> None:
+        """Leave the page to ``publish_closed``."""
+        if session in self._pages:
+            self._closed.add(session)
+
+    def publish(self, session: Session, generation: int, deadline: int) -> bool:
+        """Update the page of an open session. Return True if a lock may have become valid or invalid."""
+        if (page := self._pages.get(session)) is None:
+            return False
+        # A lock may be resumed before the session's first lease, but not before the session was opened.
+        page.deadlines[generation] = max(deadline, page.deadlines.get(generation, page.opened))
+        is_news, before = self._publish_overdue(page), page.lease
+        page.lease = generation, self._far if self._now() < deadline else min(deadline, 1)
+        if page.lease != before:
+            session.lease(*page.lease)
+        return before is not None and (is_news or page.lease != before)
+
+    def publish_closed(self) -> None:
+        """Update the pages of closed sessions, until all their kept locks have expired."""
+        for session in self._closed.copy():
+            page = self._pages[session]
+            self._publish_overdue(page)
+            if all(page.overdue.get(generation, 0) >= self._longest_keep for generation in page.deadlines):
+                self.forget(session)
+
+    def forget(self, session: Session) -> None:
+        """Stop updating the page of a session."""
+        self._closed.discard(session)
+        if (page := self._pages.pop(session, None)) is not None:
+            os.close(page.descriptor)
+
+    def close(self) -> None:
+        """The cluster has stopped for good, so its remaining kept locks expire."""
+        for session, page in self._pages.copy().items():
+            for generation in page.deadlines:
+                _write(page, generation, self._longest_keep)
+            self.forget(session)
+
+    def _publish_overdue(self, page: _Page) -> bool:
+        now, is_news = self._now(), False
+        for generation, deadline in page.deadlines.items():
+            overdue = min(max(0, now - deadline), self._longest_keep)
+            if overdue != page.overdue.get(generation, 0):
+                _write(page, generation, overdue)
+                is_news = True
+        return is_news
+
+
+def _write(page: _Page, generation: int, overdue: int) -> None:
+    page.overdue[generation] = overdue
+    os.pwrite(page.descriptor, struct.pack("=Q", overdue), 8 * overdue_word(generation))
