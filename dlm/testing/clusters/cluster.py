@@ -16,9 +16,12 @@ from pathlib import Path
 from typing import Any, Self, TypedDict, TypeVar, Unpack
 
 import dlm
+from dlm.cli.recipe_hints import recipes_in_use
+from dlm.cli.recipe_state import RecipeState
 from dlm.session.connection import Dropped
 from dlm.session.deadline import Timeout
 from dlm.session.keeping.kept import Keep
+from dlm.types.names import name_bytes
 from vsync.config.file import load
 from vsync.config.plugins import load_services
 from vsync.settings import INIT_SETTINGS
@@ -223,7 +226,8 @@ class Cluster(ABC):
         """Let the cluster settle, and then take a lock away from its holders.
 
         Args:
-            name: The name of the lock.
+            name: The name of the lock. If nobody holds such a lock, the name of a semaphore takes away all its
+                permits, and that of an election deposes its leader.
             space: The lockspace of the lock.
 
         Returns:
@@ -235,7 +239,7 @@ class Cluster(ABC):
         self.settle()
         self._note(f"break_lock {name!r}")
         with ThreadPoolExecutor(1) as thread, self._observer(space) as locks:
-            breaking = thread.submit(locks.break_lock, name)
+            breaking = thread.submit(_break, locks, name)
             wait([breaking], CONFIRM_S)
             while wait([breaking], POLL_S).not_done:  # the caller may be the event loop of the holder
                 self._advance(STEP_S)
@@ -298,21 +302,17 @@ class Cluster(ABC):
         """Wait until requests are queued for a lock, as seen by a node that has quorum.
 
         Args:
-            name: The name of the lock.
-            count: The minimum number of waiting requests and conversions.
+            name: The name of a lock, a semaphore or an election.
+            count: The minimum number of waiting requests and conversions, or of standby candidates.
             space: The lockspace of the lock.
             timeout: How many seconds of real time to wait.
 
         Raises:
             ClusterError: The timeout expired, or no node has quorum.
         """
+        failure = f"the number of waiters for lock {name!r} did not reach {count}"
         with self._observer(space) as locks:
-
-            def enough() -> bool:
-                info = locks.show(name)
-                return (len(info.waiters or ()) + len(info.converting or ()) if info else 0) >= count
-
-            self._wait(enough, timeout, f"the number of waiters for lock {name!r} did not reach {count}")
+            self._wait(lambda: _count_waiters(locks, name) >= count, timeout, failure)
 
     def report(self) -> str:
         """Return a text that lists the most recent faults and the last lines of each node's log."""
@@ -456,6 +456,27 @@ def environment(variable: str, value: str) -> Iterator[None]:
         os.environ.pop(variable, None)
         if before is not None:
             os.environ[variable] = before
+
+
+def _recipes(locks: dlm.Client, name: str | bytes) -> list[RecipeState]:
+    """Return the semaphore and the election that are called ``name``, if they are in use."""
+    text = name_bytes(name).decode(errors="surrogateescape")
+    return [each.state for each in recipes_in_use(locks, text, fresh=False) if each.state]
+
+
+def _count_waiters(locks: dlm.Client, name: str | bytes) -> int:
+    """A lock and a recipe with the same name have separate queues, so the longest one counts."""
+    info = locks.show(name)
+    of_lock = len(info.waiters or ()) + len(info.converting or ()) if info else 0
+    return max([of_lock, *(len(recipe.waiters) for recipe in _recipes(locks, name))])
+
+
+def _break(locks: dlm.Client, name: str | bytes) -> tuple[dlm.Holder, ...]:
+    """The fencing tokens spare a waiter that gets a permit while the other permits are being broken."""
+    if broken := locks.break_lock(name):
+        return broken
+    held = [each for recipe in _recipes(locks, name) for each in recipe.holders]
+    return tuple(one for lock, holder in held for one in locks.break_lock(lock, fence=holder.fence))
 
 
 def _with_init_settings(config: str) -> str:
