@@ -108,8 +108,8 @@ def show(url: str | None, name: str, space_name: str, explain: bool, fresh: bool
         withheld = [line for each in (why.withheld if why else ()) for line in each.lines()]
         for line in (*withheld, *(line for state in described for line in state.lines(nodes))):
             say(line)
-        if recipes:
-            say(f"dlm: {recipe_hints(recipes, nodes)}", err=True)
+        if undescribed := [recipe for recipe in recipes if recipe.state is None]:
+            say(f"dlm: {recipe_hints(undescribed, nodes)}", err=True)
     elif why is not None and (why.known or why.withheld):
         for line in why.lines(nodes):
             say(line)

@@ -26,19 +26,27 @@ def show(failing):
     return lambda name: failing("show", "--fresh", name).err
 
 
-def test_show_names_the_leader_of_an_election(three, name, show):
+def test_break_names_the_leader_of_an_election(three, name, failing):
     with three.client("a").election(name).campaign():
-        assert f"the election '{name}' is led by process {os.getpid()} (" in show(name)
-        assert f"of node a; see dlm ls {name}/leader" in show(name)
+        said = until(lambda: "is led by" in (text := failing("break", name).err) and text, "the leader at node b")
+        assert f"the election '{name}' is led by process {os.getpid()} (" in said
+        assert f"of node a; see dlm ls {name}/leader" in said
+
+
+@pytest.mark.parametrize("kind", ["election", "semaphore"])
+def test_show_adds_no_complaint_to_a_recipe_that_it_describes(three, name, failing, kind):
+    locks = three.client("a")
+    with locks.election(name).campaign() if kind == "election" else locks.semaphore(name, 2):
+        said = failing("show", "--fresh", name)
+    assert (said.out.splitlines()[0], said.err) == (f"{kind} {name}:", "")
 
 
 def test_show_points_to_the_other_recipes(three, name, show, in_thread):
     locks = three.client("a")
-    with locks.semaphore(name, 2), locks.counter(name) as counter:
+    with locks.counter(name) as counter:
         counter.add()
         party = in_thread(locks.barrier(name, 2).wait)
         until(lambda: f"the barrier '{name}' is in use" in show(name), "the first party")
-        assert f"the semaphore '{name}' is in use" in show(name)
         assert f"the counter '{name}' is in use" in show(name)
         three.client("c").barrier(name, 2).wait()
         party.outcome()
@@ -46,10 +54,11 @@ def test_show_points_to_the_other_recipes(three, name, show, in_thread):
 
 @pytest.mark.parametrize("odd", ["-x", "line\nfeed", "two words"])
 def test_the_suggested_command_survives_a_shell(three, name, failing, odd):
-    with three.client("a").semaphore(odd + name, 1):
+    with three.client("a").counter(odd + name) as counter:
+        counter.add()
         command = failing("show", "--fresh", "--", odd + name).err.partition("; see dlm ls ")[2]
     words = subprocess.run(["bash", "-c", f"printf '%s\\0' {command}"], capture_output=True, text=True, check=True)
-    assert words.stdout.split("\0")[:-1] == ["--"] * odd.startswith("-") + [f"{odd}{name}/permits"]
+    assert words.stdout.split("\0")[:-1] == ["--"] * odd.startswith("-") + [f"{odd}{name}/counter"]
 
 
 @pytest.mark.parametrize("kind", ["election", "semaphore"])
