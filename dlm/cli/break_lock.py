@@ -11,7 +11,7 @@ from dlm.cli.node_names import node_names
 from dlm.cli.output import in_space, json_option, print_json
 from dlm.cli.recipe_hints import break_hints, recipe_hints, recipes_in_use
 from vsync.helpers.habits import url_option
-from vsync.helpers.text import as_word
+from vsync.helpers.text import as_word, process_text
 from vsync.helpers.text_table import say
 
 __all__ = ["break_lock"]
@@ -56,7 +56,7 @@ def break_lock(url: str | None, name: str, space_name: str, fence: int | None, a
         print_json(broken=[one.to_json() for one in broken])
     elif broken:
         for one in broken:
-            whom = f"{'the orphan of ' * one.orphan}process {one.pid} ({as_word(one.program or '?')})"
+            whom = "the orphan of " * one.orphan + process_text(one.pid, as_word(one.program or "?"))
             where = "" if one.parked else f" of node {nodes.get(one.node, one.node)}"
             say(f"took {name!r} from {whom}{where}, fence {one.fence}")
     elif recipes:

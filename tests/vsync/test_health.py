@@ -105,6 +105,14 @@ def test_groups_and_other_services_may_use_any_key(status):
     assert findings(status) == []
 
 
+@pytest.mark.parametrize(("pid", "expected"), [(7, "process 7 (web) on b"), (0, "client web via b")])
+def test_a_remote_holder_is_not_called_process_0(status, pid, expected):
+    holder = {"node": 2, "pid": pid, "program": "web", "how": "holds"}
+    wait = {"space": "default", "name": "x", "waited_us": 50 * S, "by": [holder]}
+    status["services"]["dlm"]["longest_wait"] = wait
+    assert longest_wait(status).cause.endswith(f"held by {expected}")
+
+
 def test_a_long_wait_is_a_warning_only_above_a_limit(status):
     status["services"]["dlm"]["longest_wait"] = {"space": "web", "waited_us": 50 * S}
     assert [longest_wait(status, limit).level for limit in (None, 60 * S, 40 * S)] == [0, 0, 1]

@@ -11,7 +11,7 @@ import click
 from vsync.cli.options import EXIT_ERROR, daemon_options, print_json, seconds
 from vsync.client.client import Client, connect
 from vsync.errors import RequestFailed, VsyncError
-from vsync.helpers.text import as_word
+from vsync.helpers.text import as_word, process_text
 from vsync.helpers.text_table import say
 
 __all__ = ["drain"]
@@ -127,7 +127,7 @@ def _name_holders(heading: str, report: Report) -> None:
         if row["orphan"]:
             say(f"  process {row['pid']} has left {lock}{where} as an orphan", err=True)
         else:
-            who = f"process {row['pid']} ({as_word(row['program'])})"
+            who = process_text(row["pid"], as_word(row["program"]))
             say(f"  {who} holds {lock}{where} in {row['mode']}", err=True)
     if report["more"]:
         say("  and more; dlm ls lists all locks", err=True)

@@ -20,7 +20,7 @@ from vsync.health.finding import (
 )
 from vsync.health.remedies import CODES, with_remedy
 from vsync.health.steps import Site
-from vsync.helpers.text import as_word, duration, setting, shell_words
+from vsync.helpers.text import as_word, duration, process_text, setting, shell_words
 from vsync.status.locks import LockStatus, ServiceFinding, longest_blocked
 from vsync.status.node import NodeListStatus, Status
 from vsync.status.rows import Blocker, WaitReason
@@ -80,8 +80,8 @@ def longest_wait(status: Status, limit_us: float | None = None, site: Site | Non
 
 
 def _process(status: Status, holder: Blocker) -> str:
-    place = f"on {names(status, [holder['node']])}" if holder["node"] else "with a parked lock"
-    return f"process {holder['pid']} ({holder['program']}) {place}"
+    place = f"{'on' if holder['pid'] else 'via'} {names(status, [holder['node']])}"
+    return f"{process_text(holder['pid'], holder['program'])} {place if holder['node'] else 'with a parked lock'}"
 
 
 def _files(status: Status, nodes: NodeListStatus) -> Iterator[Diagnosis]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import shlex
 
-__all__ = ["as_word", "duration", "one_line", "setting", "shell_words"]
+__all__ = ["as_word", "duration", "one_line", "process_text", "setting", "shell_words"]
 
 #: Python takes these for printable, and they look like nothing or like a blank.
 _UNSEEN = frozenset("\u034f\u115f\u1160\u17b4\u17b5\u2800\u3164\uffa0")
@@ -30,6 +30,11 @@ def as_word(text: str) -> str:
     """Return the same for a place among other words: in quotes, unless it is one word itself."""
     line = one_line(text)
     return line if line and line == text and " " not in text else one_line(repr(text))
+
+
+def process_text(pid: int, program: str) -> str:
+    """Name a client in a message. ``pid`` is 0 if the node does not know it, as for a remote client."""
+    return f"process {pid} ({program})" if pid else f"client {program}"
 
 
 def shell_words(name: str, options: str = "") -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dlm import restart_limits
 from dlm.node.locks.handles import Session, Sessions
-from vsync.helpers.text import as_word
+from vsync.helpers.text import as_word, process_text
 from vsync.status.locks import ServiceFinding
 
 __all__ = ["restart_warnings"]
@@ -25,7 +25,7 @@ def _large_session(sessions: Sessions) -> ServiceFinding | None:
     if not large:
         return None
     count, pid, program = large[-1]
-    cause = f"process {pid} ({as_word(program)}) holds {count} locks in one session, and the limit is {limit}"
+    cause = f"{process_text(pid, as_word(program))} holds {count} locks in one session, and the limit is {limit}"
     if len(large) > 1:
         cause += f" ({len(large)} sessions exceed it)"
     return _warning(cause, "stop that program before a restart, or spread its locks over several clients")
