@@ -2,26 +2,16 @@
 
 import re
 import subprocess
-import threading
-from contextlib import suppress
 
 import pytest
 
-import dlm
 from tests.timers import LiveCluster
 from tests.waiting import until
 from tests.web.browser import MISSING, chromium
+from tests.web.farm import in_background, start_farm
 from tests.web.scene import VSYNC, Programs, web
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
-
-
-def in_background(call):
-    def wait():
-        with suppress(dlm.DLMError):
-            call()
-
-    threading.Thread(target=wait, daemon=True).start()
 
 
 @pytest.fixture(scope="module")
@@ -48,24 +38,53 @@ def test_top_names_the_real_holders(url):
     ).stdout.splitlines()
     waits = [re.findall(r"[a-z]{2,}", line.partition("default")[2]) for line in lines if " default " in line]
     assert sorted(waits) == [
-        ["cron", "leadership", "standby", "chief"],
         ["licences", "permit", "first", "render"],
         ["licences", "permit", "second", "render"],
         ["report", "mailer", "second"],
     ]
+    assert any("Waiting 3   On standby 1" in line for line in lines)
 
 
 @pytest.mark.skipif(bool(MISSING), reason=f"needs {MISSING}")
 def test_the_page_names_the_real_holders(url):
     with web(url) as address, chromium() as browser:
         browser.open(address)
-        assert "/permits" not in browser.wait("#waits", "leadership") + browser.wait("#names", "semaphore", True)
+        assert "/permits" not in browser.wait("#waits", "licences") + browser.wait("#names", "semaphore", True)
         browser.click("#waits a", "licences")
         assert "first" not in browser.wait("#holders", "render")
-        assert "2 permits in use" in browser.wait("#summary")
+        assert "2 of 2 permits in use" in browser.wait("#summary")
         assert "second" in browser.wait("#waiters", "first")
         browser.call("/url", url=f"{address}/lock/default/cron/leader")
         browser.wait("#summary", "1 standby candidate")
         browser.call("/url", url=f"{address}/lock/default/report")
         assert "first" not in browser.wait("#reasons", "render")
         assert browser.errors() == []
+
+
+#: The points of arrows that lie inside a box.
+HIDDEN_POINTS = """[...document.querySelectorAll('#graph .line')].flatMap((line) =>
+  Array.from({ length: 99 }, (_, n) => line.getPointAtLength(line.getTotalLength() * (n + 1) / 100))
+    .filter((point) => [...line.closest('svg').querySelectorAll('rect')].some((box) => box.isPointInFill(point)))
+).length"""
+
+
+@pytest.mark.skipif(bool(MISSING), reason=f"needs {MISSING}")
+def test_the_page_of_a_farm_shows_every_victim_and_each_recipe_in_its_terms():
+    with LiveCluster(1) as cluster, Programs() as programs, web(cluster["a"].url) as address, chromium() as browser:
+        held = start_farm(programs, *[cluster["a"].url] * 3)
+        for width in (1360, 1000, 390):
+            browser.open(address, width, height=4000)
+            browser.wait("#graph", "mailer")
+            assert max(box["right"] for box in browser.boxes("#graph rect")) <= browser.boxes("#graph")[0]["right"]
+            assert browser.value(HIDDEN_POINTS) == 0
+        assert "janitor" not in browser.wait("#waiting", "3 standby candidates")
+        assert "4 requests" in browser.wait("#waits tr", "gpus")
+        assert "permit 1" in browser.wait("#names tr", "2 of 2 permits in use", scroll=True)
+        assert "pinned" not in browser.wait("#names tr", "last success started")
+        browser.wait("#names-note", "an entry for each permit")
+        browser.click("#names a", "bill")
+        assert "not running" in browser.wait("#summary", "last success started")
+        browser.call("/url", url=f"{address}/lock/default/gpus/permits")
+        browser.wait("#holders", "permit 1")
+        browser.wait("#waiters tr", "1\u20134")
+        assert (browser.errors(), held[0].valid) == ([], True)

@@ -12,7 +12,10 @@ from collections.abc import Iterable
 
 from vsync.status.rows import Wait
 
-__all__ = ["ELECTION", "MAX_PERMITS", "SEMAPHORE", "SUFFIXES", "gate_of", "in_recipe_terms", "recipe_of"]
+__all__ = [
+    "ELECTION", "MAX_PERMITS", "SEMAPHORE", "SUFFIXES", "gate_of", "in_recipe_terms", "is_standby", "permits_of",
+    "recipe_of",
+]  # fmt: skip
 
 ELECTION, SEMAPHORE = "election", "semaphore"
 SUFFIXES = {ELECTION: b"/leader", SEMAPHORE: b"/permits"}
@@ -38,6 +41,16 @@ def gate_of(name: bytes) -> bytes | None:
     """Return the name of the gate, if ``name`` has the form of a permit."""
     found = _PERMIT.fullmatch(name)
     return found[1] if found else None
+
+
+def permits_of(value: bytes) -> int | None:
+    """Return the number of permits from the value block of a gate. A resizable semaphore records none."""
+    return int.from_bytes(value[4:], "big") if len(value) == 8 else None
+
+
+def is_standby(wait: Wait) -> bool:
+    """True for a candidate of an election. It waits by design, so it is not blocked."""
+    return "recipe" in wait and wait["recipe"]["kind"] == ELECTION
 
 
 def in_recipe_terms(waits: Iterable[Wait]) -> list[Wait]:

@@ -32,6 +32,7 @@ class LockRow(Holder):
     kept: NotRequired[bool]
     parked: NotRequired[bool]  #: a kept lock between two sessions; its node is 0
     together: list[bytes]  #: the names of its multi-lock
+    permit: NotRequired[int]  #: not in replies: the live page adds it to the holders of a semaphore
 
 
 class NameRow(TypedDict):

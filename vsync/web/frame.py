@@ -101,8 +101,9 @@ def _head(state: Row, width: int | None) -> list[Text]:
     members = f"{sum(node['member'] for node in cluster['nodes'])} of {len(cluster['nodes'])} members"
     view = f"{'Primary' if cluster['primary'] else 'NON-PRIMARY'} view for {cluster['since']}"
     figures = {
-        "Names": cluster["names"],
+        "Table entries": cluster["names"],
         "Waiting": state["locks"].get("total"),
+        "On standby": state["locks"].get("standbys") or None,
         "Grants/s": cluster["grants_per_s"],
     }
     return [
@@ -151,9 +152,10 @@ def _waits(locks: Row, width: int | None) -> list[Text]:
     for wait in locks["waits"]:
         more = len(wait["by"][1:]) + wait["others"]
         by = "".join(map(_program, wait["by"][:1])) + (f" +{more}" if more else "")
-        rows.append(("", (wait["waited"], wait["space"], wait["name"], wait["asked"], _program(wait), by)))
+        asked = wait["asked"] + (f" x{wait['requests']}" if wait["requests"] > 1 else "")
+        rows.append(("", (wait["waited"], wait["space"], wait["name"], asked, _program(wait), by)))
     result = _table(("WAITED", "SPACE", "NAME", "MODE", "PID/PROGRAM", "WAITS FOR"), rows, width)
-    if missing := locks["total"] - len(rows):
+    if missing := locks["total"] - sum(wait["requests"] for wait in locks["waits"]):
         result += _prose(f"({missing} more, {locks['hidden']} of them in restricted lockspaces)", width, "dim")
     return result
 

@@ -9,14 +9,25 @@ from vsync.errors import RequestFailed
 from vsync.helpers.clock import boot_us
 from vsync.helpers.text import duration
 from vsync.ipc.channel import Channel
-from vsync.status.recipes import MAX_PERMITS, SEMAPHORE, SUFFIXES, gate_of, in_recipe_terms, recipe_of
-from vsync.status.rows import NameRow, SpaceRow, Wait, Waits
+from vsync.status.jobs import is_job, is_pin
+from vsync.status.recipes import (
+    MAX_PERMITS,
+    SEMAPHORE,
+    SUFFIXES,
+    gate_of,
+    in_recipe_terms,
+    is_standby,
+    permits_of,
+    recipe_of,
+)
+from vsync.status.rows import LockRow, NameRow, SpaceRow, Wait, Waits
 from vsync.web.cluster import Row
-from vsync.web.one_lock import MAX_EVENTS, LockAddress, events, queue, reasons, who
+from vsync.web.one_lock import MAX_EVENTS, LockAddress, events, job, permit, queue, reasons, who
 
 __all__ = ["LockReader", "Query"]
 
 MAX_WAITS = 200
+MAX_WITH_STANDBYS = 1000  #: the most that a daemon lists
 PAGE_NAMES = 25
 PAGE_SPACES = 32  #: lockspaces that are searched for one page
 MAX_HOLDERS = 3  #: that are shown of one name
@@ -56,15 +67,20 @@ class LockReader:
         self._public = public
 
     def waits(self) -> Row:
-        """Return the longest waits, the number of all, and the lockspaces."""
+        """Return the longest waits, the number of all, and the lockspaces. Standby candidates are only counted."""
         spaces = self._spaces()
         answer: Waits = self._channel.call("dlm", "waits", {"limit": MAX_WAITS}, ANSWER_S)
-        shown = self._permitted(answer["waits"], spaces)
+        if answer["total"] > MAX_WAITS and any(map(is_standby, answer["waits"])):  # they displace shorter waits
+            answer = self._channel.call("dlm", "waits", {"limit": MAX_WITH_STANDBYS}, ANSWER_S)
+        blocked = [row for row in answer["waits"] if not is_standby(row)]
+        standbys = len(answer["waits"]) - len(blocked)
+        shown = self._permitted(blocked, spaces)
         rows = in_recipe_terms(shown)
         return {
-            "waits": [self._wait(row) for row in rows],
-            "total": answer["total"] + answer["hidden"] - (len(shown) - len(rows)),
-            "hidden": answer["hidden"] + len(answer["waits"]) - len(shown),
+            "waits": _merged([self._wait(row) for row in rows[:MAX_WAITS]]),
+            "total": answer["total"] + answer["hidden"] - standbys - (len(shown) - len(rows)),
+            "hidden": answer["hidden"] + len(blocked) - len(shown),
+            "standbys": standbys,
             "spaces": [{"name": name, "key": name.encode().hex()} for name in sorted(spaces)],
         }
 
@@ -120,6 +136,8 @@ class LockReader:
             **reasons(self._nodes, why, spaces),
             "events": events(self._nodes, history, first),
             **({"recipe": {"kind": recipe[0], "name": recipe[1]}} if recipe else {}),
+            **_permits(row),
+            **job(row),
         }
 
     def _with_permits(self, row: NameRow) -> NameRow:
@@ -130,11 +148,16 @@ class LockReader:
         args = {"space": row["space"], "prefix": row["name"] + b"/", "limit": MAX_PERMITS}
         below: list[NameRow] = self._channel.call("dlm", "ls", args, SEARCH_S)
         permits = [each for each in below if gate_of(each["name"]) == row["name"]]
-        holders = [lock for each in permits for lock in each["holders"] or () if lock["mode"] == "EX"]
+        holders: list[LockRow] = [
+            {**lock, "permit": int(each["name"].rpartition(b"/")[2])}
+            for each in permits
+            for lock in each["holders"] or ()
+            if lock["mode"] == "EX"
+        ]
         first = [lock for each in permits for lock in each["waiters"] or ()][:1]  # it requests every permit
         return {
             **row,
-            "holders": holders,
+            "holders": sorted(holders, key=lambda lock: lock["permit"]),
             "converting": [],
             "waiters": [*first, *(row["waiters"] or ())],
             "fence": 0,
@@ -192,22 +215,40 @@ class LockReader:
 
     def _name(self, row: NameRow, node: int) -> Row:
         """The holders at ``node`` come first."""
-        holders = [*(row["holders"] or ()), *(row["converting"] or ())]
+        granted = [each for each in row["holders"] or () if not is_pin(each)]
+        holders = [*granted, *(row["converting"] or ())]
         holders.sort(key=lambda lock: lock["node"] != node)
-        since = min((each["since_us"] for each in row["holders"] or ()), default=None)
-        mode, name = _recipe_in(row) or (row["mode"], row["name"])
+        since = min((each["since_us"] for each in granted), default=None)
+        mode, name = _recipe_in(row) or ("periodic job" if is_job(row) else row["mode"], row["name"])
         return {
             "space": row["space"],
             "name": name,
             "path": LockAddress(row["space"], row["name"]).path,
             "mode": mode,
             "known": row["holders"] is not None,
-            "holders": [who(self._nodes, each, each["name"]) for each in holders[:MAX_HOLDERS]],
+            "holders": [who(self._nodes, each, each["name"]) | permit(each) for each in holders[:MAX_HOLDERS]],
             "others": len(holders[MAX_HOLDERS:]),
             "held": None if since is None else duration(max(0, boot_us() - since)),
             "waiters": len(row["waiters"] or ()) + len(row["converting"] or ()),
             "fence": str(row["fence"] or ""),  # JavaScript would round the number
+            **_permits(row),
+            **job(row),
         }
+
+
+def _merged(waits: list[Row]) -> list[Row]:
+    """Return one row for the ``requests`` that differ only in their times. The first of them has waited longest."""
+    rows: dict[str, Row] = {}
+    for wait in waits:
+        rows.setdefault(repr({**wait, "waited": None}), {**wait, "requests": 0})["requests"] += 1
+    return list(rows.values())
+
+
+def _permits(row: NameRow | None) -> Row:
+    """Return the field with the size of a semaphore, if this is a gate that has the holders of its permits."""
+    if row is None or (recipe := _recipe_in(row)) is None or recipe[0] != SEMAPHORE:
+        return {}
+    return {"permits": {"used": len(row["holders"] or ()), "size": permits_of(row.get("value") or b"")}}
 
 
 def _recipe_in(row: NameRow) -> tuple[str, bytes] | None:

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator, Mapping
+from datetime import UTC, datetime
 from typing import Any, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
 from vsync.helpers.clock import boot_us
 from vsync.helpers.text import duration
+from vsync.status.jobs import is_job, is_pin, last_run
 from vsync.status.rows import Explained, LockRow, NameRow, WaitReason
 from vsync.web.cluster import Row
 
-__all__ = ["MAX_EVENTS", "LockAddress", "events", "node_name", "queue", "reasons", "who"]
+__all__ = ["MAX_EVENTS", "LockAddress", "events", "job", "node_name", "permit", "queue", "reasons", "who"]
 
 MAX_QUEUE = 100  #: holders that are shown, and as many waiting requests
 MAX_EVENTS = 50
@@ -55,11 +57,26 @@ def node_name(nodes: Nodes, node: int) -> str:
 
 def who(nodes: Nodes, lock: Mapping[str, Any], program: str) -> Row:
     """Return the owner of a lock."""
-    is_pin = (lock["node"], lock.get("mode"), lock.get("fence")) == (0, "NL", 0)
-    if is_pin:
-        return {"program": "periodic job", "pid": 0, "node": "no node (pinned)"}
     label = (program or "?") + (" (exited)" if lock.get("orphan") else "")
     return {"program": label, "pid": lock["pid"], "node": node_name(nodes, lock["node"])}
+
+
+def permit(lock: Mapping[str, Any]) -> Row:
+    """Return the field with the number of the permit, if this is the holder of one."""
+    return {"permit": lock["permit"]} if "permit" in lock else {}
+
+
+def job(row: NameRow | None) -> Row:
+    """Return the field that describes a periodic job, if one uses this name."""
+    if row is None or not is_job(row):
+        return {}
+    if (run := last_run(row)) is None:
+        return {"job": {"succeeded": False, "started": None, "text": "no success is recorded"}}
+    ago = duration(max(0, round((datetime.now(UTC) - run.started).total_seconds() * 1e6)))
+    text = f"last success started {ago} ago" if run.has_succeeded else f"last run started {ago} ago, unfinished"
+    return {
+        "job": {"succeeded": run.has_succeeded, "started": f"{run.started:%Y-%m-%d %H:%M:%S} UTC", "text": text}
+    }
 
 
 def queue(nodes: Nodes, row: NameRow | None) -> Row:
@@ -67,7 +84,8 @@ def queue(nodes: Nodes, row: NameRow | None) -> Row:
     if row is None:
         return {"known": True, "holders": [], "waiters": [], "held": 0, "waiting": 0}
     converting = row["converting"] or []
-    holders, waiters = [*(row["holders"] or ()), *converting], [*converting, *(row["waiters"] or ())]
+    holders = [each for each in (*(row["holders"] or ()), *converting) if not is_pin(each)]
+    waiters = [*converting, *(row["waiters"] or ())]
     return {
         "known": row["holders"] is not None,
         "owner": row["owner"] and node_name(nodes, row["owner"]),
@@ -88,6 +106,7 @@ def _lock(nodes: Nodes, lock: LockRow, converting: bool) -> Row:
     }
     return {
         **who(nodes, lock, lock["name"]),
+        **permit(lock),
         "mode": lock["mode"],
         "asked": lock["asked"],
         "since": None if converting else duration(max(0, boot_us() - lock["since_us"])),

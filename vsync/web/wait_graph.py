@@ -8,22 +8,21 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Hashable, Sequence
 
-from vsync.status.recipes import ELECTION, SEMAPHORE
+from vsync.status.recipes import SEMAPHORE
 from vsync.web.cluster import Row
+from vsync.web.graph_layout import Layout
 
 __all__ = ["wait_graph"]
 
 MAX_BOXES = 24  #: no further lock is drawn once there are so many
 CROWD = 3  #: so many requests for one lock share a box, if their programs appear nowhere else
-#: The labels of a recipe's arrows. They form no deadlock: a program may hold one permit and wait for another.
-HELD = {ELECTION: "led by", SEMAPHORE: "used by"}
 
 
 def wait_graph(waits: Sequence[Row]) -> Row:
-    """Return ``boxes``, ``arrows`` between their numbers, and how many waits are ``drawn``: the first ones."""
+    """Return ``boxes``, ``arrows`` between their numbers, and how many requests are ``drawn``: the first ones."""
     queues: dict[Hashable, list[Row]] = {}
     shown = [{**wait, "by": _blockers(wait)} for wait in waits if _blockers(wait) or not wait["by"]]
-    merged, waits = len(waits) - len(shown), shown
+    merged, waits = _requests(waits) - _requests(shown), shown
     for wait in waits:
         blockers = frozenset((_who(each), each["how"]) for each in wait["by"])
         queues.setdefault((wait["space"], wait["name"], wait.get("recipe"), blockers), []).append(wait)
@@ -34,6 +33,10 @@ def wait_graph(waits: Sequence[Row]) -> Row:
         if len(graph.boxes) < MAX_BOXES:
             graph.add(lock, queue, appears)
     return graph.drawing()
+
+
+def _requests(waits: Sequence[Row]) -> int:
+    return sum(wait["requests"] for wait in waits)
 
 
 def _blockers(wait: Row) -> list[Row]:
@@ -53,7 +56,8 @@ class _Graph:
 
     def add(self, lock: Hashable, queue: list[Row], appears: Counter[Hashable]) -> None:
         first = queue[0]
-        held = HELD.get(first.get("recipe", ""), "held by")
+        # Only "held by" can form a deadlock, because a program may hold one permit and wait for another.
+        held = "used by" if first.get("recipe") == SEMAPHORE else "held by"
         self._box(lock, "lock", first["name"], first.get("recipe") or first["space"])
         self.boxes[lock]["path"] = first["path"]
         for each in first["by"]:
@@ -63,23 +67,26 @@ class _Graph:
         crowd = [wait for wait in queue if appears[_who(wait)] == 1 or len(queue) > MAX_BOXES]
         if len(crowd) >= CROWD:
             programs = ", ".join(dict.fromkeys(wait["program"] for wait in crowd))
-            box = self._box((lock, "crowd"), "crowd", f"{len(crowd)} requests", programs)
+            box = self._box((lock, "crowd"), "crowd", f"{_requests(crowd)} requests", programs)
             self._targets[box][lock] = crowd[0]["waited"]
         for wait in queue:
             if len(crowd) < CROWD or wait not in crowd:
                 self._targets[self._program(wait)].setdefault(lock, wait["waited"])
-        self._drawn += len(queue)
+        self._drawn += _requests(queue)
 
     def drawing(self) -> Row:
-        rows = 0
-        for key in sorted(
-            self.boxes, key=lambda key: (bool(self._targets[key]), self.boxes[key]["kind"] == "lock")
-        ):
-            if "row" not in self.boxes[key]:
-                rows = self._place(key, 0, rows)
+        layout = Layout(self._targets)
+        for key, box in self.boxes.items():
+            box.update(column=layout.column[key], row=layout.row[key], group=layout.group[key])
         number = {key: index for index, key in enumerate(self.boxes)}
         arrows = [
-            {"from": number[key], "to": number[target], "label": label, "cycle": self._is_deadlock(key, target)}
+            {
+                "from": number[key],
+                "to": number[target],
+                "way": layout.way(key, target),
+                "label": label,
+                "cycle": self._is_deadlock(key, target),
+            }
             for key, targets in self._targets.items()
             for target, label in targets.items()
         ]
@@ -93,15 +100,6 @@ class _Graph:
         self.boxes.setdefault(key, {"kind": kind, "title": title, "detail": detail})
         self._targets.setdefault(key, {})
         return key
-
-    def _place(self, key: Hashable, column: int, row: int) -> int:
-        """Place a box, and to its right all that waits for it. Return the first free row."""
-        self.boxes[key].update(column=column, row=row)
-        free = row
-        for other, targets in self._targets.items():
-            if key in targets and "row" not in self.boxes[other]:
-                free = self._place(other, column + 1, free)
-        return max(free, row + 1)
 
     def _is_deadlock(self, source: Hashable, target: Hashable) -> bool:
         """True if the arrow is on a cycle with a held lock. Places in a queue alone are no deadlock."""

@@ -36,7 +36,7 @@ function figures(cluster, locks) {
     ["Members", `${members} of ${all}`, since, members < all ? "warning" : ""],
     margin ? ["Fault tolerance", count(margin.nodes, "node"), margin.text, margin.nodes ? "" : "warning"]
       : ["Fault tolerance", "–", "there is no quorum"],
-    ["Names", number(cluster.names), "locked or recently used"],
+    ["Lock table entries", number(cluster.names), "some are internal or idle"],
     ["Waiting requests", number(locks.total), locks.waits?.length ? `for up to ${locks.waits[0].waited}` : ""],
     ["Grants per second", number(cluster.grants_per_s), "on this node"],
   ].map(([title, value, detail, tone = ""]) =>

@@ -1,13 +1,13 @@
 // The view of one lock: why it waits, who holds it, its queue and its history.
 
 import { byId, chip, count, html, number, show, small, table } from "./dom.js";
-import { lockLink, program, waitTone } from "./locks.js";
+import { lockLink, permitsInUse, program, waitTone } from "./locks.js";
 
 const MAX_BESIDE = 5;
 const TONES = { granted: "ok", converted: "ok", waiting: "warning", refused: "critical", lost: "critical",
   broken: "critical", orphaned: "critical" };
 const RECIPES = {
-  semaphore: { held: "permit", wanted: "permit", reason: "Each request waits until any of the holders releases its permit." },
+  semaphore: { wanted: "permit", reason: "Each request waits until any of the holders releases its permit." },
   election: { held: "leader", wanted: "leadership", reason: "The candidates are on standby until the leader's term ends." },
 };
 
@@ -19,21 +19,33 @@ const fence = (row) => row.fence && small(row.fence);
 const remarked = (columns, rows) => rows.some((row) => row.at(-1))
   ? table([...columns, "Remark"], rows) : table(columns, rows.map((row) => row.slice(0, -1)));
 
+// Neighbours in a queue that differ only in their times share a row, which has the longest time.
+function merged(waiters) {
+  const rows = [], key = (row) => JSON.stringify({ ...row, since: null });
+  waiters.forEach((row, index) => {
+    if (index > 0 && key(row) === key(waiters[index - 1])) rows.at(-1).last += 1;
+    else rows.push({ ...row, first: index + 1, last: index + 1 });
+  });
+  return rows;
+}
+
 // `lock` is null before the first answer.
 export function showLock(lock, { cluster: { node: seenFrom }, locks }) {
   const kind = lock?.recipe?.kind, recipe = RECIPES[kind];
-  const place = [kind, `in lockspace ${lock?.space}`].filter(Boolean).join(" ");
+  const place = [lock?.job ? "periodic job" : kind, `in lockspace ${lock?.space}`].filter(Boolean).join(" ");
   show("heading", lock?.name ? [html("code", {}, lock.recipe?.name ?? lock.name), " ", small(place)] : "");
   show("summary", !lock ? "Asking the daemon…" : lock.problem ?? lock.missing ?? summary(lock));
   if (!lock?.events) return;
   byId("why").hidden = !lock.waiting && lock.withheld.length === 0;
   byId("queue").hidden = !lock.held && !lock.waiting;
   show("reasons", reasons(lock, locks.waits ?? []));
+  const held = (row) => lock.permits ? `permit ${row.permit}` : recipe?.held ?? row.mode;
   show("holders", remarked(["Program", "Mode", "Held for", "Fence"], lock.holders.map((row) =>
-    [program(row), chip("ok", recipe?.held ?? row.mode), row.since, fence(row), row.remark])) || none("No holders."),
+    [program(row), chip("ok", held(row)), row.since, fence(row), row.remark])) || none("No holders."),
   more(lock.held, lock.holders));
-  show("waiters", remarked(["Program", "Position", "Wants", "Waited"], lock.waiters.map((row, index) => [
-    program(row), index + 1, chip(waitTone(kind), recipe?.wanted ?? row.asked), row.since,
+  show("waiters", remarked(["Program", "Position", "Wants", "Waited"], merged(lock.waiters).map((row) => [
+    program(row), row.first === row.last ? row.first : `${row.first}–${row.last}`,
+    chip(waitTone(kind), recipe?.wanted ?? row.asked), row.since,
     [row.mode && `holds ${row.mode}`, row.remark].filter(Boolean).join(", "),
   ])) || none("No requests are waiting."), more(lock.waiting, lock.waiters));
   // The events of a semaphore's lock would show each first waiter as a holder.
@@ -47,14 +59,21 @@ export function showLock(lock, { cluster: { node: seenFrom }, locks }) {
     : `The latest events recorded by ${seenFrom}. None are recorded while the name is private to another node.`);
 }
 
-function summary({ known, owner, held, waiting, holders, recipe }) {
+function summary({ known, owner, held, waiting, holders, recipe, permits, job }) {
   if (!known) return `Only ${owner} knows the locks on this name, and it cannot be queried.`;
+  if (job) {
+    const isRunning = holders.some((row) => row.mode === "EX");
+    return [
+      chip(isRunning ? "ok" : "unknown", isRunning ? "running" : "not running"),
+      chip(job.succeeded ? "ok" : isRunning ? "unknown" : "warning", job.text), job.started && small(job.started),
+    ];
+  }
   if (!held && !waiting) return "Nobody holds this name or waits for it.";
   if (recipe?.kind === "election") {
     return [chip("ok", "has a leader"), chip("unknown", count(waiting, "standby candidate"))];
   }
   const modes = [...new Set(holders.map((row) => row.mode))].join(", ");
-  const holding = recipe ? `${count(held, "permit")} in use` : `${count(held, "holder")}: ${modes}`;
+  const holding = permits ? permitsInUse(permits) : `${count(held, "holder")}: ${modes}`;
   return [
     chip(held ? "ok" : "unknown", held ? holding : "no holder"),
     chip(waiting ? "warning" : "unknown", waiting ? `${number(waiting)} waiting` : "no waiters"),

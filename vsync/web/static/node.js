@@ -3,7 +3,7 @@
 import { nodeAddress } from "./address.js";
 import { PATHS, view } from "./cluster.js";
 import { chip, html, show, small, table } from "./dom.js";
-import { waitsTable } from "./locks.js";
+import { requests, waitsTable } from "./locks.js";
 import { toneOf } from "./ring.js";
 
 const HEARD = { fine: "yes", degraded: "a link is down", broken: "no", unknown: "unknown" };
@@ -29,7 +29,7 @@ export function showNode(name, node, { cluster, locks }) {
   const views = cluster.history.filter((each) => node.local || each.changed.includes(node.id));
   show("node-history", views.length > 0 ? views.map(named).map(view) : html("li", {}, small("None recently.")));
   const waits = (locks.waits ?? []).filter((wait) => [wait, ...wait.by].some((who) => who.node === name));
-  const some = locks.total > locks.waits?.length ? ` among the ${locks.waits.length} waits loaded` : "";
+  const loaded = requests(locks.waits ?? []), some = locks.total > loaded ? ` among the ${loaded} waits loaded` : "";
   show("node-waits", waitsTable(waits));
   show("node-waits-note", locks.problem ?? (waits.length === 0 ? `None${some}.` : some && `Only those${some}.`));
 }

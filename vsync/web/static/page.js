@@ -4,13 +4,14 @@ import { overviewAddress, place, secret } from "./address.js";
 import { showCluster, showFindings } from "./cluster.js";
 import { byId, chip, count, duration, html, show } from "./dom.js";
 import { showLock } from "./lock.js";
-import { knowNodes, phone, showNames, showWaits } from "./locks.js";
+import { knowNodes, showNames, showWaits } from "./locks.js";
 import { showNode } from "./node.js";
 
 const POLL_MS = 1000, SOON_MS = 250, OLD_MS = 5000, PATIENCE_MS = 10000;
 const VERDICTS = { ok: "OK", warning: "Warning", critical: "Critical", unknown: "Unknown" };
 const NO_SERVER = "vsync web does not answer. The page keeps trying.";
 const NO_SECRET = "The secret is missing or wrong. Open the full URL that vsync web printed.";
+const MORE_ENTRIES = "The lock table also has an entry for each permit, and for names that were used recently.";
 const NO_VIEW = "This URL does not refer to a lock or a node.";
 
 let here = place(); // the view that is open
@@ -112,11 +113,15 @@ async function refreshNames() {
   byId("next").disabled = !found.next;
 }
 
+const isWholeList = () =>
+  here.view === "overview" && !byId("search").value && !byId("space").value && pages.length === 0 && !found.next;
+
 function namesNote() {
   if (!found) return state?.gone || failure ? "The search is waiting for the daemon." : "Searching…";
   const age = Date.now() - found.taken;
   return found.problem ?? found.missing ?? [
     `${count(found.names.length, "name")}${pages.length || found.next ? ` on page ${pages.length + 1}` : ""}.`,
+    isWholeList() && found.names.length < state.cluster.names && MORE_ENTRIES,
     found.next && "Select Next to continue the search.",
     (state.public || found.closed > 0) && "Restricted lockspaces are not shown.",
     age > OLD_MS && `This list is ${duration(age)} old.`,
@@ -200,7 +205,7 @@ byId("previous").onclick = () => search(pages.slice(0, -1));
 document.addEventListener("keydown", onKey);
 history.scrollRestoration = "manual";
 addEventListener("hashchange", follow);
-phone.onchange = showView;
+addEventListener("resize", showView);
 new IntersectionObserver((entries) => { locksInSight = entries.at(-1).isIntersecting; }).observe(byId("locks"));
 setInterval(showFreshness, POLL_MS);
 repeat(refreshState, () => false);

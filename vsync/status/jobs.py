@@ -1,0 +1,40 @@
+"""How to recognize a periodic job among the locks, and how to read its record (``dlm.types.periods``)."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any, NamedTuple
+
+from vsync.status.rows import NameRow
+
+__all__ = ["Run", "is_job", "is_pin", "last_run"]
+
+_RECORD = re.compile(rb"ran ([-\d]{10}T[:.\d]{15}Z)( \(unfinished\))?")
+
+
+class Run(NamedTuple):
+    """The run that a job has recorded."""
+
+    started: datetime  #: by the clock of the host that ran the job
+    has_succeeded: bool  #: an at-most-once job records its run before it starts
+
+
+def is_pin(lock: Mapping[str, Any]) -> bool:
+    """True for the lock that preserves a job's record. A parked lock has no node either, but it has a fence."""
+    return (lock["node"], lock.get("mode"), lock.get("fence")) == (0, "NL", 0)
+
+
+def is_job(row: NameRow) -> bool:
+    """True if a periodic job uses this name."""
+    return any(map(is_pin, row["holders"] or ()))
+
+
+def last_run(row: NameRow) -> Run | None:
+    """Return the recorded run. Any program can overwrite the value block, so it may contain something else."""
+    found = _RECORD.match(row.get("value") or b"")
+    try:
+        return Run(datetime.fromisoformat(found[1].decode()), not found[2]) if found else None
+    except ValueError:
+        return None
