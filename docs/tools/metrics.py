@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from docs.tools.text import markdown
-from vsync.metrics import collector, locks, node
+from vsync.metrics import collector, jobs, locks, node
 from vsync.metrics.metric import Metric
 
 RULES = Path(__file__).parents[2] / "configs/monitoring/alerts.yml"
@@ -16,7 +16,7 @@ _LABEL = r"\{\{ \$(?:labels\.)?(\w+).*?\}\}"
 PARTS: dict[str, tuple[Metric[Any], ...]] = {
     "Health": (*collector.DAEMON, *collector.CHECK),
     "Node": node.NODE,
-    "Locks": locks.LOCKS,
+    "Locks": (*locks.LOCKS, *jobs.JOBS),
 }
 
 

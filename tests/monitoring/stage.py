@@ -58,9 +58,9 @@ def becomes(read, wanted):
 
 
 @contextlib.contextmanager
-def exporter(url):
+def exporter(url, **options):
     """Give the port of an exporter in this process."""
-    with Exporter("127.0.0.1", 0, url) as server:
+    with Exporter("127.0.0.1", 0, url, **options) as server:
         thread = threading.Thread(target=server.serve_forever, args=(0.05,))
         thread.start()
         try:

@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -63,6 +64,21 @@ def test_locks_are_counted_and_users_names_make_no_series(cluster, port):
         after = samples(port)
     assert after.keys() == before.keys()
     assert after["dlm_grants_total"] - before["dlm_grants_total"] == after["dlm_locks"] == 2
+
+
+def test_only_named_jobs_have_a_metric_of_their_last_success(cluster, port):
+    def successes(port):
+        return {re.search(r'name="(\w+)"', key)[1]: at for key, at in samples(port).items() if "_job_" in key}
+
+    url, started = cluster["a"].url, int(time.time()) - 5
+    with dlm.connect(url, space="cron") as locks:
+        for name in ("bill", "unnamed"):
+            assert locks.once_per(name, 3600, lambda held: None, clock=lambda: started)
+        with pytest.raises(ZeroDivisionError):
+            locks.once_per("failed", 3600, lambda held: 1 / 0, at_most_once=True)
+        with exporter(url, space="cron", jobs=["bill", "failed", "never"]) as watching:
+            becomes(lambda: successes(watching), {"bill": started, "failed": 0, "never": 0})
+    assert successes(port) == {}
 
 
 def test_many_scrapes_are_one_request_to_the_daemon(cluster, port, monkeypatch):

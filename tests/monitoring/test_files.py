@@ -11,9 +11,9 @@ from dlm.node.requests.wait_reasons import FOR
 from dlm.replication.replica import State
 from tests.monitoring.stage import CONFIGS, ROOT, RULES, promtool
 from vsync.health import CHECKS
-from vsync.metrics import collector, locks, node
+from vsync.metrics import collector, jobs, locks, node
 
-METRICS = (*collector.DAEMON, *collector.CHECK, *node.NODE, *locks.LOCKS)
+METRICS = (*collector.DAEMON, *collector.CHECK, *node.NODE, *locks.LOCKS, *jobs.JOBS)
 PAGE = (ROOT / "docs/monitoring.md").read_text()
 REFERENCE = (ROOT / "docs/reference/metrics.md").read_text()
 CASES = Path(__file__).with_name("alerts_test.yml")

@@ -31,7 +31,15 @@ __all__ = ["metrics"]
     show_default=True,
     help="The address to listen on. Anyone who can reach it can read the metrics.",
 )
-def metrics(url: str | None, listen: str) -> int:
+@click.option(
+    "--job",
+    "jobs",
+    metavar="NAME",
+    multiple=True,
+    help="Also export when this periodic job last succeeded. Repeat the option for each job.",
+)
+@click.option("--space", metavar="SPACE", default="default", show_default=True, help="The lockspace of the jobs.")
+def metrics(url: str | None, listen: str, jobs: tuple[str, ...], space: str) -> int:
     """Serve Prometheus metrics at /metrics, and health probes at /livez and /readyz.
 
     The exporter runs alongside the daemon until it is interrupted. /livez fails if the daemon has exited or hangs.
@@ -44,7 +52,7 @@ def metrics(url: str | None, listen: str) -> int:
     from vsync.metrics.server import Exporter
 
     try:
-        server = Exporter(host.strip("[]"), port, url)
+        server = Exporter(host.strip("[]"), port, url, space, jobs)
     except OSError as e:
         raise VsyncError(
             f"cannot listen on {host}:{port}: {e.strerror}; choose a different address with --listen"

@@ -11,6 +11,7 @@ from prometheus_client.registry import Collector
 
 from vsync.client.probe import Probe
 from vsync.health import CHECKS, Finding, Level, findings, level, unreachable
+from vsync.metrics.jobs import JOBS, JobReader
 from vsync.metrics.locks import LOCKS
 from vsync.metrics.metric import Metric, one_of
 from vsync.metrics.node import NODE
@@ -46,8 +47,9 @@ CHECK: tuple[Metric[Sequence[Finding]], ...] = (
 class StatusCollector(Collector):
     """Has no memory: a daemon that gives no status has no old values either."""
 
-    def __init__(self, seen: Probe) -> None:
+    def __init__(self, seen: Probe, jobs: JobReader) -> None:
         self._seen = seen
+        self._jobs = jobs
 
     def collect(self) -> Iterator[core.Metric]:
         """Yield the metrics that have a value."""
@@ -60,6 +62,8 @@ class StatusCollector(Collector):
             yield from _families(NODE, status)
             if "dlm" in status["services"]:
                 yield from _families(LOCKS, status["services"]["dlm"])
+                if status["services"]["dlm"]["state"] == "running":  # otherwise its table may lack the records
+                    yield from _families(JOBS, self._jobs.read())
 
 
 def _families(metrics: Iterable[Metric[Source]], source: Source) -> Iterator[core.Metric]:

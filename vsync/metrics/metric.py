@@ -18,7 +18,7 @@ class Metric(Generic[Source]):
     ``read`` returns a number, or with ``labels`` a dictionary from their values to numbers. What is unknown has no
     sample: ``read`` gives ``None``, or raises ``KeyError`` for a field that an older daemon lacks.
 
-    Values of labels are fixed words or come from the configuration. Users' names would be without bound.
+    Values of labels are fixed words or come from the operator. Users' names would be without bound.
     """
 
     name: str

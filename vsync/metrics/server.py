@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Sequence
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler
 from typing import Any
@@ -12,6 +13,7 @@ from prometheus_client.exposition import choose_encoder
 
 from vsync.ipc.bounded_server import BoundedServer
 from vsync.metrics.collector import StatusCollector
+from vsync.metrics.jobs import JobReader
 from vsync.metrics.probes import why_not_live, why_not_ready
 from vsync.metrics.reader import Reader
 
@@ -26,8 +28,11 @@ class Exporter(BoundedServer):
 
     request_queue_size = most_connections = MAX_CONNECTIONS
 
-    def __init__(self, host: str, port: int, url: str | None) -> None:
+    def __init__(
+        self, host: str, port: int, url: str | None, space: str = "default", jobs: Sequence[str] = ()
+    ) -> None:
         self.reader = Reader(url)
+        self.jobs = JobReader(url, space, jobs)
         super().__init__((host, port), _Handler)
 
 
@@ -44,7 +49,7 @@ class _Handler(BaseHTTPRequestHandler):
         path = self.path.partition("?")[0]
         if path == "/metrics":
             registry = CollectorRegistry()
-            registry.register(StatusCollector(self.server.reader.read()))
+            registry.register(StatusCollector(self.server.reader.read(), self.server.jobs))
             encode, content_type = choose_encoder(self.headers.get("Accept", ""))
             self._reply(HTTPStatus.OK, encode(registry), content_type)
         elif path in PROBES:
