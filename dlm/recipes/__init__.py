@@ -161,7 +161,7 @@ class Recipes:
             TypeError: The function is a generator, whose body would run after the release, or does not match the
                 client. Use :class:`~dlm.AsyncClient` for coroutine functions and for wrappers that return an
                 awaitable, and :class:`~dlm.Client` for plain functions. If another decorator hides the mismatch,
-                the call raises this error instead.
+                the call raises this error instead, or logs a warning if it cannot be certain.
         """
         return synchronized(self, template, mode, timeout, reentrant=reentrant, held_as=held_as)
 

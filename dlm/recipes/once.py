@@ -21,7 +21,7 @@ from types import FunctionType, MethodType
 from typing import Any, TypeVar, cast
 
 from dlm.errors import DLMError, InvalidRequest, LockTimeout, NotConnected, NotHeld, NotSupported
-from dlm.recipes.deferred_bodies import Bodies, discard, is_pending_future, unstarted_body
+from dlm.recipes.deferred_bodies import body_in, discard, is_future, is_iterator, wrapped_code
 from dlm.session import inspection, replies
 from dlm.session.deadline import TRY_PATIENCE_S, Deadline, Timeout
 from dlm.session.flows import Claims
@@ -311,20 +311,30 @@ async def _run(attempt: Attempt, held: H, job: Callable[[H], object], awaits: bo
             result = await result
     finally:
         held._discard_value()  # a value that the job has set must not replace the record
-    own_body = Bodies(job).left_over(result)
-    if (body := unstarted_body(result) or own_body) is not None:
-        discard(result)
-        # A job that returns the body of another function has run itself, so an at-most-once record must stay.
-        if own_body is not None and attempt.did_not_start(held):
-            await write_and_release(held)
-        await_it = "await it in the job" if awaits else "a coroutine function needs AsyncClient.once_per"
-        drive_it = "a generator or context manager needs a job that iterates over it or enters it"
-        remedy = await_it if body.co_flags & inspect.CO_COROUTINE else drive_it
-        raise TypeError(f"the job has returned without running {body.co_qualname}: {remedy}")
-    if is_pending_future(result):
-        _log.warning("job %r counts as done, but has returned the unfinished %r", name_text(held.name), result)
+    if (body := body_in(result)) is not None:
+        is_own = body.code in wrapped_code(job)
+        if is_own or not (body.has_started or body.is_standard):
+            discard(result)
+            # A job that returns the body of another function has run itself, so an at-most-once record must stay.
+            if is_own and not body.has_started and attempt.did_not_start(held):
+                await write_and_release(held)
+            await_it = "await it in the job" if awaits else "a coroutine function needs AsyncClient.once_per"
+            drive_it = "a generator or context manager needs a job that iterates over it or enters it"
+            remedy = await_it if body.is_coroutine else drive_it
+            raise TypeError(f"the job has returned without running {body.code.co_qualname}: {remedy}")
+    if advice := _advice_for(result):
+        _log.warning("job %r counts as done, but has returned %r: %s", name_text(held.name), result, advice)
     attempt.succeeded(held)
     await write_and_release(held)
+
+
+def _advice_for(result: Any) -> str:
+    """Return what to change if a job's result may hide work or a failure. Otherwise, return an empty string."""
+    if is_future(result) and (not result.done() or result.cancelled() or result.exception() is not None):
+        return "wait for its result in the job, so that a failure raises an exception there"
+    if is_iterator(result):
+        return "nobody reads this iterator, so read it in the job if it does work or reports failures"
+    return ""
 
 
 async def once_per_in_thread(
@@ -370,7 +380,8 @@ async def once_per_in_thread(
             (code ``mismatch``), or the lockspace's ``value_limit`` is too small for the record.
         NotSupported: A node is too old to record periodic jobs.
         TypeError: ``job`` is not callable, or has returned a coroutine, generator or context manager instead of
-            running it. The job remains due, unless it has begun and runs ``at_most_once``.
+            running it. The job remains due, unless it may have begun and runs ``at_most_once``. A generator of the
+            standard library, another iterator, or a future that has not succeeded only causes a warning.
     """
     attempt = Attempt(Periods.of(period, offset), clock, at_most_once)
     return await _offer(

@@ -8,10 +8,12 @@ import logging
 import re
 import string
 from collections.abc import Callable
+from types import CodeType
 from typing import Any, ParamSpec, TypeVar, cast
 
 from dlm.errors import ConfigError
-from dlm.recipes.deferred_bodies import Bodies, discard, is_pending_future, unstarted_body
+from dlm.recipes.deferred_bodies import body_in, discard, is_future, is_iterator, is_lazy, wrapped_code
+from dlm.recipes.mistakes import warn
 from dlm.session.deadline import Timeout, checked_timeout
 from dlm.types.locks import Mode
 
@@ -52,16 +54,17 @@ def synchronized(
 
     The decorator raises ``ConfigError`` if a field is not a parameter. It raises ``TypeError`` for generators,
     because their bodies run after the call. ``AsyncClient`` decorates coroutine functions and wrappers that return
-    awaitables, ``Client`` all others. If another decorator hides such a mismatch, the call raises ``TypeError``. A
-    call also raises what ``with client.lock(...)`` raises, including ``LockLost`` at its end.
+    awaitables, ``Client`` all others. If another decorator hides such a mismatch, the call raises ``TypeError``
+    where that is certain, and otherwise logs a warning. A call also raises what ``with client.lock(...)`` raises,
+    including ``LockLost`` at its end.
     """
     checked_timeout(timeout)
     for_tasks = hasattr(client, "__aenter__")
 
     def decorate(function: Callable[P, R]) -> Callable[P, R]:
         signature = inspect.signature(function)
-        bodies = Bodies(function)
-        _check_kind(function, bodies, for_tasks)
+        codes = wrapped_code(function)
+        _check_kind(function, codes, for_tasks)
         _check_names(function, template, held_as)
         warned = warned_of_result = False
 
@@ -81,15 +84,12 @@ def synchronized(
         def checked(result: Any) -> Any:
             """Refuse a result that is the function's own body. Other unfinished work may be intended."""
             nonlocal warned_of_result
-            if (body := bodies.left_over(result)) is not None:
+            if (body := body_in(result)) is not None and body.code in codes:
                 discard(result)
-                is_coroutine = body.co_flags & inspect.CO_COROUTINE
                 await_it = "await it in the wrapper" if for_tasks else "use a dlm.AsyncClient"
-                remedy = await_it if is_coroutine else _INSIDE
-                raise TypeError(f"{body.co_qualname} would run after its lock has been released: {remedy}")
-            if not warned_of_result and (
-                unstarted_body(result) or (bodies.is_wrapper and is_pending_future(result))
-            ):
+                remedy = await_it if body.is_coroutine else _INSIDE
+                raise TypeError(f"{body.code.co_qualname} would run after its lock has been released: {remedy}")
+            if not warned_of_result and (body is not None or _may_hide_body(result, codes)):
                 warned_of_result = True
                 _log.warning(_LATER_WARNING, getattr(function, "__qualname__", function), result)
             return result
@@ -110,17 +110,24 @@ def synchronized(
     return decorate
 
 
-def _check_kind(function: Callable[..., object], bodies: Bodies, for_tasks: bool) -> None:
-    """Raise if it is certain before the first call that the client cannot protect the function."""
+def _may_hide_body(result: Any, codes: list[CodeType]) -> bool:
+    """True if a decorator may have left the function's work in an iterator or a future."""
+    if len(codes) < 2:
+        return False
+    return not result.done() if is_future(result) else is_iterator(result) and any(map(is_lazy, codes[1:]))
+
+
+def _check_kind(function: Callable[..., object], codes: list[CodeType], for_tasks: bool) -> None:
+    """Raise if it is certain before the first call that the client cannot protect the function. Warn if likely."""
     is_coroutine = inspect.iscoroutinefunction(function)
-    is_generator = inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
-    hides_generator = bodies.has_generator and not (is_coroutine or bodies.has_coroutine)
-    if is_generator or (for_tasks and hides_generator):
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(f"{function!r} is a generator, so it would run after its lock has been released: {_INSIDE}")
     if is_coroutine and not for_tasks:
         raise TypeError(f"{function!r} would run after its lock has been released: it needs a dlm.AsyncClient")
-    if for_tasks and not (is_coroutine or bodies.may_return_awaitable()):
-        raise TypeError(f"{function!r} needs a dlm.Client. If it returns an awaitable, declare it with async def")
+    if issubclass(type(function), type):
+        warn(f"synchronized locks only the constructor of {function!r}: decorate its methods instead")
+    elif for_tasks and not is_coroutine and len(codes) == 1 and not is_lazy(codes[0]):
+        _log.warning("%r needs a dlm.Client. If it returns an awaitable, declare it with async def", function)
 
 
 def _check_names(function: Callable[..., object], template: str, held_as: str | None) -> None:

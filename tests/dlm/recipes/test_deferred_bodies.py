@@ -1,14 +1,16 @@
-"""``synchronized`` and ``once_per`` protect a body that runs later, or refuse it, whatever hides it."""
+"""``synchronized`` and ``once_per`` protect a body that runs later, refuse it, or warn if they cannot tell."""
 
 import asyncio
 import contextlib
 import functools
 import inspect
 import itertools
+import os
 from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
+from dlm.recipes.deferred_bodies import discard
 from dlm.testing.clusters import MemoryCluster
 from tests.in_loop import in_loop
 
@@ -117,19 +119,22 @@ class CoroutineObject:
         plain()
 
 
-HIDERS = [bare, wrapping, CallableWrapper, in_lambda, functools.partial, stacked]
+TRANSPARENT = [wrapping, functools.partial, lambda function: wrapping(functools.partial(wrapping(function)))]
+OPAQUE = [bare, CallableWrapper, in_lambda, stacked]
+HIDERS = TRANSPARENT + OPAQUE
 GENERATORS = {
     "generator": generator,
     "async generator": async_generator,
     "context manager": contextlib.contextmanager(generator),
     "async context manager": contextlib.asynccontextmanager(async_generator),
     "object": GeneratorObject(),
-    "map": then(lambda items: map(str, items), generator),
-    "expression": then(lambda items: (each for each in items), generator),
-    "slice": then(lambda items: itertools.islice(items, 5), generator),
-    "second generator": then(replay, generator),
 }
-COROUTINES = {"coroutine": coroutine, "coroutine object": CoroutineObject(), "inner": in_own_coroutine(coroutine)}
+COROUTINES = {"coroutine": coroutine, "coroutine object": CoroutineObject()}
+ITERATORS = {
+    "map": lambda items: map(str, items),
+    "expression": lambda items: (each for each in items),
+    "slice": lambda items: itertools.islice(items, 5),
+}
 FINISHED = {
     "plain": plain,
     "asyncio.run": then(asyncio.run, coroutine),
@@ -146,16 +151,81 @@ def each_of(functions):
     return pytest.mark.parametrize("function", functions.values(), ids=functions)
 
 
+def warnings_in(caplog):
+    return [each for each in caplog.records if each.name == "dlm"]
+
+
 @each_of(GENERATORS | COROUTINES)
 def test_a_blocking_client_refuses_a_body_that_runs_later(locks, function):
-    for hide in HIDERS:
+    for hide in TRANSPARENT:
         with pytest.raises(TypeError, match="after its lock"):
             locks.synchronized("x")(hide(function))()
-        for at_most_once in (False, True):
-            with pytest.raises(TypeError, match="without running"):
-                locks.once_per("x", YEAR, hide(function), at_most_once=at_most_once)
+        with pytest.raises(TypeError, match="without running"):
+            locks.once_per("x", YEAR, hide(function), at_most_once=True)
+    for hide in HIDERS:
+        with pytest.raises(TypeError, match="without running"):
+            locks.once_per("x", YEAR, hide(function))
     assert seen == []
     assert locks.once_per("x", YEAR, plain)
+
+
+@each_of(GENERATORS | COROUTINES)
+def test_synchronized_warns_of_a_body_that_may_belong_to_another_function(locks, function, caplog):
+    for hide in OPAQUE:
+        discard(locks.synchronized("x")(hide(function))())
+    assert len(warnings_in(caplog)) == len(OPAQUE)
+
+
+def test_an_at_most_once_job_that_may_have_done_work_is_not_repeated(locks):
+    for job in (lambda _: plain() or replay([]), functools.wraps(generator)(then(primed, generator))):
+        with pytest.raises(TypeError):
+            locks.once_per("x", YEAR, job, at_most_once=True)
+        assert not locks.once_per("x", YEAR, job, at_most_once=True)
+        locks.reset_once("x")
+    assert seen == [True, True]
+
+
+@in_loop
+async def test_a_job_that_returns_a_generator_of_the_standard_library_is_recorded(cluster, locks, tmp_path, caplog):
+    def in_pool(_):
+        with ThreadPoolExecutor(1) as pool:
+            return pool.map(plain, [1])
+
+    async with cluster.async_client() as client:
+        for job in (in_pool, lambda _: plain() or os.walk(tmp_path)):
+            assert [locks.once_per("x", YEAR, job) for _ in range(2)] == [True, False]
+            locks.reset_once("x")
+            assert [await client.once_per("x", YEAR, job) for _ in range(2)] == [True, False]
+            locks.reset_once("x")
+    assert seen == [True] * 4
+    assert len(warnings_in(caplog)) == 4
+
+
+def test_a_coroutine_of_the_standard_library_is_refused(locks):
+    with pytest.raises(TypeError):
+        locks.once_per("x", YEAR, lambda _: asyncio.to_thread(plain))
+
+
+@each_of(ITERATORS)
+def test_an_iterator_that_may_hide_the_body_is_reported(locks, function, caplog):
+    hidden = functools.wraps(generator)(then(function, generator))
+    locks.synchronized("x")(hidden)()
+    assert locks.once_per("x", YEAR, hidden)
+    assert len(warnings_in(caplog)) == 2
+
+
+@pytest.mark.parametrize(("outcome", "warnings"), [("set_result", 0), ("set_exception", 1), ("cancel", 1)])
+def test_a_job_that_returns_a_failed_future_is_reported(locks, caplog, outcome, warnings):
+    future = Future()
+    getattr(future, outcome)(*[] if outcome == "cancel" else [OSError()])
+    assert locks.once_per("x", YEAR, lambda _: future)
+    assert len(warnings_in(caplog)) == warnings
+
+
+def test_synchronized_on_a_class_warns(locks):
+    with pytest.warns(FutureWarning, match="only the constructor"):
+        create = locks.synchronized("x")(GeneratorObject)
+    assert isinstance(create(), GeneratorObject)
 
 
 @each_of(GENERATORS)
@@ -165,9 +235,10 @@ async def test_an_async_client_refuses_generators_and_context_managers(cluster, 
         return function(*args)
 
     async with cluster.async_client() as client:
+        for hide in HIDERS:
+            with pytest.raises(TypeError):
+                await client.synchronized("x")(hide(function))()
         for hidden in [returns_it, *(hide(function) for hide in HIDERS)]:
-            with pytest.raises(TypeError, match="after its lock"):
-                await client.synchronized("x")(hidden)()
             with pytest.raises(TypeError, match="without running"):
                 await client.once_per("x", YEAR, hidden)
         assert seen == []
@@ -182,7 +253,9 @@ def calls_a_coroutine(*_):
     return coroutine()
 
 
-@each_of(COROUTINES | {"by name": calls_a_coroutine, "in a thread": in_thread(plain)})
+@each_of(
+    COROUTINES | {"inner": in_own_coroutine(coroutine), "by name": calls_a_coroutine, "thread": in_thread(plain)}
+)
 @in_loop
 async def test_an_async_client_protects_any_wrapper_that_returns_an_awaitable(cluster, locks, function):
     async with cluster.async_client() as client:
@@ -194,10 +267,10 @@ async def test_an_async_client_protects_any_wrapper_that_returns_an_awaitable(cl
 
 
 @in_loop
-async def test_an_async_client_refuses_a_function_without_an_awaitable(cluster, locks):
+async def test_an_async_client_refuses_a_function_without_an_awaitable(cluster, locks, caplog):
     async with cluster.async_client() as client:
-        with pytest.raises(TypeError, match=r"dlm\.Client"):
-            client.synchronized("x")(plain)
+        client.synchronized("x")(plain)
+        assert len(warnings_in(caplog)) == 1
         with pytest.raises(TypeError, match=r"dlm\.Client"):
             await client.synchronized("x")(wrapping(plain))()
     assert seen == [True]
@@ -207,23 +280,22 @@ async def test_an_async_client_refuses_a_function_without_an_awaitable(cluster, 
 def test_a_body_that_finishes_under_the_lock_is_accepted(locks, function, caplog):
     for hide in HIDERS:
         locks.synchronized("x")(hide(function))()
+    assert not caplog.records
+    for hide in HIDERS:
         assert locks.once_per("x", YEAR, hide(function))
         locks.reset_once("x")
     assert seen == [True] * 2 * len(HIDERS)
-    assert not caplog.records
 
 
 def test_a_generator_that_a_decorator_has_only_started_is_refused(locks):
     with pytest.raises(TypeError):
-        locks.synchronized("x")(then(primed, generator))()
+        locks.synchronized("x")(functools.wraps(generator)(then(primed, generator)))()
 
 
 @in_loop
-async def test_a_body_that_a_decorator_has_made_a_task_is_cancelled(locks):
-    with pytest.raises(TypeError):
-        locks.synchronized("x")(then(asyncio.create_task, coroutine))()
-    await asyncio.wait(asyncio.all_tasks() - {asyncio.current_task()})
-    assert seen == []
+async def test_a_body_that_a_decorator_has_made_a_task_is_reported(locks, caplog):
+    await locks.synchronized("x")(functools.wraps(coroutine)(then(asyncio.create_task, coroutine)))()
+    assert len(warnings_in(caplog)) == 1
 
 
 @in_loop
@@ -255,6 +327,14 @@ def test_other_unfinished_work_is_returned_with_one_warning(locks, caplog):
         decorated = locks.synchronized("x")(function)
         assert [*decorated(), *decorated()] == [True, True]
         assert len(caplog.records) == 1
+
+
+def test_a_function_may_return_the_generator_of_a_function_in_its_closure(locks, caplog):
+    def create_app(render):
+        return locks.synchronized("x")(lambda: render([is_held()]))
+
+    assert list(create_app(replay)()) == [True]
+    assert len(warnings_in(caplog)) == 1
 
 
 def test_a_body_that_a_decorator_passes_to_a_pool_is_reported(locks, caplog):
