@@ -11,7 +11,7 @@ from dlm.aio.lock import AsyncBlock
 from dlm.errors import LockLost
 from dlm.recipes.barrier import BarrierBase, Passage
 from dlm.recipes.counter import CounterBase
-from dlm.recipes.election import ElectionBase, Leader, Observer, TermBase, TermEndBase
+from dlm.recipes.election import ElectionBase, Leader, Loop, Observer, TermBase, TermEndBase
 from dlm.recipes.semaphore import PermitBase, SemaphoreBase
 from dlm.session.blocks import Entry
 from dlm.session.flows import Claims, Flow, async_call
@@ -144,8 +144,7 @@ class _Terms:
     """The iterator of ``async for``. A generator would end its term only some time after ``break``."""
 
     def __init__(self, election: AsyncElection) -> None:
-        self._election = election
-        self._resigned = election._resigned
+        self._loop = Loop(election)
         self._entry = Entry()
 
     def __aiter__(self) -> Self:
@@ -158,7 +157,8 @@ class _Terms:
                 with suppress(LockLost):
                     await entry.value.resign()
             entry.clear()
-            term = entry.value = await self._election._next_term(entry, self._resigned)
+            term: AsyncTerm | None = await self._loop.next_term(entry)
+            entry.value = term
         except BaseException:
             entry.abandon()
             raise

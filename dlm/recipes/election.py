@@ -11,6 +11,7 @@ writes the block again.
 
 from __future__ import annotations
 
+import logging
 import os
 import socket
 import struct
@@ -44,12 +45,19 @@ from vsync.client.attributes import assignable_property
 from vsync.helpers.forked import close_in_child
 from vsync.ipc.reply import Signal
 
-__all__ = ["Election", "ElectionBase", "Leader", "Observer", "Term", "TermBase", "TermEnd", "TermEndBase"]
+__all__ = ["Election", "ElectionBase", "Leader", "Loop", "Observer", "Term", "TermBase", "TermEnd", "TermEndBase"]
 
 MAX_IDENTITY = 1000  #: bytes, of the 1024 that a value block has
 LOOKS_PER_LEASE = 2  #: of an observer at its node's table
 LOOK_AGAIN_S = 0.01  #: for the lock of a leader that has left the group
+SHORT_TERM_S = 1.0  #: a loop whose terms are shorter than this begins them at this interval
 _HEAD = struct.Struct(">QIQ")  #: term, node, session; the identity follows
+_SHORT_TERMS = (
+    "election %r: terms end immediately, so this candidate now campaigns only every %g s. "
+    "The body of the loop should run until term.ending is set; check whether it fails or returns early"
+)
+
+_log = logging.getLogger("dlm")
 
 
 @dataclass(frozen=True, slots=True)
@@ -237,14 +245,6 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
         """
         return await self._until_won(claims, Deadline(timeout), self._resigned)
 
-    async def _next_term(self, claims: Claims, resigned: int) -> T | None:
-        """Return the next term of a loop; ``None`` after ``resign()`` or ``stop()``."""
-        while resigned == self._resigned and not self._stop.is_set:
-            with suppress(LockCancelled, LockLost):
-                return await self._until_won(claims, FOREVER, resigned)
-            claims.abandon()
-        return None
-
     async def _until_won(self, claims: Claims, deadline: Deadline, resigned: int) -> T:
         def campaign() -> Flow[T]:
             return self._client.attempt(
@@ -370,6 +370,47 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
         return f"<dlm.{type(self).__name__} {name_text(self.name)!r} identity={self.identity!r}>"
 
 
+class Loop:
+    """The campaigns of one loop over an election.
+
+    A body that fails at its start, for example because the database is down, would make the candidates pass the
+    leadership around as fast as the cluster can grant it. The candidate therefore pauses, but only after it has
+    resigned, so that others can lead meanwhile. One short term is no reason: it may be part of a failover.
+    """
+
+    def __init__(self, election: ElectionBase[Any]) -> None:
+        self._election = election
+        self._resigned = election._resigned
+        self._pause = Deadline(0)  #: runs from the start of the last term
+        self._short_terms = 0  #: in a row
+
+    def _is_over(self) -> bool:
+        return self._resigned != self._election._resigned or self._election._stop.is_set
+
+    async def next_term(self, claims: Claims) -> Any:
+        """Return the next term; ``None`` after ``resign()`` or ``stop()``. The last term must have ended."""
+        await self._pause_after_short_terms()
+        while not self._is_over():
+            with suppress(LockCancelled, LockLost):
+                term = await self._election._until_won(claims, FOREVER, self._resigned)
+                self._pause = Deadline(SHORT_TERM_S)
+                return term
+            claims.abandon()
+        return None
+
+    async def _pause_after_short_terms(self) -> None:
+        self._short_terms = 0 if self._pause.over else self._short_terms + 1
+        if self._short_terms < 2 or self._is_over():
+            return
+        election = self._election
+        if self._short_terms == 2:
+            _log.warning(_SHORT_TERMS, name_text(election.name), SHORT_TERM_S)
+        driver = election._client.connection.driver()
+        await election._stop.run(
+            driver, lambda: driver.wait(self._is_over, self._pause.rest(), election._resigning)
+        )
+
+
 class Observer:
     """Follows who leads an election, until its ``claims`` are abandoned."""
 
@@ -483,8 +524,10 @@ class Election(ElectionBase[Term]):
     Iterating over the election yields a :class:`~dlm.Term` each time this candidate wins, so the body of the loop
     runs only as the leader. When the body finishes, the candidate resigns and campaigns again, behind the
     candidates that are already waiting. Threads or tasks that share this object each campaign for their own term.
+    If consecutive terms last less than a second, the candidate logs a warning and campaigns only once per second.
 
-    :meth:`~dlm.Election.resign`, ``break`` or an exception gives up both the term and the candidacy.
+    :meth:`~dlm.Election.resign`, ``break``, ``return`` or an exception gives up both the term and the candidacy.
+    For a term that outlives the statement, call :meth:`~dlm.Election.campaign`.
     :meth:`~dlm.Election.stop` lets the body finish first. The loop raises :exc:`~dlm.NotConnected` if the daemon is
     unavailable for longer than the client's ``patience``.
 
@@ -536,11 +579,11 @@ class _Turn(Block[Term | None]):
     """One pass of a loop over an election."""
 
     def __init__(self, election: Election) -> None:
-        self._election = election
-        self._resigned = election._resigned
+        self._loop = Loop(election)
 
     def _enter(self, claims: Claims) -> Term | None:
-        return run(self._election._next_term(claims, self._resigned))
+        term: Term | None = run(self._loop.next_term(claims))
+        return term
 
     def _exit(self, value: Term | None, error: BaseException | None) -> None:
         if value is not None:
