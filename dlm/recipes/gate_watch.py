@@ -50,6 +50,7 @@ class GateWatch:
         """Return the gate if its holder seems to be paused, or ``None`` when the wait for the gate is over.
 
         A running holder has a request for each permit, so it is enough to check the one that it requests last.
+        During a grace period the table shows a holder that has not been told of its grant, and may be the caller.
         """
         session, shared, wait = self._session, self._shared, self._session.driver.wait
         await wait(
@@ -61,11 +62,17 @@ class GateWatch:
             permit = await summary_of(session, self._last_permit, deadline)
             gate = await summary_of(session, self._gate, deadline)
             shared.next_poll = self._pause(gate.waiting_sessions)
-            is_idle = gate.holders and not permit.waiting_sessions
+            is_idle = gate.holders and not permit.waiting_sessions and not await self._grants_wait(deadline)
             before, shared.idle_fence = shared.idle_fence, gate.holders[0].fence if is_idle else None
             if is_idle and shared.idle_fence == before and not granted.settled:
                 return gate
         return None
+
+    async def _grants_wait(self, deadline: Deadline) -> bool:
+        """True if the node defers its grants. A permit could then not be taken anyway."""
+        reply = self._session.request("waiting", {"space": self._session.space})
+        await self._session.driver.wait(reply.done, deadline.rest(), reply)
+        return bool([row for row in reply.result or () if row["for"] in ("horizon", "lease")])
 
     def _pause(self, sessions: int) -> Deadline:
         """The pause is random, because sessions that arrived together would otherwise always poll together."""

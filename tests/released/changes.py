@@ -47,11 +47,8 @@ def static_answers(release: Path, package: Package) -> dict[str, Any]:
         with vsync.connect(cluster.url("a")) as client, vsync.ReplicatedDict(client, "prices") as prices:
             prices.set("tea", 1, timeout=LIMIT_S)
             ask("vsync groups")
-        with dlm.connect(cluster.url("a")) as locks:
-            # A semaphore that waits through the first grace period does not record its size, which dlm show needs.
-            locks.acquire("first", timeout=LIMIT_S).release()
-            with locks.semaphore("permits", 2).acquire(LIMIT_S):
-                ask("dlm show permits", code=1)  # no lock has the name of a recipe
+        with dlm.connect(cluster.url("a")) as locks, locks.semaphore("permits", 2).acquire(LIMIT_S):
+            ask("dlm show permits", code=1)  # no lock has the name of a recipe
         ask("vsync config set", "timing.lease_ms=6s")
         cluster.together()
         ask("dlm space create", "jobs")

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 import dlm
+from dlm.recipes.summary import summary_of
 from dlm.session.handle import LockHandle
+from dlm.testing.clusters import MemoryCluster
 from tests.waiting import until
 
 InThread = Callable[[Callable[[], Any]], Any]
@@ -156,3 +159,32 @@ def test_the_next_waiter_of_a_session_takes_over_the_polling(
             locks.semaphore(name, 1).acquire(LONG_S)
         assert waiter.outcome().valid
     assert not locks.session.shared["gate watches"]
+
+
+@pytest.mark.parametrize("waiters", [1, 2])
+def test_a_semaphore_that_waits_through_a_grace_period_records_its_permits(waiters, in_thread, monkeypatch):
+    polls = []
+
+    def counted(session, name, deadline):
+        polls.append(name)
+        return summary_of(session, name, deadline)
+
+    monkeypatch.setattr("dlm.recipes.gate_watch.POLL_MS", 5)
+    monkeypatch.setattr("dlm.recipes.gate_watch.summary_of", counted)
+    with MemoryCluster(3) as cluster, cluster.frozen():
+        observer, threads = cluster.connect(), []
+        cluster.kill("c")
+        while "horizon" not in [each.reason for each in observer.waiting()]:
+            cluster.advance(0.05)
+        for _ in range(waiters):
+            threads.append(in_thread(functools.partial(cluster.connect().semaphore("s", 1).acquire, LONG_S)))
+            polls.clear()
+            until(lambda: len(polls) > 20 or observer.holders("s/permits/0"), "several polls")
+        cluster.settle()
+        for thread in threads:  # in FIFO order
+            with thread.outcome():
+                assert observer.show("s/permits", fresh=True).value.startswith(b"sem1")
+                if thread is threads[-1]:
+                    with pytest.raises(dlm.InvalidRequest) as caught:
+                        observer.semaphore("s", 2).acquire(LONG_S)
+                    assert caught.value.code == "mismatch"
