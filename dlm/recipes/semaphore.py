@@ -21,7 +21,7 @@ import random
 import struct
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from types import MappingProxyType
+from types import EllipsisType, MappingProxyType
 from typing import Any, Generic, TypeVar
 
 from dlm.errors import InvalidRequest, LockCancelled, LockLost, LockTimeout, NotHeld
@@ -122,15 +122,15 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
         self._slots = [b"%s/%d" % (self._gate, number) for number in range(permits)]
         self._last = 0  #: the last permit: it is likely to be free, and its name private to this node
 
-    async def _acquire(self, claims: Claims, timeout: Timeout = None) -> T:
+    async def _acquire(self, claims: Claims, timeout: Timeout | EllipsisType = ...) -> T:
         """Acquire a permit, and return it.
 
         Waiters are served in FIFO order across the whole cluster. If the call fails, its requests are withdrawn.
 
         Args:
-            timeout: How many seconds to wait. ``None`` waits forever; the semaphore's own ``timeout`` applies only
-                to ``with``. With 0, the call does not wait for other holders, and may take a permit ahead of
-                waiting clients.
+            timeout: How many seconds to wait. ``None`` waits forever, and so does a call without this argument:
+                the semaphore's own ``timeout`` applies only to ``with``, so the call warns if there is one. With 0,
+                the call does not wait for other holders, and may take a permit ahead of waiting clients.
 
         Raises:
             LockTimeout: No permit became available in time.
@@ -143,7 +143,12 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
                 f"the first argument is the timeout, so {timeout} means {timeout:d} s: "
                 "write acquire() to wait, try_acquire() not to wait, or timeout=…"
             )
-        deadline = Deadline(timeout)
+        if timeout is ... and self.timeout is not None:
+            warn(
+                "acquire() waits forever, because a semaphore's own timeout applies only to `with`: "
+                f"write acquire(timeout={self.timeout!r}), or acquire(timeout=None)"
+            )
+        deadline = Deadline(None if timeout is ... else timeout)
         return await self._client.attempt(lambda s: self._take(claims, s, deadline), claims, deadline, self.name)
 
     async def _try_acquire(self, claims: Claims) -> T | None:
@@ -216,8 +221,9 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
             gate._choose_keep(False)  # the gate of a dead waiter must be free soon
             asked = LockRequest(claims, gate, deadline)
             slot = await self._past_stopped_waiter(claims, asked, deadline)
-            if slot is None and await asked.if_free() is not None:
-                return gate, None
+            # The gate may have been granted during the search, and only its holder can record the number.
+            if (slot is None or asked.reply.settled) and await asked.if_free() is not None:
+                return gate, slot
             gate.abandon()
         return await self._keep_gate(claims, session, deadline.patient() if slot else deadline), slot
 

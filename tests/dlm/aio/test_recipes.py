@@ -294,12 +294,12 @@ async def _permits(three: Any, name: str) -> None:
             with pytest.raises(dlm.InvalidRequest) as caught:
                 await b.semaphore(name, 3).acquire()
             assert caught.value.code == "mismatch"
-            waits = asyncio.create_task(pool.acquire())
+            waits = asyncio.create_task(pool.acquire(None))
             await turns()
             waits.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await waits
-            waits = asyncio.create_task(pool.acquire())
+            waits = asyncio.create_task(pool.acquire(None))
             fence = second.fence
             await second.release(wait=True)
             third = await waits

@@ -183,3 +183,52 @@ def test_a_failed_try_that_a_builtin_skips_is_no_mistake(three, name):
     locks, names = three.client("a"), [f"{name}/taken", f"{name}/free"]
     with three.client("b").lock(names[0]), next(filter(None, map(locks.try_lock, names))) as held:
         assert held.name == names[1].encode()
+
+
+def test_acquire_warns_that_the_timeout_of_its_semaphore_does_not_apply(three, client, name):
+    async def main():
+        async with dlm.AsyncClient(three.nodes["a"]) as locks:
+            with pytest.warns(FutureWarning, match="waits forever"):
+                await (await locks.semaphore(name, 1, timeout=30).acquire()).release()
+
+    asyncio.run(main())
+    semaphore = client.semaphore(name, 1, timeout=30)
+    with pytest.warns(FutureWarning, match=r"acquire\(timeout=30\)") as caught:
+        semaphore.acquire().release()
+    assert caught[0].filename == __file__
+    for acquire in (lambda: semaphore.acquire(None), lambda: semaphore, client.semaphore(name, 1).acquire):
+        with acquire() as permit:  # a warning would be an error
+            assert permit.valid
+
+
+def test_a_term_outlives_campaign_but_not_its_loop(client, name):
+    election = client.election(name)
+    with pytest.raises(dlm.NotHeld):
+        next(iter(election)).check()
+    with election.campaign(30) as term:
+        term.check()
+
+
+def test_a_lock_a_semaphore_and_an_election_of_one_name_are_independent(three, client, name):
+    semaphore, election = three.client("b").semaphore(name, 1, timeout=30), three.client("c").election(name)
+    with client.lock(name) as held, semaphore as permit, election.campaign(30) as term:
+        assert [held.valid, permit.valid, term.valid] == [True] * 3
+
+
+def test_tokens_serve_as_ids_where_a_counter_starts_over(client, name):
+    def next_ids():
+        with client.counter(name) as counter, client.lock(name, cache=False) as held:
+            return counter.add(), held.fence
+
+    counts, tokens = zip(*[next_ids() for _ in range(3)], strict=True)
+    assert counts == (1, 1, 1)
+    assert tokens[0] < tokens[1] < tokens[2]
+
+
+def test_the_tokens_of_a_semaphore_are_checked_for_each_permit(client, name):
+    semaphore, stored = client.semaphore(name, 2), {}
+    for _ in range(2):
+        with semaphore as first, semaphore as second:
+            for permit in (second, first):
+                assert permit.fence > stored.get(permit.number, 0)
+                stored[permit.number] = permit.fence

@@ -14,7 +14,7 @@ from vsync.testing.local_cluster import die_with_parent
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
-LEADER, WORKER = (program for program, _ in blocks(ROOT / "docs/recipes.md", "python")[:2])
+LEADER, _, WORKER = (program for program, _ in blocks(ROOT / "docs/recipes.md", "python")[:3])
 BEFORE_KEEP_TIME_S = KEEP_MS / 2000
 
 
