@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from dlm.session.connection import Connection
+    from dlm.session.session import Registration
 
 __all__ = ["ENCLOSING", "ClientBlock", "ClientBlocks"]
 
@@ -38,7 +39,11 @@ class ClientBlocks:
 
     def enter(self, may_own: bool) -> None:
         """Begin a block. It borrows a client that other callers are already using."""
-        owns = may_own and not (self._connection.is_lent or self._open)
+        owns = (
+            may_own
+            and not (self._connection.is_lent or self._open)
+            and all(note.caller == note.session.caller() for note in self._notes() if note.is_in_use())
+        )
         self._open.append(None)
         self._is_owned = self._is_owned or owns
         ENCLOSING.set((*[block for block in ENCLOSING.get() if block.key], ClientBlock(self._key)))
@@ -56,4 +61,14 @@ class ClientBlocks:
         if self._is_owned and not self._open:
             self._is_owned = False
             return True
+        if releases or not self._is_owned:
+            for note in self._notes():
+                if block in note.blocks and note.relied_on and note.holder is None and note.is_in_use():
+                    note.take_back("session_closed" if self._space is None else "space_closed")
         return False
+
+    def _notes(self) -> list[Registration]:
+        connection = self._connection
+        sessions = connection.former | ({connection.session} if connection.session else set())
+        notes = [note for each in sessions if not each.foreign for note in each.registered.copy().values()]
+        return [note for note in notes if self._space in (None, note.space)]

@@ -1,0 +1,145 @@
+"""Leaving ``with locks:`` takes no lock away from other callers."""
+
+import asyncio
+import copy
+import pickle
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import dlm
+from dlm.client import pickling
+from tests.waiting import until
+
+
+def unpickled(client):
+    return pickle.loads(pickle.dumps(client))
+
+
+sharing = pytest.mark.parametrize("share", [lambda client: client, copy.copy, copy.deepcopy, unpickled])
+
+
+@pytest.fixture
+def rival(dlm_cluster, monkeypatch):
+    monkeypatch.setattr(pickling, "_first_copies", copies := {})
+    with dlm.connect() as locks:
+        yield locks
+    for client in copies.values():
+        if isinstance(client, dlm.Client):
+            client.close()
+
+
+@pytest.fixture
+def elsewhere():
+    """Call a function in another thread, which is always the same."""
+    with ThreadPoolExecutor(1) as pool:
+        yield lambda function, *args: pool.submit(function, *args).result(60)
+
+
+@sharing
+def test_leaving_a_block_keeps_the_locks_of_another_block(rival, elsewhere, share):
+    original = dlm.Client()
+    mine, theirs = share(original), share(original)
+    with mine:
+        elsewhere(theirs.__enter__)
+        held = elsewhere(theirs.acquire, "theirs")
+    assert held.valid
+    assert rival.try_lock("theirs") is None
+    elsewhere(theirs.__exit__, None, None, None)
+    assert held.lost_reason == "session_closed"
+    assert mine.closed is (share is not unpickled)
+    rival.acquire("theirs", timeout=30).release()
+
+
+@sharing
+def test_leaving_a_block_keeps_the_locks_of_a_thread_without_one(rival, elsewhere, share):
+    original = dlm.Client()
+    mine, theirs = share(original), share(original)
+    earlier = elsewhere(theirs.acquire, "earlier")
+    with mine:
+        later = elsewhere(theirs.acquire, "later")
+    assert earlier.valid
+    assert later.valid
+    theirs.close()
+    assert not earlier.valid
+    assert mine.closed
+
+
+def test_a_block_in_another_thread_releases_only_what_it_has_left(rival, elsewhere):
+    locks = dlm.Client()
+    elsewhere(locks.__enter__)
+    mine, left = locks.acquire("mine"), elsewhere(locks.acquire, "left")
+    elsewhere(lambda: locks.acquire("dropped") and None)
+    elsewhere(locks.__exit__, None, None, None)
+    assert mine.valid
+    assert left.lost_reason == "session_closed"
+    rival.acquire_all("left", "dropped", timeout=30).release()
+    locks.close()
+
+
+def test_the_block_that_owns_a_client_closes_it_for_all_threads(rival, elsewhere):
+    locks = dlm.connect()
+    earlier = locks.acquire("earlier")
+    with locks:
+        with locks:
+            pass
+        held = elsewhere(locks.acquire, "x")
+        assert earlier.valid
+    assert locks.closed
+    assert held.lost_reason == earlier.lost_reason == "session_closed"
+
+
+def test_unpickled_copies_stay_usable_after_a_block(rival):
+    one, other = unpickled(dlm.Client()), unpickled(dlm.Client())
+    held = other.acquire("x")
+    with one:
+        pass
+    assert held.valid
+    assert other.acquire("y").valid
+    assert one.acquire("z").valid
+
+
+def test_a_borrowing_block_does_not_free_persistent_locks(rival):
+    with unpickled(dlm.Client()) as locks:
+        requested, converted = locks.acquire("x", flags=dlm.Flag.PERSISTENT), locks.acquire("y", "PR")
+        converted.convert("EX", flags=dlm.Flag.PERSISTENT)
+    assert (requested.valid, converted.valid) == (True, True)
+
+
+def test_leaving_a_lockspace_keeps_the_locks_of_another_thread_there(rival, elsewhere):
+    with dlm.connect() as locks:
+        held = elsewhere(lambda: locks.space("shop").acquire("theirs"))
+        with locks.space("shop") as shop:
+            left = shop.acquire("left")
+        assert held.valid
+        assert left.lost_reason == "space_closed"
+
+
+@sharing
+def test_leaving_an_async_block_keeps_the_locks_of_a_task_without_one(rival, share):
+    async def main():
+        original = dlm.AsyncClient()
+        mine, theirs = share(original), share(original)
+        held = await asyncio.create_task(theirs.acquire("theirs"))
+        async with mine:
+            left = await mine.acquire("left")
+        assert held.valid
+        assert left.lost_reason == "session_closed"
+        assert (await theirs.acquire("left", timeout=30)).valid
+        await theirs.close()
+        assert not held.valid
+
+    asyncio.run(main())
+
+
+def test_the_async_block_that_owns_a_client_closes_it_for_all_tasks(rival):
+    async def main():
+        async with dlm.AsyncClient() as locks:
+            async with locks:
+                held = await asyncio.create_task(locks.acquire("x"))
+            assert held.valid
+        assert locks.closed
+        assert held.lost_reason == "session_closed"
+
+    asyncio.run(main())
+    until(lambda: rival.try_lock("x"), "the release")
