@@ -201,6 +201,17 @@ def test_acquire_warns_that_the_timeout_of_its_semaphore_does_not_apply(three, c
             assert permit.valid
 
 
+def test_a_number_as_the_mode_of_one_of_several_names_warns(client, name):
+    forms = client.all, dlm.AsyncClient().all, client.acquire_all, client.try_all
+    for form in forms:
+        with pytest.warns(FutureWarning, match="mode CR, which lets other holders in") as caught:
+            made = form((name, 1))
+        assert caught[0].filename == __file__
+        if isinstance(made, dlm.HeldAll):
+            made.release()
+    assert set(client.all(("a", dlm.Mode.CR), ("b", "CR")).names.values()) == {dlm.Mode.CR}
+
+
 def test_a_term_outlives_campaign_but_not_its_loop(client, name):
     election = client.election(name)
     with pytest.raises(dlm.NotHeld):
