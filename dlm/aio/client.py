@@ -227,13 +227,14 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
         cancel_on_lost: bool = False,
         keep: Keep = None,
         resizable: bool = False,
+        max_hold: Timeout = None,
     ) -> AsyncSemaphore:
         """Return a cluster-wide semaphore with ``permits`` permits. Waiters are served in FIFO order.
 
         See :meth:`dlm.AsyncClient.lock` for ``cancel_on_lost``, and :meth:`dlm.Client.semaphore` for the other
         arguments.
         """
-        return AsyncSemaphore(self, name, permits, timeout, keep, resizable)._cancelling(cancel_on_lost)
+        return AsyncSemaphore(self, name, permits, timeout, keep, resizable, max_hold)._cancelling(cancel_on_lost)
 
     def election(self, name: str | bytes, identity: str | None = None, *, keep: Keep = None) -> AsyncElection:
         """Return a candidate in the leader election ``name``.

@@ -57,6 +57,7 @@ class Recipes:
         *,
         keep: Keep = None,
         resizable: bool = False,
+        max_hold: Timeout = None,
     ) -> dlm.recipes.Semaphore:
         """Return a cluster-wide semaphore, whose waiters are served in FIFO order.
 
@@ -68,12 +69,13 @@ class Recipes:
             resizable: Whether other programs may use a different number of permits, as in a rolling deploy that
                 changes it. There are never more holders than the largest number in use. By default, a different
                 number is an error.
+            max_hold: How many seconds each permit lasts, counted from its grant. See :meth:`dlm.Client.acquire`.
 
         Raises:
             InvalidRequest: ``name`` or ``permits`` is invalid.
-            ValueError: ``timeout`` is out of range.
+            ValueError: ``timeout`` or ``max_hold`` is out of range.
         """
-        return dlm.recipes.Semaphore(self, name, permits, timeout, keep, resizable)
+        return dlm.recipes.Semaphore(self, name, permits, timeout, keep, resizable, max_hold)
 
     def election(
         self: Any, name: str | bytes, identity: str | None = None, *, keep: Keep = None
@@ -121,14 +123,14 @@ class Recipes:
     @overload
     def synchronized(
         self: Any, template: str, mode: Mode | str = ..., timeout: Timeout = ..., *, reentrant: bool = ...,
-        held_as: None = ...,
+        held_as: None = ..., max_hold: Timeout = ...,
     ) -> Callable[[Callable[P, R]], Callable[P, R]]: ...  # fmt: skip
 
     # Callers omit the parameter ``held_as``, and a type cannot express "all parameters except one".
     @overload
     def synchronized(
         self: Any, template: str, mode: Mode | str = ..., timeout: Timeout = ..., *, reentrant: bool = ...,
-        held_as: str,
+        held_as: str, max_hold: Timeout = ...,
     ) -> Callable[[Callable[..., R]], Callable[..., R]]: ...  # fmt: skip
 
     @check_plain_number
@@ -140,6 +142,7 @@ class Recipes:
         *,
         reentrant: bool = False,
         held_as: str | None = None,
+        max_hold: Timeout = None,
     ) -> Callable[[Callable[P, R]], Callable[P, R]]:
         """Return a decorator that holds a lock during each call of a function.
 
@@ -155,6 +158,8 @@ class Recipes:
             reentrant: See :meth:`dlm.Client.lock`.
             held_as: The name of a keyword parameter that receives the :class:`~dlm.Held` handle, so that the
                 function can use the fencing token.
+            max_hold: How many seconds each call may hold the lock. A longer call is not interrupted, but loses the
+                lock, and raises :exc:`~dlm.LockLost` when it finishes. See :meth:`dlm.Client.acquire`.
 
         Raises:
             ConfigError: A template field or ``held_as`` is not a parameter of the decorated function.
@@ -163,7 +168,7 @@ class Recipes:
                 awaitable, and :class:`~dlm.Client` for plain functions. If another decorator hides the mismatch,
                 the call raises this error instead, or logs a warning if it cannot be certain.
         """
-        return synchronized(self, template, mode, timeout, reentrant=reentrant, held_as=held_as)
+        return synchronized(self, template, mode, timeout, reentrant=reentrant, held_as=held_as, max_hold=max_hold)
 
     once_per = once.requiring_job(blocking_call(once.once_per_in_thread))
     reset_once = blocking_call(once.reset_once)

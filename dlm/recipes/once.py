@@ -263,6 +263,7 @@ async def once_per(
     keep: Keep = None,
     clock: Callable[[], float] | None = None,
     at_most_once: bool = False,
+    max_hold: Timeout = None,
 ) -> bool:
     """Await ``job(held)`` under the lock ``name``, unless the job has already succeeded in the current period.
 
@@ -270,7 +271,8 @@ async def once_per(
     failed.
     """
     attempt = Attempt(Periods.of(period, offset), clock, at_most_once)
-    return await _offer(self, claims, attempt, name, job, period if timeout is None else timeout, keep, awaits=True)
+    patience = period if timeout is None else timeout
+    return await _offer(self, claims, attempt, name, job, patience, keep, max_hold, awaits=True)
 
 
 async def _offer(
@@ -281,6 +283,7 @@ async def _offer(
     job: Callable[[H], object],
     timeout: Timeout,
     keep: Keep,
+    max_hold: Timeout,
     *,
     awaits: bool,
 ) -> bool:
@@ -289,7 +292,7 @@ async def _offer(
         raise TypeError(f"job must be a function that takes the lock's handle, not {job!r}")
     claims.in_block = True
     try:
-        held = await client._acquire(claims, name, Mode.EX, timeout, cache=False, keep=keep)
+        held = await client._acquire(claims, name, Mode.EX, timeout, cache=False, keep=keep, max_hold=max_hold)
     except LockTimeout as late:
         if not await attempt.may_skip(client, late):
             raise
@@ -349,6 +352,7 @@ async def once_per_in_thread(
     keep: Keep = None,
     clock: Callable[[], float] | None = None,
     at_most_once: bool = False,
+    max_hold: Timeout = None,
 ) -> bool:
     """Run a job under an exclusive lock, unless the job has already succeeded in the current period.
 
@@ -366,6 +370,8 @@ async def once_per_in_thread(
         clock: A function to use in place of ``time.time``.
         at_most_once: Record the run before the job starts, so that nobody repeats it in this period if it fails.
             Later calls in that period then log a warning and return ``False``.
+        max_hold: How many seconds the job may hold the lock. A longer run is not interrupted, but counts as failed:
+            another caller may take over, and this call raises :exc:`~dlm.LockLost` when the job returns.
 
     Returns:
         ``True`` if this call ran the job. ``False`` if the job had already run in this period, or if this period's
@@ -378,15 +384,14 @@ async def once_per_in_thread(
         NotConnected: The daemon is unavailable. If the job has run, the run may not have been recorded.
         InvalidRequest: The last recorded run is in the future (code ``clock``), the value block contains other data
             (code ``mismatch``), or the lockspace's ``value_limit`` is too small for the record.
-        NotSupported: A node is too old to record periodic jobs.
+        NotSupported: A node is too old to record periodic jobs, or for ``max_hold``.
         TypeError: ``job`` is not callable, or has returned a coroutine, generator or context manager instead of
             running it. The job remains due, unless it may have begun and runs ``at_most_once``. A generator of the
             standard library, another iterator, or a future that has not succeeded only causes a warning.
     """
     attempt = Attempt(Periods.of(period, offset), clock, at_most_once)
-    return await _offer(
-        self, claims, attempt, name, job, period if timeout is None else timeout, keep, awaits=False
-    )
+    patience = period if timeout is None else timeout
+    return await _offer(self, claims, attempt, name, job, patience, keep, max_hold, awaits=False)
 
 
 async def _has_foreign_value(client: LockClient[Any], held: LockHandle) -> bool:

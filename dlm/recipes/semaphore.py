@@ -32,7 +32,7 @@ from dlm.recipes.mistakes import ExplainsMissing, NoDecorator, needs_client, ref
 from dlm.session import inspection
 from dlm.session.any_handle import AnyHandle, Released
 from dlm.session.blocks import Block
-from dlm.session.deadline import Deadline, Timeout, checked_timeout
+from dlm.session.deadline import Deadline, Timeout, checked_max_hold, checked_timeout
 from dlm.session.flows import Claims, blocking, blocking_call, run
 from dlm.session.handle import H, LockHandle
 from dlm.session.held import BlockingHandle, Held
@@ -93,6 +93,7 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
     """The logic that ``Semaphore`` and ``AsyncSemaphore`` share."""
 
     permit_class: type[T]
+    _max_hold: float | None = None  #: for an object that release 0.4.0 has pickled
     _instead_of_decorator = "use a `with` statement in the function"
     _instead_of = MappingProxyType(
         {"release": "use `with`, or call release() on the permit that acquire() returns"}
@@ -107,6 +108,7 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
         timeout: Timeout = None,
         keep: Keep = None,
         resizable: bool = False,
+        max_hold: Timeout = None,
     ) -> None:
         """``timeout`` is how long ``with`` waits, in seconds. Raises ``InvalidRequest``, ``ValueError``."""
         self.name: bytes = recipe_name(name)  #: The name of the semaphore, as bytes.
@@ -118,6 +120,7 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
         self._client = client
         self._keep = checked_keep(keep)
         self._resizable = resizable
+        self._max_hold = checked_max_hold(max_hold)
         self._gate = self.name + b"/permits"
         self._slots = [b"%s/%d" % (self._gate, number) for number in range(permits)]
         self._last = 0  #: the last permit: it is likely to be free, and its name private to this node
@@ -135,6 +138,7 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
         Raises:
             LockTimeout: No permit became available in time.
             InvalidRequest: The semaphore is in use with a different number of permits, and is not ``resizable``.
+            NotSupported: The semaphore has a ``max_hold``, and the node is too old for that.
             NoQuorum: ``timeout`` is 0, and the node has no quorum.
             NotConnected: The daemon is unavailable.
         """
@@ -307,6 +311,7 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
     ) -> LockRequest[LockHandle]:
         slot = self._client.handle_class(session, self._slots[number], Mode.EX)
         slot._choose_keep(self._keep)
+        slot._limit_hold(self._max_hold)  # not the gate: it is held during the wait, and blocks nobody afterwards
         return LockRequest(claims, slot, deadline, flags, apart=True, one_of=one_of)
 
     async def _taken(self, session: Session, numbers: Sequence[int]) -> set[int]:

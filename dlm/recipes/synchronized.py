@@ -14,7 +14,7 @@ from typing import Any, ParamSpec, TypeVar, cast
 from dlm.errors import ConfigError
 from dlm.recipes.deferred_bodies import body_in, discard, is_future, is_iterator, is_lazy, wrapped_code
 from dlm.recipes.mistakes import warn
-from dlm.session.deadline import Timeout, checked_timeout
+from dlm.session.deadline import Timeout, checked_max_hold, checked_timeout
 from dlm.types.locks import Mode
 
 __all__ = ["synchronized"]
@@ -44,13 +44,14 @@ def synchronized(
     *,
     reentrant: bool = False,
     held_as: str | None = None,
+    max_hold: Timeout = None,
 ) -> Callable[[Callable[P, R]], Callable[P, R]]:
     """Return a decorator. Each call of the function holds the lock whose name is made from ``template``.
 
     The fields of ``template`` are names of parameters, with attributes and items as in ``str.format``:
-    ``{vol.id}``, ``{self.name}``, ``{0}``. ``mode``, ``timeout`` and ``reentrant`` are those of ``Client.lock``.
-    ``held_as`` is the name of a keyword parameter that gets the ``Held``, for its fencing token. If a name
-    contains the memory address of an object, a warning is logged once for the function.
+    ``{vol.id}``, ``{self.name}``, ``{0}``. ``mode``, ``timeout``, ``reentrant`` and ``max_hold`` are those of
+    ``Client.lock``. ``held_as`` is the name of a keyword parameter that gets the ``Held``, for its fencing token.
+    If a name contains the memory address of an object, a warning is logged once for the function.
 
     The decorator raises ``ConfigError`` if a field is not a parameter. It raises ``TypeError`` for generators,
     because their bodies run after the call. ``AsyncClient`` decorates coroutine functions and wrappers that return
@@ -59,6 +60,8 @@ def synchronized(
     including ``LockLost`` at its end.
     """
     checked_timeout(timeout)
+    # A subclass may override ``lock`` with the parameters of a release that had no ``max_hold``.
+    limit = {} if checked_max_hold(max_hold) is None else {"max_hold": max_hold}
     for_tasks = hasattr(client, "__aenter__")
 
     def decorate(function: Callable[P, R]) -> Callable[P, R]:
@@ -76,7 +79,7 @@ def synchronized(
             if not warned and _ADDRESS.search(name):
                 warned = True
                 _log.warning(_ADDRESS_WARNING, name, template)
-            return client.lock(name, mode=mode, timeout=timeout, reentrant=reentrant)
+            return client.lock(name, mode=mode, timeout=timeout, reentrant=reentrant, **limit)
 
         def given(kwargs: dict[str, Any], held: object) -> dict[str, Any]:
             return {**kwargs, held_as: held} if held_as else kwargs
