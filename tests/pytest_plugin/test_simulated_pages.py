@@ -7,6 +7,7 @@ import random
 import subprocess
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -64,6 +65,48 @@ def test_the_task_of_an_expired_kept_lock_is_cancelled(cluster, fault):
     with pytest.raises(dlm.LockLost):
         asyncio.run(work())
     assert seen == [False]
+
+
+def test_a_hold_limit_expires_before_the_next_grant(cluster):
+    told = []
+    old = cluster.connect("a").acquire("job", max_hold=600, on_lost=lambda _, why: told.append(why))
+
+    def succeed():
+        return cluster.connect("b").acquire("job").valid, old.valid
+
+    with ThreadPoolExecutor(1) as thread:
+        successor = thread.submit(succeed)
+        cluster.wait_for_waiters("job")
+        cluster.advance(599)
+        before = old.valid, old.remaining_hold, successor.done()
+        cluster.advance(1.1)
+        at_the_limit = old.valid, old.lost.reason, successor.done()
+        cluster.advance(20)  # the node allows for clock drift
+    assert before == (True, pytest.approx(1, abs=0.1), False)
+    assert at_the_limit == (False, "max_hold", False)
+    assert successor.result() == (True, False)
+    assert cluster.wait_until(lambda: told) == ["max_hold"]
+
+
+@pytest.mark.parametrize("fault", ["stop", "kill", "partition", "pause", "restart"])
+def test_a_hold_limit_expires_whatever_happens_to_the_node(cluster, fault):
+    old = cluster.connect("a").acquire("job", keep=True, max_hold=6)
+    cluster.advance(2)
+    getattr(cluster, fault)("a")
+    cluster.advance(3.5 if fault != "stop" else 0)
+    assert old.valid
+    cluster.advance(old.remaining_hold + 0.01)
+    assert old.lost.reason == "max_hold"
+    cluster.advance(1 if fault == "restart" else 15)
+    assert cluster.connect("b").try_lock("job").valid
+
+
+def test_a_lease_outlasts_any_number_of_days(cluster, monkeypatch):
+    monkeypatch.setattr("dlm.testing.clusters.simulated_pages.FAR_US", 100_000_000)
+    told = []
+    held = cluster.connect().acquire("job", on_lost=lambda _, why: told.append(why))
+    cluster.advance(1000)
+    assert (held.valid, told) == (True, [])
 
 
 def test_a_kept_lock_is_valid_again_if_nobody_went_on(cluster):

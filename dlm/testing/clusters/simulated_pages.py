@@ -1,7 +1,10 @@
 """Shows simulated time on the lease pages, which clients read in this process and in others.
 
-A client compares the deadline of its lease with the real clock, which says nothing about simulated time. So its
-page shows a deadline far ahead while the simulated lease lasts, and one long ago from the moment that it expires.
+Each page shows the cluster's clock, by which sessions measure hold limits. That clock is far ahead of the real one,
+because some code, such as the guard of ``dlm run``, compares deadlines with the real clock.
+
+The clock may jump between a client's reads of its lease and of the time. So the page shows a deadline far ahead
+while the simulated lease lasts, and one long ago from the moment that it expires.
 
 A kept lock stays valid for its keep time beyond that moment, even if its node is down. So the page also shows how
 long ago the lease expired, and is updated after the session has closed.
@@ -15,12 +18,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from vsync.helpers.clock import boot_us
-from vsync.ipc.lease_page import overdue_word
+from vsync.ipc.lease_page import SIMULATED_CLOCK, overdue_word
 from vsync.ipc.sessions import Session
 
 __all__ = ["SimulatedPages"]
 
-FAR_US = 7 * 86_400_000_000
+FAR_US = 86_400_000_000
 
 
 @dataclass(slots=True)
@@ -37,7 +40,7 @@ class SimulatedPages:
 
     def __init__(self, now: Callable[[], int]) -> None:
         self._now = now
-        self._far = boot_us() + FAR_US
+        self._origin = boot_us() + 7 * FAR_US  #: what the pages show at the time 0
         self._longest_keep = 0
         self._pages: dict[Session, _Page] = {}
         self._closed: set[Session] = set()
@@ -49,7 +52,8 @@ class SimulatedPages:
     def session_opened(self, session: Session) -> None:
         """Begin to update the page of a session."""
         assert session.page is not None
-        self._pages[session] = _Page(os.dup(session.page.fileno()), self._now())
+        page = self._pages[session] = _Page(os.dup(session.page.fileno()), self._now())
+        self._publish_times(page)
 
     def session_closed(self, session: Session) -> None:
         """Leave the page to ``publish_closed``."""
@@ -62,8 +66,9 @@ class SimulatedPages:
             return False
         # A lock may be resumed before the session's first lease, but not before the session was opened.
         page.deadlines[generation] = max(deadline, page.deadlines.get(generation, page.opened))
-        is_news, before = self._publish_overdue(page), page.lease
-        page.lease = generation, self._far if self._now() < deadline else min(deadline, 1)
+        is_news, before, now = self._publish_times(page), page.lease, self._now()
+        far = self._origin + (now // FAR_US + 2) * FAR_US
+        page.lease = generation, far if now < deadline else min(deadline, 1)
         if page.lease != before:
             session.lease(*page.lease)
         return before is not None and (is_news or page.lease != before)
@@ -72,7 +77,7 @@ class SimulatedPages:
         """Update the pages of closed sessions, until all their kept locks have expired."""
         for session in self._closed.copy():
             page = self._pages[session]
-            self._publish_overdue(page)
+            self._publish_times(page)
             if all(page.overdue.get(generation, 0) >= self._longest_keep for generation in page.deadlines):
                 self.forget(session)
 
@@ -86,19 +91,19 @@ class SimulatedPages:
         """The cluster has stopped for good, so its remaining kept locks expire."""
         for session, page in self._pages.copy().items():
             for generation in page.deadlines:
-                _write(page, generation, self._longest_keep)
+                _write(page, overdue_word(generation), self._longest_keep)
             self.forget(session)
 
-    def _publish_overdue(self, page: _Page) -> bool:
+    def _publish_times(self, page: _Page) -> bool:
         now, is_news = self._now(), False
+        _write(page, SIMULATED_CLOCK, self._origin + now)
         for generation, deadline in page.deadlines.items():
             overdue = min(max(0, now - deadline), self._longest_keep)
             if overdue != page.overdue.get(generation, 0):
-                _write(page, generation, overdue)
-                is_news = True
+                _write(page, overdue_word(generation), overdue)
+                page.overdue[generation], is_news = overdue, True
         return is_news
 
 
-def _write(page: _Page, generation: int, overdue: int) -> None:
-    page.overdue[generation] = overdue
-    os.pwrite(page.descriptor, struct.pack("=Q", overdue), 8 * overdue_word(generation))
+def _write(page: _Page, word: int, value: int) -> None:
+    os.pwrite(page.descriptor, struct.pack("=Q", value), 8 * word)
