@@ -69,6 +69,11 @@ class Leader:
     node: int  #: The ID of the node to which the leader is connected.
     session: int  #: The number of the leader's session on that node.
 
+    @property
+    def fence(self) -> int:
+        """The leader's fencing token. It is the same as :attr:`term`, under the name that all handles use."""
+        return self.term
+
     def __eq__(self, other: object) -> bool:
         if isinstance(other, str):
             warn("a Leader never equals a string: compare leader.identity instead", RuntimeWarning)

@@ -40,6 +40,7 @@ def test_an_election_is_known_by_its_name(kind):
         assert [one.fence for one in cluster.break_lock("janitor")] == [term.fence]
         assert not term.valid
         assert standby.result(30).valid
+        assert cluster.connect("c").election("janitor").leader().fence == standby.result().fence > term.fence
 
 
 def test_a_lock_is_broken_before_a_recipe_of_the_same_name():
