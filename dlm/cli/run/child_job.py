@@ -26,7 +26,7 @@ class ChildJob:
         self.signals = not_ignored((*SIGNALS, *STOPS))
         self.told: tuple[LocalLease | None, int] | None = None  #: the last arguments of ``watch``
         self.may_go_on: Callable[[], bool] = lambda: True  #: else a stopped command is killed, not continued
-        self.overdue = False  #: it was killed for the lease or by ``may_go_on``
+        self.overdue = False  #: it was killed by the guard, or by ``may_go_on``
         old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, self.signals)
         adopt_orphans()  # in case the guard is killed
         self._terminal = Terminal()
@@ -49,6 +49,9 @@ class ChildJob:
         if self.told != (lease, limit):
             self.told = lease, limit
             self._guard.tell({"lease": lease, "limit": min(limit, 1 << 62)})
+
+    def kill_at(self, deadline: int) -> None:
+        self._guard.tell({"deadline": deadline})
 
     def hold(self, connection: int) -> None:
         """Let the guard keep the connection of a new session open."""

@@ -55,6 +55,11 @@ command has 5 s to clean up or to forward the signal (docker run, ssh). In that
 case, also run "dlm space set SPACE --lock-delay 5s", so that the next holder
 waits equally long after this node fails.
 
+With --max-hold, the command is stopped in the same way once the lock has been
+held for that time, whatever --on-lost says, and the exit code is 76. The lock
+is released after the command and its descendants have exited. If dlm run is
+paused, job-guard kills them, and the node frees the lock shortly afterwards.
+
 dlm run cannot kill another user's processes, and reports this when it happens.
 Use "sudo dlm run NAME -- CMD" rather than "dlm run NAME -- sudo CMD".
 
@@ -252,7 +257,9 @@ def command_line() -> argparse.ArgumentParser:
         default="kill",
         help="Whether to kill the command, print a warning or do nothing if the lock is lost. Default: kill.",
     )
-    kill = "If the lock is lost, how long to wait between SIGTERM and SIGKILL. Default: 0."
+    hold = "Stop the command once the lock has been held for TIME, and exit as for a lost lock. Default: no limit."
+    add("--max-hold", dest="max_hold_s", type=duration(0.001), metavar="TIME", help=hold)
+    kill = "If the lock is lost or --max-hold is reached, how long to wait between SIGTERM and SIGKILL. Default: 0."
     add("--kill-after", dest="kill_after_s", type=duration(), default=0.0, metavar="TIME", help=kill)
     keep = (
         "With --keep, the lock survives even a daemon crash. With --no-keep, it survives no daemon restart. By "

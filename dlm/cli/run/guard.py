@@ -8,7 +8,8 @@ killed at once: a disk hangs, or they belong to another user. The guard waits fo
 
 A stopped ``dlm run`` cannot act on a loss. So the guard also kills when the lease has run out. It reads the lease
 page of a local client itself. A remote client renews its own lease, and tells the guard each deadline. So
-does the client of a kept lock, which also hands the guard each new connection.
+does the client of a kept lock, which also hands the guard each new connection. The guard also kills when the time
+of ``--max-hold`` is over.
 
 The guard has a process group of its own, and blocks the signals that ``dlm run`` passes on. So neither Ctrl-C nor a
 signal for the command ends it. It also has another name, so that a ``pkill`` for ``dlm run`` does not hit it.

@@ -22,7 +22,7 @@ from dlm.cli.run.terminal import Terminal
 from vsync.helpers.clock import boot_us
 from vsync.ipc.lease_page import LeasePageError, LeasePageReader
 
-__all__ = ["MESSAGE_LIMIT", "GuardProcess", "LocalLease", "Report"]
+__all__ = ["LOOK_US", "MESSAGE_LIMIT", "GuardProcess", "LocalLease", "Report", "take_guard_name"]
 
 MESSAGE_LIMIT = 1 << 16
 CONNECTIONS = 2  #: the newest ones stay open; the others have ended
@@ -39,7 +39,7 @@ class Report(IntEnum):
     FAILED = 2  #: the ``errno`` of its start
     STOPPED = 3  #: the signal
     EXITED = 4  #: the exit code
-    OVERDUE = 5  #: the lease has run out, and the guard kills
+    OVERDUE = 5  #: the lease or the hold limit has run out, and the guard kills
     GONE = 6  #: never sent: the guard has ended
 
 
@@ -68,6 +68,7 @@ class GuardProcess:
         self._exited = False
         self._told = 0  #: when ``dlm run`` wants the command killed, by ``boot_us``; 0: it names no time
         self._by_lease = 0  #: the same by the lease page; the later of both counts
+        self._deadline = 0  #: of ``--max-hold``, which no lease extends; 0: none
         self._overdue = False
         self._connections: list[int] = []
         self._lease: tuple[LocalLease, LeasePageReader] | None = None
@@ -76,7 +77,7 @@ class GuardProcess:
         """Return when ``dlm run`` has closed the line and all descendants have ended."""
         os.setpgid(0, 0)  # not a session: the command needs the terminal
         adopt_orphans()
-        _rename()
+        take_guard_name()
         close_all_but(0, 1, 2, *self._inherited, self._line.fileno(), self._terminal.fileno())
         try:
             if self._wait_for_start():
@@ -89,6 +90,9 @@ class GuardProcess:
         while isinstance(message := self._receive(), dict):
             self._take(message)
         if message is None:
+            return False
+        if 0 < self._deadline <= boot_us():  # ``dlm run`` was paused just before it gave the order
+            self._tell(Report.FAILED, errno.ETIME)
             return False
         variables, foreground = message
         try:
@@ -114,8 +118,9 @@ class GuardProcess:
         return json.loads(message) if message else None
 
     def _take(self, news: Mapping[str, Any]) -> None:
-        """Go by another ``limit`` and ``lease``, unless the command has been killed."""
-        if not news or self._overdue:
+        """Go by another ``limit`` and ``lease``, or by a ``deadline``, unless the command has been killed."""
+        self._deadline = news.get("deadline", self._deadline)
+        if "limit" not in news or self._overdue:
             return
         self._told, lease = news["limit"], news["lease"] and LocalLease(*news["lease"])
         if not lease or (self._lease is not None and self._lease[0] == lease):
@@ -152,7 +157,7 @@ class GuardProcess:
         while True:
             self._look_at_children(self._child.pid)
             self._look_at_lease()
-            limit = max(self._told, self._by_lease)
+            limit = min(filter(None, (max(self._told, self._by_lease), self._deadline)), default=0)
             rest = min(limit - boot_us(), LOOK_US) / 1e6 if limit else None
             ready = ready_descriptors([line, woken], rest)
             if woken in ready:
@@ -162,7 +167,8 @@ class GuardProcess:
                     break
                 self._take(message)
             elif rest is not None and rest <= 0:
-                self._overdue, self._told, self._by_lease, self._lease = True, 0, 0, None
+                self._overdue, self._lease = True, None
+                self._told = self._by_lease = self._deadline = 0
                 self._tell(Report.OVERDUE, 0)
                 kill_group(self._child.pid, signal.SIGKILL)
                 repeat_while(lambda: kill_descendants(os.getpid()))
@@ -217,7 +223,7 @@ def _end_all() -> None:
     repeat_while(any_left)
 
 
-def _rename() -> None:
+def take_guard_name() -> None:
     """Replace the command line of ``dlm run``, as the kernel shows it, by ``GUARD_NAME``."""
     with contextlib.suppress(OSError, ValueError):
         with open("/proc/self/comm", "wb") as name:

@@ -17,7 +17,9 @@ import socket
 import threading
 import time
 from collections.abc import Mapping, Sequence
+from functools import partial
 
+from dlm.cli.run.hold_timer import HoldTimer
 from dlm.cli.run.job import FIRST_PAUSE_S, OWN_FAILURE, SIGNALS, not_ignored, not_started, repeat_while, say
 from dlm.cli.run.processes import Process, all_processes, close_all_but, has_open, process
 
@@ -28,9 +30,12 @@ MESSAGE_LIMIT = 1 << 16
 
 
 class InPlaceJob:
-    """A ``Job``. Making it returns only in the second process. Raises ``OSError``."""
+    """A ``Job``. Making it returns only in the second process. ``is_limited``: ``kill_at`` will be called.
 
-    def __init__(self, command: Sequence[str]) -> None:
+    Raises ``OSError``.
+    """
+
+    def __init__(self, command: Sequence[str], is_limited: bool) -> None:
         self._line, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._inherited = os.readlink(f"/proc/self/fd/{theirs.fileno()}")
         self._pid = os.getpid()
@@ -49,12 +54,18 @@ class InPlaceJob:
         close_all_but(2, self._line.fileno())
         self.signals = not_ignored(SIGNALS)
         signal.pthread_sigmask(signal.SIG_BLOCK, self.signals)
+        kill = partial(self.send, signal.SIGKILL)
+        self._timer = HoldTimer(kill, lambda: self._runs(self._pid) or bool(self._find())) if is_limited else None
         self._listener = threading.Thread(target=self._listen, name="line", daemon=True)
         self._listener.start()
 
     def start(self, variables: Mapping[str, str], connection: int) -> None:
         self._started = True
         socket.send_fds(self._line, [json.dumps(variables).encode()], [connection] if connection >= 0 else [])
+
+    def kill_at(self, deadline: int) -> None:
+        assert self._timer is not None
+        self._timer.set(deadline)
 
     def pass_on(self, number: int) -> None:
         if self._runs(self._pid):
@@ -75,6 +86,8 @@ class InPlaceJob:
         return 0
 
     def collect(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
         self._line.close()
 
     def outlives(self, seconds: float) -> bool:

@@ -37,6 +37,9 @@ class Job(Protocol):
     def start(self, variables: Mapping[str, str], connection: int) -> None:
         """Start the command with more variables. ``connection`` is that to the daemon. Raises ``OSError``."""
 
+    def kill_at(self, deadline: int) -> None:
+        """Before ``start``: let another process kill all processes at this time of ``boot_us``."""
+
     def pass_on(self, number: int) -> None:
         """Act on a signal that ``dlm run`` has got."""
 

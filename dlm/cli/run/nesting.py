@@ -34,14 +34,22 @@ def outer_xids() -> list[int]:
 
 @blocking_call
 async def acquire_inside(
-    locks: Client, claims: Claims, name: bytes, mode: Mode, timeout: float | None, xids: Sequence[int]
+    locks: Client,
+    claims: Claims,
+    name: bytes,
+    mode: Mode,
+    timeout: float | None,
+    xids: Sequence[int],
+    max_hold: float | None,
 ) -> Held:
     """As ``Client.acquire``, in the last of these transactions. The others wait with it."""
     deadline = Deadline(timeout)
     outer = xids[:-1] if timeout != 0 else ()
 
     async def request(session: Session) -> Held:
-        own = LockRequest(claims, Held(session, name, mode), deadline, xid=xids[-1])
+        held = Held(session, name, mode)
+        held._limit_hold(max_hold)
+        own = LockRequest(claims, held, deadline, xid=xids[-1])
         behind = [LockRequest(claims, Held(session, name, Mode.NL), FOREVER, xid=xid) for xid in outer]
         signals = [each.reply for each in (own, *behind)]
 

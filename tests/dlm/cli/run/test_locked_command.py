@@ -187,6 +187,7 @@ def test_a_request_that_makes_no_sense_is_125(runs: Runs) -> None:
         ["--period-offset", "1h", "job", "--", "true"],
         ["-E", "256", "job", "--", "true"],
         ["--wait", "1e12", "job", "--", "true"],
+        ["--max-hold", "0", "job", "--", "true"],
         ["--space", "\udcff", "job", "--", "true"],
         ["-s", "-x", "job", "true"],
         ["-F", "-o", "job", "true"],

@@ -1,0 +1,91 @@
+"""The hold limit on real daemons: the lock passes on by itself, and the first handle is invalid by then."""
+
+import asyncio
+import os
+import signal
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import dlm
+from tests.dlm.cli.run.guards import alive
+from tests.dlm.session.restarts.site import KEEP_MS, LONG_S
+from tests.live.programs import python
+from tests.waiting import until
+
+pytestmark = [pytest.mark.live, pytest.mark.long]
+
+PAUSING = """
+import dlm, os, signal, sys
+with dlm.connect(sys.argv[1]) as locks:
+    held = locks.acquire(sys.argv[2], max_hold=int(sys.argv[3]), keep=True)
+    print(held.fence, flush=True)
+    os.kill(os.getpid(), signal.SIGSTOP)
+    print(held.valid, held.lost.wait(60), held.lost.reason)
+"""
+
+
+def url_of(site, where):
+    return site.cluster["a"].url if where == "local" else site.url("a")
+
+
+@pytest.mark.parametrize("where", ["local", "remote"])
+def test_a_hung_holder_loses_only_its_limited_lock(site, where):
+    holder, rival, told = site.connect(url_of(site, where)), site.local("b"), []
+    other = holder.acquire(f"other/{where}")
+    lock = holder.lock(f"hung/{where}", max_hold=1, on_lost=lambda _, reason: told.append(reason))
+    held = lock.acquire()
+    with rival.lock(f"hung/{where}", timeout=LONG_S) as following:
+        assert not held.valid
+        assert following.fence > held.fence
+        with pytest.raises(dlm.LockLost) as lost:
+            lock.release()
+        assert (lost.value.reason, following.valid, other.valid) == ("max_hold", True, True)
+    until(lambda: told == ["max_hold"], "the callback", LONG_S)
+
+
+@pytest.mark.parametrize(("where", "limit"), [("local", 2), ("remote", 2), ("remote", 15)])
+def test_a_paused_holder_finds_its_lock_invalid(site, where, limit):
+    with python("-c", PAUSING, url_of(site, where), f"paused/{where}", str(limit)) as process:
+        fence = int(process.stdout.readline())
+        os.waitpid(process.pid, os.WUNTRACED)
+        # A remote session expires before the longer limit. Without a limit, its lock would stay for the keep time.
+        with site.local("b").lock(f"paused/{where}", timeout=KEEP_MS / 2000) as following:
+            assert following.fence > fence
+            process.send_signal(signal.SIGCONT)
+            assert process.stdout.readline() == "False True max_hold\n"
+
+
+def test_a_blocked_event_loop_does_not_delay_the_limit(site):
+    async def hang():
+        async with dlm.AsyncClient(site.cluster["a"].url) as locks, locks.lock("loop", max_hold=1) as held:
+            with ThreadPoolExecutor() as pool:  # a blocking call in the loop's own thread would be reported
+                following = pool.submit(site.local("b").acquire, "loop", timeout=LONG_S).result()
+            seen.append((held.valid, following.valid))
+
+    seen = []
+    with pytest.raises(dlm.LockLost) as lost:
+        asyncio.run(hang())
+    assert (seen, lost.value.reason) == ([(False, True)], "max_hold")
+
+
+def test_a_remote_run_that_is_paused_leaves_no_command_running(site):
+    words = "dlm", "run", "--max-hold", "2s", "run", "sh", "-c", "echo $$; read line"
+    run = site.start(*words, url=site.url("a"))
+    command = int(run.stdout.readline())
+    run.send_signal(signal.SIGSTOP)
+    with site.local("b").lock("run", timeout=KEEP_MS / 2000):
+        assert not alive(command)
+    run.send_signal(signal.SIGCONT)
+    assert run.wait(LONG_S) == 76
+
+
+@pytest.mark.timing
+def test_the_limit_of_a_kept_lock_continues_through_a_restart(site):
+    holders = {"local": site.local("a"), "remote": site.remote("a")}
+    handles = {where: locks.acquire(f"kept/{where}", max_hold=20, keep=True) for where, locks in holders.items()}
+    site.restart("a")
+    assert all(held.valid for held in handles.values())
+    for where, held in handles.items():
+        with site.local("b").lock(f"kept/{where}", timeout=LONG_S):
+            assert (held.valid, held.remaining_hold, held.lost.reason) == (False, 0, "max_hold")
