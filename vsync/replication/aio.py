@@ -45,7 +45,7 @@ class _Answer(asyncio.Future[Any]):
         if isinstance(error, StopIteration):  # a future cannot carry it
             cause, error = error, RuntimeError("apply raised StopIteration")
             error.__cause__ = cause
-        if not self.done():
+        if not self.done() and not self.get_loop().is_closed():
             self.set_result(result) if error is None else self.set_exception(error)
 
 
@@ -71,7 +71,7 @@ class _LoopRuntime(ProcessRuntime):
             with contextlib.suppress(RuntimeError):
                 function()
 
-    async def close_on_exit(self, driver: Driver[AsyncGroup], snapshot: Snapshot, deadline: float) -> None:
+    async def close_on_exit(self, driver: Driver[AsyncGroup], deadline: float) -> None:
         """Close a replica whose program exits without the shutdown of ``asyncio.run``."""
         loop = self._loop
         if loop.is_running():  # in a daemon thread
@@ -79,12 +79,13 @@ class _LoopRuntime(ProcessRuntime):
         elif not loop.is_closed():  # as in that shutdown, no task of the program may simply continue
             for task in asyncio.all_tasks(loop):
                 task.cancel()
-        while not snapshot.closed.settled and self.now() < deadline:
+        while not all(task.done() for task in self.tasks) and self.now() < deadline:
             await next_turn()  # first, so that no replica cancels the task in which another one closes
             if loop.is_closed():
                 if driver.calls.cause is None:  # its task waits between two events, and will never run again
                     driver.stop(NotConnected(CLOSED_BY_PROGRAM))
-            elif not loop.is_running():
+                return
+            if not loop.is_running():
                 loop.call_soon(loop.stop)
                 with contextlib.suppress(SystemExit):
                     loop.run_forever()
@@ -200,7 +201,7 @@ class AsyncReplica:
         runtime.spawn(driver.run())
         runtime.tasks[0].add_done_callback(partial(_stop_if_never_started, driver))
         if snapshot is not None:
-            close_at_exit(snapshot, partial(runtime.close_on_exit, driver, snapshot))
+            close_at_exit(snapshot, partial(runtime.close_on_exit, driver))
 
     @property
     def generation(self) -> str:

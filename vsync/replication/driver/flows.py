@@ -108,8 +108,8 @@ class Driver(Generic[G]):
         """Fail all calls, leave and begin to save. Return the reply to the leave. ``run`` must not step again."""
         calls = self.calls
         try:
-            calls.end(cause)  # the futures of a closed event loop raise
-            return calls.leave()
+            calls.end(cause)
+            return calls.leave()  # it may raise if the event loop is closed
         finally:
             if self._snapshot is not None:  # a successor may already be changing the program's state
                 self._snapshot.finish(calls.is_intact and not calls.succession.superseded, calls.is_within_batch)

@@ -17,9 +17,12 @@ from tests.mutation import fails_with, reverted
 from tests.vsync.memory_nodes import WAIT, Nodes
 from tests.waiting import until
 from vsync import ReplicatedDict
+from vsync.replication.driver import flows
+from vsync.replication.driver.flows import Driver
 from vsync.replication.driver.report import survey
 from vsync.replication.driver.snapshot import Snapshot
 from vsync.replication.snapshot.disk import Disk
+from vsync.replication.snapshot.file import SnapshotFile
 
 
 @pytest.fixture(scope="module")
@@ -160,6 +163,90 @@ def test_closing_the_client_first_also_saves(node, name, path):
         shared["k"] = 1
     shared.close()
     assert write(node, name, path) == shared.generation
+
+
+def test_an_empty_file_that_has_had_no_owner_counts_as_missing(node, name, path):
+    path.touch()
+    with contextlib.closing(SnapshotFile(Disk(), str(path), name)) as file:
+        file.open()  # a start that gets no further must not turn it into a truncated snapshot
+    assert write(node, name, path, k=1) == write(node, name, path)
+
+
+@contextlib.contextmanager
+def hung_members(node, names):
+    may_return = threading.Event()
+    with contextlib.ExitStack() as stack:
+        for name in names:
+            stack.enter_context(ReplicatedDict(node, name, on_change=lambda *_: may_return.wait())).copy(
+                timeout=WAIT
+            )
+        stack.callback(may_return.set)
+        yield may_return
+
+
+def test_all_closes_of_a_program_together_wait_only_briefly_for_hung_members(node, name, tmp_path, monkeypatch):
+    waits, real_timeout = {}, Driver._hand_over_timeout
+
+    def timeout(driver, with_file):
+        waits[driver] = real_timeout(driver, with_file)
+        return waits[driver]
+
+    names = [f"{name}-{number}" for number in range(5)]
+    with hung_members(node, names), monkeypatch.context() as patch:
+        patch.setattr(flows, "ISOLATED_S", 0.1)
+        patch.setattr(Driver, "_hand_over_timeout", timeout)
+        healthy = [ReplicatedDict(node, each, snapshot=tmp_path) for each in names]
+        for shared in healthy:
+            shared.set("k", "confirmed", timeout=WAIT)
+        for shared in healthy:
+            shared.close()
+        assert sum(waits.values()) < 2 * flows.ISOLATED_S
+        assert [b"confirmed" in file.read_bytes() for file in tmp_path.glob("*.snapshot")] == [True] * 5
+
+
+def test_a_long_timeout_still_waits_for_a_slow_member(node, name, path, monkeypatch):
+    monkeypatch.setattr(flows, "ISOLATED_S", 0)
+    with hung_members(node, [name]) as may_return:
+        shared = ReplicatedDict(node, name, snapshot=path)
+        shared.set("k", 1, timeout=WAIT)
+        threading.Timer(0.2, may_return.set).start()
+        shared.close(timeout=WAIT)
+    assert shared.handed_over
+
+
+def test_fewer_workers_continue_from_the_newest_file_of_their_directory(node, name, tmp_path):
+    workers = [ReplicatedDict(node, name, snapshot=tmp_path) for _ in range(3)]
+    for number in 0, 2, 1:
+        workers[number].set("last", number, timeout=WAIT)
+        workers[number].close(timeout=WAIT)
+    with ReplicatedDict(node, name, snapshot=tmp_path) as shared:
+        assert (shared.get("last", timeout=WAIT), shared.generation) == (1, workers[1].generation)
+
+
+def test_a_worker_that_starts_while_its_predecessor_saves_changes_to_that_file(node, name, tmp_path, monkeypatch):
+    is_saving, may_save, real_save = threading.Event(), threading.Event(), SnapshotFile.save
+    monkeypatch.setattr(
+        SnapshotFile, "save", lambda *args: (is_saving.set(), may_save.wait(WAIT), real_save(*args))
+    )
+    old = ReplicatedDict(node, name, snapshot=tmp_path)
+    old.set("k", 1, timeout=WAIT)
+    threading.Thread(target=old.close).start()
+    assert is_saving.wait(WAIT)
+    with ReplicatedDict(node, name, snapshot=tmp_path) as new:
+        until(lambda: new._replica._calls.member.lost, "the wait for the file")
+        may_save.set()
+        assert (new.get("k", timeout=WAIT), new.generation) == (1, old.generation)
+
+
+def test_a_worker_does_not_start_empty_beside_a_locked_file_of_which_the_nodes_know_nothing(node, name, tmp_path):
+    (directory := tmp_path / "snapshots").mkdir()
+    with Nodes(tmp_path, 1) as others:
+        write(others[1], name, directory, k=1)
+    (file,) = directory.glob("*.snapshot")
+    with contextlib.closing(SnapshotFile(Disk(), str(file), name)) as starting:
+        starting.open()
+        with ReplicatedDict(node, name, snapshot=directory) as shared, pytest.raises(vsync.StateLost):
+            shared.get("k", timeout=WAIT)
 
 
 @pytest.fixture

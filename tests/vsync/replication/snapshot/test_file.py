@@ -1,7 +1,10 @@
 """The format of a snapshot, and the files that belong to its path."""
 
 import contextlib
+import errno
 import os
+import subprocess
+import sys
 import tracemalloc
 
 import pytest
@@ -86,6 +89,54 @@ def test_a_path_that_is_no_file_is_refused(tmp_path):
     for name in "pipe", "directory", "missing/file":
         with pytest.raises(SnapshotError):
             read(tmp_path / name)
+
+
+def test_a_mount_point_is_refused(path):
+    (target := path.with_name("mounted")).touch()
+    if subprocess.run(["mount", "--bind", path, target], capture_output=True, check=False).returncode:
+        pytest.skip("no file can be mounted: that takes root")
+    try:
+        with pytest.raises(SnapshotError, match="mount point"):
+            read(target)
+    finally:
+        subprocess.run(["umount", target], check=True)
+    assert path.read_bytes() == SAMPLE
+
+
+def test_a_path_whose_directory_is_not_writable_is_refused(path, monkeypatch):
+    def open_unless_new(disk, file, flags):
+        if flags & os.O_EXCL:
+            raise OSError(errno.EACCES, "Permission denied")
+        return real_open(disk, file, flags)
+
+    real_open = Disk.open
+    monkeypatch.setattr(Disk, "open", open_unless_new)
+    with pytest.raises(SnapshotError, match=r"orders\.new' cannot be created"):
+        read(path)
+
+
+def test_the_file_of_another_user_in_a_sticky_directory_is_refused(path, monkeypatch):
+    path.parent.chmod(0o1777)
+    assert read(path).condition is Condition.GOOD
+    monkeypatch.setattr(os, "geteuid", lambda: path.stat().st_uid + 1)
+    with pytest.raises(SnapshotError, match="sticky"):
+        read(path)
+
+
+def test_a_file_that_exceeds_the_memory_is_refused_and_kept(path):
+    program = """
+import resource, sys, vsync
+resource.setrlimit(resource.RLIMIT_AS, (2 << 30, 2 << 30))
+vsync.ReplicatedDict(None, "orders", snapshot=sys.argv[1])
+"""
+    os.truncate(path, 10 << 30)
+    errors = subprocess.run(
+        [sys.executable, "-c", program, path], capture_output=True, text=True, check=False
+    ).stderr
+    size = path.stat().st_size
+    path.unlink()
+    assert f"SnapshotError: the snapshot '{path}' of 'orders' does not fit into memory" in errors
+    assert size == 10 << 30
 
 
 @pytest.mark.parametrize(
