@@ -178,7 +178,7 @@ def test_a_pin_is_not_described_as_a_process(locks):
     assert [each.who_with({}) for each in locks.holders("job")] == ["the pin of a periodic job"]
     assert not locks.lock("job").locked()
     on_web_page = one_lock.queue({}, flows.run(locks.call("show", {"name": b"job"})))
-    assert [each["node"] for each in on_web_page["holders"]] == ["no node (pinned)"]
+    assert on_web_page["holders"] == []
 
 
 def test_the_clock_error_shows_the_value_block_on_one_line(locks):
