@@ -6,7 +6,7 @@ import pytest
 
 from dlm.testing.clusters import ClusterError, DaemonCluster, MemoryCluster
 
-DAEMONS = pytest.param(DaemonCluster, marks=[pytest.mark.long, pytest.mark.live])
+DAEMONS = pytest.param(DaemonCluster, marks=[pytest.mark.long, pytest.mark.live, pytest.mark.timing])
 
 
 @pytest.fixture(params=[MemoryCluster, DAEMONS])
