@@ -168,7 +168,8 @@ class Claim(NamedTuple):
     ``began_with`` is the data of the claim that began the newest epoch, if no copy has changed since.
     ``last_change`` is an upper bound for the place of the last message that may have changed a copy.
     ``cluster`` is the name and the id of the cluster. It is empty from a daemon of release 0.3.0.
-    ``last_claim`` is a lower bound for the newest epoch, for when the nodes have forgotten that epoch in a crash.
+    ``last_claim`` stands in for the newest epoch when the nodes have forgotten that epoch in a crash. It is the end
+    of the ring if the node cannot prove which epoch was the last.
     """
 
     sender: Process

@@ -15,7 +15,7 @@ class LatestWriter:
     ``write`` handles its own errors. One thread calls ``put`` and ``finish``.
     """
 
-    def __init__(self, write: Callable[[bytes], None], thread_name: str) -> None:
+    def __init__(self, write: Callable[[bytes], object], thread_name: str) -> None:
         self._write, self._thread_name = write, thread_name
         self._mutex = threading.Lock()
         self._waiting: bytes | None = None

@@ -6,12 +6,16 @@ import os
 import threading
 from contextlib import closing
 
+import msgpack
 import pytest
 
 from tests.vsync.memory_nodes import WAIT
+from vsync.errors import StateDirectoryError
 from vsync.runtime.state_directory import StateDirectory
-from vsync.services.groups.epochs import Knowledge
+from vsync.services.groups.epochs import Epochs, Knowledge
+from vsync.services.groups.last_claims import Claims
 from vsync.services.groups.stored import Expected, Stored
+from vsync.types import RingId
 
 NO_PROCESS = (1 << 22) + 1  # above the limit of Linux
 #: A whole file, as a graceful stop writes it. Users have such files, so never change this one.
@@ -56,6 +60,30 @@ def test_a_failed_write_is_only_logged(directory, caplog):
     directory.store_replicas(Stored().encode())
     directory.close()
     assert "replicas_not_stored" in caplog.text
+
+
+def test_synced_claims_are_on_disk_immediately_and_need_no_new_version(directory):
+    stored = Stored(claims=Claims(RingId(8, 1), listed=(("g", (8, 1, 5)),)))
+    directory.store_replicas(Stored().encode())
+    directory.store_replicas(stored.encode(), sync=True)
+    assert directory.former_replicas().claims == stored.claims
+    version, _, _, _, records = msgpack.unpackb(stored.encode())
+    as_the_last_release = Epochs()
+    as_the_last_release.restore(Knowledge(), records, [], is_complete=False)
+    assert (version, as_the_last_release.records) == (1, {})
+
+
+def test_a_file_that_cannot_be_synced_is_deleted(directory):
+    directory.store_replicas(Stored(ring_seq=1).encode(), sync=True)
+    (directory.path / "replicas.new").mkdir()
+    directory.store_replicas(Stored(ring_seq=2).encode(), sync=True)
+    assert not (directory.path / "replicas").exists()
+
+
+def test_a_file_that_can_be_neither_synced_nor_deleted_is_an_error(directory):
+    (directory.path / "replicas").mkdir()
+    with pytest.raises(StateDirectoryError, match="replicas cannot be written or deleted"):
+        directory.store_replicas(Stored().encode(), sync=True)
 
 
 def test_a_file_of_version_1_is_read(directory):

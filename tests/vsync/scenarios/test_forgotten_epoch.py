@@ -9,23 +9,23 @@ import pytest
 
 from tests.mutation import fails_with, reverted
 from vsync.replication.recovery import Recovery
-from vsync.services.groups.restarts import Restarts
+from vsync.services.groups import restarts
+from vsync.services.groups.last_claims import Claims, LastClaims
+from vsync.services.groups.service import GroupService
 from vsync.testing import SimCluster, quiet
 from vsync.testing.groups.replicas.program import Habits, Program
 from vsync.testing.groups.replicas.state import Log, Write
 from vsync.testing.groups.snapshots.volume import Volume
 from vsync.testing.groups.snapshots.world import Instance, SavingProgram, SnapshotWorld
 
-pytestmark = pytest.mark.long
-
 
 class World(SnapshotWorld):
     """Programs do what the test says, and the test judges them."""
 
-    def __init__(self):
+    def __init__(self, nodes=3):
         super().__init__(1, "planned")
         self.active, self.ledger, self.rules = False, Mock(), Mock(nodes_remember=True)
-        SimCluster(options=quiet(1, 3), plugins=[self]).__enter__()
+        SimCluster(options=quiet(1, nodes), plugins=[self]).__enter__()
 
     def join(self, node, volume=None):
         number, node, log = len(self._programs) + 1, self.cluster[node], Log(0, fragile=False)
@@ -55,22 +55,35 @@ class World(SnapshotWorld):
         del program.dial
         self.cluster.advance(2)
 
-    def crash_all(self):
+    def crash_all(self, first_quorum=None, files="replicas"):
         for node in self.cluster:
             node.crash()
-        for node in self.cluster:
-            node.start()
-        self.cluster.advance(2)
+            node.replicas = files and getattr(node, files)
+        self.start(first_quorum or list(self.cluster.nodes))
+
+    def start(self, nodes):
+        for node in nodes:
+            self.cluster[node].start()
+        self.cluster.advance(3)
+
+    def miss_a_write(self, survivor, writer):
+        """The writer returns first, writes and is killed. The survivor will return at node 1."""
+        self.cut(writer)
+        self.cut(survivor)
+        del writer.dial
+        self.write(writer, 2)
+        writer.end()
+        survivor.node = self.cluster[1]
 
 
 @pytest.fixture
-def world():
-    made = World()
+def world(request):
+    made = World(getattr(request, "param", 3))
     yield made
     made.close()
 
 
-@fails_with(reverted(Restarts._store_urgently, "if now >= self._next_urgent_store", "if False"))
+@fails_with(reverted(LastClaims.accepted, "group in self._last or ", ""))
 def test_a_member_does_not_continue_without_the_writes_of_one_that_came_from_its_file(world):
     volume = Volume(Random(1))
     first, other = world.join(1, Volume(Random(2))), world.join(2, volume)
@@ -108,3 +121,91 @@ def test_the_member_that_began_the_later_epoch_continues(world):
     world.crash_all()
     world.cluster.run_until(lambda: member.member.current, 20)
     assert (member.generation, member.log.entries) == (generation, [1])
+
+
+def two_members(world):
+    """Both run at the last node, so no other node expects a replica."""
+    node = max(world.cluster.nodes)
+    survivor, writer = world.join(node), world.join(node)
+    world.write(survivor, 1)
+    return survivor, writer
+
+
+def assert_lost(world, survivor):
+    world.reconnect(survivor)
+    assert (survivor.member.lost, survivor.member.current, survivor.log.entries) == (True, False, [1])
+
+
+@fails_with(reverted(Claims.last, "place for name, place in self.listed if name == group", "place for place in ()"))
+def test_a_quorum_without_the_writers_node_does_not_lose_a_confirmed_write(world):
+    survivor, writer = two_members(world)
+    world.miss_a_write(survivor, writer)
+    world.crash_all([1, 2])
+    assert_lost(world, survivor)
+    world.start([3])
+    assert not survivor.member.current
+
+
+@pytest.mark.parametrize("world", [5], indirect=True)
+def test_a_later_epoch_survives_a_power_failure_of_five_nodes(world):
+    survivor, writer = two_members(world)
+    world.miss_a_write(survivor, writer)
+    world.crash_all([1, 2, 3], files="synced_replicas")
+    assert_lost(world, survivor)
+
+
+@fails_with(reverted(Claims.last, "END_OF_RING", "0"))
+def test_a_node_without_its_file_proves_nothing(world):
+    survivor, writer = two_members(world)
+    world.miss_a_write(survivor, writer)
+    world.crash_all([1, 2], files=None)
+    assert_lost(world, survivor)
+
+
+@fails_with(reverted(GroupService._request_sends, "if is_too_early or", "if"))
+def test_a_write_waits_until_all_nodes_have_synced_its_epoch(world, monkeypatch):
+    monkeypatch.setattr(restarts, "SYNC_EVERY_US", 5_000_000)
+    survivor, writer = two_members(world)
+    world.cut(writer)
+    world.cut(survivor)
+    world.reconnect(writer)  # this epoch is synced immediately, so the next one is not
+    world.reconnect(survivor)
+    world.miss_a_write(survivor, writer)
+    world.crash_all([1, 2])
+    assert_lost(world, survivor)
+
+
+@fails_with(reverted(LastClaims.view, "if all_take_part else", "if True else"))
+def test_no_node_vouches_for_a_ring_with_a_node_of_the_last_release(world):
+    world.cluster[3].crash()
+    world.cluster[3].former = True
+    world.start([3])
+    member = world.join(1)
+    world.write(member, 1)
+    world.cut(member)
+    world.crash_all()
+    assert_lost(world, member)
+
+
+def test_a_copy_does_not_replace_a_generation_that_began_after_its_record_had_expired(world, monkeypatch):
+    monkeypatch.setattr(restarts, "HOLD_US", 500_000)
+    survivor = world.join(3)
+    world.write(survivor, 1)
+    world.cut(survivor)
+    world.cluster.advance(1)
+    writer = world.join(3)
+    world.write(writer, 2)
+    writer.end()
+    survivor.node = world.cluster[1]
+    world.crash_all([1, 2])
+    assert writer.log.entries == [2]
+    assert_lost(world, survivor)
+
+
+def test_a_member_that_has_missed_nothing_continues_with_any_quorum(world):
+    member = world.join(3)
+    world.write(member, 1)
+    generation, member.node = member.generation, world.cluster[1]
+    world.crash_all([1, 2])
+    world.write(member, 2)
+    assert (member.generation, member.log.entries) == (generation, [1, 2])

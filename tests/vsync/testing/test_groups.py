@@ -159,6 +159,7 @@ def test_further_seeds_break_no_rule_and_meet_all_that_matters():
         "program cancels a call",
         "program cancels its tasks",
         "operator will close with many writes",
+        "operator crashes all nodes after a later epoch",
         "program fails to save",
         "program diverges",
         "program gets OutdatedMember",

@@ -88,7 +88,7 @@ class Effects:
         elif isinstance(output, StoreKeep):
             self._storage.store_keep(output.keep)
         elif isinstance(output, StoreReplicas):
-            self._storage.store_replicas(output.content)
+            self._storage.store_replicas(output.content, output.sync)
         else:
             self._storage.store_incarnation(output.incarnation)
 

@@ -4,7 +4,8 @@ The data and the permissions of members travel in DATA and ACCESS messages just 
 belong to. RECORDS, DETAILS, CLAIM, FAREWELL, DIRECT and FILE are sent only for replicated states (``epochs``).
 A DOWN may list the groups to which the replicas of its session will return.
 
-A SEND without a group is for no process: its node wants to know when it is delivered.
+A SEND without a group is for no process: its node wants to know when it is delivered. If it has data, it is for the
+nodes (``survey``, ``last_claims``).
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ FILE = 14  #: precedes the LEAVE or DOWN of a replica with a snapshot file
 ASIDE = 0x100 | TAG  #: always empty
 RESTARTS_ASIDE = 0x200 | TAG  #: not empty if the node has restored records
 FILES_ASIDE = 0x300 | TAG  #: always empty; the node knows FILE and the rules for the places of files
+CLAIMS_ASIDE = 0x400 | TAG  #: always empty; the node acknowledges later epochs (``last_claims``)
 HEAD = 16  #: the most bytes of a message besides its rows
 
 _TAG = bytes((TAG,))

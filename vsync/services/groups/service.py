@@ -18,6 +18,7 @@ from vsync.services.groups.messages import (
     ASIDE,
     BATCH,
     CLAIM,
+    CLAIMS_ASIDE,
     DIRECT,
     EPOCH,
     FILES_ASIDE,
@@ -34,6 +35,7 @@ from vsync.services.groups.stored import Stored, StoreReplicas
 from vsync.services.groups.stream import Stream
 from vsync.services.groups.survey import MAX_REPLICAS, Surveys, replicas_of
 from vsync.services.groups.table import Table
+from vsync.services.groups.writes import has_write
 from vsync.services.known_arguments import GROUP
 from vsync.types import FILE_IDS, MAX_MESSAGE, Member, View
 
@@ -92,9 +94,9 @@ class GroupService(Service):
         self.table = Table(host, self.clients, self._rules)
         self._surveys = Surveys(host, self.table)
         self.stream = Stream(host, self.clients, self.table, self.backlog)
-        self.restarts = Restarts(host, self.clients, self.stream.epochs, self.store)
+        self.restarts = Restarts(host, self.clients, self.stream.epochs, self.stream.claims, self.store)
         self.restarts.restore(self.stored)
-        self.stream.on_return = self.restarts.returned
+        self.stream.on_return, self.stream.on_epoch = self.restarts.returned, self.restarts.epoch_began
 
     # ------------------------------------------------------------ the ordered stream
 
@@ -104,7 +106,10 @@ class GroupService(Service):
         if message is None:  # it makes no sense at any member, and all skip it
             self.host.event("group.garbage", origin=origin.node)
         elif not message[1] and message[0] == SEND and message[3][1]:  # data without a group
-            self._surveys.deliver(origin, message[3][1], now)
+            if not self.stream.claims.on_acknowledgement(origin.node, message[3][1]):
+                self._surveys.deliver(origin, message[3][1], now)
+            elif self._parked:
+                self._send_parked()
         else:
             self.stream.deliver(origin, position, message, now)
 
@@ -116,7 +121,7 @@ class GroupService(Service):
     def asides(self, attempts: Sequence[View] = ()) -> Mapping[int, bytes]:
         """Say that the others may wait for this node's list, whether it starts with records, and what it knows."""
         has_restored = not self.stream.ring and not self.stream.epochs.is_blank()
-        return {ASIDE: b"", RESTARTS_ASIDE: b"\1" if has_restored else b"", FILES_ASIDE: b""}
+        return {ASIDE: b"", RESTARTS_ASIDE: b"\1" if has_restored else b"", FILES_ASIDE: b"", CLAIMS_ASIDE: b""}
 
     def prepare_to_leave(self, now: int) -> int:
         """Remote sessions end first. Their replicas are to see all their own writes before that."""
@@ -286,7 +291,9 @@ class GroupService(Service):
         payload = (
             encode(BATCH, group, session, batch) if to is None else encode(DIRECT, group, session, (*to, batch))
         )
-        if self._must_wait(session, group) or not self._submit(session, group, rid, payload, safe):
+        unsynced = self.stream.claims.unsynced_epoch(group)
+        is_too_early = unsynced is not None and has_write(batch, unsynced)
+        if is_too_early or self._must_wait(session, group) or not self._submit(session, group, rid, payload, safe):
             self._parked[session, group] = rid, payload, safe
 
     def _request_accepted(self, client: Client, rid: int, group: str, args: Args) -> None:
@@ -419,7 +426,7 @@ class GroupService(Service):
 
     def _send_parked(self) -> None:
         for (session, group), batch in list(self._parked.items()):
-            if not self._must_wait(session, group):
+            if not self._must_wait(session, group) and self.stream.claims.unsynced_epoch(group) is None:
                 if not self._submit(session, group, *batch):
                     return
                 del self._parked[session, group]

@@ -9,7 +9,8 @@ from typing import Any, NamedTuple
 import msgpack
 
 from vsync.helpers.shapes import COUNT, either, unpacked
-from vsync.services.groups.epochs import KNOWLEDGE, Knowledge
+from vsync.services.groups.epochs import KNOWLEDGE, NO_EPOCH, Knowledge
+from vsync.services.groups.last_claims import Claims
 from vsync.services.groups.messages import EPOCH, HISTORY
 from vsync.services.groups.places import FILE_PLACES
 
@@ -29,6 +30,7 @@ class StoreReplicas:
     """An output of the core: store this for the next start. The node continues if that fails."""
 
     content: bytes
+    sync: bool = False  #: the next output waits until the previous content can no longer be read after a crash
 
 
 class Expected(NamedTuple):
@@ -39,21 +41,32 @@ class Expected(NamedTuple):
 
 
 class Stored(NamedTuple):
-    """A running node stores ``expected``, ``files`` and ``Epochs.claim_rows``. A graceful stop adds the rest."""
+    """A running node stores ``expected``, ``files`` and ``claims``. A graceful stop adds the rest."""
 
     expected: Sequence[Expected] = ()
     ring_seq: int | None = None  #: of the node's state record; a later ring makes the rest invalid
     knowledge: Knowledge = Knowledge()
     records: Sequence[Any] = ()  #: see ``Epochs.stored_rows``
     files: Sequence[tuple[str, int]] = ()  #: group and number of this node's places of snapshot files
+    claims: Claims = Claims()
 
     def encode(self) -> bytes:
         """Return the bytes to store."""
-        packed: bytes = msgpack.packb((VERSION, *self) if self.files else (1, *self[:-1]), default=sorted)
+        records = list(self.records)
+        if self.claims != Claims():  # as a record without a name and without keepers, which 0.4.0 drops
+            records.append(("", NO_EPOCH, NO_EPOCH, [], [], (NO_EPOCH, self.claims.encode(), NO_EPOCH, [])))
+        fields = self.expected, self.ring_seq, self.knowledge, records
+        packed: bytes = msgpack.packb(
+            (VERSION, *fields, self.files) if self.files else (1, *fields), default=sorted
+        )
         return packed
 
     @classmethod
     def decode(cls, content: bytes) -> Stored:
         """Reverse ``encode``. Raises ``ValueError``."""
         _, expected, ring_seq, knowledge, records, *files = unpacked(content, _SHAPE)
-        return cls([Expected(*row) for row in expected], ring_seq, Knowledge.from_row(knowledge), records, *files)
+        stored = cls([Expected(*row) for row in expected], ring_seq, Knowledge.from_row(knowledge), records, *files)
+        if records and not records[-1][0]:
+            *_, (_, claims, _, _) = records[-1]
+            return stored._replace(records=records[:-1], claims=Claims.decode(claims))
+        return stored

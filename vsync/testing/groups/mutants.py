@@ -19,7 +19,9 @@ from vsync.replication.outbox import Outbox
 from vsync.replication.recovery import Recovery
 from vsync.services.groups.backlog import Backlog
 from vsync.services.groups.epochs import Epochs
+from vsync.services.groups.last_claims import Claims
 from vsync.services.groups.merge import Merge
+from vsync.services.groups.restarts import Restarts
 from vsync.services.groups.stream import Stream
 from vsync.services.groups.table import Table
 from vsync.testing.groups.seeds import run_seed
@@ -77,6 +79,9 @@ MUTANTS = (
         (Outbox.due, " if not call.given_up]", "]")),
     Mutant("a returning copy claims without a proof", "DICT-ORDER",
         (Recovery._has_seen, FIRST, "return self._copy.interrupted")),
+    Mutant("only nodes that expect a replica store a later epoch, and the others vouch anyway", "DICT-ORDER",
+        (Restarts._store_for_crash, FIRST, "if not self._expected(): return"),
+        (Claims.last, "END_OF_RING", "0")),
     Mutant("a returning copy counts for nothing", "DICT-PLANNED",
         (Recovery._proven_claim, FIRST, 'if self._copy.interrupted: return b""')),
     Mutant("the copies of a node count as ended when it begins to stop", "DICT-PLANNED",

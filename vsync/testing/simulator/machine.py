@@ -30,6 +30,7 @@ class SimMachine:
         self.disk: bytes | None = None  #: the state record
         self.leases: list[list[int]] = []  #: the leases that the state directory remembers
         self.replicas: bytes | None = None  #: the file of that name in the state directory
+        self.synced_replicas: bytes | None = None  #: what may be left of it after a power failure
         self.saved: dict[str, bytes] = {}  #: the file that each service has saved at a graceful stop
         self.is_disk_full = False  #: such a file cannot be written
         self.keep = 0  #: the longest keep time that the state directory remembers
@@ -114,7 +115,7 @@ class SimMachine:
         others = [host._longest_stored() for host in self.cluster.nodes.values() if host is not self]
         if self._longest_stored() <= max(others, default=0):
             self.leases = []
-        self.disk = self.replicas = None
+        self.disk = self.replicas = self.synced_replicas = None
         self.saved = {}
         node_list, hosts = self.cluster.checkers.quorum.node_list, self.cluster.nodes
         remembered = any(hosts[peer.node].may_be_primary for peer in self.config.peers if peer.node in hosts)

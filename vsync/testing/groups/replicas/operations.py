@@ -69,6 +69,8 @@ class Operations(Plugin):
             faults = [self._crash_nodes, self._break_a_connection, self._cut_off_a_reader, self._kill_a_program]
             self._kinds += rng.sample(faults, 2)
             self._kinds += [self._isolate_the_first_to_apply] * rng.choice((0, 4))
+            if Random(f"replicas/forgotten/{seed}").random() < 0.25:
+                self._kinds += [self._forget_a_later_epoch] * len(self._kinds)
         if Random(f"replicas/versions/{seed}").random() < 0.15:
             versioned = [self._restart_an_old_version, self._deploy_while_one_is_away]
             self._kinds += [self._abandon_many_calls, *([] if world.is_dictionary else 2 * versioned)]
@@ -278,6 +280,47 @@ class Operations(Plugin):
             yield self._moment()
             node.crash()
         yield from self._start(nodes)
+
+    def _crash_all_nodes(self) -> list[SimNode]:
+        """Sometimes the power fails, or a file is lost. Return the nodes that are to start first."""
+        nodes, loses_power = self._shuffled_nodes(), self._rng.random() < 0.5
+        for node in nodes:
+            node.crash()
+            if loses_power:
+                node.replicas = node.synced_replicas
+            if self._rng.random() < 0.1:
+                node.replicas = None
+        return nodes[: self._rng.choice((len(nodes) // 2 + 1, None))]
+
+    def _forget_a_later_epoch(self) -> Steps:
+        """Two programs are cut off. One returns, writes, and crashes with all nodes. Then the other returns."""
+        world = self._world
+        programs = [each for each in world.living() if each.has_joined and each.habits.reconnects]
+        if len(programs) < 2:
+            world.start()
+            return
+        writer, survivor = self._rng.sample(programs, 2)
+        world.is_idle = True  # a write would outdate the writer's copy
+        yield from self._until(lambda: all(each.member.current and not each.calls for each in programs))
+        for program in world.living():
+            if program not in (writer, survivor):
+                program.end()
+        for program in writer, survivor:
+            yield 20 * world.hop
+            program.is_cut_off = True
+            world.interrupt(program, "slow")
+        yield self._moment()
+        writer.is_cut_off, began = False, self.cluster.scheduler.now
+        self._write(writer)
+        yield from self._until(lambda: not writer.calls)
+        if writer.answered_at > began:
+            world.note(None, "crashes all nodes after a later epoch")
+        writer.end()
+        yield from self._start(self._crash_all_nodes())
+        survivor.is_cut_off = world.is_idle = False
+        world.call(survivor, writes=0)
+        yield from self._until(lambda: not survivor.calls)
+        yield from self._start(self._shuffled_nodes())
 
     def _isolate_the_first_to_apply(self) -> Steps:
         """The other nodes may not know yet that the write is stable, so they get it behind a transitional view."""

@@ -9,7 +9,7 @@ from unittest.mock import patch
 
 from vsync.replication import outbox, recovery, transfer
 from vsync.replication.driver import flows
-from vsync.services.groups import clients
+from vsync.services.groups import clients, last_claims, restarts
 
 __all__ = ["thresholds"]
 
@@ -33,6 +33,7 @@ def thresholds(seed: int, token_s: float, short_timers: bool) -> Iterator[None]:
             (transfer, "STALLED_S", (token_s / 10, token_s)),
             (clients, "RECORDS_AT_ONCE", (1, 100)),
         ]
+    choices += [(last_claims, "ENDED_GROUPS", (0, 1000)), (restarts, "SYNC_EVERY_US", (0, restarts.SYNC_EVERY_US))]
     rng = Random(f"replicas/thresholds/{seed}")
     with ExitStack() as patches:
         for module, name, values in choices:

@@ -7,7 +7,6 @@ from contextlib import suppress
 
 from vsync.errors import SnapshotError
 from vsync.replication.snapshot.file import SnapshotFile
-from vsync.services.groups.restarts import STORE_EVERY_US
 from vsync.testing.groups.replicas.operations import Steps
 from vsync.testing.groups.replicas.program import Program
 from vsync.testing.groups.snapshots.stops import RETURN_WITHIN, Stops
@@ -102,18 +101,17 @@ class AimedStops(Stops):
     # -- faults
 
     def _forget_an_epoch(self) -> Steps:
-        """While the only member is disconnected, another one comes from its file and writes. Then all nodes crash.
-
-        The nodes store only one such epoch a second, and only where it has a member or a file. The guarantee is
-        limited accordingly, so the sequence begins with a pause, and all nodes return before the member does.
-        """
+        """While the only member is disconnected, another comes from its file and writes. All nodes crash."""
         world = self._saving
-        yield STORE_EVERY_US
         staying, *others = self._shuffled()
         if not others or (member := staying.program) is None or not member.habits.reconnects or not self._is_calm():
             return
         world.is_idle = True  # a write would outdate the files of the others
         yield from self._signal(others, stops_nodes=False)
+        if self._rng.random() < 0.5:  # the member begins a later epoch itself, so the next sync is delayed
+            world.interrupt(member, "slow")
+            yield self._world.hop
+            yield from self._within(world.token, lambda: member.driver.calls.current)
         member.is_cut_off = True
         world.interrupt(member, "slow")
         yield self._moment()
@@ -121,10 +119,12 @@ class AimedStops(Stops):
         writer = others[0].program
         assert writer is not None
         yield from self._within(world.token, lambda: writer.has_joined and writer.member.current)
+        began = self.cluster.scheduler.now
         yield from self._await_write(writer)
+        if writer.answered_at > began:
+            world.note(None, "crashes all nodes after a later epoch")
         writer.end()
-        for node in (nodes := self._shuffled_nodes()):
-            node.crash()
+        nodes = self._crash_all_nodes()
         yield from self._bring_back([], nodes)
         yield from self._await_view_of(nodes)
         member.is_cut_off = world.is_idle = False
