@@ -22,6 +22,7 @@ from vsync.services.groups.epochs import Epochs
 from vsync.services.groups.last_claims import Claims
 from vsync.services.groups.merge import Merge
 from vsync.services.groups.restarts import Restarts
+from vsync.services.groups.service import GroupService
 from vsync.services.groups.stream import Stream
 from vsync.services.groups.table import Table
 from vsync.testing.groups.seeds import run_seed
@@ -82,6 +83,12 @@ MUTANTS = (
     Mutant("only nodes that expect a replica store a later epoch, and the others vouch anyway", "DICT-ORDER",
         (Restarts._store_for_crash, FIRST, "if not self._expected(): return"),
         (Claims.last, "END_OF_RING", "0")),
+    Mutant("a node that has lost its file vouches for a ring", "DICT-ORDER",
+        (Claims.last, "END_OF_RING", "0")),
+    Mutant("a later epoch is not synced", "DICT-ORDER",
+        (Restarts._store_for_crash, FIRST, "sync = not sync")),
+    Mutant("a write does not wait until its epoch is synced", "DICT-ORDER",
+        (GroupService._request_sends, "if is_too_early or", "if")),
     Mutant("a returning copy counts for nothing", "DICT-PLANNED",
         (Recovery._proven_claim, FIRST, 'if self._copy.interrupted: return b""')),
     Mutant("the copies of a node count as ended when it begins to stop", "DICT-PLANNED",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 from random import Random
@@ -13,6 +14,7 @@ from unittest.mock import patch
 
 from vsync.helpers.option_types import SEED
 from vsync.ring.ordering import token_hold
+from vsync.services.groups import restarts
 from vsync.services.groups.epochs import Epochs
 from vsync.testing.groups.divisions import Divisions
 from vsync.testing.groups.replicas.churn import Churn
@@ -106,6 +108,7 @@ def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
         patch.object(token_hold, "SERIES", series),
         patch.object(Epochs, "sent", Epochs.sent),  # restores it, in whichever order the workloads undo theirs
         thresholds(seed, chosen.timing.token / SECOND, short_timers=kind == "faults"),
+        patch.object(restarts, "SYNC_EVERY_US", 2 * SECOND) if kind == "mixed" and seed % 8 == 7 else nullcontext(),
     ):
         result = run(chosen, (*workloads, *drivers), 1)
     found, met = result.violation, sum((workload.met for workload in workloads), Counter[str]())

@@ -70,7 +70,8 @@ class Operations(Plugin):
             self._kinds += rng.sample(faults, 2)
             self._kinds += [self._isolate_the_first_to_apply] * rng.choice((0, 4))
             if Random(f"replicas/forgotten/{seed}").random() < 0.25:
-                self._kinds += [self._forget_a_later_epoch] * len(self._kinds)
+                self._kinds += [self._forget_a_later_epoch] * (3 * len(self._kinds))
+                self._size, world.reconnecting = max(self._size, 2), 1
         if Random(f"replicas/versions/{seed}").random() < 0.15:
             versioned = [self._restart_an_old_version, self._deploy_while_one_is_away]
             self._kinds += [self._abandon_many_calls, *([] if world.is_dictionary else 2 * versioned)]
@@ -288,23 +289,27 @@ class Operations(Plugin):
             node.crash()
             if loses_power:
                 node.replicas = node.synced_replicas
-            if self._rng.random() < 0.1:
+            if self._rng.random() < 0.2:
                 node.replicas = None
         return nodes[: self._rng.choice((len(nodes) // 2 + 1, None))]
 
     def _forget_a_later_epoch(self) -> Steps:
         """Two programs are cut off. One returns, writes, and crashes with all nodes. Then the other returns."""
         world = self._world
-        programs = [each for each in world.living() if each.has_joined and each.habits.reconnects]
-        if len(programs) < 2:
-            world.start()
+        yield from self._until(lambda: all(each.has_joined for each in world.living()))
+        if len(programs := [each for each in world.living() if each.has_joined]) < 2:
             return
         writer, survivor = self._rng.sample(programs, 2)
         world.is_idle = True  # a write would outdate the writer's copy
-        yield from self._until(lambda: all(each.member.current and not each.calls for each in programs))
+        yield from self._until(lambda: all(each.member.current and not each.calls for each in (writer, survivor)))
         for program in world.living():
             if program not in (writer, survivor):
                 program.end()
+        if self._rng.random() < 0.5:  # they begin a later epoch together, which delays the next sync
+            for program in writer, survivor:
+                world.interrupt(program, "slow")
+            yield 20 * world.hop
+            yield from self._until(lambda: writer.driver.calls.current and survivor.driver.calls.current)
         for program in writer, survivor:
             yield 20 * world.hop
             program.is_cut_off = True

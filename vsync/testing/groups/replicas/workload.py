@@ -56,7 +56,7 @@ class ReplicaPlugin(SessionsPlugin):
         self._trace = trace
         rng = self._rng = Random(f"replicas/workload/{name}/{seed}")
         self._is_busy = rng.random() < 0.6 or kind == "faults"
-        self._reconnecting = rng.choice((1, 1, 1, 0.6, 0)) * (kind != "faults")  # this and the following are shares
+        self.reconnecting = rng.choice((1, 1, 1, 0.6, 0)) * (kind != "faults")  # this and the following are shares
         self._moving = rng.choice((0, 0, 0.5, 1))
         self._failing_saves = rng.choice((0, 0, 0, 0.4)) * (kind != "faults")
         self._impatient = rng.choice((0, 0.3))
@@ -117,7 +117,7 @@ class ReplicaPlugin(SessionsPlugin):
         """Return the habits and the empty state of a new program."""
         rng = self._rng
         habits = Habits(
-            reconnects=rng.random() < self._reconnecting,
+            reconnects=rng.random() < self.reconnecting,
             moves=rng.random() < self._moving,
             retry=self.token // rng.choice((50, 10, 10, 1)),
             latency=self.hop * rng.choice((0, 0, 1, 5)),

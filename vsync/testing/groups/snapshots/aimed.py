@@ -108,10 +108,6 @@ class AimedStops(Stops):
             return
         world.is_idle = True  # a write would outdate the files of the others
         yield from self._signal(others, stops_nodes=False)
-        if self._rng.random() < 0.5:  # the member begins a later epoch itself, so the next sync is delayed
-            world.interrupt(member, "slow")
-            yield self._world.hop
-            yield from self._within(world.token, lambda: member.driver.calls.current)
         member.is_cut_off = True
         world.interrupt(member, "slow")
         yield self._moment()

@@ -20,7 +20,6 @@ from vsync.replication.snapshot.directory import SnapshotDirectory
 from vsync.replication.snapshot.file import SnapshotFile
 from vsync.replication.snapshot.origin import Origin
 from vsync.services.groups.epochs import Epochs
-from vsync.services.groups.last_claims import Claims
 from vsync.services.groups.restarts import Restarts
 from vsync.services.groups.service import GroupService
 from vsync.testing.groups.snapshots.seeds import run_seed
@@ -78,12 +77,6 @@ MUTANTS = (
         (Driver._should_save_soon, FIRST, "return False")),
     Mutant("a proof ignores a second epoch that the nodes have stored", "DICT-ORDER",
         (Recovery._proven_claim, "max(answer.epoch, answer.last_claim)", "answer.epoch")),
-    Mutant("a node that has lost its file vouches for a ring", "DICT-ORDER",
-        (Claims.last, "END_OF_RING", "0")),
-    Mutant("a later epoch is not synced", "DICT-ORDER",
-        (Restarts._store_for_crash, FIRST, "sync = not sync")),
-    Mutant("a write does not wait until its epoch is synced", "DICT-ORDER",
-        (GroupService._request_sends, "if is_too_early or", "if")),
     Mutant("a claim that no primary ring knows outdates all snapshots", "SNAP-PLANNED",
         (Epochs._merge_details, "if is_overruled and", "if False and")),
     Mutant("the place of a snapshot ends with its removed node", "SNAP-PLANNED",

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Callable, Sequence
-from contextlib import nullcontext
 from functools import partial
 from random import Random
 from unittest.mock import patch
@@ -56,7 +55,6 @@ def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
         patch.object(file, "BUFFER_BYTES", rng.choice((10, file.BUFFER_BYTES))),
         patch.object(recovery, "RETURNING_S", recovery.RETURNING_S if is_planned else 6),
         patch.object(restarts, "HOLD_US", restarts.HOLD_US if is_planned else 3 * SECOND // 2),
-        patch.object(restarts, "SYNC_EVERY_US", SECOND) if seed % 20 == 17 else nullcontext(),
     ):
         result = run(options, plugins, 1)
     found = result.violation
