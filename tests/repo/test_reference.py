@@ -52,5 +52,5 @@ def test_what_is_left_out_as_internal_exists(monkeypatch):
         for name in package.__all__:
             if isinstance(getattr(package, name), type):
                 for key in api.members(package, name):
-                    found |= {key, f"{package.__name__}.{name}.{key}"}
+                    found |= {key, f"{package.__name__}.{name.removeprefix('Async')}.{key}"}
     assert internal - found == set()
