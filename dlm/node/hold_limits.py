@@ -21,7 +21,6 @@ from dlm.table.messages import RESUME, Kind
 
 __all__ = ["HoldLimits"]
 
-CAUSE = "max_hold"
 RETRY_US = 20_000  #: until the next look at a lock that is about to be parked
 
 
@@ -79,8 +78,8 @@ class HoldLimits(Timeouts):
         if which in self._taken.unreleased:  # it was broken before, and now its handle is certain to be invalid
             self._taken.released(*which)
         else:
-            self._replies.losses.add(handle, CAUSE)
-            self._replica.host.push(handle.session, "dlm", "lost", {"h": handle.h, "reason": CAUSE})
+            self._replies.losses.add(handle, "max_hold")
+            self._replica.host.push(handle.session, "dlm", "lost", {"h": handle.h, "reason": "max_hold"})
             self._operations.unlock(handle, 0, IVVALBLK, None)
 
     def is_pending(self, entry: Entry) -> bool:

@@ -248,7 +248,8 @@ class FailureRules:
         self._check(node, request, space, name, mode)
         self._names[key] = space, name
         needs, delay = self._demands(node, space)
-        if needs and mode > NL and not request.args.get("cache"):  # a node takes back a cached lock by itself
+        may_end_by_itself = request.args.get("cache") or request.args.get("max_hold_us")
+        if needs and mode > NL and not may_end_by_itself:
             lock = self._held[key] = _Lock(node, space, name, mode, needs, delay * 1000)
             if node in self._dropped:  # a private name, within its lease: the others count from its failure
                 lock.in_doubt_since, lock.needs = self._dropped[node], needs & ~RECOVERY

@@ -35,6 +35,7 @@ INTERNAL = {
     "vsync.Client.channel", "vsync.ClusterKey.derive", "vsync.ClusterKey.secret", "vsync.Group.claim",
     "vsync.Node.async_channel", "vsync.Node.channel", "vsync.TransportConfig.with_keys", "vsync.Group.report",
     "vsync.ClusterConfig.settings", "vsync.ClusterConfig.with_settings", "vsync.TransportConfig.keys", "confirms",
+    "hold_until",
     "dlm.Held.fences", "dlm.Held.generation", "dlm.Held.observed", "dlm.Held.tells", "dlm.Held.user",
 }  # fmt: skip
 #: Classes that a program instantiates, as it does their asyncio counterparts. Other constructors are internal.

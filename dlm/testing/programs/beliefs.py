@@ -58,6 +58,8 @@ class Belief:
         self.lock: tuple[int, int] = welcome["session"], held.serial
         self.fence = 0  #: the last one that the rules have judged
         self.since = program.process.scheduler.now
+        self.got_at = program.clock()
+        self.limit = 0  #: Its ``max_hold`` in µs, as the program has passed it.
         self.kept_until = 0  #: The latest end of its keep time that was seen, by the program's clock.
         self.asked_to_keep = held._wants_keeping() and self.may_be_kept()
         self._counted: set[str] = set()
@@ -81,7 +83,8 @@ class Belief:
         if self._loss not in (None, "lease") or program.is_catching_up():
             return None
         loss, until = held.lost_reason, held.kept_until()
-        if program.clock() >= (until or held._session.lease()[1]):  # a resting keeper has not counted all leases
+        end = until or held._session.lease()[1]
+        if program.clock() >= min(end, held.hold_until() or end):  # a resting keeper has not counted all leases
             loss, until = _look_at(held)
         self.kept_until = until or self.kept_until
         before, self._loss = self._loss, loss

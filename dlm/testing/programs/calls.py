@@ -252,7 +252,15 @@ class RandomCalls:
             "xid": self._rng.choice(XIDS) if self._happens(self._habits.flags) else None,
             "on_lost": self._on_lost if self._happens(0.2) else None,
             "keep": self._keep(),
+            "max_hold": self._max_hold(),
         }
+
+    def _max_hold(self) -> float | None:
+        """Draw a hold limit: from one that ends before the reply is read, to one that outlasts a restart."""
+        if not self._happens(self._habits.limited):
+            return None
+        lease = self._world.cluster.options.timing.lease
+        return self._rng.randint(1, self._rng.choice([self._habits.interval, 2 * lease, 10 * lease])) / SECOND
 
     def _keep(self) -> bool | float | None:
         lease = self._world.cluster.options.timing.lease / SECOND
@@ -276,6 +284,8 @@ class RandomCalls:
             expedite = mode is Mode.NL and args["timeout"] != 0
             flags = NO_FLAGS if cache else self._flags(Flag.EXPEDITE if expedite else Flag.NOQUEUE)
             self._last = space, name, mode, cache
+        if cache or flags & (Flag.PERSISTENT | Flag.ORPHAN):
+            args["max_hold"] = None
         if self._happens(0.3):
             args["on_blocking"] = self._on_blocking
         client = await self._client(space)
@@ -287,7 +297,7 @@ class RandomCalls:
         if flags & (Flag.PERSISTENT | Flag.ORPHAN):
             world.persistent.append(held)
         self.held.append(held)
-        self._got(held)
+        self._got(held, args["max_hold"])
 
     def _check_reuse(self, held: AsyncHeld, cache: bool | None) -> None:
         """LEASE. The call has not waited, so the lock comes from the cache. Raises ``Violation``."""
@@ -301,11 +311,12 @@ class RandomCalls:
     async def _lock_all(self) -> None:
         names = [(self._name(), self._mode()) for _ in range(self._rng.choice([1, 2, 2, 3, 5]))]
         client = await self._client(self._space())
-        group = await self._make(f"acquire_all({names})", client.acquire_all(*names, **self._common()))
+        args = self._common()
+        group = await self._make(f"acquire_all({names})", client.acquire_all(*names, **args))
         self._world.met["together"] += 1
         self.held.append(group)
         for held in group:
-            self._got(held)
+            self._got(held, args["max_hold"])
 
     async def _recipe(self) -> None:
         """Take a permit or lead. Each is a lock in EX, so the rules for holders and fences judge it."""
@@ -321,9 +332,9 @@ class RandomCalls:
         self.held.append(got)
         self.program.got(got.held)
 
-    def _got(self, held: LockHandle) -> None:
+    def _got(self, held: LockHandle, max_hold: float | None = None) -> None:
         self._world.granted += 1
-        belief = self.program.got(held)
+        belief = self.program.got(held, max_hold)
         if held.fences > 1:
             self._world.fences.reserved(belief, held.fences)
         if held.value_valid and not has_recipes_value(belief.name):  # a rival may ask for the lock of a recipe
@@ -333,6 +344,8 @@ class RandomCalls:
         old, new, timeout = held.mode, self._rng.choice([self._mode(), self._mode(), Mode.NL]), self._timeout()
         more = [Flag.QUECVT] if new in QUECVT_FROM[old] else []
         flags = self._flags(*more, *([] if timeout == 0 else [Flag.CONVDEADLK]))
+        if held.hold_until():
+            flags &= ~Flag.PERSISTENT
         if held.converting:  # an interrupted one has no reply yet
             return
         if self._happens(self._habits.alternatives):

@@ -9,10 +9,11 @@ from dlm.testing.programs.beliefs import Belief
 from dlm.testing.programs.channels import SimChannel
 from dlm.testing.programs.incidents import Incidents
 
-__all__ = ["CLOSED", "EXCUSES", "Excuse", "Loss"]
+__all__ = ["CLOSED", "EXCUSES", "EXPIRED", "Excuse", "Loss"]
 
 NOTICE_LEASES = 2  #: An incident explains the loss of an ordinary lock for this long.
 PROMPT = 1 / 15  #: Of a lease. A program that needs longer to read a frame counts as stalled during a stop.
+LIMIT_ERROR = 0.04  #: Of a hold limit: two clocks drift, and the wait for the grant may use up a little.
 RESUME_FRAMES = 6  #: A slow program reads about this many frames in turn before it has resumed a lock.
 
 
@@ -50,6 +51,12 @@ class Loss:
         if self._reason == "space_closed":
             return self._held.space in self._program.closed_spaces
         return self._program.client.connection.closed
+
+    def limit_is_over(self) -> bool:
+        """The hold limit has passed since the grant. The library's question about the rest may count twice."""
+        belief = self._belief
+        held_for = self._incidents.now - self._granted + (1 + LIMIT_ERROR) * (belief.since - self._granted)
+        return self._reason == "max_hold" and 0 < (1 - LIMIT_ERROR) * belief.limit <= held_for
 
     def was_taken(self) -> bool:
         """A break or a forced release was aimed at this lock."""
@@ -125,8 +132,10 @@ class Excuse:
 CLOSED = Excuse(
     "closed", Loss.was_closed, "A lock becomes invalid when its program closes the client or the lockspace."
 )
+EXPIRED = Excuse("hold limit", Loss.limit_is_over, "A lock is lost when its hold limit expires.")
 EXCUSES = (
     CLOSED,
+    EXPIRED,
     Excuse(
         "taken",
         Loss.was_taken,

@@ -11,11 +11,12 @@ from dlm.aio.recipes import AsyncCounter
 from dlm.recipes.counter import OutcomeUnknown
 from dlm.session.flows import Claims
 from dlm.testing.programs.calls import RandomCalls
+from dlm.testing.programs.process import SECOND
 from dlm.testing.programs.program import Program
 from dlm.types.locks import Flag, Mode
 from vsync.testing.violation import Violation
 
-__all__ = ["Counting", "Holding", "Rival"]
+__all__ = ["Counting", "Hanging", "Holding", "Rival"]
 
 
 class Holding(RandomCalls):
@@ -47,9 +48,10 @@ class Holding(RandomCalls):
             self.held.append(term)
             self.program.got(term.held)
         else:
-            held = await self._make(f"acquire({name!r})", client.acquire(name, keep=self._keep()))
+            keep, limit = self._keep(), self._max_hold()
+            held = await self._make(f"acquire({name!r})", client.acquire(name, keep=keep, max_hold=limit))
             self.held.append(held)
-            self._got(held)
+            self._got(held, limit)
 
     async def _give_up(self, held: AsyncHandle) -> None:
         self.held.remove(held)
@@ -57,7 +59,7 @@ class Holding(RandomCalls):
 
     async def _change(self, held: AsyncHeld) -> None:
         call = f"convert({held.name!r})"
-        if held.kept and not self._habits.only_keepable and self._happens(0.2):
+        if held.kept and not (self._habits.only_keepable or held.hold_until()) and self._happens(0.2):
             await self._make(call, held.convert(held.mode, flags=Flag.PERSISTENT))
             self._world.met["kept lock made persistent"] += 1
             await self._release(held)
@@ -79,6 +81,29 @@ class Rival(Holding):
             await self._break_name(self.program.client, self._lock_name)
             self._breaks = False
         await super()._take()
+
+
+class Hanging(RandomCalls):
+    """Takes one name with a hold limit, and keeps its handle beyond that. The other tasks of this kind wait."""
+
+    async def _act(self) -> None:
+        program, lease = self.program, self._world.cluster.options.timing.lease
+        limit = self._rng.randint(1, self._rng.choice([lease // 2, 3 * lease]))
+        pauses = bool(self._habits.stop) and self._happens(0.4)
+        if pauses and self._happens(0.7):  # the request still leaves, but its reply stays unread
+            program.stop(self._rng.randint(1, limit))
+        asked = program.client.acquire(b"hung", keep=self._keep(), max_hold=limit / SECOND)
+        held = await self._make("acquire(b'hung')", asked)
+        self.held.append(held)
+        self._got(held, limit / SECOND)
+        hang = limit + self._rng.randint(1, 2 * lease)
+        if pauses and not self._world.over:
+            self._world.met["paused beyond its hold limit"] += 1
+            program.stop(hang)
+        until = program.process.scheduler.now + hang
+        while program.process.scheduler.now < until and not self._world.over:
+            await program.process.sleep(lease // 2)
+        await self._release(held)
 
 
 class Counting(RandomCalls):

@@ -14,7 +14,7 @@ from typing import Any
 
 from dlm.testing.health_rules import HealthRules
 from dlm.testing.programs.beliefs import Belief
-from dlm.testing.programs.excuses import CLOSED, EXCUSES, Loss
+from dlm.testing.programs.excuses import CLOSED, EXCUSES, EXPIRED, Loss
 from dlm.testing.programs.incidents import Incidents
 from dlm.testing.programs.plugin import Programs
 from vsync.testing.simulator.cluster import SimCluster
@@ -71,6 +71,8 @@ class LossRules(Plugin):
         self.incidents.sample()
         loss = Loss(belief, reason, self.incidents)
         allowed = (CLOSED,) if self._planned or program.must_not_lose else EXCUSES
+        if reason == "max_hold":
+            allowed = (EXPIRED,)  # no fault excuses a limit that ends early
         excuse = next((excuse for excuse in allowed if excuse.applies(loss)), None)
         if excuse is None:
             lock = f"{'kept' if belief.is_kept() else 'ordinary'} lock {belief.name!r}"

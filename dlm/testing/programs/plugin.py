@@ -15,7 +15,7 @@ from dlm.testing.programs.calls import RandomCalls
 from dlm.testing.programs.door import Door
 from dlm.testing.programs.habits import Habits
 from dlm.testing.programs.handshakes import ClientPort
-from dlm.testing.programs.lasting import Counting, Holding
+from dlm.testing.programs.lasting import Counting, Hanging, Holding
 from dlm.testing.programs.periodic import ConfirmedRuns, Periodic
 from dlm.testing.programs.program import Program
 from dlm.testing.rules import FenceRules, HolderRules, ValueRules
@@ -122,6 +122,8 @@ class Programs(Plugin):
             self.add_task(RandomCalls(program))
         if habits.holders:
             self._add_lasting_tasks(program)
+        if habits.limited:
+            self.add_task(Hanging(program))
 
     def add_task(self, calls: RandomCalls) -> None:
         """Start a task in its program."""

@@ -145,9 +145,10 @@ class Program:
 
     # -- what it believes
 
-    def got(self, held: LockHandle) -> Belief:
+    def got(self, held: LockHandle, max_hold: float | None = None) -> Belief:
         """A call has returned this handle. Raises ``Violation``."""
         belief = Belief(self, held)
+        belief.limit = round((max_hold or 0) * MILLION)
         self.beliefs.append(belief)
         self.world.judge(belief)
         return belief

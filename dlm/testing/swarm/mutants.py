@@ -15,6 +15,7 @@ from collections.abc import Sequence
 
 from dlm.node.failures.node_fencing import Fencing
 from dlm.node.failures.recovery import FailureRecovery
+from dlm.node.hold_limits import HoldLimits
 from dlm.node.locks import deferred_replies
 from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.locks.replies import Replies
@@ -33,9 +34,11 @@ from dlm.replication.former_holders import FormerHolders
 from dlm.replication.keep_time import KeepTime
 from dlm.replication.replica import Replica
 from dlm.session import conversion
+from dlm.session.handle import LockHandle
 from dlm.session.keeping.keeper import Keeper
 from dlm.session.keeping.keeps import Keeps
 from dlm.session.keeping.kept import Kept
+from dlm.session.keeping.moves import Moves
 from dlm.table.state import TableState
 from dlm.table.table import Table
 from dlm.testing.swarm.run import run_full_stop, run_seed
@@ -69,6 +72,10 @@ _OF_KEPT_LOCKS = (
         (StalledHolders.granted, FIRST, "return")),
     Mutant("kept: a remote holder stays at a node that has no lease", "HELD",
         (Pace.step, "return Step.SEARCH", "return Step.STAY")),
+    Mutant("hold limit: the handle counts from when the reply is read", "GRANT-Q2",
+        (LockHandle._start_hold_limit, FIRST, "return")),
+    Mutant("hold limit: a RESUME gives the node half of the rest", "HELD",
+        (Moves._resume, "note.hold_until - session.clock_us()", "(note.hold_until - session.clock_us()) // 2")),
 )  # fmt: skip
 #: Their seeds run as with ``--full-stops``.
 _OF_FULL_STOPS = (
@@ -162,6 +169,12 @@ MUTANTS = (
         (LockspaceAccess.set_options, "self._view if PLAIN.changed(changes).fencing else None", "None")),
     Mutant("a failure without names clears an earlier one", "FAILURE",
         (FailureRecovery._needed_before, FIRST, "return 0")),
+    Mutant("hold limit: the node frees the lock too early", "HELD",
+        (HoldLimits.granted, "handle.hold_until + delay", "handle.hold_until + delay - request.hold_us // 10")),
+    Mutant("hold limit: the handle counts from the request", "HELD",
+        (LockHandle._start_hold_limit, "asked_at - self._requested_at > SHORTFALL * limit", "False")),
+    Mutant("hold limit: the node waits for the holder", "LIMIT",
+        (HoldLimits._free, FIRST, "return")),
     *_OF_KEPT_LOCKS,
     *_OF_FULL_STOPS,
 )  # fmt: skip

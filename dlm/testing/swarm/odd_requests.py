@@ -20,7 +20,7 @@ _WORDS = (
     "h", "space", "name", "mode", "value", "xid", "owner", "timeout_us", "fences", "no_quorum", "locks", "keep",
     "node", "pid", "session", "fence", "position", "limit", "prefix", "after", "contains", "fresh", "local", "on",
     "force", "exclusive", "permissions", "value_limit", "answer", "lock_delay_ms", "fencing", "recovery", "parent",
-    "range", "secret", "move", "keep_us", "one_of", "in_order", *FLAGS,
+    "range", "secret", "move", "keep_us", "one_of", "in_order", *FLAGS, "max_hold_us",
 )  # fmt: skip
 _ON_LOCKS = ("lock", "lock", "lock", "lock_all", "convert", "convert", "unlock", "unlock_all", "cancel")
 _MORE: dict[str, dict[str, Any]] = {

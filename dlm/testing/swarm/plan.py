@@ -33,6 +33,7 @@ _MOVES = ("rolling_restart", "crash", "crash_after_confirmation", "lose_disk", "
 _DISASTERS = ("break_kept", "break_kept", "lose_all_disks", "lose_quorum", "stall_after_grant", "strand_holder")
 _PROGRAMS_ALONE = 0.06  #: the share of seeds that have only programs
 _KEPT = 0.15  #: the share of seeds that have a keep time
+_LIMITED = 0.2  #: the share of all seeds in which programs use ``max_hold``
 _OPTS_IN = 7  #: ``locks.answer`` changes in one of so many seeds
 _MIXED = 5  #: one of so many seeds with a keep time has a node of the last release
 _SICK = 0.08  #: the share of seeds without episodes that have sick hosts
@@ -102,6 +103,19 @@ def draw_plan(seed: int, kept: bool = False) -> Plan:
     """Return the plan of a seed. Some have a keep time; with ``kept`` all."""
     if Random(f"swarm/full stop/{seed}").random() < _FULL_STOPS:
         return draw_full_stop(seed)
+    return _with_hold_limits(_draw_plan(seed, kept))
+
+
+def _with_hold_limits(plan: Plan) -> Plan:
+    rng = Random(f"swarm/limits9639/{plan.seed}")
+    if rng.random() >= _LIMITED:
+        return plan
+    assert plan.locks.programs is not None
+    programs = replace(plan.locks.programs, limited=rng.choice([0.1, 0.5, 0.9]))
+    return replace(plan, locks=replace(plan.locks, programs=programs))
+
+
+def _draw_plan(seed: int, kept: bool) -> Plan:
     rng = Random(f"swarm/keep/{seed}")
     if rng.random() >= _KEPT and not kept:
         return _with_sick_hosts(_draw(seed))
@@ -142,11 +156,12 @@ def draw_full_stop(seed: int) -> Plan:
         **(_SLOW_TRANSFER if script.has_slow_transfers else {}),
         **(_SLOW_DELIVERY if script.during == "traffic" else {}),
     }
-    return replace(
+    plan = replace(
         plan, ring=ring, locks=replace(plan.locks, programs=programs, space=space), episodes=(), full_stop=script,
         budgets=budgets, mixed=False,
         agents=script.has_fencing, remote=bool(programs.remote), opts_in=False, owned=False,
     )  # fmt: skip
+    return _with_hold_limits(plan)
 
 
 def _with_sick_hosts(plan: Plan) -> Plan:

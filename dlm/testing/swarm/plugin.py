@@ -14,6 +14,7 @@ from dlm.node.service import DlmService
 from dlm.table.grants.pins import PIN
 from dlm.table.lockspace_options import Options
 from dlm.testing.node_failures import sections
+from dlm.testing.programs.limit_rule import LimitRule
 from dlm.testing.programs.losses import LossRules
 from dlm.testing.random_clients import LockOptions, RandomClients
 from dlm.testing.reply_rules import EXPECTED
@@ -77,6 +78,8 @@ class SwarmPlugin(LockPlugin):
         cluster.add(self._losses)
         if self.plan.ring.timing.keep:
             cluster.add(stop_rules)
+        if self.programs.habits.limited:
+            cluster.add(LimitRule(self.programs, incidents))
         cluster.add(PauseRule(self.programs))
         if self.episodes.running:
             cluster.add(self.episodes)

@@ -44,6 +44,9 @@ RARE_STATES = (
     "left a node without a lease",
     "periodic job ran",
     "periodic job skipped",
+    "freed at its hold limit",
+    "paused beyond its hold limit",
+    "resumed with a hold limit",
     "counter",
     "counter with keep=True",
 )

@@ -77,6 +77,17 @@ def test_the_handle_expires_by_its_own_clock():
     assert (held.valid, held.suspended, held.remaining_hold) == (False, False, 0)
 
 
+@fails_with(reverted(LockHandle._lose, "self._hold_until and self._has_expired()", "False"))
+def test_the_limit_stays_the_reason_if_the_session_ends_before_anybody_looks():
+    stage = KeepStage()
+    _, held, _ = limited(stage)
+    stage.locks.lockers[1].hold_limits.watching = False
+    stage.cluster.advance(LIMIT_S)
+    stage.crash(1)
+    stage.cluster.advance(LEASE_S)
+    assert held.lost.reason == "max_hold"
+
+
 def test_a_lock_has_no_limit_by_default():
     stage = KeepStage()
     _, held = stage.holder()

@@ -67,6 +67,11 @@ def set_the_clock_back(stage, holder):
     holder._ahead -= FOREVER // 1000
 
 
+def hold_another_lock_for_too_long(stage, holder):
+    stage.call(holder, lambda: holder.client.acquire("other", max_hold=LEASE_S))
+    holder.beliefs[-1].limit = round(1e6 * LEASE_S)
+
+
 def report_a_damaged_table(stage, holder):
     stage.rules.incidents.table_damaged = True
     holder.beliefs[0].held._lose("diverged")
@@ -75,6 +80,7 @@ def report_a_damaged_table(stage, holder):
 #: By excuse: whether the holder is remote, its argument ``keep``, and what happens.
 CAUSES = {
     "closed": (False, None, lambda stage, holder: stage.call(holder, holder.client.close)),
+    "hold limit": (False, None, hold_another_lock_for_too_long),
     "taken": (True, True, break_it),
     "loss not confirmed": (False, None, break_another_lock_of_a_slow_reader),
     "table lost": (False, True, restart_all),
