@@ -14,11 +14,11 @@ import functools
 import inspect
 import sys
 from collections.abc import Callable
-from contextlib import _GeneratorContextManagerBase
+from contextlib import _GeneratorContextManagerBase, suppress
 from types import AsyncGeneratorType, CodeType, CoroutineType, FunctionType, GeneratorType, MethodType
 from typing import Any, NamedTuple
 
-__all__ = ["Body", "body_in", "discard", "is_future", "is_iterator", "is_lazy", "wrapped_code"]
+__all__ = ["Body", "body_in", "discard", "inner_code", "is_future", "is_lazy", "may_run_later", "wrapped_code"]
 
 MAX_LAYERS = 100  #: of decorators; ``__wrapped__`` may form a cycle
 
@@ -58,6 +58,19 @@ def wrapped_code(function: Callable[..., object]) -> list[CodeType]:
     return codes
 
 
+def inner_code(function: Callable[..., object]) -> list[CodeType]:
+    """Return the code to which a callable may pass on its call. This is a guess, so it only justifies a warning.
+
+    A decorator without ``functools.wraps`` has its function in the wrapper's closure.
+    """
+    codes = wrapped_code(function)[1:]
+    for cell in (function.__closure__ or ()) if type(function) is FunctionType else ():
+        with suppress(ValueError):  # the variable has no value yet
+            if type(cell.cell_contents) is FunctionType:
+                codes += wrapped_code(cell.cell_contents)
+    return codes
+
+
 def is_lazy(code: CodeType) -> bool:
     """True if a call of this code returns a coroutine or a generator."""
     return bool(code.co_flags & (inspect.CO_COROUTINE | inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR))
@@ -78,9 +91,12 @@ def body_in(result: Any) -> Body | None:
     return Body(frame.f_code, has_started, type(result) is GeneratorType and package in sys.stdlib_module_names)
 
 
-def is_iterator(result: object) -> bool:
-    """True for an iterator of any kind, which may compute its items only when it is read."""
-    return hasattr(type(result), "__next__") or hasattr(type(result), "__anext__")
+def may_run_later(result: object) -> bool:
+    """True if the result may do work when it is read, awaited or entered. One that knows its length is data."""
+    kind = type(result)
+    is_data = hasattr(kind, "__len__") or hasattr(kind, "__length_hint__")
+    protocols = "__iter__", "__next__", "__aiter__", "__anext__", "__await__", "__enter__", "__aenter__"
+    return not is_data and any(hasattr(kind, name) for name in protocols)
 
 
 def is_future(result: object) -> bool:

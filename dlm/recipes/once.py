@@ -21,7 +21,15 @@ from types import FunctionType, MethodType
 from typing import Any, TypeVar, cast
 
 from dlm.errors import DLMError, InvalidRequest, LockTimeout, NotConnected, NotHeld, NotSupported
-from dlm.recipes.deferred_bodies import body_in, discard, is_future, is_iterator, wrapped_code
+from dlm.recipes.deferred_bodies import (
+    body_in,
+    discard,
+    inner_code,
+    is_future,
+    is_lazy,
+    may_run_later,
+    wrapped_code,
+)
 from dlm.session import inspection, replies
 from dlm.session.deadline import TRY_PATIENCE_S, Deadline, Timeout
 from dlm.session.flows import Claims
@@ -325,18 +333,23 @@ async def _run(attempt: Attempt, held: H, job: Callable[[H], object], awaits: bo
             drive_it = "a generator or context manager needs a job that iterates over it or enters it"
             remedy = await_it if body.is_coroutine else drive_it
             raise TypeError(f"the job has returned without running {body.code.co_qualname}: {remedy}")
-    if advice := _advice_for(result):
+    if advice := _advice_for(job, result):
         _log.warning("job %r counts as done, but has returned %r: %s", name_text(held.name), result, advice)
     attempt.succeeded(held)
     await write_and_release(held)
 
 
-def _advice_for(result: Any) -> str:
+def _advice_for(job: Callable[..., object], result: Any) -> str:
     """Return what to change if a job's result may hide work or a failure. Otherwise, return an empty string."""
-    if is_future(result) and (not result.done() or result.cancelled() or result.exception() is not None):
-        return "wait for its result in the job, so that a failure raises an exception there"
-    if is_iterator(result):
-        return "nobody reads this iterator, so read it in the job if it does work or reports failures"
+    if is_future(result):
+        has_succeeded = result.done() and not result.cancelled() and result.exception() is None
+        return (
+            "" if has_succeeded else "wait for its result in the job, so that a failure raises an exception there"
+        )
+    # Database cursors and files are iterators too, but a job that returns one has done its work.
+    is_suspect = type(result).__module__ in ("builtins", "itertools") or any(map(is_lazy, inner_code(job)))
+    if is_suspect and may_run_later(result):
+        return "nobody uses this result, so use it in the job if it does work or reports failures"
     return ""
 
 
@@ -387,7 +400,7 @@ async def once_per_in_thread(
         NotSupported: A node is too old to record periodic jobs, or for ``max_hold``.
         TypeError: ``job`` is not callable, or has returned a coroutine, generator or context manager instead of
             running it. The job remains due, unless it may have begun and runs ``at_most_once``. A generator of the
-            standard library, another iterator, or a future that has not succeeded only causes a warning.
+            standard library, a lazy iterator, or a future that has not succeeded only causes a warning.
     """
     attempt = Attempt(Periods.of(period, offset), clock, at_most_once)
     patience = period if timeout is None else timeout

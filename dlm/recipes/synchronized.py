@@ -12,7 +12,15 @@ from types import CodeType
 from typing import Any, ParamSpec, TypeVar, cast
 
 from dlm.errors import ConfigError
-from dlm.recipes.deferred_bodies import body_in, discard, is_future, is_iterator, is_lazy, wrapped_code
+from dlm.recipes.deferred_bodies import (
+    body_in,
+    discard,
+    inner_code,
+    is_future,
+    is_lazy,
+    may_run_later,
+    wrapped_code,
+)
 from dlm.recipes.mistakes import warn
 from dlm.session.deadline import Timeout, checked_max_hold, checked_timeout
 from dlm.types.locks import Mode
@@ -66,7 +74,7 @@ def synchronized(
 
     def decorate(function: Callable[P, R]) -> Callable[P, R]:
         signature = inspect.signature(function)
-        codes = wrapped_code(function)
+        codes, inner = wrapped_code(function), inner_code(function)
         _check_kind(function, codes, for_tasks)
         _check_names(function, template, held_as)
         warned = warned_of_result = False
@@ -92,7 +100,7 @@ def synchronized(
                 await_it = "await it in the wrapper" if for_tasks else "use a dlm.AsyncClient"
                 remedy = await_it if body.is_coroutine else _INSIDE
                 raise TypeError(f"{body.code.co_qualname} would run after its lock has been released: {remedy}")
-            if not warned_of_result and (body is not None or _may_hide_body(result, codes)):
+            if not warned_of_result and (body is not None or _may_hide_body(result, inner)):
                 warned_of_result = True
                 _log.warning(_LATER_WARNING, getattr(function, "__qualname__", function), result)
             return result
@@ -113,11 +121,11 @@ def synchronized(
     return decorate
 
 
-def _may_hide_body(result: Any, codes: list[CodeType]) -> bool:
-    """True if a decorator may have left the function's work in an iterator or a future."""
-    if len(codes) < 2:
+def _may_hide_body(result: Any, inner: list[CodeType]) -> bool:
+    """True if a decorator may have left the work of an ``inner`` function in the result."""
+    if not inner:
         return False
-    return not result.done() if is_future(result) else is_iterator(result) and any(map(is_lazy, codes[1:]))
+    return not result.done() if is_future(result) else any(map(is_lazy, inner)) and may_run_later(result)
 
 
 def _check_kind(function: Callable[..., object], codes: list[CodeType], for_tasks: bool) -> None:

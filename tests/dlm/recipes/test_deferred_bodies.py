@@ -6,6 +6,7 @@ import functools
 import inspect
 import itertools
 import os
+import sqlite3
 from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
@@ -212,6 +213,45 @@ def test_an_iterator_that_may_hide_the_body_is_reported(locks, function, caplog)
     locks.synchronized("x")(hidden)()
     assert locks.once_per("x", YEAR, hidden)
     assert len(warnings_in(caplog)) == 2
+
+
+class Awaitable:
+    def __await__(self):
+        return coroutine().__await__()
+
+
+class Stream:
+    def __init__(self, items):
+        self.items = items
+
+    def __iter__(self):
+        return self.items
+
+
+@each_of({"awaitable": (lambda body: body.close() or Awaitable(), coroutine), "iterable": (Stream, generator)})
+def test_an_object_that_may_hide_the_body_is_reported(locks, function, caplog):
+    hidden = functools.wraps(function[1])(then(*function))
+    locks.synchronized("x")(hidden)()
+    assert locks.once_per("x", YEAR, hidden)
+    assert len(warnings_in(caplog)) == 2
+
+
+@each_of(ITERATORS)
+def test_an_iterator_under_a_decorator_without_wraps_is_reported(locks, function, caplog):
+    locks.synchronized("x")(then(function, generator))()
+    assert len(warnings_in(caplog)) == 1
+
+
+@in_loop
+async def test_a_task_under_a_decorator_without_wraps_is_reported(locks, caplog):
+    await locks.synchronized("x")(then(asyncio.create_task, coroutine))()
+    assert len(warnings_in(caplog)) == 1
+
+
+def test_a_job_that_returns_a_database_cursor_causes_no_warning(locks, caplog):
+    with contextlib.closing(sqlite3.connect(":memory:")) as database:
+        assert locks.once_per("x", YEAR, lambda _: database.execute("CREATE TABLE bills (amount)"))
+    assert not warnings_in(caplog)
 
 
 @pytest.mark.parametrize(("outcome", "warnings"), [("set_result", 0), ("set_exception", 1), ("cancel", 1)])
