@@ -292,7 +292,7 @@ class Place:
         _delete_own_files(old)
         for name in (*disk.FILES, "lock", *node_files(self.state_dir)):
             with contextlib.suppress(FileNotFoundError):
-                (self.state_dir / name).rename(old / name)
+                shutil.move(self.state_dir / name, old / name)  # the directory may be a link to another disk
 
     def _create_parent(self) -> None:
         if self.is_system:

@@ -1,5 +1,8 @@
 """A state directory may hold files of the user. A node and the commands leave them alone."""
 
+import errno
+import os
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -63,3 +66,15 @@ def test_leaving_deletes_only_the_files_of_nodes(place, tmp_path):
         place.write_state(STORED)
     place.clear()
     assert files(tmp_path / "state") == files(tmp_path / "state.old") == set(FOREIGN)
+
+
+def test_a_former_node_moves_aside_from_a_link_to_another_disk(place, tmp_path, monkeypatch):
+    def rename(source, target, same_disk=os.rename, **options):
+        if Path(source).parent != Path(target).parent:
+            raise OSError(errno.EXDEV, os.strerror(errno.EXDEV))
+        same_disk(source, target, **options)
+
+    place.write_state(STORED._replace(cluster="first"))
+    monkeypatch.setattr(os, "rename", rename)
+    place.write_state(STORED._replace(cluster="second"))
+    assert [Folder(tmp_path / name).read().cluster for name in ("state.old", "state")] == ["first", "second"]
