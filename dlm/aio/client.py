@@ -197,7 +197,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
         mode: Mode | str = Mode.EX,
         timeout: Timeout = None,
         no_quorum: WhenNoQuorum = "wait",
-        on_lost: Callable[[AsyncHeldAll, str], object] | None = None,
+        on_lost: Callable[[AsyncHeldAll, str], object] | Callable[[], object] | None = None,
         cancel_on_lost: bool = False,
         xid: int | None = None,
         keep: Keep = None,

@@ -18,8 +18,10 @@ from vsync.client.attributes import ForTasks
 
 __all__ = ["AsyncHandle", "AsyncHeld", "AsyncHeldAll", "AsyncLoss", "OnBlocking", "OnLost"]
 
-OnLost = Callable[["AsyncHeld", str], object]  #: with the reason; may be a coroutine function
-OnBlocking = Callable[["AsyncHeld", Mode], object]  #: with the mode that another client asks for; likewise
+#: Called with the handle and the reason, or without arguments. It may be a coroutine function.
+OnLost = Callable[["AsyncHeld", str], object] | Callable[[], object]
+#: Likewise, with the mode that another client asks for.
+OnBlocking = Callable[["AsyncHeld", Mode], object] | Callable[[], object]
 
 
 class AsyncLoss(LossBase):

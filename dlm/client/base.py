@@ -46,7 +46,7 @@ class ClientBase(LockClient[H], Copyable, Generic[H, G]):
         name: str | bytes,
         mode: Mode | str = Mode.EX,
         *,
-        on_lost: Callable[[H, str], object] | None = None,
+        on_lost: Callable[[H, str], object] | Callable[[], object] | None = None,
         keep: Keep = None,
         max_hold: Timeout = None,
     ) -> H | None:
@@ -86,7 +86,7 @@ class ClientBase(LockClient[H], Copyable, Generic[H, G]):
         mode: Mode | str = Mode.EX,
         timeout: Timeout = None,
         no_quorum: WhenNoQuorum = "wait",
-        on_lost: Callable[[G, str], object] | None = None,
+        on_lost: Callable[[G, str], object] | Callable[[], object] | None = None,
         xid: int | None = None,
         keep: Keep = None,
         max_hold: Timeout = None,
@@ -108,7 +108,7 @@ class ClientBase(LockClient[H], Copyable, Generic[H, G]):
         claims: Claims,
         *names: NameAndMode,
         mode: Mode | str = Mode.EX,
-        on_lost: Callable[[G, str], object] | None = None,
+        on_lost: Callable[[G, str], object] | Callable[[], object] | None = None,
         keep: Keep = None,
         max_hold: Timeout = None,
     ) -> G | None:

@@ -42,7 +42,8 @@ def threads(locks: dlm.Client, held: dlm.Held, space: dlm.Lockspace, cluster: Cl
     locks.lock("a", blocking_timeout=1)  # wrong
     locks.lock("a", reentrant=True, blocking_timeout=1)  # wrong
     locks.lock("a", no_quorum="fial")  # wrong
-    locks.lock("a", on_lost=lambda: 1)  # wrong
+    locks.lock("a", on_lost=lambda held: 1)  # wrong
+    locks.lock("a", on_lost=lambda: 1)
     locks.lock("a", 10)  # wrong
     locks.lock(42)  # wrong
     locks.acquire("a", no_quorum="fial")  # wrong
@@ -50,7 +51,7 @@ def threads(locks: dlm.Client, held: dlm.Held, space: dlm.Lockspace, cluster: Cl
     locks.acquire("a", on_blocking=lost)  # wrong
     locks.try_lock("a", on_lost=async_lost)  # wrong
     locks.acquire_all("a", on_lost=lost)  # wrong
-    locks.on_state(lambda: 1)  # wrong
+    locks.on_state(lambda state: 1)  # wrong
     held.convert("PR", timeout="1")  # wrong
     space.lock_wait(dlm.Mode.EX, "a", timeout=1)
     space.lock_wait(dlm.Mode.EX, "a", timeout="1")  # wrong
@@ -67,7 +68,8 @@ async def tasks(locks: dlm.AsyncClient) -> None:
     async with locks.shared("a", keep=True, cancel_on_lost=True) as held:
         assert_type(held, dlm.AsyncHeld)
     locks.lock("a", no_quorum="fial")  # wrong
-    locks.lock("a", on_lost=lambda: 1)  # wrong
+    locks.lock("a", on_lost=lambda held: 1)  # wrong
+    locks.lock("a", on_lost=lambda: 1)
     await locks.acquire("a", on_lost=lost)  # wrong
 
     @locks.synchronized("v/{volume}", held_as="held")
