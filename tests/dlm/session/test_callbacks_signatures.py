@@ -6,6 +6,7 @@ import queue
 import threading
 import warnings
 from collections import deque
+from unittest import mock
 
 import pytest
 
@@ -80,6 +81,55 @@ def test_builtins_and_decorated_functions_get_the_arguments_that_they_take(clien
     client.close()
     assert {events.get(timeout=30), events.get(timeout=30)} == {0, 2}
     until(lambda: not mutex.locked() and not items and calls == {handles[2]: "session_closed"}, "the builtins")
+
+
+def test_a_decorated_method_may_have_no_parameters(client):
+    class Worker(threading.Event):
+        @decorated
+        def stop(self):
+            self.set()
+
+    worker = Worker()
+    client.acquire("x", on_lost=worker.stop)
+    client.close()
+    until(worker.is_set, "on_lost")
+
+
+def test_a_wrapper_that_names_the_arguments_gets_them(client):
+    reasons = queue.SimpleQueue()
+
+    @functools.wraps(lambda: None)
+    def logging_wrapper(held=None, reason=None):
+        reasons.put(reason)
+
+    client.acquire("x", on_lost=logging_wrapper)
+    client.close()
+    assert reasons.get(timeout=30) == "session_closed"
+
+
+@pytest.mark.parametrize("make", [mock.Mock, mock.MagicMock, mock.create_autospec])
+def test_a_callback_may_be_a_mock(client, make):
+    callback = make(spec=lambda held, reason: None)
+    with warnings.catch_warnings(action="error"):
+        held = client.acquire("x", on_lost=callback)
+    client.close()
+    until(lambda: callback.call_args == mock.call(held, "session_closed"), "on_lost")
+
+
+def test_a_callback_may_be_a_proxy_that_has_every_attribute(client):
+    called = threading.Event()
+
+    class Proxy:
+        def __getattr__(self, name):
+            return Proxy()
+
+        def __call__(self, *args):
+            called.set()
+
+    with warnings.catch_warnings(action="error"):
+        client.acquire("x", on_lost=Proxy())
+    client.close()
+    until(called.is_set, "on_lost")
 
 
 def test_on_blocking_and_on_state_may_have_no_parameters(client):
