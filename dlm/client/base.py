@@ -36,6 +36,12 @@ class ClientBase(LockClient[H], Copyable, Generic[H, G]):
     def __getstate__(self) -> dict[str, Any]:
         return pickling.state_of(self, self._origin)
 
+    def __copy__(self) -> Self:
+        """A copy uses the original's session, so its blocks only borrow it."""
+        twin = super().__copy__()
+        twin._creator = None
+        return twin
+
     def __deepcopy__(self, memo: object) -> Self:
         """A copy of a structure that contains a client, such as a configuration, still uses that client."""
         return self

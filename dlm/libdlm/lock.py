@@ -19,7 +19,7 @@ from vsync.errors import RequestFailed
 if TYPE_CHECKING:
     from threading import RLock
 
-    from dlm.session.session import Session
+    from dlm.session.session import Registration, Session
 
 __all__ = ["UNCHANGED", "Ast", "Bast", "CallbackLock", "OnLost", "Unchanged"]
 
@@ -210,6 +210,15 @@ class CallbackLock(LockHandle):
     def _matters(self) -> bool:
         """Every lock of this interface belongs to the program."""
         return True
+
+    def _ends_with_block(self, note: Registration) -> bool:
+        return self._announced and not self.persistent
+
+    def abandon(self) -> None:
+        """End the lock without a completion callback, as ``Lockspace.close`` does."""
+        with self._guard:
+            self.mark_withdrawn()
+            self._session.post("unlock", {"h": self.serial})
 
     def mark_lost(self, reason: str, session: Session | None = None) -> None:
         """Note the loss and queue ``on_lost``; see ``LockHandle.mark_lost``."""

@@ -63,7 +63,7 @@ class ClientBlocks:
             return True
         if releases or not self._is_owned:
             for note in self._notes():
-                if block in note.blocks and note.relied_on and note.holder is None and note.is_in_use():
+                if block in note.blocks and note.ends_with_block():
                     note.take_back("session_closed" if self._space is None else "space_closed")
         return False
 

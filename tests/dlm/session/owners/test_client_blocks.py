@@ -47,8 +47,9 @@ def test_leaving_a_block_keeps_the_locks_of_another_block(rival, elsewhere, shar
     assert rival.try_lock("theirs") is None
     elsewhere(theirs.__exit__, None, None, None)
     assert held.lost_reason == "session_closed"
-    assert mine.closed is (share is not unpickled)
+    assert mine.closed is (mine is original)
     rival.acquire("theirs", timeout=30).release()
+    original.close()
 
 
 @sharing
@@ -143,3 +144,52 @@ def test_the_async_block_that_owns_a_client_closes_it_for_all_tasks(rival):
 
     asyncio.run(main())
     until(lambda: rival.try_lock("x"), "the release")
+
+
+@pytest.mark.parametrize("reentrant", [False, True])
+@pytest.mark.parametrize("cache", [False, True])
+def test_the_next_task_of_a_worker_gets_a_lock_that_a_block_has_released(rival, reentrant, cache):
+    lock = unpickled(dlm.Client()).lock("x", timeout=30, reentrant=reentrant, cache=cache)
+    for _ in range(3):
+        with unpickled(dlm.Client()):
+            held = lock.acquire()
+            assert held.valid
+        assert not held.valid
+    lock.acquire()
+    lock.release()
+    rival.acquire("x", timeout=30).release()
+
+
+def test_a_borrowing_block_releases_permits_terms_groups_and_locks_of_a_lockspace(rival):
+    with unpickled(dlm.Client()) as locks:
+        left = [locks.semaphore("s", 1).acquire(), locks.election("e").campaign(), locks.acquire_all("x", "y")]
+        space = dlm.Lockspace(locks)
+        space.lock_wait(dlm.Mode.EX, "z")
+        space.lock_wait(dlm.Mode.EX, "persistent", flags=dlm.Flag.PERSISTENT)
+    assert [each.valid for each in left] == [False] * 3
+    rival.semaphore("s", 1).acquire(timeout=30).release()
+    rival.election("e").campaign(timeout=30).resign()
+    rival.acquire_all("x", "y", "z", timeout=30).release()
+    assert rival.try_lock("persistent") is None
+    space.close()
+
+
+def test_the_block_of_a_copy_never_closes_the_original(rival, elsewhere):
+    original = dlm.Client()
+    earlier = original.acquire("earlier")
+    with copy.copy(original) as twin:
+        later, left = elsewhere(original.acquire, "later"), twin.acquire("left")
+    assert (earlier.valid, later.valid, left.valid) == (True, True, False)
+    original.close()
+
+
+def test_the_async_block_of_a_copy_never_closes_the_original(rival):
+    async def main():
+        original = dlm.AsyncClient()
+        earlier = await original.acquire("earlier")
+        async with copy.copy(original) as twin:
+            left = await twin.acquire("left")
+        assert (earlier.valid, left.valid) == (True, False)
+        await original.close()
+
+    asyncio.run(main())
