@@ -61,10 +61,12 @@ class HoldLimits(Timeouts):
 
     def run(self, now: int) -> None:
         """Free some of the locks whose time is over."""
-        if len(self._replica.outbox) >= WINDOW:
-            self._paused_until = now + PAUSE_US
-            return
-        for _, _, handle, request in self.due_entries(now, AT_ONCE):
+        most = AT_ONCE
+        if len(self._replica.outbox) >= WINDOW:  # only slow down, because busy clients can keep it that long
+            if now < self._paused_until:
+                return
+            most, self._paused_until = 1, now + PAUSE_US
+        for _, _, handle, request in self.due_entries(now, most):
             if self._is_in_session(handle):
                 self._free(handle)
             elif (lock := self._kept_lock(handle)) is not None and lock.kept is not None:

@@ -105,11 +105,13 @@ class Drain:
     def _shortest_keep_time(self) -> Generator[int, None, int]:
         """Return how long a restart may take, in µs. A lock can have less than the cluster's keep time."""
         shortest = self._replica.keep.setting
-        # The keep time of these lasts until their hold limit, so no restart is too slow for them.
-        limited = {(handle.session, handle.h) for handle in self._sessions.busy() if handle.hold_until}
+        limits = {(each.session, each.h): each.hold_until for each in self._sessions.busy() if each.hold_until}
         for lock in list(self._replica.table.waits.kept):
-            if lock.key[0] == self._replica.me and lock.kept is not None and lock.key[1:] not in limited:
-                shortest = min(shortest, 1000 * lock.kept.keep_ms)
+            if lock.key[0] == self._replica.me and lock.kept is not None:
+                until = limits.get(lock.key[1:])
+                limit_ends_first = until is not None and until <= self._replica.now + 1000 * lock.kept.keep_ms
+                if not limit_ends_first:  # else no restart is too slow for it
+                    shortest = min(shortest, 1000 * lock.kept.keep_ms)
             yield 1
         return shortest
 

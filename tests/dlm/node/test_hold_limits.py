@@ -192,6 +192,13 @@ def test_a_break_does_not_wait_beyond_the_limit():
     assert waiter.ended_at == pytest.approx(end, abs=SLACK_S)
 
 
+def test_a_node_whose_queue_of_messages_is_always_long_still_frees_the_lock(monkeypatch):
+    monkeypatch.setattr("dlm.node.hold_limits.WINDOW", 0)  # as with hundreds of busy clients
+    stage = KeepStage()
+    _, held, end = limited(stage)
+    passes_on(stage, stage.waiter(), held, end)
+
+
 def test_the_node_counts_the_loss():
     stage = KeepStage()
     _, held, _ = limited(stage)
@@ -254,12 +261,15 @@ def test_the_limit_shortens_the_keep_time_after_a_crash():
     assert waiter.ended_at < parked_at + 2 * LEASE_S + SLACK_S
 
 
-def test_a_short_limit_does_not_shorten_the_time_that_a_drain_reports():
+@pytest.mark.parametrize(
+    ("limit_s", "keep", "reported_s"), [(LEASE_S, True, KEEP_S), (3600, LEASE_S, LEASE_S)], ids=["limit", "keep"]
+)
+def test_a_drain_reports_a_short_keep_time_but_not_a_short_limit(limit_s, keep, reported_s):
     stage = KeepStage()
-    limited(stage, limit_s=LEASE_S, keep=True)
+    limited(stage, limit_s=limit_s, keep=keep)
     operator = stage.program(1)
     report = stage.call(operator, lambda: operator.client.attempt(lambda session: session.call("drain", {})))
-    assert report["keep_us"] == KEEP_S * 1e6
+    assert report["keep_us"] == reported_s * 1e6
 
 
 # -- nodes of the last release
