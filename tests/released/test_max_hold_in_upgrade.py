@@ -6,7 +6,8 @@ import pytest
 
 import dlm
 from tests.live.programs import python
-from tests.released.cluster import LIMIT_S, last_release
+from tests.released.cluster import LIMIT_S, NAMES, last_release
+from tests.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
 
@@ -28,3 +29,21 @@ def test_the_limit_of_an_upgraded_node_frees_the_lock_for_a_client_of_an_old_nod
         held = holder.acquire("limited", max_hold=1, timeout=LIMIT_S)
         with rival.lock("limited", timeout=LIMIT_S):
             assert (held.valid, held.lost.reason) == (False, "max_hold")
+
+
+@pytest.mark.timing
+@pytest.mark.timeout(300)
+def test_the_limit_of_a_kept_lock_continues_at_a_node_that_was_rolled_back(fresh, old, today):
+    for node in NAMES:
+        fresh.start(node, today if node == "a" else old)
+    fresh.together()
+    assert today.run("vsync", "config", "set", "--url", fresh.url("a"), "timing.keep_ms=60000").returncode == 0
+    until(lambda: all(fresh.status(node)["services"]["dlm"]["keep_ms"] == 60_000 for node in NAMES))
+    with dlm.connect(fresh.url("a")) as holder, dlm.connect(fresh.url("b")) as rival:
+        group = holder.acquire_all("one", "two", max_hold=LIMIT_S / 2, keep=True, timeout=LIMIT_S)
+        fresh.leave("a")
+        fresh.start("a", old)
+        until(lambda: not any(each.parked for each in rival.holders("one", fresh=True)))
+        assert group.valid
+        with rival.all("one", "two", timeout=LIMIT_S):
+            assert (group.valid, group.lost.reason) == (False, "max_hold")
