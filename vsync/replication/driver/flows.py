@@ -198,11 +198,22 @@ class Driver(Generic[G]):
             return None
         error = await self._finish_writes()
         calls.begin_hand_over()
-        timeout = partial(self._hand_over_timeout, self._share_of_wait())
-        has_ended = await self._while_progressing(calls.may_leave, lambda: calls.member.answers, timeout)
-        if not has_ended and self._snapshot is not None:
+        if not await self._wait_for_hand_over() and self._snapshot is not None:
             self._runtime.expired_handovers.append(self._runtime.now())
         return error
+
+    async def _wait_for_hand_over(self) -> bool:
+        """The short wait is repeated if this member was the slow one, for example in ``save`` for a joiner."""
+        calls, with_file = self.calls, self._share_of_wait()
+        timeout = partial(self._hand_over_timeout, with_file)
+        usual = _USUAL_S if self._close_timeout is None else min(self._close_timeout, _USUAL_S)
+        repeat_until = self._runtime.now() + usual
+        while True:
+            busy_s = calls.busy_s()
+            if await self._while_progressing(calls.may_leave, lambda: calls.member.answers, timeout):
+                return True
+            if calls.busy_s() - busy_s <= with_file / 4 or self._runtime.now() >= repeat_until:
+                return False
 
     async def _finish_writes(self) -> Exception | None:
         calls = self.calls

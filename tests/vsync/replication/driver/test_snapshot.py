@@ -214,6 +214,26 @@ def test_a_long_timeout_still_waits_for_a_slow_member(node, name, path, monkeypa
     assert shared.handed_over
 
 
+def test_a_slow_save_for_a_joiner_does_not_count_as_a_member_that_hangs(node, name, path, monkeypatch):
+    is_saving, may_return, loaded = threading.Event(), threading.Event(), []
+
+    def save():
+        is_saving.set()
+        may_return.wait(WAIT)
+        return b"state"
+
+    monkeypatch.setattr(flows, "ISOLATED_S", 0.5)
+    old = vsync.Replica(node, name, apply=len, save=save, load=len, snapshot=path)
+    old.write(b"x", WAIT)
+    with vsync.Replica(node, name, apply=len, save=bytes, load=loaded.append) as new:
+        assert is_saving.wait(WAIT)
+        threading.Timer(0.8, may_return.set).start()
+        old.close()
+        assert old.handed_over
+        new.sync(WAIT)
+    assert loaded == [b"state"]
+
+
 def test_fewer_workers_continue_from_the_newest_file_of_their_directory(node, name, tmp_path):
     workers = [ReplicatedDict(node, name, snapshot=tmp_path) for _ in range(3)]
     for number in 0, 2, 1:
