@@ -71,6 +71,8 @@ class Recovery:
         self._link, self._copy, self._origin = link, copy, origin
         self.stage = Stage.ASKING
         self.answer: Claim | None = None  #: the nodes' record
+        #: It has resumed by itself without a member that may have written more, and the program must still be told.
+        self.may_lack_writes = False
         self._lost_at: float | None = None  #: outlasts rounds and primary rings, so they do not prolong the waits
         # What the proofs need to know about the last interruption.
         self._skipped = False  #: it may lie between two messages with one position
@@ -306,6 +308,9 @@ class Recovery:
         patience = RETURNING_S if self._link.peers.missing else GATHER_S
         if not self._is_ahead_of_all_holders() and not self._is_lost_for(patience, now):
             return False
+        # This member may have returned in time, to nodes that have lost their record, so a log line is not enough.
+        present = {peer.status.name for peer in self._link.peers.others() if peer.status}
+        self.may_lack_writes |= bool(self._holders.names - present)
         text = (
             f"the nodes have no record of {self._link.group.name!r}, so it continues in a new generation, "
             "from the best copy that has reconnected"
