@@ -8,8 +8,10 @@ from unittest.mock import Mock
 import pytest
 
 from tests.mutation import fails_with, reverted
+from vsync.replication import recovery
 from vsync.replication.recovery import Recovery
 from vsync.services.groups import restarts
+from vsync.services.groups.epochs import Epochs
 from vsync.services.groups.last_claims import Claims, LastClaims
 from vsync.services.groups.service import GroupService
 from vsync.testing import SimCluster, quiet
@@ -27,7 +29,7 @@ class World(SnapshotWorld):
         self.active, self.ledger, self.rules = False, Mock(), Mock(nodes_remember=True)
         SimCluster(options=quiet(1, nodes), plugins=[self]).__enter__()
 
-    def join(self, node, volume=None):
+    def join(self, node, volume=None, resumes=False):
         number, node, log = len(self._programs) + 1, self.cluster[node], Log(0, fragile=False)
         if volume is None:
             program = Program(self, number, node, Habits(), log)
@@ -35,6 +37,9 @@ class World(SnapshotWorld):
             program = SavingProgram(self, number, Instance(node, volume), Habits(), log)
         self._programs.append(program)
         program.connect()
+        if resumes:
+            self.cluster.run_until(lambda: program.has_joined and program.member.lost, 20)
+            program.resume()
         self.cluster.run_until(lambda: program.has_joined and program.member.current, 20)
         return program
 
@@ -209,3 +214,42 @@ def test_a_member_that_has_missed_nothing_continues_with_any_quorum(world):
     world.crash_all([1, 2])
     world.write(member, 2)
     assert (member.generation, member.log.entries) == (generation, [1, 2])
+
+
+def resume_write_and_exit(world):
+    writer = world.join(1, resumes=True)
+    world.write(writer, 2)
+    world.exit(writer)
+    world.cluster.advance(0.2)  # the nodes deliver its leave
+    assert writer.log.entries == [2]
+
+
+@pytest.mark.parametrize("absence", ["crash", "stop", "partition"])
+@fails_with(reverted(Epochs._doubt_revived, "self.bars_given_up", "False"))
+def test_a_member_that_resume_has_given_up_does_not_continue_when_its_node_returns(world, monkeypatch, absence):
+    monkeypatch.setattr(recovery, "RETURNING_S", 1)
+    cluster, survivor = world.cluster, world.join(3)
+    world.write(survivor, 1)
+    cluster.advance(1.2)  # the node stores that it expects the member
+    {"crash": cluster[3].crash, "stop": cluster[3].leave, "partition": lambda: cluster.partition([1, 2], [3])}[
+        absence
+    ]()
+    cluster.advance(3)
+    resume_write_and_exit(world)
+    cluster.heal()
+    world.start([3])
+    assert (survivor.member.lost, survivor.member.current) == (True, False)
+    survivor.resume()
+    world.write(survivor, 3)
+    assert survivor.log.entries == [1, 3]
+
+
+@fails_with(reverted(Epochs.claim, "if self.bars_given_up", "if False"))
+def test_a_member_that_resume_has_given_up_after_a_crash_of_all_nodes_does_not_continue(world):
+    survivor = world.join(3)
+    world.write(survivor, 1)
+    world.cluster.advance(1.2)
+    world.crash_all([1, 2])
+    resume_write_and_exit(world)
+    world.start([3])
+    assert (survivor.member.lost, survivor.member.current) == (True, False)

@@ -89,6 +89,8 @@ MUTANTS = (
         (Restarts._store_for_crash, FIRST, "sync = not sync")),
     Mutant("a write does not wait until its epoch is synced", "DICT-ORDER",
         (GroupService._request_sends, "if is_too_early or", "if")),
+    Mutant("a copy continues that resume has given up", "DICT-KEPT",
+        (Epochs._doubt_revived, "self.bars_given_up", "False")),
     Mutant("a returning copy counts for nothing", "DICT-PLANNED",
         (Recovery._proven_claim, FIRST, 'if self._copy.interrupted: return b""')),
     Mutant("the copies of a node count as ended when it begins to stop", "DICT-PLANNED",

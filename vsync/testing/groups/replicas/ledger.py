@@ -4,7 +4,8 @@ DICT-ORDER      The copies of a generation are prefixes of one history, and each
 DICT-ONCE       No write is applied twice. One that was given up is not sent again, and a refused one never counts.
 DICT-DIVERGED   Confirmed calls agree on which writes have raised. ``Diverged`` needs a write with two outcomes.
 DICT-KEPT       A program whose copy loses writes gets ``StateLost`` before its next answer. A generation begins
-                only by ``resume``, or when all copies of the last one have ended or were interrupted.
+                only by ``resume``, or when all copies of the last one have ended or were interrupted. A generation
+                answers no call that begins after a later one has done so.
 DICT-PLANNED    Without faults there is no ``StateLost`` and no new generation while an open replica has all writes.
 DICT-HANDOVER   Without faults, a replica that closes beside one that stays passes the state on, and does not hang.
 DICT-FINISH     ``close`` does not give up on submitted writes while they are being answered.
@@ -48,6 +49,7 @@ class Ledger:
         self._generations: dict[str, _Generation] = {}
         self._newest = ""
         self.nodes_are_replaced = False  #: a removed node may continue to run, with a copy that nobody knows of
+        self.nodes_are_upgraded = False  #: nodes of a former release let a copy continue that was given up
         self._may_resume = False  # a call of ``resume`` may still begin a generation
         self._resumed_in = ""  # the newest generation that it may have begun
         self._seen: dict[Program, tuple[str, list[int]]] = {}  # generation and entries at the last look
@@ -224,6 +226,7 @@ class Ledger:
             raise Violation("DICT-ORDER", f"{program} gets an answer without a copy")
         if program in self._owed_an_error:
             raise Violation("DICT-KEPT", f"the copy of {program} has lost writes, and it gets no StateLost")
+        self._check_generation_is_last(program, request)
         if name == self._newest:
             self._witnesses.discard(program)
             self._unapplied = {number: calls for number, calls in self._unapplied.items() if request in calls}
@@ -234,6 +237,13 @@ class Ledger:
         confirmed = self._generations[name].confirmed
         if not _extend(confirmed, entries[: place + 1]):
             raise Violation("DICT-DIVERGED", f"{program} confirms {entries[: place + 1]}, another one {confirmed}")
+
+    def _check_generation_is_last(self, program: Program, request: Request) -> None:
+        written = [name for name, length in request.confirmed.items() if length]
+        if program.generation in written and not (self.nodes_are_replaced or self.nodes_are_upgraded):
+            last = max(written, key=generation_order)
+            if last != program.generation:
+                raise Violation("DICT-KEPT", f"{program} continues {program.generation} after writes in {last}")
 
     # -- needless loss
 

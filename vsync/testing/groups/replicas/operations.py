@@ -72,6 +72,8 @@ class Operations(Plugin):
             if Random(f"replicas/forgotten/{seed}").random() < 0.25:
                 self._kinds += [self._forget_a_later_epoch] * (3 * len(self._kinds))
                 self._size, world.reconnecting = max(self._size, 2), 1
+            elif Random(f"replicas/given up/{seed}").random() < 0.1:
+                self._kinds += [self._resume_without_a_member] * (3 * len(self._kinds))
         if Random(f"replicas/versions/{seed}").random() < 0.15:
             versioned = [self._restart_an_old_version, self._deploy_while_one_is_away]
             self._kinds += [self._abandon_many_calls, *([] if world.is_dictionary else 2 * versioned)]
@@ -326,6 +328,32 @@ class Operations(Plugin):
         world.call(survivor, writes=0)
         yield from self._until(lambda: not survivor.calls)
         yield from self._start(self._shuffled_nodes())
+
+    def _resume_without_a_member(self) -> Steps:
+        """While the node of the only member is away, another program resumes, writes and exits."""
+        world, cluster = self._world, self.cluster
+        if not (programs := [each for each in world.living() if each.generation]):
+            return
+        for program in world.living():
+            if program is not programs[0]:
+                program.end()
+        away = programs[0].node
+        others = [node for node in self._shuffled_nodes() if node is not away]
+        if self._rng.random() < 0.3:
+            away.crash()
+        else:
+            cluster.partition([away.id], [node.id for node in others])
+        writer = world.start(others[0])
+        yield from self._until(lambda: writer.has_joined and writer.member.lost)
+        if writer.has_joined:
+            writer.resume()
+            yield from self._until(lambda: not writer.calls)
+            self._write(writer)
+            yield from self._until(lambda: not writer.calls)
+        writer.end()
+        yield self._pause()
+        cluster.heal()
+        yield from self._start([away])
 
     def _isolate_the_first_to_apply(self) -> Steps:
         """The other nodes may not know yet that the write is stable, so they get it behind a transitional view."""
