@@ -31,7 +31,7 @@ LEFT_OUT = {
         Client.attempt Client.call Held.again Held.begin_release Held.end_use Held.lease_rest_s Held.loss_error
         Held.loss_now Held.mark_granted Held.mark_lost Held.mark_withdrawn Held.may_be_kept Held.note_blocking
         Held.still_suspended Held.take_blocking HeldAll.lease_rest_s HeldAll.loss_error HeldAll.loss_now
-        HeldAll.take_blocking Held.begin_keeping Held.follow Held.kept_until""",
+        HeldAll.take_blocking Held.begin_keeping Held.follow Held.kept_until Held.hold_until HeldAll.hold_until""",
 }
 
 _numbers = itertools.count()
