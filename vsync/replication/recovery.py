@@ -71,12 +71,13 @@ class Recovery:
         self._link, self._copy, self._origin = link, copy, origin
         self.stage = Stage.ASKING
         self.answer: Claim | None = None  #: the nodes' record
-        #: It has resumed by itself without a member that may have written more, and the program must still be told.
+        #: It continues without a record, another member may have written more, and the program must still be told.
         self.may_lack_writes = False
         self._lost_at: float | None = None  #: outlasts rounds and primary rings, so they do not prolong the waits
         # What the proofs need to know about the last interruption.
         self._skipped = False  #: it may lie between two messages with one position
         self._holders = _Holders(set(), (NO_EPOCH, copy.seen))
+        self._last_node: int | None = None  #: where the copy was last current
         self._former_sessions: deque[Key] = deque(maxlen=SESSIONS_NAMED)  #: the nodes may still hold their places
         # When a claim may be sent.
         self._was_expecting = False  #: the nodes' last answer named a node whose members return
@@ -154,13 +155,20 @@ class Recovery:
             self._reconsider()
         self.needs.pop(sender, None)
 
-    def on_resume(self) -> None:
-        """A member accepts the loss of the state."""
+    def on_resume(self, resuming: bool) -> None:
+        """A member accepts the loss of the state. ``resuming``: this member's program has accepted it too."""
         self.asked_to_resume = True
+        if self.continues_without_record and self._copy.generation and not resuming:
+            # This member may have returned in time, so a log line is not enough. The nodes may have lost their
+            # record, or ``resume`` may have given up this copy, which only its former node could tell.
+            peers = self._link.peers
+            present = {peer.status.name for peer in peers.others() if peer.status}
+            self.may_lack_writes |= bool(self._holders.names - present) or peers.me[0] != self._last_node
 
     def on_current(self) -> None:
         """The copy follows the writes of the group."""
         self._skipped, self._lost_at = False, None
+        self._last_node = self._link.peers.me[0]
 
     def on_skip(self) -> None:
         """The current copy has dropped its backlog."""
@@ -308,9 +316,6 @@ class Recovery:
         patience = RETURNING_S if self._link.peers.missing else GATHER_S
         if not self._is_ahead_of_all_holders() and not self._is_lost_for(patience, now):
             return False
-        # This member may have returned in time, to nodes that have lost their record, so a log line is not enough.
-        present = {peer.status.name for peer in self._link.peers.others() if peer.status}
-        self.may_lack_writes |= bool(self._holders.names - present)
         text = (
             f"the nodes have no record of {self._link.group.name!r}, so it continues in a new generation, "
             "from the best copy that has reconnected"

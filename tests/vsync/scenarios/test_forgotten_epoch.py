@@ -13,7 +13,9 @@ from vsync.replication.recovery import Recovery
 from vsync.services.groups import restarts
 from vsync.services.groups.epochs import Epochs
 from vsync.services.groups.last_claims import Claims, LastClaims
+from vsync.services.groups.messages import CLAIMS_ASIDE
 from vsync.services.groups.service import GroupService
+from vsync.services.groups.stream import Stream
 from vsync.testing import SimCluster, quiet
 from vsync.testing.groups.replicas.program import Habits, Program
 from vsync.testing.groups.replicas.state import Log, Write
@@ -253,3 +255,28 @@ def test_a_member_that_resume_has_given_up_after_a_crash_of_all_nodes_does_not_c
     resume_write_and_exit(world)
     world.start([3])
     assert (survivor.member.lost, survivor.member.current) == (True, False)
+
+
+@pytest.mark.parametrize("others_crash", [False, True])
+@fails_with(reverted(Stream.view, "CLAIMS_ASIDE in entry.announcements", "True"))
+def test_nodes_judge_a_given_up_copy_as_release_0_4_0_does_beside_such_a_node(world, monkeypatch, others_crash):
+    asides = GroupService.asides
+
+    def former_asides_at_node_2(service, attempts=()):
+        omitted = CLAIMS_ASIDE if service.stream._host.me.node == 2 else None
+        return {key: value for key, value in asides(service, attempts).items() if key != omitted}
+
+    monkeypatch.setattr(GroupService, "asides", former_asides_at_node_2)
+    monkeypatch.setattr(recovery, "RETURNING_S", 1)
+    world.crash_all()  # node 2 returns with those announcements
+    survivor = world.join(3)
+    world.write(survivor, 1)
+    world.cluster.partition([1, 2], [3])
+    if others_crash:
+        world.cluster[1].crash()
+        world.cluster[2].crash()
+    world.start([1, 2])
+    resume_write_and_exit(world)
+    world.cluster.heal()
+    world.start([3])
+    assert (survivor.member.current, survivor.log.entries) == (True, [1])
