@@ -71,13 +71,12 @@ class Recovery:
         self._link, self._copy, self._origin = link, copy, origin
         self.stage = Stage.ASKING
         self.answer: Claim | None = None  #: the nodes' record
-        #: It continues without a record, another member may have written more, and the program must still be told.
+        #: It continues although no node can prove that its copy is current, and the program must still be told.
         self.may_lack_writes = False
         self._lost_at: float | None = None  #: outlasts rounds and primary rings, so they do not prolong the waits
         # What the proofs need to know about the last interruption.
         self._skipped = False  #: it may lie between two messages with one position
         self._holders = _Holders(set(), (NO_EPOCH, copy.seen))
-        self._last_node: int | None = None  #: where the copy was last current
         self._former_sessions: deque[Key] = deque(maxlen=SESSIONS_NAMED)  #: the nodes may still hold their places
         # When a claim may be sent.
         self._was_expecting = False  #: the nodes' last answer named a node whose members return
@@ -159,16 +158,12 @@ class Recovery:
         """A member accepts the loss of the state. ``resuming``: this member's program has accepted it too."""
         self.asked_to_resume = True
         if self.continues_without_record and self._copy.generation and not resuming:
-            # This member may have returned in time, so a log line is not enough. The nodes may have lost their
-            # record, or ``resume`` may have given up this copy, which only its former node could tell.
-            peers = self._link.peers
-            present = {peer.status.name for peer in peers.others() if peer.status}
-            self.may_lack_writes |= bool(self._holders.names - present) or peers.me[0] != self._last_node
+            # Another program may have resumed, written and exited, and the only record of that may be lost.
+            self.may_lack_writes = True
 
     def on_current(self) -> None:
         """The copy follows the writes of the group."""
         self._skipped, self._lost_at = False, None
-        self._last_node = self._link.peers.me[0]
 
     def on_skip(self) -> None:
         """The current copy has dropped its backlog."""

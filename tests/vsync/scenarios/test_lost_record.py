@@ -35,7 +35,7 @@ def test_a_loss_is_reported_even_if_the_only_record_was_in_a_lost_file(world, mo
     world.crash_all(files=None)
     world.reconnect(survivor)
     errors = errors_of_two_reads(world, survivor)
-    assert (errors, survivor.log.entries) == ([StateLost if has_missed_a_write else None, None], [1])
+    assert (errors, survivor.log.entries) == ([StateLost, None], [1])  # the nodes cannot tell the cases apart
 
 
 def test_a_member_that_resume_has_given_up_gets_an_error_at_another_node(world):
@@ -45,6 +45,18 @@ def test_a_member_that_resume_has_given_up_gets_an_error_at_another_node(world):
     world.cluster.advance(3)
     resume_write_and_exit(world)
     survivor.node = world.cluster[1]
+    assert (errors_of_two_reads(world, survivor), survivor.log.entries) == ([StateLost, None], [1])
+
+
+def test_a_member_that_resume_has_given_up_gets_an_error_if_its_node_has_lost_the_record(world):
+    survivor = world.join(3)
+    world.write(survivor, 1)
+    world.cluster.advance(1.2)
+    world.cluster[3].crash()
+    world.cluster[3].replicas = None
+    world.cluster.advance(3)
+    resume_write_and_exit(world)
+    world.start([3])
     assert (errors_of_two_reads(world, survivor), survivor.log.entries) == ([StateLost, None], [1])
 
 
