@@ -148,8 +148,8 @@ def test_imports_run_downwards(path: Path) -> None:
 
 #: The parts of ``dlm.node``. Each imports only those before it.
 NODE = (
-    "jobs", "holders", "locks", "failures", "lockspaces", "inspection", "operators", "restarts", "notices", "node",
-    "transitions", "ordered_inputs", "goodbye", "requests", "service",
+    "jobs", "holders", "locks", "hold_limits", "failures", "lockspaces", "inspection", "operators", "restarts",
+    "notices", "node", "transitions", "ordered_inputs", "goodbye", "requests", "service",
 )  # fmt: skip
 
 
