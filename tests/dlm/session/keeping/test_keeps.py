@@ -71,7 +71,7 @@ def test_a_lock_is_resumed_if_its_second_keep_is_lost():
     raise_without_a_reply(applied=False)
 
 
-@fails_with(reverted(Drain._shortest_keep_time, "1000 * lock.kept.keep_ms", "shortest"))
+@fails_with(reverted(Drain._shortest_keep_time, "min(shortest, 1000 * lock.kept.keep_ms)", "shortest"))
 def test_a_drain_promises_only_the_shortest_keep_time():
     stage = KeepStage()
     holder, held = stage.holder(keep=KEEP_S / 2)
