@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.vsync.scenarios.test_forgotten_epoch import resume_write_and_exit
-from tests.vsync.scenarios.test_forgotten_epoch import world as world
+from tests.vsync.scenarios.replica_world import resume_write_and_exit
+from tests.vsync.scenarios.replica_world import world as world
 from vsync.errors import StateLost
 from vsync.ipc.reply import Reply
 from vsync.replication import recovery
