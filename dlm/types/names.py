@@ -13,7 +13,7 @@ NO_NAMES: Mapping[int, str] = MappingProxyType({})  #: of nodes, by their ids: a
 
 def name_bytes(name: str | bytes) -> bytes:
     """Return a name in bytes; text becomes UTF-8. Raises ``TypeError`` for anything else."""
-    if isinstance(name, str):
+    if type(name) is str or isinstance(name, str):  # the usual case needs no call
         return name.encode("utf-8", "surrogateescape")  # as in arguments and file names that are not UTF-8
     if isinstance(name, bytes):
         return name

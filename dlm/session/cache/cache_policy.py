@@ -15,7 +15,7 @@ the other. The same holds for ``storing`` and ``ending``.
 
 from __future__ import annotations
 
-from dlm.idle_page import SLOTS, begin_use, end_use, occupant
+from dlm.idle_page import SLOTS, begin_use, end_use
 from dlm.modes import EX, MAX_FENCES, PR, PW
 from vsync.helpers.shared_words import SharedMemory
 
@@ -82,9 +82,10 @@ class CachedLocks:
     def find(self, key: Key) -> Entry | None:
         """Return an idle lock that has a fencing token left, and that the node has not taken back."""
         entry = self.idle.get(key)
-        if entry is None or entry.uses + 1 >= entry.given or occupant(self.page, entry.serial) != entry.serial:
+        if entry is None or entry.uses + 1 >= entry.given:
             return None
-        return entry
+        occupant = self.page.words[entry.serial % SLOTS]  # ``idle_page.occupant``, without the cost of a call
+        return entry if occupant == entry.serial else None
 
     def take(self, entry: Entry, user: int, lease: tuple[int, int], now: int) -> bool:
         """Take what ``find`` has returned, if its lease (generation, deadline) is valid. Else ``drop`` it."""
