@@ -335,7 +335,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
     async def __aenter__(self) -> Self:
         if self._root:
             self._connections.current().blocks += 1
-        self._client_blocks().enter(may_own=self._creator is not None)
+        self._client_blocks().enter(may_own=not self._is_copy)
         try:
             return await self.open()
         except BaseException as error:

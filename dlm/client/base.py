@@ -39,7 +39,7 @@ class ClientBase(LockClient[H], Copyable, Generic[H, G]):
     def __copy__(self) -> Self:
         """A copy uses the original's session, so its blocks only borrow it."""
         twin = super().__copy__()
-        twin._creator = None
+        twin._is_copy = True
         return twin
 
     def __deepcopy__(self, memo: object) -> Self:

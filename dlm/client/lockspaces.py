@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import copy
-import threading
 from typing import Any, Literal, TypeVar
 
 from dlm import records
@@ -37,7 +36,7 @@ async def space(self: C, name: str, *, create: bool = True, no_quorum: WhenNoQuo
     view = copy.copy(self)
     view._session = await self.attempt(lambda session: session.open_space(name, create, no_quorum))
     view._space, view._create, view._root = name, create, False
-    view._creator = threading.get_ident()
+    view._is_copy = False
     return view
 
 

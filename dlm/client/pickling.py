@@ -17,7 +17,7 @@ from vsync.ipc.socket_channel import url_of
 __all__ = ["restore", "state_of"]
 
 #: The attributes of ``Client`` and ``AsyncClient`` that belong to the connection. All others are pickled.
-_OF_CONNECTION = ("connection", "_connections", "_users", "_session", "_creator")
+_OF_CONNECTION = ("connection", "_connections", "_users", "_session", "_is_copy")
 
 _first_copies: dict[tuple[object, ...], LockClient[Any]] = {}  #: each lends its connection to the later ones
 

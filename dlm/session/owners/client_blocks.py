@@ -6,14 +6,23 @@ have ended. Any other block *borrows* the client. It leaves it open, and release
 
 from __future__ import annotations
 
+import logging
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
+
+from dlm.types.names import name_text
 
 if TYPE_CHECKING:
     from dlm.session.connection import Connection
     from dlm.session.session import Registration
 
 __all__ = ["ENCLOSING", "ClientBlock", "ClientBlocks"]
+
+_log = logging.getLogger("dlm")
+_TAKEN = (
+    "the end of `with locks:` closes the client while another thread or task holds %r: wait for that caller inside "
+    "the block. To share a client, use it without `with`, and call close() when the program exits"
+)
 
 
 class ClientBlock:
@@ -60,12 +69,21 @@ class ClientBlocks:
             return not self._connection.is_lent
         if self._is_owned and not self._open:
             self._is_owned = False
+            self._warn_of_other_callers(block)
             return True
         if releases or not self._is_owned:
             for note in self._notes():
                 if block in note.blocks and note.ends_with_block():
                     note.take_back("session_closed" if self._space is None else "space_closed")
         return False
+
+    def _warn_of_other_callers(self, block: ClientBlock | None) -> None:
+        """Released programs stop their workers by leaving the block, so it closes the client under them too."""
+        for note in self._notes():
+            is_foreign = block not in note.blocks and note.caller != note.session.caller()
+            if is_foreign and note.relied_on and note.is_in_use():
+                _log.warning(_TAKEN, name_text(note.name))
+                return
 
     def _notes(self) -> list[Registration]:
         connection = self._connection

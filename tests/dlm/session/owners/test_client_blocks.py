@@ -66,10 +66,11 @@ def test_leaving_a_block_keeps_the_locks_of_a_thread_without_one(rival, elsewher
     assert mine.closed
 
 
-def test_a_block_in_another_thread_releases_only_what_it_has_left(rival, elsewhere):
+def test_a_block_on_a_busy_client_releases_only_what_it_has_left(rival, elsewhere):
     locks = dlm.Client()
+    mine = locks.acquire("mine")
     elsewhere(locks.__enter__)
-    mine, left = locks.acquire("mine"), elsewhere(locks.acquire, "left")
+    left = elsewhere(locks.acquire, "left")
     elsewhere(lambda: locks.acquire("dropped") and None)
     elsewhere(locks.__exit__, None, None, None)
     assert mine.valid
@@ -88,6 +89,36 @@ def test_the_block_that_owns_a_client_closes_it_for_all_threads(rival, elsewhere
         assert earlier.valid
     assert locks.closed
     assert held.lost_reason == earlier.lost_reason == "session_closed"
+
+
+def test_a_block_closes_a_client_that_another_thread_has_created(rival, elsewhere):
+    with elsewhere(dlm.connect) as locks:
+        pass
+    assert locks.closed
+
+
+@pytest.mark.parametrize("is_still_held", [False, True])
+def test_a_block_warns_if_it_closes_the_client_under_another_holder(rival, elsewhere, caplog, is_still_held):
+    with dlm.connect() as locks:
+        mine, theirs = locks.acquire("mine"), elsewhere(locks.acquire, "theirs")
+        if not is_still_held:
+            theirs.release()
+    assert not mine.valid
+    warned = [record.args for record in caplog.records if "`with locks:`" in record.msg]
+    assert warned == [("theirs",)] * is_still_held
+
+
+def test_a_thousand_borrowing_blocks_leave_the_locks_of_other_threads_alone(rival):
+    def borrow(number):
+        with unpickled(original) as locks:
+            return locks.acquire(f"left/{number}")
+
+    original = dlm.Client()
+    theirs = [unpickled(original).acquire(f"theirs/{number}") for number in range(1000)]
+    with ThreadPoolExecutor(16) as pool:
+        left = list(pool.map(borrow, range(1000)))
+    assert all(held.valid for held in theirs)
+    assert not any(held.valid for held in left)
 
 
 def test_unpickled_copies_stay_usable_after_a_block(rival):
