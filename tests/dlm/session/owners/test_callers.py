@@ -181,6 +181,22 @@ def test_a_generator_with_two_grants_releases_the_inner_one_first(client, name, 
     one.job(list, generator)
 
 
+def test_two_generators_of_one_thread_share_a_lock_only_if_it_is_reentrant(client, name):
+    def rows(**options):
+        with client.lock(name, timeout=30, **options) as held:
+            yield held.fence
+
+    first, second = rows(reentrant=True), rows(reentrant=True)
+    assert next(first) == next(second)
+    first.close()
+    second.close()
+    first, second = rows(), rows()
+    next(first)
+    with pytest.raises(dlm.Deadlock):
+        next(second)
+    first.close()
+
+
 def test_a_generator_reenters_its_own_lock_in_a_later_job(client, name, one):
     lock = client.lock(name, reentrant=True)
 
