@@ -59,7 +59,7 @@ class DelayWatch:
 class Staller:
     """A plugin that draws a sample of the live tests with calm timers, and pauses one daemon during each."""
 
-    SAMPLE = 95  #: only 55 to 70 % of them get their pause
+    SAMPLE = 125  #: only 55 to 70 % of them get their pause
     REQUIRED = 50  #: a test may finish before its moment, or start its daemons in a way that hides them
 
     def __init__(self, seconds):
