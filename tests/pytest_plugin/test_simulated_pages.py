@@ -152,7 +152,7 @@ def test_another_process_sees_the_keep_time_expire():
 
 
 class Contenders:
-    """Threads and tasks that each hold a lock until it is lost for good, and check the former handles."""
+    """Threads and tasks that each hold a lock until it is permanently lost, and check the former handles."""
 
     KEEPS = (None, True, False)
 

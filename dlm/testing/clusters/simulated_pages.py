@@ -88,7 +88,7 @@ class SimulatedPages:
             os.close(page.descriptor)
 
     def close(self) -> None:
-        """The cluster has stopped for good, so its remaining kept locks expire."""
+        """The cluster has stopped permanently, so its remaining kept locks expire."""
         for session, page in self._pages.copy().items():
             for generation in page.deadlines:
                 _write(page, overdue_word(generation), self._longest_keep)
