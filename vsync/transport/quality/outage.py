@@ -4,6 +4,10 @@ TCP doubles the pause between its retransmissions, and repeats a lost SYN after 
 connections resume late and one by one, and the first majority would go on without the other nodes. While a
 connection is stuck, a node therefore makes short attempts to connect to the same port. If several fail and then one
 succeeds, the network is back, and a new connection is quicker than the old one.
+
+These attempts end after a few seconds. A longer outage is over when the peer is heard again, and a single attempt
+then shows whether the path to it works too. That attempt has a socket of its own, because libzmq does not tell
+whether its own attempt is waiting to repeat a lost SYN, or merely has a long way to go.
 """
 
 from __future__ import annotations
@@ -19,6 +23,7 @@ __all__ = ["OutageWatch"]
 ATTEMPT_US = 20_000  #: an attempt may take this long, plus two round trips
 FAILURES = 5  #: attempts in a row that show an outage; a lossy or narrow path keeps its connection
 LONGEST_US = 5_000_000  #: after this time the peer is left to the reconnects of libzmq
+SINGLE_US = 500_000  #: a single attempt may take this long, which is enough for a slow link
 REST_US = 250_000  #: between two series of attempts
 
 
@@ -30,6 +35,7 @@ class OutageWatch:
         self._target = target
         self._attempt: socket.socket | None = None
         self._interval = self._failures = self._ends_at = self._rests_until = 0
+        self._is_single = False
 
     def may_start(self, now: int) -> bool:
         """True unless attempts are being made, or were made a moment ago."""
@@ -38,11 +44,21 @@ class OutageWatch:
     def start(self, round_trip: int, now: int) -> None:
         """Make the first attempt."""
         self._interval, self._failures, self._ends_at = ATTEMPT_US + 2 * round_trip, 0, now + LONGEST_US
+        self._is_single = False
+        self._connect(now)
+
+    def try_once(self, now: int) -> None:
+        """Make a single attempt, because the outage is known and seems to be over."""
+        self._interval, self._failures, self._ends_at = ATTEMPT_US, FAILURES, now + SINGLE_US
+        self._is_single = True
         self._connect(now)
 
     def has_ended(self, now: int) -> bool:
         """Judge the last attempt, and make another one if it has failed. True if an outage has just ended."""
         succeeded = self._is_connected()
+        if self._is_single and not succeeded and now < self._ends_at:
+            self.deadline = now + self._interval
+            return False
         self.stop()
         if succeeded or now >= self._ends_at:
             self._rests_until = now + REST_US
