@@ -99,6 +99,7 @@ async def purge(self: LockClient[Any], node: int | None = None, pid: int = 0) ->
         ~dlm.PermissionDenied: The user may not purge these orphans.
         ~dlm.InvalidRequest: ``pid`` is a different process that is still connected, or a remote client passed its
             own process ID.
+        ~dlm.NoQuorum: ``node`` is a different node, and this client's node is not in the primary view.
     """
     where = {} if node is None else {"node": node}
 

@@ -17,7 +17,7 @@ EXPECTED = {  #: error codes that a correct client may get, by verb
     "unlock": {"unknown", "lost"},
     "unlock_all": {"lost"},
     "cancel": set(),
-    "purge": set(),
+    "purge": {"no_quorum", "lost"},
     "break": {"no_quorum", "not_supported"},
 }
 OUTCOMES = {"demoted": DEMOTED, "altmode": ALTMODE, "valnotvalid": VALNOTVALID}

@@ -20,6 +20,7 @@ from enum import Enum
 from typing import Any
 
 from dlm.node.failures.fence_agent_config import Agent, gist, unfenced_peers
+from dlm.node.locks.replies import Replies
 from dlm.replication.replica import Replica
 from dlm.replication.surviving_state import ViewDecision
 from dlm.table import bodies
@@ -62,10 +63,11 @@ class Job:
 class Fencing:
     """The fencing of one node's service: its agents, and its work. ``jobs`` are by the life that failed."""
 
-    def __init__(self, replica: Replica, agents: Mapping[int, Agent]) -> None:
+    def __init__(self, replica: Replica, replies: Replies, agents: Mapping[int, Agent]) -> None:
         self.agents = dict(agents)
         self.jobs: dict[Member, Job] = {}
         self._replica = replica
+        self._replies = replies
         self._host = replica.host
         self._me = replica.me
         self._order: dict[int, tuple[int, ...]] = {}  #: by node: those with an agent for it, who first of all
@@ -264,7 +266,7 @@ class Fencing:
             if target in pending:
                 self._asked.append((session, rid, target))
             else:
-                self._host.reply(session, rid, {"node": target.node})
+                self._replies.reply_when_stable(session, rid, {"node": target.node})
 
     # -- for people
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from dlm.node.locks.replies import Replies
 from dlm.replication.lease import stretched
 from dlm.replication.replica import Replica
 from dlm.table import bodies
@@ -34,8 +35,9 @@ class Asked(NamedTuple):
 class FailureRecovery:
     """What one node does about failures."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: Replica, replies: Replies) -> None:
         self._replica = replica
+        self._replies = replies
         self._leads = False  #: the lowest full member of the primary view
         self._said: dict[tuple[str, int, int, int], int] = {}  #: in this view: of which failure, what
         self._asked: list[Asked] = []
@@ -161,6 +163,6 @@ class FailureRecovery:
         asked, self._asked = self._asked, []
         for each in asked:
             if left.isdisjoint(each.failures):
-                self._replica.host.reply(each.session, each.rid, {})
+                self._replies.reply_when_stable(each.session, each.rid, {})
             else:
                 self._asked.append(each)

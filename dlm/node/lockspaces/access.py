@@ -2,7 +2,8 @@
 
 A session has lockspaces *open*. The permission is checked once, when it opens one; after that a lock request costs
 one look into the session's dictionary. Changes of the registry are ordered messages (``dlm.table.lockspaces``). The
-node remembers each request under a *ticket* until it can reply.
+node remembers each request under a *ticket* until it can reply. It reports a success only when all members have
+the change. A refusal promises nothing, so it does not wait.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from dlm import arguments
 from dlm.modes import FORCEUNLOCK, IVVALBLK, NONE
 from dlm.node.jobs import PacedJobs
 from dlm.node.locks.cached_locks import CachedLocks
+from dlm.node.locks.deferred_replies import is_changing
 from dlm.node.locks.handles import Handle, Sessions
 from dlm.node.locks.lockspace_visibility import may_see
 from dlm.node.locks.operations import Operations
@@ -127,11 +129,12 @@ class LockspaceAccess:
     ) -> None:
         """Open a lockspace, making it as ``how`` says, with permissions, value limit and options ``made``.
 
-        What is there already needs no message. ``fails``: an error is better than to wait for quorum.
+        What all members have already needs no message. ``fails``: an error is better than to wait for quorum.
         """
         space = self._replica.table.spaces.get(name)
-        if space is not None and space.release is None and how != EXCLUSIVE:
-            self._opened(session, rid, space)
+        is_settled = space is not None and space.release is None and not is_changing(self._replica, space.prefix)
+        if space is not None and is_settled and how != EXCLUSIVE:
+            self._opened(session, rid, space, space.row())
             return
         if how == EXCLUSIVE and name in self._configured.owners:
             self._refuse(session, rid, "space_exists", name)
@@ -273,22 +276,34 @@ class LockspaceAccess:
             self.repeats.append((self._replica.now + self._replica.host.config.timing.lease // 8, pending))
         elif effect.code:
             self._refuse(pending.session, pending.rid, effect.code, effect.space)
-        elif kind is Kind.SPACE_RELEASE:
-            self._replica.host.reply(pending.session, pending.rid, {})
-        elif space is None:
+        elif space is None and kind is not Kind.SPACE_RELEASE:
             self._refuse(pending.session, pending.rid, "no_space", effect.space)
-        elif kind is Kind.SPACE_SET:
-            self._replica.host.reply(pending.session, pending.rid, space.row())
         else:
-            self._opened(pending.session, pending.rid, space)
+            self._pending[effect.ticket] = pending
+            row = {} if space is None or kind is Kind.SPACE_RELEASE else space.row()
+            confirm = partial(self._confirm, effect.ticket, space, row)
+            self._replies.reply_when_stable(pending.session, pending.rid, confirm)
 
-    def _opened(self, session: int, rid: int, space: Space) -> None:
+    def _confirm(self, ticket: int, space: Space | None, row: dict[str, Any], is_stable: bool) -> None:
+        """Report a success. ``row`` is the lockspace as all members have it, whatever has been applied since."""
+        if not is_stable:
+            return  # ``begin_anew`` refuses the request, or has it sent again
+        pending = self._pending.pop(ticket)
+        if pending.session not in self._sessions:
+            return
+        if pending.kind is Kind.SPACE_CREATE and space is not None:
+            self._opened(pending.session, pending.rid, space, row)
+        else:
+            self._replica.host.reply(pending.session, pending.rid, row)
+
+    def _opened(self, session: int, rid: int, space: Space, row: dict[str, Any]) -> None:
         owner = self._sessions[session]
         if not space.permits(owner.who.uid, owner.who.gid):
             self._refuse(session, rid, "permission", space.name)
             return
-        owner.spaces[space.name] = space
-        self._replica.host.reply(session, rid, space.row())
+        if self._replica.table.spaces.get(space.name) is space:  # else a release has followed, which closes it
+            owner.spaces[space.name] = space
+        self._replica.host.reply(session, rid, row)
 
     def _answer(self, asked: AskForLocks) -> Iterator[int]:
         """A job: tell all members whether this node has locks in a lockspace that is being released."""

@@ -5,12 +5,14 @@ sends a BREAK, and the holder's node a BROKEN. Both are like questions: they do 
 The table sees an ordinary release later.
 
 A request names one grant, so a repeated or late one cannot hit the next holder. Its outcome is ``broken``, ``gone``
-(nothing to break), ``denied``, or ``again``: the client has to repeat it.
+(nothing to break), ``denied``, or ``again``: the client has to repeat it. The reply ``broken`` waits until all
+members have the seal of a kept lock, which could otherwise be resumed after a failure of the holder's node.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from dlm.arguments import BadArgument
@@ -20,6 +22,7 @@ from dlm.node.locks.cached_locks import CachedLocks
 from dlm.node.locks.handles import Sessions
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.orphan_permissions import acting_uid, may_drop
+from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.replication.replica import Replica, State
 from dlm.table import bodies
@@ -52,6 +55,7 @@ class Breaks:
         self,
         replica: Replica,
         sessions: Sessions,
+        replies: Replies,
         operations: Operations,
         cached: CachedLocks,
         locks: TakenLocks,
@@ -61,6 +65,7 @@ class Breaks:
         self._replica = replica
         self._host = replica.host
         self._sessions = sessions
+        self._replies = replies
         self._closings = operations.closings
         self._cached = cached
         self._send = send
@@ -89,6 +94,10 @@ class Breaks:
         for ticket in list(self._waiting):
             self._reply(ticket, "again")
 
+    def _confirm(self, ticket: int, is_stable: bool) -> None:
+        if ticket in self._waiting:  # else a view has come first
+            self._reply(ticket, "broken" if is_stable else "again")
+
     def _reply(self, ticket: int, outcome: str) -> None:
         session, rid = self._waiting.pop(ticket)
         if outcome == "denied":
@@ -106,13 +115,17 @@ class Breaks:
                 key, lock, fields, by = note
                 self._note(key, lock, Held(*fields), by)
             if Member(node, incarnation) == self._host.me and ticket in self._waiting:
-                self._reply(ticket, outcome)
+                if outcome == "broken":
+                    self._replies.reply_when_stable(*self._waiting[ticket], partial(self._confirm, ticket))
+                else:
+                    self._reply(ticket, outcome)
             return
         ticket, key, lock, fence, uid, by = bodies.read(bodies.Break, message.body)
         if lock[0] == self._replica.me:
             outcome, held = self._break(key, lock, fence, uid)
             if held is not None:
                 self._note(key, lock, held, by)
+            self._replica.flush()  # a seal may be waiting for its batch, and must precede the answer
             self._send(Kind.BROKEN, bodies.Broken(*origin, ticket, outcome, held and (key, lock, held, by)))
 
     def _note(self, key: bytes, lock: Key, held: Held, by: str) -> None:

@@ -54,6 +54,9 @@ __all__ = ["MUTANTS", "broken_rule", "main", "run_for"]
 
 #: Their seeds run as with ``--kept``.
 _OF_KEPT_LOCKS = (
+    Mutant("a change of a lockspace is confirmed on delivery", "OPTION",
+        (LockspaceAccess._tell, "self._replies.reply_when_stable(pending.session, pending.rid, confirm)",
+            "confirm(True)")),
     Mutant("kept: an operation behind a SAFE packet is confirmed too early", "CONFIRMED",
         (RingWindow.confirmable, "not self.alone", "False")),
     Mutant("kept: a break trusts the keep time that a node has guessed", "GRANT-Q2",
@@ -161,7 +164,7 @@ MUTANTS = (
     Mutant("a refused multi-lock reviews a name that has gone", "EVS-E28",
         (Table.after_operation, "self.names.get(key)", "self.names[key]")),
     Mutant("a grant goes by options that only its node has", "GRANT-Q2",
-        (deferred_replies.stable_after, "table.spaces.changed_at(handle.key)", "0"),
+        (deferred_replies.why_deferred, "is_changing(replica, handle.key)", "False"),
         (Replies._nothing_waits, "table.spaces.last_change > replica.replay_log.stable", "False")),
     Mutant("a converting handle forgets its alternative mode", "GRANT-Q2",
         (conversion.certain_mode, FIRST, "flags &= ~(Flag.ALTPR | Flag.ALTCW)")),

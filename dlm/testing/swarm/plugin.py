@@ -21,6 +21,7 @@ from dlm.testing.reply_rules import EXPECTED
 from dlm.testing.rules import Believed, contents_of
 from dlm.testing.simulated_clients import Client, Handle, Operation, split_name
 from dlm.testing.swarm.clients import SwarmClients
+from dlm.testing.swarm.confirmed_options import ConfirmedOptions
 from dlm.testing.swarm.episodes import Episodes
 from dlm.testing.swarm.full_stops.operator import FullStop
 from dlm.testing.swarm.full_stops.pauses import PauseRule
@@ -29,6 +30,7 @@ from dlm.testing.swarm.operators import Operators
 from dlm.testing.swarm.plan import Plan
 from dlm.testing.swarm.rare_states import FULL_STOP_SEED, KEPT_SEED
 from dlm.testing.swarm.recordings import Recordings
+from dlm.testing.table_watch import watch_table
 from dlm.testing.workload import LockPlugin
 from vsync.service import Service
 from vsync.testing.simulator.cluster import SimCluster
@@ -56,6 +58,7 @@ class SwarmPlugin(LockPlugin):
         self._words: dict[tuple[int, int], list[str]] = {}  # by session and request: what its success adds to that
         self._turn, self._walk = plan.turn, plan.walk
         self._compared_every = _COMPARED_EVERY
+        self._confirmed = ConfirmedOptions()
 
     # -- hooks of the simulator
 
@@ -111,6 +114,7 @@ class SwarmPlugin(LockPlugin):
         """Return a lock manager whose long work takes time: frames and requests come between two of its turns."""
         (locker,) = super().services(config)
         assert isinstance(locker, DlmService)
+        watch_table(config.node, locker, self._confirmed.entered)
         fire, next_deadline, tidy, last = locker.fire, locker.next_deadline, locker.tidy, 0
 
         def timed_fire(now: int) -> None:
@@ -131,6 +135,8 @@ class SwarmPlugin(LockPlugin):
         return (locker,)
 
     def _noted(self, event: Noted) -> None:
+        if event.name == "dlm.view" and event.fields["state"] == "running":
+            self._confirmed.check(event.who.node, self.lockers[event.who.node].table)
         if event.name == "dlm.view" and len(event.fields["going_on"]) < len(self.cluster.nodes):
             delay = self._rng.randint(1, self.plan.ring.timing.token // 4)
             self.cluster.scheduler.after(delay, self._operators.members_changed, self.cluster[event.who.node])
@@ -140,6 +146,7 @@ class SwarmPlugin(LockPlugin):
     ) -> None:
         """Count what clients of any kind send."""
         super().asked(node, session, rid, service, verb, args)
+        self._confirmed.asked(session, rid, verb, args)
         words = [verb, *(f"{verb}.{word}" for word, given in args.items() if given)]
         self.sent.update(words)
         if rid:
@@ -149,6 +156,7 @@ class SwarmPlugin(LockPlugin):
 
     def reply(self, node: SimNode, session: int, rid: int, ok: bool, data: Any) -> None:
         """Give a reply to the model client or the operator that has asked."""
+        self._confirmed.answered(session, rid, ok, data, self.lockers[node.id].table.ring)
         words = self._words.pop((session, rid), ())
         if ok:
             self.served.update(words)

@@ -53,7 +53,8 @@ class Machine:
             table=SimpleNamespace(failures=self.failures),
             send=lambda kind, body: self.sent.append((kind, body)),
         )
-        self.stonith = Fencing(self.replica, agents)
+        replies: Any = SimpleNamespace(reply_when_stable=host.reply)
+        self.stonith = Fencing(self.replica, replies, agents)
 
 
 class World:

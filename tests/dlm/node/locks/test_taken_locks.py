@@ -106,8 +106,13 @@ def test_a_purge_is_answered_when_its_locks_are_released(bus):
 
 @fails_with(named(MUTANTS, "a forced release waits for no holder"))
 def test_a_node_that_falls_silent_before_a_forced_release_is_waited_for(bus):
+    """It still acknowledges the release and the new lockspace, but delivers neither."""
     bus.kill(1)
-    force(bus)
+    for verb, args in (("space_release", {"force": 2}), ("space_create", {})):
+        rid = bus.call(2, verb, space="jobs", **args)
+        bus.run()
+        bus[2].service.received(bus[2].delivered + 1, bus.now)
+        done(bus, rid)
     rid, _ = bus.lock(2, b"x", space="jobs")
     bus.advance(500 * MS)
     bus.view([2, 3])

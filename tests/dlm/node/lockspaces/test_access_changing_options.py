@@ -49,8 +49,15 @@ def test_options_that_are_set_to_what_they_were_lengthen_no_wait():
 
 
 @fails_with(named(MUTANTS, "a grant goes by options that only its node has"))
-@pytest.mark.parametrize("steps", [["space_set"], ["space_release", "space_create"]], ids=str)
-def test_a_node_does_not_grant_by_options_that_only_it_has(steps):
+def test_a_node_does_not_grant_by_options_that_only_it_has():
+    ask_after_unheard_changes("space_set")
+
+
+def test_a_node_does_not_grant_in_a_new_lockspace_that_only_it_has():
+    ask_after_unheard_changes("space_release", "space_create")
+
+
+def ask_after_unheard_changes(*steps):
     bus = opened(answer="stable")
 
     def unheard(rid):
@@ -60,7 +67,8 @@ def test_a_node_does_not_grant_by_options_that_only_it_has(steps):
 
     for verb in steps:
         options = {} if verb == "space_release" else {"answer": "delivery"}
-        assert isinstance(bus.result(unheard(bus.call(3, verb, space="jobs", **options))), dict)
+        unheard(bus.call(3, verb, space="jobs", **options))
+    assert bus[3].table.spaces.get("jobs").options.row()["answer"] == "delivery"
     first = unheard(bus.lock(3, b"x", space="jobs")[0])
     bus.kill(3)
     bus.view([1, 2])
