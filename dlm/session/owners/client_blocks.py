@@ -20,8 +20,8 @@ __all__ = ["ENCLOSING", "ClientBlock", "ClientBlocks"]
 
 _log = logging.getLogger("dlm")
 _TAKEN = (
-    "the end of `with locks:` closes the client while another thread or task holds %r: wait for that caller inside "
-    "the block. To share a client, use it without `with`, and call close() when the program exits"
+    "the end of `with locks:` closes the client or its lockspace while another thread or task holds %r: wait for "
+    "that caller inside the block. To share a client, use it without `with`, and call close() at the exit"
 )
 
 
@@ -30,6 +30,7 @@ class ClientBlock:
 
     def __init__(self, key: object) -> None:
         self.key = key  #: of its ``ClientBlocks``, or ``None`` after its end
+        self.ended_while_owned = False  #: then the close of the client is to release the locks that it has left
 
 
 #: The blocks around the running code, the innermost last. Each lock notes them when it is requested.
@@ -51,7 +52,7 @@ class ClientBlocks:
         owns = (
             may_own
             and not (self._connection.is_lent or self._open)
-            and all(note.caller == note.session.caller() for note in self._notes() if note.is_in_use())
+            and all(note.caller is note.session.caller() for note in self._notes() if note.is_in_use())
         )
         self._open.append(None)
         self._is_owned = self._is_owned or owns
@@ -62,26 +63,32 @@ class ClientBlocks:
         # A generator may end its block in another context. Then its locks are unknown, and stay.
         block = next((each for each in ENCLOSING.get()[::-1] if each.key is self._key), None)
         if block is not None:
-            block.key = None
+            block.key, block.ended_while_owned = None, self._is_owned
         try:
             self._open.pop()
         except IndexError:  # it began before a fork, in another event loop, or not at all
             return not self._connection.is_lent
         if self._is_owned and not self._open:
             self._is_owned = False
-            self._warn_of_other_callers(block)
+            self._warn_of_other_callers()
             return True
         if releases or not self._is_owned:
             for note in self._notes():
-                if block in note.blocks and note.ends_with_block():
+                if block in note.blocks and note.ends_with_block() and not self._has_inner_block(note, block):
                     note.take_back("session_closed" if self._space is None else "space_closed")
         return False
 
-    def _warn_of_other_callers(self, block: ClientBlock | None) -> None:
+    def _has_inner_block(self, note: Registration, block: ClientBlock | None) -> bool:
+        """A task inherits the blocks of its creator, and its own block may outlast them."""
+        return any(each.key is self._key for each in note.blocks[note.blocks.index(block) + 1 :])
+
+    def _warn_of_other_callers(self) -> None:
         """Released programs stop their workers by leaving the block, so it closes the client under them too."""
         for note in self._notes():
-            is_foreign = block not in note.blocks and note.caller != note.session.caller()
-            if is_foreign and note.relied_on and note.is_in_use():
+            if note.caller is note.session.caller() or not (note.relied_on and note.is_in_use()):
+                continue
+            is_left = note.holder is None and any(block.ended_while_owned for block in note.blocks)
+            if not is_left:
                 _log.warning(_TAKEN, name_text(note.name))
                 return
 

@@ -1,6 +1,7 @@
 """Leaving ``with locks:`` takes no lock away from other callers."""
 
 import asyncio
+import contextvars
 import copy
 import pickle
 from concurrent.futures import ThreadPoolExecutor
@@ -14,6 +15,10 @@ from tests.waiting import until
 
 def unpickled(client):
     return pickle.loads(pickle.dumps(client))
+
+
+def warned_of(caplog):
+    return [record.args for record in caplog.records if "`with locks:`" in record.msg]
 
 
 sharing = pytest.mark.parametrize("share", [lambda client: client, copy.copy, copy.deepcopy, unpickled])
@@ -104,8 +109,7 @@ def test_a_block_warns_if_it_closes_the_client_under_another_holder(rival, elsew
         if not is_still_held:
             theirs.release()
     assert not mine.valid
-    warned = [record.args for record in caplog.records if "`with locks:`" in record.msg]
-    assert warned == [("theirs",)] * is_still_held
+    assert warned_of(caplog) == [("theirs",)] * is_still_held
 
 
 def test_a_thousand_borrowing_blocks_leave_the_locks_of_other_threads_alone(rival):
@@ -224,3 +228,89 @@ def test_the_async_block_of_a_copy_never_closes_the_original(rival):
         await original.close()
 
     asyncio.run(main())
+
+
+def test_a_new_thread_is_not_taken_for_one_that_has_exited(rival):
+    def in_new_thread(function, *args):
+        with ThreadPoolExecutor(1) as pool:
+            return pool.submit(function, *args).result(60)
+
+    def pass_through():
+        with locks:
+            pass
+
+    locks = dlm.Client()
+    held = in_new_thread(locks.acquire, "x")
+    for _ in range(20):  # the system reuses the ids of threads
+        in_new_thread(pass_through)
+        assert held.valid
+    locks.close()
+
+
+def test_a_new_task_is_not_taken_for_one_that_has_finished(rival):
+    async def main():
+        async def pass_through():
+            async with locks:
+                pass
+
+        locks = dlm.AsyncClient()
+        held = await asyncio.create_task(locks.acquire("x"))
+        for _ in range(100):  # the interpreter reuses the addresses of tasks
+            await asyncio.create_task(pass_through())
+            assert held.valid
+        await locks.close()
+
+    asyncio.run(main())
+
+
+def test_a_task_with_its_own_block_keeps_its_locks_after_the_block_that_started_it(rival):
+    async def main():
+        async def work():
+            async with locks:
+                acquired.set_result(await locks.acquire("x"))
+                await may_finish.wait()
+
+        original, acquired, may_finish = dlm.AsyncClient(), asyncio.Future(), asyncio.Event()
+        async with copy.copy(original) as locks:
+            task = asyncio.create_task(work())
+            held = await acquired
+        assert held.valid
+        may_finish.set()
+        await task
+        assert held.lost_reason == "session_closed"
+        await original.close()
+
+    asyncio.run(main())
+
+
+def test_a_block_warns_if_a_task_that_it_has_started_is_still_within_a_lock(rival, caplog):
+    async def main():
+        async def work():
+            async with locks.lock("theirs"):
+                has_lock.set()
+                await asyncio.Future()
+
+        has_lock = asyncio.Event()
+        async with dlm.AsyncClient() as locks:
+            task = asyncio.create_task(work())
+            await has_lock.wait()
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+    asyncio.run(main())
+    assert warned_of(caplog) == [("theirs",)]
+
+
+def test_the_last_block_does_not_warn_of_locks_that_overlapping_blocks_have_left(rival, caplog):
+    async def main():
+        async def work():
+            async with locks:
+                return await locks.acquire("left")
+
+        locks = dlm.AsyncClient()
+        async with locks:
+            left = await contextvars.Context().run(asyncio.create_task, work())
+        assert left.lost_reason == "session_closed"
+
+    asyncio.run(main())
+    assert warned_of(caplog) == []
