@@ -8,10 +8,11 @@ from dataclasses import replace
 
 import pytest
 
+from vsync.presets import CALM
 from vsync.settings import INIT_SETTINGS
 from vsync.testing.local_cluster import KEEP_LEASES, LocalCluster
 
-CALM_MS = {"token_ms": 3000, "lease_ms": 5000}
+CALM_MS = {"token_ms": CALM.token_ms, "lease_ms": CALM.lease_ms}
 
 _is_calm = True
 

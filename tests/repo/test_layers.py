@@ -72,7 +72,7 @@ PURE = (
     "vsync.types", "vsync.limits", "vsync.helpers.shapes", "vsync.manual_membership", "vsync.health",
     "vsync.status", "vsync.helpers.lately", "vsync.transport.quality.loss", "vsync.transport.quality.size_probe",
     "vsync.transport.datagrams.pieces", "vsync.helpers.shared_words", "vsync.helpers.digests",
-    "vsync.ipc.remote.admission",
+    "vsync.ipc.remote.admission", "vsync.presets",
     "dlm.idle_page", "dlm.restart_limits", "dlm.keep_secrets", "vsync.ipc.remote.lease", "vsync.helpers.arguments",
     "dlm.modes", "dlm.types", "dlm.errors", "dlm.arguments", "dlm.table", "dlm.replication", "dlm.node",
     "vsync.ipc.remote.pace",

@@ -14,7 +14,7 @@ import click
 from vsync.cli.options import daemon_options, print_json
 from vsync.client.probe import probe
 from vsync.errors import VsyncError
-from vsync.health import Finding, Level, findings, level, longest_wait, replicas, unreachable
+from vsync.health import Finding, Level, findings, level, longest_wait, replicas, short_stalls, unreachable
 from vsync.health.finding import Diagnosis, is_primary
 from vsync.health.network import closed_direct_paths
 from vsync.health.remedies import with_remedy
@@ -101,6 +101,7 @@ def _examine(
     found = findings(status, site, host.beside_daemon(status, timeout))
     if is_primary(status):
         found += [with_remedy(each, site) for each in _examine_replicas(host.url, status, timeout)]
+        found += [with_remedy(each, site) for each in _examine_timers(host.url, status, timeout)]
     found += [with_remedy(each, site) for each in closed_direct_paths(status)]
     if wait := longest_wait(status, max_wait and max_wait * 1_000_000, site):
         found.append(wait)
@@ -116,6 +117,14 @@ def _examine_replicas(url: str | None, status: Status, timeout: float) -> list[D
         if any(map(replicas.is_suspect, before)):
             time.sleep(CATCH_UP_S)
             return list(replicas.check(status, before, survey(channel, timeout) or []))
+    return []
+
+
+def _examine_timers(url: str | None, status: Status, timeout: float) -> list[Diagnosis]:
+    """A failure here only costs a suggestion."""
+    if short_stalls.stalled_nodes(status):
+        with contextlib.suppress(VsyncError, TimeoutError), contextlib.closing(connect(url, "vsync")) as channel:
+            return list(short_stalls.check(status, channel.call("nodes", "settings", {}, timeout)["settings"]))
     return []
 
 

@@ -9,13 +9,14 @@ from typing import Any
 
 import click
 
-from vsync.cli.options import EXIT_ERROR, daemon_options, print_json
+from vsync.cli.options import EXIT_ERROR, daemon_options, print_json, timers_option
 from vsync.client.client import connect
 from vsync.config.toml import parse_toml
 from vsync.helpers.option_types import MAX_COUNT, duration
 from vsync.helpers.text import setting
 from vsync.helpers.text_table import say, show
 from vsync.ipc.framing import encode
+from vsync.presets import Preset
 
 __all__ = ["config"]
 
@@ -67,19 +68,25 @@ def diff(url: str | None, as_json: bool) -> int:
 
 @config.command("set")
 @daemon_options
-@click.argument("settings", nargs=-1, required=True, metavar="KEY=VALUE…")
-def set_(url: str | None, as_json: bool, settings: tuple[str, ...]) -> int:
+@timers_option
+@click.argument("settings", nargs=-1, metavar="[KEY=VALUE…]")
+def set_(url: str | None, as_json: bool, timers: Preset | None, settings: tuple[str, ...]) -> int:
     """Change settings on all nodes.
 
     Example: vsync config set timing.lease_ms=3000
 
     The new settings are in effect when the command returns. Update the configuration files to match. A setting
-    whose name ends in _ms also accepts a time with a unit, such as 3s.
+    whose name ends in _ms also accepts a time with a unit, such as 3s. KEY=VALUE takes precedence over --timers.
     """
+    if not settings and timers is None:
+        raise click.UsageError("specify KEY=VALUE, as in timing.lease_ms=3000, or --timers")
     values = dict(map(_pair, settings))
     with connect(url, "vsync") as client:
+        if timers is not None:
+            answer = client.settings()
+            values = timers.changes(answer["settings"]) | values
         try:
-            answer = client.change_settings(values)
+            answer = client.change_settings(values) if values else answer
         except TimeoutError:
             click.echo(
                 "vsync: timed out, but the change may still take effect; check with vsync config show", err=True

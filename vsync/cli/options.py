@@ -13,6 +13,7 @@ from vsync.errors import RequestFailed, VsyncError
 from vsync.helpers.habits import url_option
 from vsync.helpers.json_output import json_text
 from vsync.helpers.option_types import time_type
+from vsync.presets import PRESETS
 
 __all__ = [
     "EXIT_ERROR",
@@ -23,6 +24,7 @@ __all__ = [
     "manage",
     "print_json",
     "seconds",
+    "timers_option",
     "url_option",
 ]
 
@@ -31,6 +33,12 @@ LISTEN = r"(?:([A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]):)?([0-9]{1,5})"
 _MANAGE_S = 120.0  # the daemon gives up sooner
 
 seconds = time_type()  #: the type of an option for any time
+timers_option = click.option(
+    "--timers",
+    type=click.Choice(list(PRESETS)),
+    callback=lambda _context, _option, name: PRESETS.get(name),
+    help="Use a preset of timers. With calm, a busy host may stall for longer, but failover is slower.",
+)
 
 
 def daemon_options(command: Callable[..., Any]) -> Callable[..., Any]:

@@ -38,7 +38,7 @@ from vsync.types import POLICIES, ClusterConfig, Peer, QuorumConfig
 __all__ = [
     "DEFAULT_CLUSTER", "DEFAULT_CONFIG", "DEFAULT_SOCKET", "MAX_SOCKET_PATH", "DaemonConfig", "Settings", "Site",
     "directory_option", "key_files", "listed_node", "listen_addresses", "load", "load_daemon", "load_keys",
-    "load_site", "load_without_file", "local_daemon", "transport_name", "with_paths",
+    "load_site", "load_without_file", "local_daemon", "timing_table", "transport_name", "with_paths",
 ]  # fmt: skip
 
 DEFAULT_CLUSTER = "vsync"
@@ -169,6 +169,11 @@ def cluster_name(file: str) -> str:
 def transport_name(file: str) -> str:
     """Return the transport that ``[cluster]`` names. Raises ``ConfigError``."""
     return _kind(_root(file).table("cluster", required=True))
+
+
+def timing_table(file: str) -> dict[str, Any]:
+    """Return ``[timing]`` as it is written, unchecked. Raises ``ConfigError``."""
+    return _root(file).table("timing").values
 
 
 def listed_node(file: str) -> tuple[str, Peer] | None:

@@ -13,6 +13,7 @@ from vsync.health.finding import Diagnosis, Finding
 from vsync.health.signs_of_life import ALL_OTHERS
 from vsync.health.steps import ANY_MEMBER, Site, Step, as_text, only_if
 from vsync.health.uncertainty import UNCERTAINTY
+from vsync.presets import CALM
 
 __all__ = ["CODES", "with_remedy"]
 
@@ -515,6 +516,15 @@ def _setting(found: Diagnosis, site: Site) -> list[Step]:
     for_all = site.at_daemon(site.member, f"vsync config set {found.details['setting']}")
     correct = Step("edit_file", "correct the file and restart vsyncd there", found.node)
     return [correct, *only_if("wanted", "if all nodes should use that value", [for_all])]
+
+
+@_remedy_of("short_stalls")
+def _calm_timers(found: Diagnosis, site: Site) -> list[Step]:
+    """The command is for the checked host, because another may still have a release without the option."""
+    steps = [site.at_daemon(site.node, f"vsync config set --timers {CALM.name}")]
+    if not site.managed:
+        steps.append(Step("edit_file", f"set {found.details['setting']} under [timing] in all configuration files"))
+    return only_if("wanted", "if a slower failover is acceptable", steps)
 
 
 @_remedy_of("small_packets_only")

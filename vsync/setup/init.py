@@ -12,6 +12,7 @@ from vsync.errors import ConfigError
 from vsync.keystore.folder import StoredNode
 from vsync.management.adoption import first_store
 from vsync.node_list import NodeList, Peer, parse_address
+from vsync.presets import Preset
 from vsync.settings import INIT_SETTINGS
 from vsync.setup import readiness
 from vsync.setup.callers import first_call
@@ -39,6 +40,7 @@ class Wishes(NamedTuple):
     transport: str
     force: bool = False  #: create a cluster although this host may belong to another
     listen: Sequence[str] = ()  #: where the node listens if its addresses are translated
+    timers: Preset | None = None
 
 
 def init(
@@ -68,6 +70,9 @@ def init(
     if wishes.transport not in ("", transport):
         tell(f"--transport is ignored: the cluster already exists and uses {transport}.")
     with connect(place.socket, "vsync") as client:
+        if wishes.timers and wishes.timers.changes(client.settings()["settings"]):
+            command = f"vsync config set --timers {wishes.timers.name}"
+            tell(f"--timers is ignored: the cluster already exists. To change its timers, run {command}.")
         client.channel.call("node", "adopt", {"anew": False}, _CALL_S)
         request = {"seconds": VALID_S, "replaces": None, "votes": 1, "up_to": NODES}
         invitations = client.channel.call("node", "invite", request, _CALL_S)["invitations"]
@@ -102,5 +107,6 @@ def _first_node(wishes: Wishes, tell: Callable[[str], None]) -> StoredNode:
     if choice.why:
         tell(f"This host uses {parse_address(choice.addresses[0])[0]}: {choice.why}. Override with --address.")
     node_list = NodeList.of_file([Peer(1, name, choice.addresses, 1)])
-    node_list = replace(node_list, settings=INIT_SETTINGS, files=INIT_SETTINGS)
+    settings = INIT_SETTINGS.changed(wishes.timers.changes(INIT_SETTINGS.by_key()) if wishes.timers else {})
+    node_list = replace(node_list, settings=settings, files=settings)
     return StoredNode(cluster, 1, node_list, b"", first_store(Keys(ClusterKey.generate())))

@@ -221,7 +221,12 @@ class Place:
         return at_least(timing.lease, directory.longest_lease) + at_least(timing.keep, directory.former_keep)
 
     def write_config(
-        self, cluster: str, transport: Mapping[str, Any], listen: Sequence[str] = (), log_file: bool = True
+        self,
+        cluster: str,
+        transport: Mapping[str, Any],
+        listen: Sequence[str] = (),
+        log_file: bool = True,
+        timing: Mapping[str, Any] | None = None,
     ) -> None:
         """Write the file of a new node. ``transport``: further keys of ``[cluster]``.
 
@@ -235,6 +240,8 @@ class Place:
         }
         if listen:
             tables["node"] = {"listen": list(listen)}
+        if timing:
+            tables["timing"] = timing
         text = _HEAD
         for name, table in tables.items():
             rows = (f"{key} = {json.dumps(value, ensure_ascii=False)}\n" for key, value in table.items())

@@ -10,13 +10,15 @@ import os
 import sys
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import NamedTuple, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 from vsync.config import addresses
-from vsync.config.file import DEFAULT_CLUSTER, load_daemon, load_site
+from vsync.config.file import DEFAULT_CLUSTER, load_daemon, load_site, timing_table
 from vsync.errors import ConfigError
 from vsync.keystore.folder import StoredNode
 from vsync.keystore.wishes import Wishes
+from vsync.presets import Preset
+from vsync.settings import INIT_SETTINGS
 from vsync.setup.former import check_unchanged, own_listen
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon, daemon_environment
@@ -33,6 +35,16 @@ class Network(NamedTuple):
     cluster: str
     transport: str
     listen: Sequence[str]
+    timers: Preset | None = None
+
+    @property
+    def timing(self) -> dict[str, Any]:
+        """The table ``[timing]``. A cluster adopts it in its first view, if the files of all founders have it.
+
+        From there the daemon also learns for how long the locks of a lost cluster may still be valid.
+        """
+        changes = self.timers.changes(INIT_SETTINGS.by_key()) if self.timers else {}
+        return {key.removeprefix("timing."): ms for key, ms in changes.items()}
 
 
 def prepare(place: Place, wishes: Wishes, network: Network, foreground: bool, tell: Callable[[str], None]) -> bool:
@@ -68,7 +80,8 @@ def prepare(place: Place, wishes: Wishes, network: Network, foreground: bool, te
         elif changed:
             tell("The daemon was started without seeds, and will use them from its next start.")
     if not place.config.exists():
-        place.write_config(cluster, {"transport": network.transport}, listen, log_file=not foreground)
+        transport = {"transport": network.transport}
+        place.write_config(cluster, transport, listen, log_file=not foreground, timing=network.timing)
         changed = True
     if foreground and (log_file := load_daemon(str(place.config), None).log_file):
         tell(f"The daemon logs to {log_file}. To log to standard error, delete log_file from {place.config}.")
@@ -89,7 +102,12 @@ def _differs(place: Place, network: Network, listen: Sequence[str]) -> bool:
         (network.transport, site.transport.kind),
         (listen, site.transport.listen),
     )
-    return any(given and given != in_file for given, in_file in pairs)
+    return any(given and given != in_file for given, in_file in pairs) or _lacks_timers(place, network)
+
+
+def _lacks_timers(place: Place, network: Network) -> bool:
+    """A value that the operator has edited counts as present."""
+    return not network.timing.keys() <= timing_table(str(place.config)).keys()
 
 
 def _check_node(
@@ -101,6 +119,9 @@ def _check_node(
         check_unchanged(stored.own, "", wishes.addresses, place.option)
     if network.transport not in ("", transport := load_site(str(place.config)).transport.kind):
         tell(f"--transport is ignored: the cluster already exists and uses {transport}.")
+    if network.timers and _lacks_timers(place, network):
+        command = f"vsync config set --timers {network.timers.name}"
+        tell(f"--timers is ignored: this host is already a node. To change the cluster's timers, run {command}.")
     known = stored.store.autopilot
     if known is None:
         tell("This cluster admits no hosts by a join secret. To change that, run vsync autopilot set.")

@@ -86,10 +86,33 @@ def test_set_takes_several_values_as_in_the_file(config: Command) -> None:
     assert config.json("set", *(f"{key}={json.dumps(before[key])}" for key in changed))["settings"] == before
 
 
+def test_a_preset_leaves_longer_timers_alone(config: Command) -> None:
+    before = config.json("show")["settings"]
+    assert config.json("set", "--timers", "calm")["settings"] == before
+
+
+def test_the_suggested_preset_can_be_combined_with_a_value(capsys, monkeypatch) -> None:
+    stalled = [{"name": "a", "pauses": {"last_us": 2_500_000}}]
+    monkeypatch.setattr("vsync.health.short_stalls.stalled_nodes", lambda status: stalled)
+
+    def notes():
+        run(["check", "--json", "-t", "60", "--url", cluster["a"].url])
+        return [row for row in json.loads(capsys.readouterr().out)["findings"] if row["code"] == "short_stalls"]
+
+    with LiveCluster(1, timing={"token_ms": 2000, "lease_ms": 4000}) as cluster:
+        (note,) = notes()
+        assert note["level"] == "ok"
+        words = note["steps"][0]["command"].partition("vsync config ")[2].split()
+        settings = Command(cluster, capsys).json(*words, "timing.lease_ms=6s")["settings"]
+        assert not notes()
+    assert [settings[f"timing.{name}_ms"] for name in ("token", "lease", "keep")] == [3000, 6000, 25_000]
+
+
 @pytest.mark.parametrize(
     ("words", "code", "said"),
     [
-        ("", 2, "Missing argument"),
+        ("", 2, "specify KEY=VALUE"),
+        ("--timers quiet", 2, "calm"),
         ("timing.lease_ms", 2, "is not KEY=VALUE"),
         ("timing.lease_ms=", 2, "is not KEY=VALUE"),
         ("=3", 2, "is not KEY=VALUE"),

@@ -7,6 +7,7 @@ import pytest
 from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.broken_paths import both, primary
 from tests.vsync.scenarios.sick_nodes import isolate, kill, running, stayed_together, total, until_primary
+from vsync.presets import CALM
 from vsync.ring.roll_call import budget, roster
 from vsync.ring.roll_call.pace import pace_of
 from vsync.ring.roll_call.state import RollCall
@@ -59,6 +60,14 @@ def test_one_pause_of_800_ms_changes_no_view(seed):
     cluster = running(3, seed)
     pause(cluster, 1 + seed % 3, 0.8)
     cluster.advance(3)
+    assert not any(node.recorder.views for node in cluster)
+
+
+@pytest.mark.parametrize("seed", range(1, 4))
+def test_with_calm_timers_one_pause_of_two_seconds_changes_no_view(seed):
+    cluster = running(3, seed, Timing(token=1000 * CALM.token_ms, lease=1000 * CALM.lease_ms))
+    pause(cluster, 1 + seed % 3, 2)
+    cluster.advance(6)
     assert not any(node.recorder.views for node in cluster)
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from vsync.cli.host.common import listen_option, node_options, opened_place, report_invitations, report_node, tell
-from vsync.cli.options import daemon_options, manage, print_json
+from vsync.cli.options import daemon_options, manage, print_json, timers_option
 from vsync.client.client import connect
 from vsync.errors import ConfigError
 from vsync.helpers.files import as_text
@@ -26,6 +26,7 @@ _MOST_INPUT = 1 << 16
 @listen_option
 @click.option("--cluster", default="", metavar="NAME", help="The name of the cluster. Default: vsync.")
 @click.option("--transport", type=click.Choice(["zmq", "udp"]), help="The transport between nodes. Default: zmq.")
+@timers_option
 @click.option("--force", is_flag=True, help="Skip the checks for an existing cluster that this host belonged to.")
 def init(folder: str | None, wait: float, as_json: bool, transport: str | None, **wishes: Any) -> int:
     """Create a cluster on this host, and print join commands for two more hosts.

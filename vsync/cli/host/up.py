@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from vsync.cli.host.common import listen_option, node_options, opened_place, report_node, tell
-from vsync.cli.options import EXIT_NOT_PRIMARY, daemon_options, manage, print_json
+from vsync.cli.options import EXIT_NOT_PRIMARY, daemon_options, manage, print_json, timers_option
 from vsync.client.client import connect
 from vsync.helpers.option_types import time_type
 from vsync.helpers.text_table import say
@@ -56,6 +56,7 @@ def _cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
 @listen_option
 @click.option("--cluster", default="", metavar="NAME", help="The name of the cluster. Default: vsync.")
 @click.option("--transport", type=click.Choice(["zmq", "udp"]), help="The transport between nodes. Default: zmq.")
+@timers_option
 def up(folder: str | None, foreground: bool, wait: float, as_json: bool, **options: Any) -> int:
     """Start this host's node, and found or join its cluster if necessary.
 
@@ -87,7 +88,7 @@ def up(folder: str | None, foreground: bool, wait: float, as_json: bool, **optio
         options["name"] and checked_name(options["name"], "--name"),
         addresses,
     )
-    network = Network(options["cluster"], options["transport"] or "", options["listen"])
+    network = Network(options["cluster"], options["transport"] or "", options["listen"], options["timers"])
     with opened_place(folder) as place:
         changed, daemon = prepare(place, wishes, network, foreground, tell), Daemon(place)
         if foreground:
