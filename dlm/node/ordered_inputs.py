@@ -107,6 +107,7 @@ class OrderedInputs:
         if view.primary and not view.quorum.chained:  # nodes that no member knows of may have just given leases
             lease.wait_for_all(lease.all_over(now), now, "the lock table began empty, and locks may still be held")
         replica.keep.installed(view, decision, now)
+        replica.provisional.installed(view, decision, now + replica.keep.empty_wait(now))
 
     def enter(self, installed: Installed) -> None:
         """The table has reached a regular view."""

@@ -38,6 +38,7 @@ __all__ = ["ASIDE", "DRIFT", "Lease", "LeaseReport", "Leases", "leases_of", "str
 
 DRIFT = (101, 99)  #: clocks may drift by 1 % in either direction: L·(1+ρ)/(1−ρ)
 COLD_START = "the cluster has just started, and earlier locks may still be held"
+_NO_LIMIT = 1 << 64
 GRANULARITY_US = 1_000  #: timers may fire this much too early
 ASIDE = 0x100 | TAG  #: beside the tags of services, which are single bytes
 
@@ -137,6 +138,7 @@ class Lease:
         self.alone = False  #: the ring has one node
         self._last_token = 0  #: when the ring of the current view was last known to be complete
         self._forming = False
+        self._limit = _NO_LIMIT  #: the deadline does not move beyond it
         self._before_view = 0  #: the latest deadline that a view has cut short
         self._before_generation = 0  #: the same for a new generation
 
@@ -157,6 +159,11 @@ class Lease:
     def wait_for_all(self, until: int, now: int, why: str) -> None:
         """Let a grace period for all names last until then."""
         self._wait(until, 0, now, (), why)
+
+    def limit_to(self, until: int | None) -> None:
+        """Give no lease beyond this time, or lift that limit."""
+        self._limit = _NO_LIMIT if until is None else until
+        self.deadline = min(self.deadline, self._limit)
 
     def announced(self) -> None:
         """The node has left its ring: it reports its state for the next one."""
@@ -191,7 +198,8 @@ class Lease:
             return  # it has promised its present lease to the members of the next ring
         basis = now if self.alone else host.lease_basis
         if basis is not None and basis + self._lease > self.deadline:
-            self.deadline = basis + self._lease
+            deadline = basis + self._lease
+            self.deadline = deadline if deadline < self._limit else self._limit  # faster than min()
 
     def left_primary(self, old: View, view: View, clean: frozenset[Member], applied: int, now: int) -> None:
         """A primary ring was left: if a member is absent without a goodbye, wait for its leases.
@@ -273,7 +281,8 @@ class Lease:
     def next_deadline(self, pending: bool) -> int | None:
         """Return when a ring of one must renew its lease, or when deferred grants may be answered."""
         first = self.grace_until if pending else None
-        if self.running and self.alone and not self._forming:  # otherwise ``renew`` would do nothing
+        # In all other cases ``renew`` would do nothing.
+        if self.running and self.alone and not self._forming and self.deadline < self._limit:
             renewal = self.deadline - self._lease + self._lease // 4
             first = renewal if first is None else min(first, renewal)
         return first

@@ -13,11 +13,12 @@ from typing import NamedTuple
 
 import msgpack
 
+from dlm.replication.provisional import newest_table_view
 from dlm.table.messages import TAG
 from dlm.table.snapshot import Damage, StateCopy, StateReader
 from dlm.table.table import Table
 from vsync.helpers.shapes import COUNT, PAIR, unpacked
-from vsync.quorum.policy import eligible, newest_primary
+from vsync.quorum.policy import eligible
 from vsync.types import RingId, View
 
 __all__ = ["SAVED_ASIDE", "SavedSummary", "SavedTable", "newest_saved", "saved_summaries", "table_pieces"]
@@ -91,12 +92,12 @@ def saved_summaries(view: View) -> dict[int, SavedSummary]:
 
 
 def newest_saved(view: View) -> dict[int, SavedSummary]:
-    """Return the members that have the longest saved table of the newest primary view.
+    """Return the members that have the longest saved table of the newest primary view that was not provisional.
 
     Every primary view shares a member with the one before it, so no absent node can have been in a newer one. Any
     copy of that view contains all that was confirmed in it (M17).
     """
-    newest = newest_primary(view.entries.values())
+    newest = newest_table_view(view)
     voters = {entry.member.node for entry in eligible(view.entries.values())}
     current = {
         node: saved for node, saved in saved_summaries(view).items() if saved.ring == newest and node in voters

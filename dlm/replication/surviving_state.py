@@ -8,13 +8,14 @@ state is the newest.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
 import msgpack
 
 from dlm.replication.present_rules import all_know_rules
+from dlm.replication.provisional import may_yield, newest_table_view
 from dlm.replication.saved_table import newest_saved
 from dlm.table.budget import ITEM_COST, Start
 from dlm.table.lockspace_options import PLAIN, Options
@@ -111,6 +112,12 @@ class ViewDecision:
     lagging: frozenset[int] = frozenset()
     source: int = 0
     restored: frozenset[int] = frozenset()
+    displaced: RingId = NO_RING  #: if the table is provisional: the view whose table may still return
+
+    @property
+    def is_provisional(self) -> bool:
+        """True if the table has started empty, and must confirm nothing in this view (M22)."""
+        return self.displaced != NO_RING
 
     @property
     def with_table(self) -> frozenset[int]:
@@ -139,17 +146,37 @@ def decide_view(view: View) -> ViewDecision:
     miss.
 
     A state older than a primary view that any member has stored was overtaken by one that nobody here has. It must
-    not come back.
+    not come back. Views with a provisional table do not count for that, and their table continues only if there is
+    no other (M22).
     """
     if view.primary and not view.quorum.chained:
         return ViewDecision()
     summaries = summaries_of(view)
     states = {node: pair for node, pair in summaries.items() if pair[1].complete}
-    best_ring = max((summary.ring for _, summary in states.values()), default=NO_RING)
-    if not states or best_ring < newest_primary(view.entries.values()):
-        # If two parts of the cluster can act at once, the stored views do not prove which table is the newest.
-        may_split = any(summary.split for _, summary in summaries.values())
-        return ViewDecision(restored=frozenset(newest_saved(view) if view.primary and not may_split else ()))
+    rings = {summary.ring for _, summary in states.values()}
+    best_ring, last = max(rings, default=NO_RING), newest_primary(view.entries.values())
+    newest = newest_table_view(view)  # all later views were provisional
+    is_current = bool(states) and best_ring >= last
+    if is_current and not newest < best_ring == last:
+        return _longest_copy(states, best_ring)
+    # If two parts of the cluster can act at once, the stored views do not prove which table is the newest.
+    is_proven = view.primary and not any(summary.split for _, summary in summaries.values())
+    if is_proven and newest in rings:
+        return _longest_copy(states, newest)
+    if is_proven and (saved := newest_saved(view)):
+        return ViewDecision(restored=frozenset(saved))
+    empty = _longest_copy(states, best_ring) if is_current else ViewDecision()
+    is_awaited = is_proven and may_yield(view) and bool(_absent_nodes(view))
+    return replace(empty, displaced=newest) if is_awaited else empty
+
+
+def _absent_nodes(view: View) -> set[int]:
+    configured = {node for _, summary in summaries_of(view).values() for node in summary.nodes}
+    return configured - {member.node for member in view.members}
+
+
+def _longest_copy(states: Mapping[int, tuple[Entry, StateSummary]], best_ring: RingId) -> ViewDecision:
+    """Decide among the members that have the table of this view."""
     candidates = {node: pair for node, pair in states.items() if pair[1].ring == best_ring}
     best = max(summary.applied for _, summary in candidates.values())
     full = frozenset(node for node, (entry, _) in candidates.items() if entry.old_ring == best_ring)
@@ -279,8 +306,7 @@ def empty_view(me: int, view: View) -> Table:
         table.spaces.set_options(table.spaces.by_name["default"], lowest.options)
     table.begin_epoch(view.id, all_know_rules(view))
     admit_members(table, view, [])
-    absent = {node for summary in every for node in summary.nodes} - set(table.members)
-    absent |= {
+    absent = _absent_nodes(view) | {
         n for n, (_, summary) in summaries_of(view).items() if summary.complete and is_guest(view.entries, n)
     }
     split = any(summary.split for summary in every)

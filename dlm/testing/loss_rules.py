@@ -72,6 +72,8 @@ def watch_freezes(node: int, locker: DlmService) -> None:
             return
         if locker.replica.complete and not frozen and summaries_of(view)[node][1].complete:
             primary = locker.table.ring  # else its table was incomplete when the view was decided
+        if locker.replica.provisional.state is not None:
+            primary = NO_RING  # it has granted nothing, as CHAIN-K8 checks
         life = locker.replica.outbox.ring
         inner(view, now)
         has_lost_locks = locker.replica.outbox.ring != life and not locker.leaving_now  # a goodbye has ended them

@@ -26,6 +26,7 @@ OTHERS = {
     "dlm.replication.present_rules:BATCHES_ASIDE": (0xD01, TOKEN_KEY),
     "dlm.replication.present_rules:RULES_ASIDE": (0x801, TOKEN_KEY),
     "dlm.replication.present_rules:TOKENS_ASIDE": (0xC01, TOKEN_KEY),
+    "dlm.replication.provisional:PROVISIONAL_ASIDE": (0xF01, TOKEN_KEY),
     "dlm.replication.remote_holders:REMOTE_ASIDE": (0x301, TOKEN_KEY),
     "dlm.replication.saved_table:SAVED_ASIDE": (0xE01, TOKEN_KEY),
     "dlm.table.grants.kept_locks:SEALED": (1 << 32, "every member stores it in a kept lock that is being broken"),

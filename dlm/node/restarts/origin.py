@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from dlm.replication.provisional import newest_table_view
 from dlm.replication.saved_table import saved_summaries
 from dlm.replication.surviving_state import ViewDecision
 from vsync.quorum.policy import newest_primary
@@ -29,7 +30,7 @@ def origin_of(view: View, decision: ViewDecision, name: Callable[[int], str], ow
 
 
 def _why_empty(view: View, name: Callable[[int], str]) -> tuple[str, str]:
-    saved, newest = saved_summaries(view), newest_primary(view.entries.values())
+    saved, newest = saved_summaries(view), newest_table_view(view)
     if not saved:
         return "not_saved", "no member had the table or a saved copy of it"
     if all(each.ring != newest for each in saved.values()):

@@ -57,6 +57,7 @@ FULL_STOP_STATES = (
     "table restored beside a member without the file",
     "table restored with the rest of an empty wait",
     "table saved again without a primary view",
+    "empty table yields",
     "table lost: not_saved",
     "table lost: outdated",
     "saved table unusable",

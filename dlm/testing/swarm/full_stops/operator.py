@@ -242,6 +242,23 @@ class FullStop(Episodes):
             node.start()
         yield self._rng.randint(TOKEN // 2, TOKEN)
 
+    def _before_empty_start(self) -> Steps:
+        """A node is cut off with the table, and returns during the wait of an empty one or around its end."""
+        survivor, *others = self._nodes
+        self._cluster.partition([survivor.id], [node.id for node in others])
+        for node in others:
+            node.crash()
+        yield 1
+        for node in others:
+            node.start()
+        wait = stretched(LEASE) + stretched(self._keep)
+        yield self._rng.choice([self._rng.randint(TOKEN, wait), self._rng.randint(wait - TOKEN, wait + TOKEN)])
+        apart = self._rng.choice(others)  # it may grant by its own clock while the others meet the survivor
+        self._cluster.partition([apart.id], [node.id for node in self._nodes if node is not apart])
+        yield self._rng.randint(1, 3 * TOKEN)
+        self._cluster.heal()
+        yield from self._until(self._all_serve, "all nodes to grant locks")
+
     def _before_crash_one(self) -> Steps:
         """A node crashes and stays away. Its programs still have a lease when the others are back."""
         node = self._busy_node()

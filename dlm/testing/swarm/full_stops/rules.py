@@ -109,6 +109,8 @@ class FullStopRules(Plugin):
                 raise Violation("SAVED", f"node {node} {text}, but position {stable} is stable")
 
     def _entered(self, seen: Entered) -> None:
+        if (state := seen.kept or seen.restored) is not None:
+            self._world.met["empty table yields"] += any(state < ring < seen.view for ring in self._views)
         if (seen.empty or seen.restored) and seen.view not in self._judged:
             self._judged.add(seen.view)
             self._world.is_restored = seen.restored is not None

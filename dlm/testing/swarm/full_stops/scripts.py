@@ -78,7 +78,7 @@ def draw_script(rng: Random) -> Script:
 
 
 def with_rare_parts(script: Script, rng: Random) -> Script:
-    """Sometimes misplace intact files, let a node that can be fenced return late, or stop amid cached locks."""
+    """Sometimes draw one of the stories that independent choices would hardly ever give."""
     kind = rng.random()
     if kind < 0.05:
         return replace(script, after="old_files")
@@ -88,4 +88,6 @@ def with_rare_parts(script: Script, rng: Random) -> Script:
         return Script(3, "one_by_one", has_latecomers=True, has_fencing=True)
     if kind < 0.14:
         return Script(3, script.order, is_majority_only=script.is_majority_only, has_cached_locks=True)
+    if kind < 0.2:
+        return Script(rng.choice([3, 3, 5]), script.order, before="empty_start")
     return script
