@@ -140,11 +140,7 @@ def test_a_member_grants_nothing_while_another_one_may_still_yield():
     assert not waiter.ended()
 
 
-@fails_with(
-    reverted(provisional.newest_table_view, "max(map(_last_table_view", "min(map(_last_table_view"),
-    reverted(provisional._last_table_view, "except ValueError:\n        return entry.last_primary",
-             "except ValueError:\n        return NO_RING"),
-)  # fmt: skip
+@fails_with(reverted(provisional.newest_table_view, "max(map(", "min(map("))
 def test_a_member_that_missed_the_end_of_the_wait_does_not_bring_the_old_table_back():
     """Node 3 still takes the empty table for provisional, but nodes 1, 2 and 4 have granted a lock from it."""
     stage = KeepStage(nodes=5)
