@@ -32,7 +32,7 @@ class LateGoodbye:
         A provisional table lacks the earlier failures of this node, which the table that replaces it may have.
         """
         replica = self._replica
-        is_graceful = replica.paused or (replica.frozen and self._was_idle)
+        is_graceful = (replica.paused and replica.is_pause_timely) or (replica.frozen and self._was_idle)
         if not is_graceful or replica.provisional.state is not None:
             return None
         earlier = [each.position for each in replica.table.failures.all if each.node == replica.me]

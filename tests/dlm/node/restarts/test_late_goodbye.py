@@ -103,6 +103,22 @@ def test_a_holder_that_has_given_up_during_a_stall_of_its_node_still_needs_recov
     assert not is_granted(stage)
 
 
+@fails_with(reverted(LateGoodbye.to_save, " and replica.is_pause_timely", ""))
+def test_a_stalled_node_that_is_stopped_before_it_notices_its_failure_still_needs_recovery():
+    """In the view that it still has, its stop takes the quorum, so it pauses."""
+    stage, *_ = with_recovery()
+    stage.stop(1)
+    stage.cluster[3].pause()
+    stage.cluster.partition([1, 2], [3])
+    stage.start(1)
+    stage.cluster.advance(LEASE_S)
+    stage.cluster[3].resume()
+    stage.stop(3)
+    stage.cluster.heal()
+    stage.start(3)
+    assert not is_granted(stage)
+
+
 def fail_by_partition(stage):
     cut_off(stage)
     stage.cluster.advance(LEASE_S)
