@@ -1,12 +1,18 @@
-"""The preset of calm timers on real daemons."""
+"""The preset of calm timers on real daemons: a new cluster starts with it, and a running one switches to it."""
 
+import contextlib
 import json
+import shlex
+import signal
 import time
 
 import pytest
 
 import dlm
 from tests.managed.seeded import SeededHosts
+from tests.transcripts import assert_well_formed
+from tests.waiting import until
+from vsync.health.short_stalls import VIEW_CHANGE_US
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
@@ -29,6 +35,62 @@ def findings(hosts, name):
     reply = json.loads(hosts.attempt(name, "check", "--json", "-t", "30").stdout)
     assert reply["level"] in ("ok", "warning"), reply
     return {row["code"]: row for row in reply["findings"]}
+
+
+def stall(hosts, name, seconds):
+    hosts.signal(name, signal.SIGSTOP)
+    time.sleep(seconds)
+    hosts.signal(name, signal.SIGCONT)
+
+
+@contextlib.contextmanager
+def no_lock_is_lost(hosts, names):
+    """Hold an ordinary and a kept lock at each node."""
+    with contextlib.ExitStack() as stack:
+        held = []
+        for name in names:
+            locks = stack.enter_context(dlm.connect(hosts.url(name)))
+            held += [locks.acquire(f"{name}-{keep}", keep=keep, timeout=90) for keep in (False, True)]
+        yield held
+        hosts.together(names)
+        assert [each.wait_valid(90) for each in held] == [True] * len(held)
+
+
+def test_a_pause_of_two_seconds_costs_no_lock_in_a_new_cluster(hosts):
+    hosts.three("--timers", "calm")
+    hosts.settled("abc")
+    assert timers(hosts, "c") == CALM
+    with no_lock_is_lost(hosts, "abc") as held:
+        view = hosts.answer("a")["view"]["id"]
+        hosts.signal("c", signal.SIGSTOP)
+        time.sleep(2)
+        were_valid = [each.valid for each in held]
+        hosts.signal("c", signal.SIGCONT)
+        pauses = hosts.answer("c")["facts"][2]["pauses"]  # a busy machine prolongs the pause
+        assert all(were_valid), pauses  # so leaders and dlm run go on
+        assert hosts.answer("a")["view"]["id"] == view, pauses
+    assert findings(hosts, "a").keys().isdisjoint({"short_stalls", "keep_too_short", "setting_differs"})
+
+
+def test_the_suggested_command_switches_a_running_cluster(hosts):
+    hosts.three()
+    hosts.settled("abc")
+    until(lambda: hosts.answer("c")["facts"][2]["uptime_us"] > VIEW_CHANGE_US, "the end of c's start")
+    stall(hosts, "c", 2)
+    hosts.together("abc")
+    note = until(lambda: findings(hosts, "a").get("short_stalls"), "the suggestion")
+    assert note["level"] == "ok"
+    report = hosts.attempt("c", "check", "-t", "30")
+    prose = report.stdout.partition("VSYNC_URL=")[0]  # a command with a long path is not wrapped
+    assert_well_formed(prose, report.returncode)
+    assert "--timers calm" in report.stdout
+
+    (step,) = note["steps"]
+    _url, _program, *words = shlex.split(step["command"])
+    with no_lock_is_lost(hosts, "abc"):
+        hosts(step["host"], *words)
+    assert timers(hosts, "c") == CALM
+    assert findings(hosts, "a").keys().isdisjoint({"short_stalls", "keep_too_short", "setting_differs"})
 
 
 def test_a_crash_is_no_reason_for_calm_timers(hosts):
