@@ -10,6 +10,7 @@ import logging
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
+from dlm.session.owners.surroundings import running_generator
 from dlm.types.names import name_text
 
 if TYPE_CHECKING:
@@ -30,6 +31,7 @@ class ClientBlock:
 
     def __init__(self, key: object) -> None:
         self.key = key  #: of its ``ClientBlocks``, or ``None`` after its end
+        self.generator = id(running_generator())  #: only an id, so that a context keeps no frame alive
         self.ended_while_owned = False  #: then the close of the client is to release the locks that it has left
 
 
@@ -54,14 +56,16 @@ class ClientBlocks:
             and not (self._connection.is_lent or self._open)
             and all(note.caller is note.session.caller() for note in self._notes() if note.is_in_use())
         )
+        stale = None if self._open else self._key  # blocks that have ended in another context still have their key
         self._open.append(None)
         self._is_owned = self._is_owned or owns
-        ENCLOSING.set((*[block for block in ENCLOSING.get() if block.key], ClientBlock(self._key)))
+        outer = [block for block in ENCLOSING.get() if block.key not in (None, stale)]
+        ENCLOSING.set((*outer, ClientBlock(self._key)))
 
     def leave(self, releases: bool = True) -> bool:
         """End a block, and return True if the client must be closed. Else release its locks, with ``releases``."""
         # A generator may end its block in another context. Then its locks are unknown, and stay.
-        block = next((each for each in ENCLOSING.get()[::-1] if each.key is self._key), None)
+        block = self._ending_block()
         if block is not None:
             block.key, block.ended_while_owned = None, self._is_owned
         try:
@@ -77,6 +81,12 @@ class ClientBlocks:
                 if block in note.blocks and note.ends_with_block() and not self._has_inner_block(note, block):
                     note.take_back("session_closed" if self._space is None else "space_closed")
         return False
+
+    def _ending_block(self) -> ClientBlock | None:
+        """Return the caller's innermost block. Those of interleaved generators are not nested."""
+        blocks, generator = [each for each in ENCLOSING.get() if each.key is self._key], id(running_generator())
+        own = [each for each in blocks if each.generator == generator] or blocks
+        return own[-1] if own else None
 
     def _has_inner_block(self, note: Registration, block: ClientBlock | None) -> bool:
         """A task inherits the blocks of its creator, and its own block may outlast them."""

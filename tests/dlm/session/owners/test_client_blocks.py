@@ -10,6 +10,7 @@ import pytest
 
 import dlm
 from dlm.client import pickling
+from dlm.session.owners.client_blocks import ENCLOSING
 from tests.waiting import until
 
 
@@ -314,3 +315,24 @@ def test_the_last_block_does_not_warn_of_locks_that_overlapping_blocks_have_left
 
     asyncio.run(main())
     assert warned_of(caplog) == []
+
+
+def test_interleaved_generators_end_their_own_blocks(rival):
+    def rows(name):
+        with unpickled(dlm.Client()) as locks:
+            yield locks.acquire(name)
+
+    first, second = rows("first"), rows("second")
+    held = [next(first), next(second)]
+    first.close()
+    assert [each.valid for each in held] == [False, True]
+    second.close()
+    assert not held[1].valid
+
+
+def test_blocks_that_end_in_another_thread_do_not_pile_up(rival, elsewhere):
+    locks = unpickled(dlm.Client())
+    for _ in range(100):
+        elsewhere(locks.__enter__)
+        locks.__exit__(None, None, None)
+    assert len(elsewhere(ENCLOSING.get)) == 1
