@@ -7,10 +7,13 @@ from pathlib import Path
 
 from tests.waiting import until
 
+PF_EXITING = 4  #: among the flags in /proc/PID/stat; zombies have it too
+
 
 def alive(pid: int) -> bool:
+    """True if it can still run its program. The kernel closes its connections before it becomes a zombie."""
     try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
+        return not int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[6]) & PF_EXITING
     except (FileNotFoundError, ProcessLookupError):
         return False
 
