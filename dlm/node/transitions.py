@@ -144,7 +144,6 @@ class Transitions:
         """This node is a member, and its table is complete: send the requests that wait."""
         node = self._node
         node.replica.state = State.RUNNING
-        node.saving.goodbye.say()
         node.lockspaces.ask_again()
         node.replica.backlog.start(node.operations.ask_again())
         node.log_notices()
@@ -237,5 +236,4 @@ class Transitions:
         frozen, node.replica.state = node.replica.frozen, state
         if not frozen:
             node.fencing.frozen()
-            node.saving.goodbye.frozen(any(session.handles.holds(b"") for session in node.sessions.values()))
             node.replica.backlog.start(node.operations.freeze())

@@ -1,7 +1,7 @@
 """A lock table that a node has saved at a graceful stop, and the rule for when it continues (M19).
 
-The content of the file is a header, a table snapshot (``dlm.table.snapshot``), and perhaps the node's goodbye. Most
-starts join a running cluster and discard the file, so the snapshot is decoded only after a view has chosen it.
+The content of the file is a header followed by a table snapshot (``dlm.table.snapshot``). Most starts join a
+running cluster and discard the file, so the snapshot is decoded only after a view has chosen it.
 """
 
 from __future__ import annotations
@@ -21,9 +21,7 @@ from vsync.helpers.shapes import COUNT, PAIR, unpacked
 from vsync.quorum.policy import eligible
 from vsync.types import RingId, View
 
-__all__ = [
-    "SAVED_ASIDE", "SavedGoodbye", "SavedSummary", "SavedTable", "newest_saved", "saved_summaries", "table_pieces",
-]  # fmt: skip
+__all__ = ["SAVED_ASIDE", "SavedSummary", "SavedTable", "newest_saved", "saved_summaries", "table_pieces"]
 
 #: In the commit token: this member knows saved tables and the message STOP. It is empty or has a ``SavedSummary``.
 SAVED_ASIDE = 0xE00 | TAG
@@ -31,17 +29,6 @@ FORMAT = 1  #: of the header. It must rise with the format of the snapshot, whic
 
 _HEADER = struct.Struct(">HQQQQ")  # format, ring number, ring representative, position, rest of the wait
 _READ_BYTES = 1 << 16
-#: Release 0.4.0 reads a goodbye as the start of a string that is never completed, and so ignores it. A snapshot
-#: ends with a hash, so no lock name or value can imitate the mark at the end.
-_GOODBYE_START, _GOODBYE_MARK = b"\xc4\xff", b"goodbye\n"
-_GOODBYE = struct.Struct(">2sQQ8s")
-
-
-class SavedGoodbye(NamedTuple):
-    """Names the membership that a node has ended gracefully, perhaps without a quorum to hear it (M23)."""
-
-    incarnation: int
-    after: int  #: failures of this incarnation up to this position belong to earlier memberships
 
 
 class SavedSummary(NamedTuple):
@@ -73,30 +60,23 @@ class SavedTable:
         if version != FORMAT:
             raise ValueError(f"has table format {version}, but this release reads format {FORMAT}")
         self.content = content
-        self.goodbye: SavedGoodbye | None = None
-        self._end = len(content)  # of the snapshot
-        if content.endswith(_GOODBYE_MARK) and len(content) >= _HEADER.size + _GOODBYE.size:
-            self._end -= _GOODBYE.size
-            self.goodbye = SavedGoodbye(*_GOODBYE.unpack_from(content, self._end)[1:3])
-        digest = hashlib.blake2b(memoryview(content)[_HEADER.size : self._end], digest_size=8).digest()
+        digest = hashlib.blake2b(memoryview(content)[_HEADER.size :], digest_size=8).digest()
         self.summary = SavedSummary(RingId(seq, rep), applied, digest, empty_wait)
 
     def load(self, table: Table) -> Iterator[int]:
         """A job: fill a new table. The file's checksum was right, so ``Damage`` from here means a bug."""
         reader = StateReader(table, table.now)
-        for start in range(_HEADER.size, self._end, _READ_BYTES):
-            reader.put(self.content[start : min(start + _READ_BYTES, self._end)])
+        for start in range(_HEADER.size, len(self.content), _READ_BYTES):
+            reader.put(self.content[start : start + _READ_BYTES])
             yield from reader.read()
         if not reader.whole or (table.ring, table.applied) != (self.summary.ring, self.summary.applied):
             raise Damage("the saved table does not match its header")
 
 
-def table_pieces(table: Table, empty_wait: int, goodbye: SavedGoodbye | None = None) -> Iterator[bytes]:
+def table_pieces(table: Table, empty_wait: int) -> Iterator[bytes]:
     """Yield the content of a file for this table."""
     yield _HEADER.pack(FORMAT, *table.ring, table.applied, empty_wait)
     yield from StateCopy(table).pieces()
-    if goodbye is not None:
-        yield _GOODBYE.pack(_GOODBYE_START, *goodbye, _GOODBYE_MARK)
 
 
 def saved_summaries(view: View) -> dict[int, SavedSummary]:

@@ -121,10 +121,6 @@ class FullStop:
             return
         replica.paused = takes_quorum  # only a view ends a pause, and it retries all deferred replies
         if takes_quorum:
-            # After a stall, this node may still be in a view that the others have left, and count as failed there.
-            lease = replica.lease
-            in_contact_until = max(lease.deadline, lease.entered + replica.host.config.timing.lease)
-            replica.is_pause_timely = replica.now < in_contact_until
             replica.host.event("dlm.paused", stopping=sorted(map(replica.host.config.name, nodes)))
             self._pause.begin()
             self._cached.forbid_uses(b"")  # first: a client that is ready must not take a cached lock again

@@ -6,7 +6,6 @@ from collections.abc import Iterator, Sequence
 
 import msgpack
 
-from dlm.node.restarts.late_goodbye import LateGoodbye
 from dlm.replication.replica import Replica, State
 from dlm.replication.saved_table import SavedTable, table_pieces
 from dlm.table.messages import BATCHABLE_STARTS, Kind, Message, decode
@@ -22,7 +21,6 @@ class Saving:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self.table: SavedTable | None = None  #: from the start until the first primary view
-        self.goodbye = LateGoodbye(replica)
         self.problem = ""  #: why the file that the node found at its start is of no use
 
     def found(self, content: bytes | None, problem: str) -> None:
@@ -31,8 +29,6 @@ class Saving:
             self.table = None if content is None else SavedTable(content)
         except ValueError as error:
             problem = str(error)
-        if self.table is not None:
-            self.goodbye.found = self.table.goodbye
         if problem:
             self.problem = f"the saved lock table of {self._replica.host.config.name(self._replica.me)} {problem}"
             self._replica.host.event("dlm.saved_table_unusable", what=self.problem)
@@ -45,14 +41,13 @@ class Saving:
             return iter([self.table.content])
         if not replica.has_table or not replica.keep.setting:
             return None
-        goodbye = self.goodbye.to_save()
         # The clients must not hear what the remaining messages decide, so the table leaves the replica first.
         table, replica.table = replica.table, Table(replica.me)
         replica.state, replica.complete = State.NO_QUORUM, False
         for each in undelivered:
             for message in _operations(each.payload) if each.ring == table.ring else ():
                 table.apply(each.origin, message)
-        return table_pieces(table, replica.keep.empty_wait(replica.now), goodbye)
+        return table_pieces(table, replica.keep.empty_wait(replica.now))
 
 
 def _operations(payload: bytes) -> list[Message]:

@@ -237,3 +237,22 @@ def test_a_node_that_a_view_admits_again_after_its_goodbye_repeats_it():
     del leaver.full_stop.awaits_goodbyes
     stage.until(lambda: len(stage.cluster[2].view.members) == 2)
     assert stage.grants(), "no grace period follows a goodbye"
+
+
+def test_names_stay_blocked_if_the_last_node_returns_while_an_application_recovers_them():
+    stage = KeepStage()
+    program = stage.program(1)
+    stage.call(program, lambda: program.client.create_space("disks", recovery=True))
+    _, held = stage.holder(remote=False, keep=None, space="disks", node=3)
+    for node in (1, 2, 3):
+        stage.stop(node)
+    stage.start(1, 2)
+    recoverer = stage.program(2)
+    disks = stage.open(recoverer, "disks")
+    failure = stage.call(recoverer, disks.next_recovery)
+    stage.start(3)
+    waiter = stage.waiter(node=1, space="disks")
+    stage.cluster.advance(KEEP_S)
+    assert not waiter.ended()
+    assert stage.call(recoverer, lambda: disks.recovered(failure)) is None
+    stage.takes_over(waiter, held)
