@@ -85,7 +85,7 @@ async def purge(self: LockClient[Any], node: int | None = None, pid: int = 0) ->
 
     An orphan is a persistent lock whose session has closed. On their own node, users can purge the orphans of their
     own processes and the orphans in lockspaces that they own. Root and the daemon's user can purge any orphan,
-    including those on other nodes.
+    including those on other nodes. The purge of another node waits for a quorum.
 
     Args:
         node: The ID of the node on which the process ran. ``None`` means this client's node.
@@ -99,7 +99,7 @@ async def purge(self: LockClient[Any], node: int | None = None, pid: int = 0) ->
         ~dlm.PermissionDenied: The user may not purge these orphans.
         ~dlm.InvalidRequest: ``pid`` is a different process that is still connected, or a remote client passed its
             own process ID.
-        ~dlm.NoQuorum: ``node`` is a different node, and this client's node is not in the primary view.
+        ~dlm.NoQuorum: ``node`` is a different node, and this client's node has not yet received the lock table.
     """
     where = {} if node is None else {"node": node}
 

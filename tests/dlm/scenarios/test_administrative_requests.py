@@ -9,6 +9,7 @@ from dlm.modes import NL
 from dlm.node.locks import deferred_replies
 from dlm.node.locks.replies import Replies
 from dlm.node.lockspaces.access import LockspaceAccess
+from dlm.replication.replica import State
 from dlm.testing.swarm.mutants import MUTANTS
 from tests.dlm.bus import LEASE, MS, Bus
 from tests.dlm.fencing import FencedBus
@@ -112,8 +113,8 @@ def test_a_purge_that_never_left_its_node_is_not_confirmed_in_the_next_membershi
     assert bus.result(rid) == "lost"
 
 
-def test_a_node_without_a_quorum_refuses_to_purge_another_node():
-    bus = Bus()
+def test_a_node_without_a_table_refuses_to_purge_another_node():
+    bus = Bus(bootstrap=False)
     bus.view([1])
     assert bus.result(bus.call(1, "purge", node=2)) == "no_quorum"
 
@@ -187,3 +188,28 @@ def test_a_break_is_not_confirmed_while_only_the_node_of_the_holder_has_the_seal
     stage.cluster.network.drop = None
     stage.until(reply.done)
     assert reply.error is None
+
+
+def test_a_node_that_is_catching_up_purges_another_node_afterwards():
+    bus = Bus()
+    done(bus, bus.lock(2, b"x", session=2, persistent=True)[0])
+    bus.close(2, 2)
+    bus.run()
+    bus.view([1])
+    waiter, _ = bus.lock(3, b"x")
+    bus.sequence(3)
+    bus.deliver(2, 3)
+    bus.view([1, 2, 3])
+    assert bus[1].service.replica.state is State.CATCHING_UP
+    assert done(bus, bus.call(1, "purge", node=2)) == {"purged": None}
+    bus.advance(GRACE_PERIOD)
+    assert bus.granted(waiter)
+
+
+def test_a_purge_outlasts_a_loss_of_the_quorum():
+    bus = Bus()
+    for node in (1, 2, 3):
+        bus.view([node])
+    purge = bus.call(1, "purge", node=2)
+    bus.view([1, 2, 3])
+    assert done(bus, purge) == {"purged": None}
