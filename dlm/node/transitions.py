@@ -236,4 +236,5 @@ class Transitions:
         frozen, node.replica.state = node.replica.frozen, state
         if not frozen:
             node.fencing.frozen()
+            node.lockspaces.frozen()
             node.replica.backlog.start(node.operations.freeze())

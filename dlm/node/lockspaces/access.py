@@ -69,6 +69,7 @@ class Pending:
     kind: Kind
     body: tuple[Any, ...]
     again: bool = False  #: it may be made twice
+    fails: bool = False  #: an error is better than to wait for quorum
     sent: bool = False
     view: RingId | None = None  #: it counts only in this view (``dlm.replication.present_rules``)
 
@@ -145,7 +146,8 @@ class LockspaceAccess:
         who = self._sessions[session].who
         body = creation(self._configured, name, self._replica.host.config.answer)
         body = body or (how, who.uid, who.gid, *made)
-        self._start(Pending(session, rid, name, Kind.SPACE_CREATE, body, again=how != EXCLUSIVE))
+        again = how != EXCLUSIVE  # the refusal of an exclusive creation would hide whether it has taken effect
+        self._start(Pending(session, rid, name, Kind.SPACE_CREATE, body, again, fails=fails and again))
 
     def close(self, session: int, rid: int, name: str) -> None:
         """Free the session's locks in a lockspace as if the session had ended, and forget that it was open."""
@@ -425,6 +427,13 @@ class LockspaceAccess:
     def entered(self, view: View) -> None:
         """The table is in this primary view."""
         self._view = view.id
+
+    def frozen(self) -> None:
+        """The primary view is gone. Refuse the openings that must not wait, although they may still take effect."""
+        for pending in self._pending.values():
+            if pending.fails:
+                self._refuse(pending.session, pending.rid, "no_quorum", pending.name)
+                pending.rid = 0
 
     def begin_anew(self) -> None:
         """What is on its way will be asked again, but for what must not happen twice."""

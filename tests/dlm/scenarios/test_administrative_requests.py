@@ -213,3 +213,17 @@ def test_a_purge_outlasts_a_loss_of_the_quorum():
     purge = bus.call(1, "purge", node=2)
     bus.view([1, 2, 3])
     assert done(bus, purge) == {"purged": None}
+
+
+@pytest.mark.parametrize("verb", ["space_open", "space_create"])
+def test_an_opening_that_prefers_an_error_gets_one_when_the_quorum_is_lost(verb):
+    bus = with_lockspace(Bus())
+    bus.call(1, "space_set", space="jobs", recovery=True)
+    deliver_alone(bus)
+    impatient = bus.call(1, verb, 2, space="jobs", no_quorum="fail")
+    patient = bus.call(1, verb, 2, space="jobs")
+    deliver_alone(bus)
+    bus.view([1])
+    assert (bus.result(impatient), bus.result(patient)) == ("no_quorum", None)
+    bus.view([1, 2, 3])
+    assert done(bus, patient)["recovery"]
