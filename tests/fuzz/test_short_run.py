@@ -37,6 +37,7 @@ def python(*args):
     return subprocess.run([sys.executable, *args], cwd=ROOT, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.timeout(900)  # it needs a minute of a CPU that it may share
 def test_nothing_is_found(tmp_path):
     done = python("-m", "tests.fuzz", "--share", "0.01", "--findings", tmp_path)
     assert done.returncode == 0, done.stdout + done.stderr

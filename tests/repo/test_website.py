@@ -30,7 +30,7 @@ SEARCHES = {
     "Ansible": "docs/autopilot",
 }
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]  # the build needs a minute of a CPU that it may share
 
 
 def build(source: Path, target: Path) -> subprocess.CompletedProcess:
