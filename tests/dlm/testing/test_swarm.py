@@ -62,7 +62,7 @@ def never_sent(sent: Counter[str]) -> list[str]:
 def test_every_verb_flag_and_option_succeeds() -> None:
     """The odd requests name a new verb or flag by themselves, but the node may refuse all of them."""
     served = Counter[str]()
-    for seed in (141, 205, 256, 344, 89, 310, 3, 4, 6, 8, 14, 31, *range(1, 601)):  # the rarest verbs first
+    for seed in (702, 205, 256, 89, 310, 3, 4, 6, 8, 14, 31, *range(1, 601)):  # the rarest verbs first
         if not never_sent(served):
             break
         served += run_seed(seed, kept=set(never_sent(served)) <= {"keep", "unkeep", "resume", "pin"}).served
