@@ -158,6 +158,8 @@ class QuorumResult:
     chained: bool = True
     #: ``why`` with a code, unless it only counts votes.
     problem: Problem | None = field(default=None, compare=False, repr=False)
+    #: The view rests on an operator's decision, so it need not share a member with the previous primary view.
+    by_operator: bool = field(default=False, compare=False, repr=False)
 
     @classmethod
     def refused(cls, votes: int, expected: int, problem: Problem, managed: bool = False) -> QuorumResult:

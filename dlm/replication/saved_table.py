@@ -76,7 +76,7 @@ class SavedTable:
 def table_pieces(table: Table, empty_wait: int) -> Iterator[bytes]:
     """Yield the content of a file for this table."""
     yield _HEADER.pack(FORMAT, *table.ring, table.applied, empty_wait)
-    yield from StateCopy(table).pieces()
+    yield from StateCopy(table, with_watermarks=True).pieces()
 
 
 def saved_summaries(view: View) -> dict[int, SavedSummary]:

@@ -41,7 +41,7 @@ class Donor:
 
     def __init__(self, ring: RingId, table: Table, now: int) -> None:
         self.ring = ring
-        self._copy = StateCopy(table)
+        self._copy = StateCopy(table, with_watermarks=True)
         self._objects = self._copy.pieces()
         self._next = b""  #: the next part of the stream, not sent yet
         self._last = False  #: the stream has no further objects

@@ -23,7 +23,7 @@ from dlm.table.messages import TAG, Message
 from dlm.table.table import Effects, Membership, Table
 from vsync.helpers.shapes import PAIR, unpacked
 from vsync.quorum.manual import is_guest, was_guest
-from vsync.quorum.policy import newest_primary
+from vsync.quorum.policy import PolicyFlags, newest_primary
 from vsync.types import NO_RING, Entry, Member, RingId, View
 
 __all__ = [
@@ -269,6 +269,8 @@ def _enter(
     done.before = len(done.applied)
     # 2
     table.begin_epoch(view.id, all_know_rules(view))
+    if not _follows_all_primary_views(view):
+        table.spaces.raise_watermarks(table.highest_token)
     # 3
     yield from _replay(table, rest, done)
     # 4
@@ -283,6 +285,12 @@ def _enter(
     yield from table.removing_members(failed, done.effects)
     # 7
     admit_members(table, view, done.effects)
+
+
+def _follows_all_primary_views(view: View) -> bool:
+    """False if absent nodes may have had primary views, and granted locks, of which no member knows (M23)."""
+    is_split = any(entry.policy & (PolicyFlags.TWO_NODE | PolicyFlags.NONE) for entry in view.entries.values())
+    return not (is_split or view.quorum.by_operator)
 
 
 def _replay(table: Table, held: Sequence[HeldMessage], done: Recovered) -> Iterator[int]:

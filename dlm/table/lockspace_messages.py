@@ -42,6 +42,8 @@ def on_set(table: TableState, sender: Membership, body: tuple[Any, ...], out: Ef
         return
     if space is not None:
         if (options := space.options.changed(changes)) != space.options:
+            if options.settles and not space.options.settles:
+                space.watermark = table.highest_token
             table.spaces.set_options(space, options)
             table.spaces.note_change(space, table.applied)
         freed = table.failures.relax(name, space.options.needs)

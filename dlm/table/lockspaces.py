@@ -13,6 +13,10 @@ needs to ask.
 
 A release ends the failures of its lockspace. So a node sends none with ``force`` 0 while one waits for fencing or
 recovery. If the members change before the release is decided, it is void, and that node looks again.
+
+Each lockspace has a *watermark* (M23). Since a fencing token above it was issued, no node can have answered a grant
+there that this table does not know. Members may have different watermarks, so no checksum and no rule of the table
+reads them. A higher one is always safe.
 """
 
 from __future__ import annotations
@@ -46,11 +50,11 @@ class Release(NamedTuple):
 
 
 class Space:
-    """One lockspace. ``shut`` and ``leaving`` belong to this node and are not replicated."""
+    """One lockspace. ``shut``, ``leaving`` and ``watermark`` belong to this node and are not replicated."""
 
     __slots__ = (
         "created", "gid", "leaving", "name", "options", "permissions", "prefix", "release", "shut", "uid",
-        "value_limit",
+        "value_limit", "watermark",
     )  # fmt: skip
 
     def __init__(
@@ -74,6 +78,7 @@ class Space:
         self.release: Release | None = None  #: set while it is closing
         self.leaving = False  #: a release by this node is in flight and must find no lock of this node
         self.shut = False  #: this node asks for no new locks: it is closing, leaving or removed
+        self.watermark = 0  #: 0 suits a new lockspace: no kept lock outlasts the release of a previous one
 
     def permits(self, uid: int, gid: int) -> bool:
         """True if this user may open it; root always may."""
@@ -108,10 +113,11 @@ class Space:
         return *made, tuple(self.options), release
 
     @classmethod
-    def decode(cls, row: tuple[Any, ...]) -> Space:
-        """The inverse of ``encode``."""
+    def decode(cls, row: tuple[Any, ...], highest_token: int) -> Space:
+        """The inverse of ``encode``. Unless a watermark follows, the options may have changed a moment ago."""
         space = cls(*row[:6])
         space.options = Options(*row[6])
+        space.watermark = row[8] if len(row) > 8 and type(row[8]) is int else highest_token
         if row[7] is not None:
             space.release = Release(*row[7])
             space.shut = True
@@ -164,6 +170,17 @@ class Spaces:
     def changed_at(self, key: bytes) -> int:
         """Return since which position the lockspace of this name is as it is now; 0 if it came with the table."""
         return self.changed.get(key[: key.index(0) + 1], 0)
+
+    def watermark(self, key: bytes) -> int | None:
+        """Return the watermark for this name, or ``None`` if a node can answer its grants in secret now."""
+        if not self.options(key).settles:
+            return None
+        return self.by_name[key[: key.index(0)].decode() or DEFAULT.name].watermark
+
+    def raise_watermarks(self, highest_token: int) -> None:
+        """Nodes that this table knows nothing about may have granted locks."""
+        for space in self.by_name.values():
+            space.watermark = highest_token
 
     def note_change(self, space: Space, position: int) -> None:
         """A lockspace was created, or got other options."""
@@ -218,16 +235,17 @@ class Spaces:
         self.changed.pop(space.prefix, None)
         del self.by_name[space.name]
 
-    def encode(self) -> tuple[Any, ...]:
+    def encode(self, with_watermarks: bool = False) -> tuple[Any, ...]:
         """Return all lockspaces by name; ``default`` only if its options are not the usual ones."""
-        return tuple(space.encode() for space in self if space.name != DEFAULT.name or space.options != PLAIN)
+        listed = (space for space in self if space.name != DEFAULT.name or space.options != PLAIN)
+        return tuple((*space.encode(), space.watermark) if with_watermarks else space.encode() for space in listed)
 
     @classmethod
-    def decode(cls, rows: Iterable[tuple[Any, ...]]) -> Spaces:
+    def decode(cls, rows: Iterable[tuple[Any, ...]], highest_token: int) -> Spaces:
         """The inverse of ``encode``."""
         spaces = cls()
         for row in rows:
-            space = Space.decode(row)
+            space = Space.decode(row, highest_token)
             spaces.by_name[space.name] = space
             spaces.set_options(space, space.options)
             spaces.closing += space.release is not None

@@ -8,6 +8,10 @@ not matter. Private locks are not part of it.
 (``dlm.table.deferred_changes``) that saves each name before its first change. ``StateReader`` builds a table from
 the stream, piece by piece. It encodes again what it has built: if the sums are equal, that is byte for byte what
 was sent.
+
+A copy may have *notes*: what its node knows beyond the replicated state. They are extra fields at the end of a row,
+and are not part of the sum, so release 0.4.0 reads such a stream and ignores them. The row of a lockspace has its
+watermark (M23).
 """
 
 from __future__ import annotations
@@ -72,11 +76,12 @@ def _objects(table: TableState) -> list[bytes]:
     return [_head(table), *map(_PACK, rows), *more]
 
 
-def _head(table: TableState) -> bytes:
+def _head(table: TableState, with_watermarks: bool = False) -> bytes:
     members = tuple(table.members[node].encode() for node in sorted(table.members))
     state = tuple(table.ring), table.applied, table.last_fence, members, tuple(table.vacant)
     version = FORMAT if table.small_blocks else FORMER
-    return _PACK((version, *state, table.spaces.encode(), table.failures.encode(), table.history.rolling.value))
+    spaces = table.spaces.encode(with_watermarks)
+    return _PACK((version, *state, spaces, table.failures.encode(), table.history.rolling.value))
 
 
 def _end(count: int, total: int) -> bytes:
@@ -99,12 +104,13 @@ class StateCopy(DeferredChange):
     name before a later change. There can be several copies at a time.
     """
 
-    __slots__ = ("_failures", "_keys", "_running", "_saved", "_table", "count", "total")
+    __slots__ = ("_failures", "_keys", "_running", "_saved", "_table", "_with_watermarks", "count", "total")
 
     on_demand = True
 
-    def __init__(self, table: TableState) -> None:
+    def __init__(self, table: TableState, *, with_watermarks: bool = False) -> None:
         super().__init__(table)
+        self._with_watermarks = with_watermarks
         self.count = self.total = 0  #: of the objects written
         self._table = table
         self._keys = table.keys.walk()
@@ -138,7 +144,8 @@ class StateCopy(DeferredChange):
         """Yield the stream object by object; empty bytes for a name that was removed. Take the first object before
         anything is applied to the table.
         """
-        yield self._counted(_head(self._table))
+        self._counted(_head(self._table))
+        yield _head(self._table, self._with_watermarks)
         for key in self._keys:
             yield self._row(key)
         self.drop()
@@ -226,7 +233,7 @@ def _put_head(table: TableState, row: tuple[Any, ...], now: int) -> None:
     table.ring, table.applied, table.last_fence = RingId(*ring), applied, last_fence
     for member in map(Membership.decode, members):
         table.members[member.node] = member
-    table.spaces, table.vacant = lockspaces.Spaces.decode(registry), dict.fromkeys(vacant)
+    table.spaces, table.vacant = lockspaces.Spaces.decode(registry, table.highest_token), dict.fromkeys(vacant)
     table.failures = Failures.decode(failures, now)
     table.history.began, table.history.rolling = applied, RollingChecksum(chain)
 

@@ -87,7 +87,8 @@ def judge(
         return _unmet(votes, f"{said}; the members are not a majority of the previous list", remedy, hint)
     chained = margin == 0 or not voters  # with exactly half of the votes the others cannot have gone on either
     said += f"; an operator has declared these nodes powered off: {names(node_list, absent)}" if absent else ""
-    return QuorumResult(True, *votes, said if chained else f"{said}; all held locks are lost", chained)
+    said += "" if chained else "; all held locks are lost"
+    return QuorumResult(True, *votes, said, chained, by_operator=True)
 
 
 def _unmet(votes: tuple[int, int], cause: str, remedy: str, hint: str) -> QuorumResult:
