@@ -3,8 +3,8 @@
 import math
 
 __all__ = [
-    "MAX_KEPT_PER_NODE", "MAX_KEPT_PER_SESSION", "MAX_OVERDUE", "MAX_REMOTE_HOLDERS", "MAX_TICKETS_PER_SESSION",
-    "OVERDUE_US", "RESUMED_PER_S", "keep_ms_for", "max_locks_of_node",
+    "MAX_KEPT_PER_NODE", "MAX_KEPT_PER_SESSION", "MAX_OVERDUE", "MAX_REMOTE_HOLDERS", "MAX_TICKETS_PER_NODE",
+    "MAX_TICKETS_PER_SESSION", "OVERDUE_US", "RESUMED_PER_S", "keep_ms_for", "max_locks_of_node",
 ]  # fmt: skip
 
 MAX_KEPT_PER_SESSION = 10_000  #: The node refuses to keep more locks for one session.
@@ -12,6 +12,7 @@ MAX_KEPT_PER_NODE = 50_000  #: More locks may not be kept within the stop timeou
 MAX_REMOTE_HOLDERS = 500  #: More remote sessions with locks may not move in time.
 RESUMED_PER_S = 2_000  #: Locks per second of keep time, including the start of the daemon.
 MAX_TICKETS_PER_SESSION = 1_000  #: Of the default local locks, only the oldest ones can be resumed after a fault.
+MAX_TICKETS_PER_NODE = 50_000  #: The same for all sessions of a node, because each ticket replicates a name.
 MAX_OVERDUE = 50_000  #: Beyond this many overdue locks, the oldest ones expire.
 OVERDUE_US = 600_000_000  #: How long a lock that nobody requests can be resumed after its time is over.
 

@@ -62,7 +62,7 @@ def lock_row(lock: Lock) -> LockRow:
         "since_us": lock.since,
         "orphan": lock.orphan,
         "cached": lock.cached,
-        "kept": lock.kept is not None,
+        "kept": lock.kept is not None and lock.kept.keep_ms > 0,
         "parked": node == NOBODY and lock.kept is not None,
         "together": [split_key(key)[1] for key in lock.multilock],
     }

@@ -25,6 +25,7 @@ OTHERS = {
     "dlm.replication.lease:ASIDE": (0x101, TOKEN_KEY),
     "dlm.replication.present_rules:BATCHES_ASIDE": (0xD01, TOKEN_KEY),
     "dlm.replication.present_rules:RULES_ASIDE": (0x801, TOKEN_KEY),
+    "dlm.replication.present_rules:TICKETS_ASIDE": (0x1401, TOKEN_KEY),
     "dlm.replication.present_rules:TOKENS_ASIDE": (0xC01, TOKEN_KEY),
     "dlm.replication.provisional:PROVISIONAL_ASIDE": (0xF01, TOKEN_KEY),
     "dlm.replication.remote_holders:REMOTE_ASIDE": (0x301, TOKEN_KEY),

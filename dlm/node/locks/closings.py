@@ -170,8 +170,7 @@ class Closings:
             for part in handle.multilock.handles:  # their one reply must not be given before their turn
                 part.outcome = None
         handle.outcome = None
-        if handle.session in self._sessions and self._sessions[handle.session].kept:
-            self._sessions[handle.session].kept.pop(handle.h, None)
+        self._sessions.drop_ticket(handle)
         self._replies.callbacks.forget(handle)
         if self._outbox.ring != closing.membership or not handle.sent or handle.ending:
             return  # nothing is left of it

@@ -107,7 +107,7 @@ class Drain:
         shortest = self._replica.keep.setting
         limits = {(each.session, each.h): each.hold_until for each in self._sessions.busy() if each.hold_until}
         for lock in list(self._replica.table.waits.kept):
-            if lock.key[0] == self._replica.me and lock.kept is not None:
+            if lock.key[0] == self._replica.me and lock.kept is not None and lock.kept.keep_ms:
                 until = limits.get(lock.key[1:])
                 limit_ends_first = until is not None and until <= self._replica.now + 1000 * lock.kept.keep_ms
                 if not limit_ends_first:  # else no restart is too slow for it

@@ -27,7 +27,7 @@ DLM = {
     **dict.fromkeys(("cancel", "in_use", "unkeep", "confirm_break", "hold_left"), Arguments("h")),
     "pin": Arguments("h on"),
     "purge": Arguments("node pid"),
-    "keep": Arguments("h secret keep_us"),
+    "keep": Arguments("h secret keep_us", "ticket_only"),
     "auto_keep": Arguments("secret"),
     "resume": Arguments("h space name secret move max_hold_us", grants=True),
     **dict.fromkeys(("farewell", "watch_keeping", "ready", "move_turn"), Arguments()),

@@ -49,7 +49,7 @@ def _set(service: LockNode, session: int, rid: int, args: Args) -> None:
 
 def _close(service: LockNode, session: int, rid: int, args: Args) -> None:
     name, backlog = arguments.space(args), service.replica.backlog
-    if service.sessions[session].kept:
+    if service.sessions[session].kept or service.sessions[session].tickets:
         backlog.start(service.kept.release(session, prefix_of(name)))
     backlog.then(partial(service.lockspaces.close, session, rid, name))
 

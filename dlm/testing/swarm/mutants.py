@@ -60,7 +60,7 @@ _OF_KEPT_LOCKS = (
     Mutant("kept: an operation behind a SAFE packet is confirmed too early", "CONFIRMED",
         (RingWindow.confirmable, "not self.alone", "False")),
     Mutant("kept: a break trusts the keep time that a node has guessed", "GRANT-Q2",
-        (TakenLocks._seal, "self._keep_time_in_table(handle)", "0")),
+        (TakenLocks._seal, "keep_time_in_table(replica.table, handle)", "0")),
     Mutant("kept: nodes with empty disks wait for no keep time", "GRANT-Q2",
         (new_cluster.keep_at_start, "max(stored_keep, config.timing.keep)", "stored_keep")),
     Mutant("kept: a drain promises a raised keep time that the locks do not have", "HELD",

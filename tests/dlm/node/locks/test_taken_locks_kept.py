@@ -4,7 +4,7 @@ from dlm.node.locks.taken_locks import TakenLocks
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 
-TRUSTS_THE_SESSION = reverted(TakenLocks._seal, "self._keep_time_in_table(handle)", "0")
+TRUSTS_THE_SESSION = reverted(TakenLocks._seal, "keep_time_in_table(replica.table, handle)", "0")
 
 
 def break_behind_a_partition(stage, holder, held):
