@@ -60,8 +60,11 @@ class LoopConnection(Connection):
         if self.closed or self.session is None or self.session.foreign:
             return
         keeper = self.keeper  # it waits without limit for a node that is stopped or has no quorum
-        keep_us = max((kept.keep_us or self.session.keep_us for kept in keeper.releasing.copy()), default=0)
-        await self.watch.driver.wait(lambda: self.closed or not keeper.releasing, keep_us / 1e6, self.changed)
+        awaited = {kept for kept in keeper.releasing.copy() if kept.may_have_keep_time and not kept.freed.settled}
+        keep_us = max((kept.keep_us or self.session.keep_us for kept in awaited), default=0)
+        await self.watch.driver.wait(
+            lambda: self.closed or awaited.isdisjoint(keeper.releasing), keep_us / 1e6, self.changed
+        )
         await self.session.channel.flushed(FLUSH_S)
 
     def loop_closed(self) -> None:

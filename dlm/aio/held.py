@@ -89,6 +89,10 @@ class AsyncHandle(AnyHandle, ForTasks):
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         if not self.released and not self._session.foreign and not self._leave_nested():
+            if error is None and self._session.keeper.locks and self._is_undecided():
+                await self._wait_at_end_of_block()
+                if self.released:  # by another task
+                    return
             try:
                 await self.release()
             except (LockLost, NotHeld) as lost:
@@ -107,7 +111,7 @@ class AsyncHeld(LockHandle, AsyncHandle):
 
     def tell(self, on_lost: OnLost | None, on_blocking: OnBlocking | None) -> None:
         """Call these in the event loop: ``on_lost`` once, ``on_blocking`` each time. A coroutine is awaited."""
-        self._session.watch.add(self, on_lost, on_blocking)
+        self._watch(on_lost, on_blocking)
 
     def give_back(self, invalidate: bool = False) -> tuple[LockLost | None, Future[None]]:
         """Release the lock without a task. Return the loss, if any, and a future that ends when it is free."""

@@ -66,10 +66,10 @@ class LockAllBase(LockObject[G]):
                 part._limit_hold(self._max_hold)
             await held._request(claims, deadline, self._no_quorum, self._xid)
             if on_lost is not None:
-                session.watch.add(held, on_lost)
+                held._watch(on_lost)
             return held
 
-        return await self._client.attempt(request, claims, deadline, text_of(self.names))
+        return await self._client.attempt(request, claims, deadline, text_of(self.names), no_quorum=self._no_quorum)
 
     async def _locked(self) -> bool:
         return True in [await inspection.locked(self._client, name) for name in self.names]

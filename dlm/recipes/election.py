@@ -263,6 +263,7 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
     async def _win(self, claims: Claims, session: Session, deadline: Deadline, resigned: int) -> T:
         wanted = self._client.handle_class(session, self._key, Mode.EX)
         wanted._choose_keep(self._keep)
+        wanted._end_at_suspension()  # the leader stops its work then, and observers see no leader
         asked = LockRequest(claims, wanted, deadline)
         await session.driver.wait(
             lambda: asked.reply.settled or resigned != self._resigned, deadline.rest(), asked.reply, self._resigning

@@ -223,9 +223,21 @@ def _write_limit_s(held: LockHandle) -> float:
 
 
 async def write_and_release(held: LockHandle) -> None:
-    """Release the lock, and wait until all members have its value block. Without a quorum that wait is limited."""
-    limit = _write_limit_s(held)
-    await held._released_by(*held._release(True, False), limit)
+    """Release the lock, and wait until all members have its value block. Without a quorum that wait is limited.
+
+    A job whose record is lost runs again. So for a lock that can be resumed late, the client's patience counts too.
+    """
+    session, limit = held._session, _write_limit_s(held)
+    patience = session.connection.patience
+    deadline = Deadline(None if patience is None else max(patience, session.root.keep_us / 1e6))
+    await held._wait_for_verdict(deadline.rest())
+    lost, unlocks = held._release(True, False)
+    if lost is None and (kept := held._kept) is not None and kept.has_proof:
+        await session.driver.wait(lambda: kept.is_released is not None, deadline.rest(), session.changed)
+        if kept.is_released:
+            return
+        limit = max(limit - (deadline.timeout or 0), 0)
+    await held._released_by(lost, unlocks, limit)
 
 
 class _JobRequired(functools.partial[Any]):

@@ -82,13 +82,17 @@ class Conversion(Reply):
         here = place.session.root is self._session.root
         self._refused_in = place if here and (stops or self._channel_ended) else None
         moved = kept.place.over or kept.moves != self._moves or not isinstance(error, RequestFailed)
-        return bool(kept.keep_us and (stops or moved))
+        return bool(kept.has_ticket and (stops or moved))
 
     def follow(self, held: LockHandle, kept: Kept) -> None:
         """Continue if this was cut off and the lock has been resumed. The reply to RESUME has the table's mode."""
         error, old, new = self._cut_off, self._old, self._new
         ended = kept.lost or kept.unlock is not None
-        if error is None or (not ended and self._awaits_resume(kept)):
+        if error is None:
+            return
+        if not ended and self._awaits_resume(kept):
+            if not self.settled and kept.awaits_verdict():  # the caller must stop its work; the conversion goes on
+                super().settle(None, error)
             return
         self._cut_off = None
         if ended:

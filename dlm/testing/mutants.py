@@ -357,7 +357,7 @@ KEPT = (
             "self.keep_us and not self.lost and (last_lease := deadline)")),
     Mutant("a kept handle outlives the socket that its client has closed", "M7",
         (Kept.refresh_validity, "in self.hang_ups", "in ()")),
-    Mutant("a handle whose time has run out is resumed", "M8", (Kept.refresh_validity, "= late or ", "= ")),
+    Mutant("a handle whose time has run out is resumed", "M8", (Kept.is_proof, FIRST, "return True")),
     Mutant("a break waits for no keep time", "M9", (TakenLocks._seal, "stretched(keep)", "0")),
     Mutant("the end of the session ends a break", "M9",
         (TakenLocks.close, "self._forget(which)", "self._release(which)")),

@@ -70,9 +70,10 @@ class Actor(Program):
 class KeepStage(Stage):
     """By custom the holder of ``r`` begins at node 1, and its waiter is at node 3."""
 
-    def __init__(self, nodes: int = 3, keep_s: float = KEEP_S) -> None:
+    def __init__(self, nodes: int = 3, keep_s: float = KEEP_S, stable: bool = False) -> None:
         timing = replace(TIMING, keep=round(keep_s * 1e6))
-        super().__init__(timing=timing, nodes=nodes, habits=replace(IDLE, programs=Habits(0, 1, remote=1.0)))
+        habits = replace(IDLE, programs=Habits(0, 1, remote=1.0), space=Options(stable=stable))
+        super().__init__(timing=timing, nodes=nodes, habits=habits)
         self.programs = self.locks.programs
         self.until(self.grants)
 

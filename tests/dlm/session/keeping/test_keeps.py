@@ -113,7 +113,7 @@ def dropped_handle(stage, remote, keep):
     stage.cluster.advance(LEASE_S)
 
 
-@fails_with(reverted(Keeper._may_step_back, "kept.note.keep", "kept.note() and kept.note.keep"))
+@fails_with(reverted(Keeps.is_content, "_wants_keep_time(note,", "note() and _wants_keep_time(note,"))
 def test_keep_true_outlasts_a_handle_that_the_program_has_not_stored():
     stage = KeepStage()
     dropped_handle(stage, remote=False, keep=True)

@@ -93,7 +93,7 @@ def resumed_too_late(stage):
     return holder, held, waiter, lost_at
 
 
-@fails_with(reverted(Keeper._advance_lost, "now < kept.release_at", "False"))
+@fails_with(reverted(Keeper._advance_lost, "now < release_at", "False"))
 def test_a_late_resume_does_not_skip_the_lock_delay():
     stage = KeepStage()
     _, held, waiter, lost_at = resumed_too_late(stage)

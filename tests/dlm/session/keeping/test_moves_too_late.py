@@ -7,11 +7,9 @@ import pytest
 import dlm
 from dlm.session.deadline import GRACE_S
 from dlm.session.keeping.moves import Moves
-from dlm.session.lock_client import LockClient
-from dlm.session.requests import acquire_plain
+from dlm.session.keeping.verdicts import Verdicts
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
-from vsync.ipc.reply import Reply
 from vsync.testing.mutants import FIRST
 
 
@@ -65,7 +63,7 @@ def hold_and_retry(stage, before_retry=None, **options):
     return handles[0], retry
 
 
-@fails_with(reverted(Moves.too_late, FIRST, "return []"))
+@fails_with(reverted(Verdicts.wait, FIRST, "return"))
 @pytest.mark.parametrize("delay", [without_quorum, with_long_queue, in_grace_period])
 def test_a_retry_does_not_deadlock_with_its_own_late_resume(delay):
     stage = KeepStage()
@@ -101,7 +99,7 @@ def delay_reply(stage, monkeypatch, held):
 def test_a_true_deadlock_is_raised_despite_a_late_resume(monkeypatch):
     async def lock_twice(client):
         async with client.lock("other"):
-            assert client.connection.keeper.moves.too_late()
+            assert client.connection.keeper.releasing
             await client.acquire("other")
 
     stage = KeepStage()
@@ -113,7 +111,7 @@ def test_a_true_deadlock_is_raised_despite_a_late_resume(monkeypatch):
     assert retry.result.name == b"other"
 
 
-@fails_with(reverted(Moves.too_late, FIRST, "return []"))
+@fails_with(reverted(Verdicts.wait, FIRST, "return"))
 def test_the_timeout_ends_the_wait_for_a_late_resume(monkeypatch):
     stage, timeout = KeepStage(), 2 * GRACE_S
     held, retry = hold_and_retry(stage, timeout=timeout)
@@ -123,19 +121,6 @@ def test_the_timeout_ends_the_wait_for_a_late_resume(monkeypatch):
     assert retry.ended_at - waits_since == pytest.approx(timeout, abs=LEASE_S / 2)
 
 
-@fails_with(reverted(LockClient.attempt, "reply.done, patient.rest()", "reply.done, deadline.patient().rest()"))
-def test_many_late_resumes_do_not_prolong_the_timeout(monkeypatch):
-    stage, replies = KeepStage(), [Reply() for _ in range(8)]
-    monkeypatch.setattr(Moves, "too_late", lambda moves: replies)
-    held, retry = hold_and_retry(stage, timeout=GRACE_S)
-    delay_reply(stage, monkeypatch, held)
-    for reply in replies[:-1]:
-        stage.cluster.advance(GRACE_S / 2)
-        reply.settle({}, None)
-    assert isinstance(retry.result, dlm.LockTimeout)
-
-
-@fails_with(reverted(acquire_plain, " or keeper.resuming", ""))
 def test_a_second_request_after_the_loss_does_not_take_the_fast_path():
     async def fail_once(client):
         with pytest.raises(dlm.NoQuorum):

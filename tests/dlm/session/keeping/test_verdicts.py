@@ -1,0 +1,531 @@
+"""What a program sees of a lock whose time has run out between two sessions (M8 and M27)."""
+
+import contextlib
+import logging
+
+import pytest
+
+import dlm
+from dlm.restart_limits import MAX_TICKETS_PER_SESSION, OVERDUE_US
+from dlm.session.handle import LockHandle
+from dlm.session.keeping import keeps, kept
+from dlm.session.keeping.keeper import Keeper
+from dlm.session.keeping.kept import Kept
+from dlm.session.keeping.verdicts import Verdicts
+from dlm.session.requests import acquire_plain
+from dlm.testing.programs.beliefs import would_be_valid
+from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
+from tests.mutation import fails_with, reverted
+from vsync.testing.mutants import FIRST
+
+TICKET_S = 2  #: by then a default local lock has its ticket
+ORDINARY_END = "bool(place.over) or generation != place.generation or now >= deadline"
+LONG_S = 2 * KEEP_S + 2 * LEASE_S
+
+
+def crash(stage):
+    stage.crash(1)
+    stage.cluster.advance(LONG_S)
+    return lambda: stage.start(1)
+
+
+def stall(stage):
+    stage.cluster[1].pause()
+    stage.cluster.advance(LONG_S)
+    return stage.cluster[1].resume
+
+
+def partition(stage):
+    stage.cluster.partition({1}, {2, 3})
+    stage.cluster.advance(LONG_S)
+    return stage.cluster.heal
+
+
+def outage(stage):
+    stage.stop_together(1, 2, 3)
+    stage.cluster.advance(LONG_S)
+    return lambda: stage.start(1, 2, 3)
+
+
+FAULTS = [crash, stall, partition, outage]
+
+
+def holding(keep=None, **options):
+    """A local program has held ``r`` for long enough, without a ``with`` block."""
+    stage = KeepStage(stable=True)
+    program = stage.program(1)
+    held = stage.call(program, lambda: program.client.acquire("r", keep=keep, **options))
+    stage.cluster.advance(TICKET_S)
+    return stage, program, held
+
+
+class InBlock:
+    """A local program is in ``async with``. When it is told to, it runs ``last_step`` and leaves the block."""
+
+    def __init__(self, last_step=None, lock=lambda client: client.lock("r")):
+        self.stage = stage = KeepStage(stable=True)
+        self.program = program = stage.program(1)
+        self.held, self._may_leave = None, False
+
+        async def work():
+            async with lock(program.client) as held:
+                self.held = held
+                for part in held._parts:
+                    program.got(part)
+                while not self._may_leave:
+                    await program.process.wait(lambda: False, LEASE_S / 20)
+                if last_step is not None:
+                    await last_step(program.client, held)
+
+        self.call = stage.begin(program, work)
+        stage.cluster.advance(TICKET_S)
+
+    def leave(self):
+        self._may_leave = True
+        self.stage.cluster.advance(LEASE_S / 10)
+
+
+def takes_and_releases(stage, name="r"):
+    rival = stage.program(3)
+    stage.call(rival, stage.call(rival, lambda: rival.client.acquire(name)).release)
+
+
+def is_free(stage):
+    rival = stage.program(3)
+    return isinstance(stage.call(rival, lambda: rival.client.acquire("r", timeout=2 * LEASE_S)), dlm.AsyncHeld)
+
+
+# -- the rule
+
+
+@pytest.mark.parametrize("keep", [None, True])
+@pytest.mark.parametrize("fault", FAULTS)
+def test_a_lock_that_nobody_requests_continues_with_its_token(fault, keep):
+    stage, program, held = holding(keep)
+    fence, end = held.fence, fault(stage)
+    assert (held.valid, held.suspended, held.lost.reason) == (False, True, "lease")
+    end()
+    assert stage.call(program, held.wait_valid) is True
+    assert held.fence == fence
+    assert not is_free(stage)
+
+
+@pytest.mark.parametrize("keep", [None, True])
+@pytest.mark.parametrize("fault", [crash, stall, partition])
+def test_a_lock_that_a_rival_has_had_is_lost(fault, keep):
+    stage, program, held = holding(keep)
+    end = fault(stage)
+    takes_and_releases(stage)
+    end()
+    error = stage.call(program, held.wait_valid)
+    assert type(error) is dlm.LockLost
+    assert error.reason in ("daemon_gone", "evicted")
+
+
+def test_a_lock_survives_one_fault_after_another():
+    stage, program, held = holding()
+    for fault in FAULTS + FAULTS[::-1]:
+        fault(stage)()
+        assert stage.call(program, held.wait_valid) is True
+        stage.cluster.advance(LEASE_S / 2)
+
+
+def test_the_library_gives_up_after_its_limit(monkeypatch):
+    monkeypatch.setattr(kept, "OVERDUE_US", OVERDUE_US // 60)
+    stage, _, held = holding()
+    stage.crash(1)
+    stage.cluster.advance(kept.OVERDUE_US / 1e6 - 1)
+    assert held.suspended
+    stage.cluster.advance(1 + KEEP_S + LEASE_S)
+    assert held.lost.reason == "daemon_gone"
+
+
+@pytest.mark.parametrize("keep", [None, True])
+def test_a_lockspace_that_answers_at_delivery_loses_its_locks_as_before(keep):
+    stage = KeepStage(stable=True)
+    program = stage.program(1)
+    space = stage.call(program, lambda: program.client.space("fast"))
+    stage.call(program, lambda: program.client.set_space("fast", answer="delivery"))
+    held = stage.call(program, lambda: space.acquire("r", keep=keep))
+    stage.cluster.advance(TICKET_S)
+    crash(stage)
+    assert held.lost.reason == "daemon_gone"
+
+
+@fails_with(reverted(Kept.is_proof, FIRST, "return True"))
+def test_a_late_reply_without_proof_does_not_count():
+    stage, program, held = holding()
+    end = crash(stage)
+    stage.call(rival := stage.program(3), lambda: rival.client.set_space("default", answer="delivery"))
+    stage.call(rival, lambda: rival.client.set_space("default", answer="stable"))
+    end()
+    assert type(stage.call(program, held.wait_valid)) is dlm.LockLost
+
+
+# -- locks with only a ticket
+
+
+@fails_with(reverted(Kept.refresh_validity, ORDINARY_END, "now >= last_lease"))
+def test_a_lock_with_only_a_ticket_is_invalid_as_soon_as_its_session_ends():
+    stage, program, held = holding()
+    assert stage.kept()
+    assert not held.kept
+    held._session.channel.note_lease(*held._session.lease())
+    stage.crash(1)
+    stage.until(lambda: held._session.closed, LEASE_S / 4)
+    assert not held.valid
+
+
+def test_a_silent_hosts_lock_passes_on_as_quickly_with_a_ticket_as_without():
+    def wait_of_rival(keep):
+        stage, _, held = holding(keep)
+        waiter = stage.waiter()
+        stage.cluster[1].pause()
+        began = stage.cluster.now
+        stage.takes_over(waiter, held)
+        return waiter.ended_at - began
+
+    assert wait_of_rival(None) == pytest.approx(wait_of_rival(False), abs=LEASE_S / 10)
+
+
+def test_a_short_lock_gets_no_ticket():
+    stage = KeepStage(stable=True)
+    program = stage.program(1)
+    for _ in range(6):  # the later ones are uses of one cached lock
+        held = stage.call(program, lambda: program.client.acquire("r"))
+        stage.cluster.advance(0.9)
+        assert not stage.kept()
+        stage.call(program, held.release)
+
+
+def test_only_the_oldest_locks_of_a_session_get_a_ticket(monkeypatch):
+    monkeypatch.setattr(keeps, "MAX_TICKETS_PER_SESSION", limit := MAX_TICKETS_PER_SESSION // 250)
+    stage = KeepStage(stable=True)
+    program = stage.program(1)
+    locks = [stage.call(program, lambda n=n: program.client.acquire(f"r{n}")) for n in range(limit + 2)]
+    stage.cluster.advance(10)
+    stage.call(program, locks.pop(0).release)
+    stage.cluster.advance(TICKET_S)
+    crash(stage)
+    assert [held.suspended for held in locks] == [True] * limit + [False]
+
+
+def test_a_planned_restart_suspends_no_lock_that_has_only_a_ticket():
+    stage, _, held = holding()
+    stage.cluster[1].leave()
+    stage.until(lambda: not stage.cluster[1].up or not would_be_valid(held))
+    stage.cluster.advance(2 * LEASE_S)
+    assert held.valid
+    stage.start(1)
+    stage.until(lambda: not held.kept)
+    stage.cluster.advance(LEASE_S / 4)
+    assert held.valid
+    assert [lock.kept.keep_ms for lock in stage.kept()] == [0]
+
+
+def test_the_keeper_rests_while_all_locks_have_their_tickets(monkeypatch):
+    stage, _, _ = holding()
+    stage.cluster.advance(10)
+    polls, tick = [], Keeper._tick
+    monkeypatch.setattr(Keeper, "_tick", lambda *args: polls.append(tick(*args)))
+    stage.cluster.advance(10)
+    assert len(polls) <= 10 / (8 * LEASE_S) + 1
+
+
+# -- the end of a block
+
+
+@pytest.mark.parametrize(
+    "lock",
+    [lambda c: c.lock("r"), lambda c: c.all("r", "s"), lambda c: c.semaphore("r", 2)],
+    ids=["lock", "all", "permit"],
+)
+@pytest.mark.parametrize("fault", FAULTS)
+def test_the_end_of_a_block_waits_for_the_verdict(fault, lock):
+    block = InBlock(lock=lock)
+    end = fault(block.stage)
+    block.leave()
+    assert not block.call.ended()
+    end()
+    assert block.stage.result(block.call) is None
+
+
+def test_the_end_of_a_block_reports_that_a_rival_has_had_the_lock():
+    block = InBlock()
+    end = crash(block.stage)
+    takes_and_releases(block.stage)
+    block.leave()
+    end()
+    assert type(block.stage.result(block.call)) is dlm.LockLost
+
+
+def test_the_end_of_a_block_waits_for_at_most_the_keep_time():
+    block = InBlock()
+    crash(block.stage)
+    began = block.stage.cluster.now
+    block.leave()
+    assert block.stage.result(block.call).reason == "daemon_gone"
+    assert block.call.ended_at - began == pytest.approx(KEEP_S, abs=LEASE_S / 4)
+
+
+def test_a_check_in_a_block_raises_without_waiting_and_the_block_ends_at_once():
+    async def check(client, held):
+        held.check()
+
+    block = InBlock(check)
+    crash(block.stage)
+    block.leave()
+    assert isinstance(block.call.result, dlm.LockSuspended)
+
+
+def test_work_in_a_block_can_wait_out_a_suspension_after_a_check():
+    async def wait_out(client, held):
+        with pytest.raises(dlm.LockSuspended):
+            held.check()
+        await held.wait_valid()
+
+    block = InBlock(wait_out)
+    end = crash(block.stage)
+    block.leave()
+    block.stage.cluster.advance(LONG_S)
+    end()
+    assert block.stage.result(block.call) is None
+
+
+@pytest.mark.parametrize("keep", [None, True])
+def test_a_release_that_waits_keeps_its_limit(keep):
+    stage, program, held = holding(keep)
+    stage.cluster.partition({1}, {2, 3})
+    began, call = stage.cluster.now, stage.begin(program, lambda: held.release(wait=True))
+    assert stage.result(call) is None
+    assert call.ended_at - began < KEEP_S + 2 * LEASE_S
+
+
+# -- new requests
+
+
+@fails_with(reverted(Verdicts._are_known, FIRST, "return True"))
+def test_a_request_in_a_block_learns_that_the_lock_of_the_block_is_lost():
+    block = InBlock(lambda client, held: client.acquire("other"))
+    crash(block.stage)
+    takes_and_releases(block.stage)
+    block.stage.cluster.partition({1}, {2, 3})
+    block.stage.cluster.restart(1)
+    block.stage.cluster.advance(LEASE_S)
+    block.leave()
+    block.stage.cluster.heal()
+    assert isinstance(block.stage.result(block.call), dlm.SessionLost)
+
+
+@pytest.mark.parametrize(
+    ("options", "error"),
+    [({"timeout": 0}, dlm.NoQuorum), ({"no_quorum": "fail"}, dlm.NoQuorum), ({"timeout": 1}, dlm.LockTimeout)],
+)
+def test_a_missing_verdict_does_not_hide_a_missing_quorum(options, error):
+    stage, program, _ = holding()
+    stage.cluster.partition({1}, {2, 3})
+    crash(stage)
+    stage.cluster.restart(1)
+    stage.cluster.advance(LEASE_S)
+    result = stage.call(program, lambda: program.client.acquire("other", **options))
+    assert isinstance(result, error)
+    assert getattr(result, "reason", "no_quorum") == "no_quorum"
+
+
+def test_a_conversion_raises_at_the_suspension():
+    stage, program, held = holding(mode="PR")
+    stage.waiter(mode="PR")
+    call = stage.begin(program, lambda: held.convert("EX"))
+    stage.cluster.advance(LEASE_S)
+    crash(stage)
+    assert isinstance(call.result, dlm.LockLost)
+
+
+# -- locks that the program takes for lost
+
+
+@fails_with(reverted(Verdicts.make_way, FIRST, "return"))
+@pytest.mark.parametrize("fault", [crash, stall])
+def test_a_program_that_saw_the_suspension_can_request_the_name_again(fault):
+    stage = KeepStage(stable=True)
+    program, handles = stage.program(1), []
+
+    async def work():
+        handles.append(await program.client.acquire("r"))
+        await handles[0].wait_lost(None)
+        await program.process.wait(lambda: False, 2 * LONG_S)
+        return await program.client.acquire("r")
+
+    call = stage.begin(program, work)
+    stage.cluster.advance(TICKET_S)
+    fault(stage)()
+    stage.until(lambda: would_be_valid(handles[0]))
+    assert not isinstance(stage.result(call), dlm.Deadlock)
+    stage.takes_over(call, handles[0])
+    assert isinstance(stage.call(program, handles[0].release), dlm.LockLost)
+
+
+def test_a_request_during_the_stall_does_not_deadlock_either():
+    stage = KeepStage(stable=True)
+    program = stage.program(1)
+
+    async def work():
+        await (await program.client.acquire("r")).wait_lost(None)
+        return await program.client.acquire("r")
+
+    call = stage.begin(program, work)
+    stage.cluster.advance(TICKET_S)
+    stall(stage)()
+    assert stage.result(call).valid
+
+
+@fails_with(reverted(acquire_plain, " or keeper.resuming", ""))
+def test_a_request_does_not_overtake_the_resume_of_its_own_name():
+    stage = KeepStage(stable=True)
+    program = stage.program(1)
+
+    async def work():
+        held = await program.client.acquire("r")
+        await held.wait_lost(None)
+        while not held._kept.moves:
+            await program.process.wait(lambda: False, 0.0005)
+        return await program.client.acquire("r")
+
+    call = stage.begin(program, work)
+    stage.cluster.advance(TICKET_S)
+    stall(stage)()
+    assert not isinstance(stage.result(call), dlm.Deadlock)
+
+
+def test_another_task_does_not_take_a_lock_from_a_block_that_saw_its_suspension():
+    block = InBlock()
+    stage, client = block.stage, block.program.client
+    end = crash(stage)
+    assert not block.held.valid
+    end()
+    stage.until(lambda: would_be_valid(block.held))
+    assert isinstance(stage.call(block.program, lambda: client.acquire("r", timeout=0)), dlm.LockTimeout)
+    assert block.held.valid
+
+
+@fails_with(reverted(LockHandle._write_off, FIRST, "return"))
+@pytest.mark.parametrize("fault", [crash, stall])
+def test_a_lock_whose_check_has_raised_outside_a_block_blocks_nobody(fault):
+    stage, _, held = holding()
+    end = fault(stage)
+    with pytest.raises(dlm.LockLost) as caught:
+        held.check()
+    assert caught.value.reason == ("daemon_gone" if fault is crash else "lease")
+    end()
+    stage.cluster.advance(LONG_S)
+    assert is_free(stage)
+
+
+def test_waiting_after_a_check_in_the_same_session_retains_the_lock():
+    stage, program, held = holding()
+    end = stall(stage)
+    with contextlib.suppress(dlm.LockSuspended):
+        held.check()
+    call = stage.begin(program, held.wait_valid)
+    stage.cluster.advance(LEASE_S)
+    end()
+    assert stage.result(call) is True
+
+
+@pytest.mark.parametrize("keep", [None, True])
+def test_on_lost_is_called_with_the_reason_and_the_lock_is_given_up(keep):
+    reasons = []
+    stage, _, held = holding(keep, on_lost=lambda held, reason: reasons.append(reason))
+    crash(stage)()
+    stage.cluster.advance(LONG_S)
+    assert reasons == ["daemon_gone"]
+    assert not held.valid
+    assert is_free(stage)
+
+
+@pytest.mark.parametrize("is_resumed", [False, True])
+def test_a_handle_that_is_dropped_after_its_suspension_blocks_nobody(is_resumed):
+    stage = KeepStage(stable=True)
+    program, handles = stage.program(1), []
+
+    async def acquire():
+        handles.append(await program.client.acquire("r"))
+
+    stage.call(program, acquire)
+    stage.cluster.advance(TICKET_S)
+    end = crash(stage)
+    assert not handles[0].valid
+    if is_resumed:
+        end()
+        stage.until(lambda: would_be_valid(handles[0]))
+    note = handles[0]._kept.note
+    handles.clear()
+    assert note() is None
+    if not is_resumed:
+        end()
+    stage.cluster.advance(LONG_S)
+    assert is_free(stage)
+
+
+def test_a_lock_that_is_valid_again_against_expectation_is_logged(caplog):
+    stage, _, held = holding()
+    end = crash(stage)
+    assert not held.valid
+    with caplog.at_level(logging.WARNING, "dlm"):
+        end()
+        stage.cluster.advance(LONG_S)
+    assert [record.getMessage() for record in caplog.records if record.name == "dlm"] == [
+        "lock 'r' is valid again after its suspension; release it if the program no longer uses it"
+    ]
+
+
+# -- leaders and jobs
+
+
+def test_a_leader_ends_its_term_at_the_suspension_and_leads_again_without_waiting_for_itself():
+    stage = KeepStage(stable=True)
+    program, terms = stage.program(1), []
+    program.client.connection.patience = None
+
+    async def lead():
+        election = program.client.election("e")
+        while True:
+            with contextlib.suppress(dlm.LockLost):
+                async with await election.campaign() as term:
+                    terms.append(term)
+                    await term.ending.wait()
+
+    stage.begin(program, lead)
+    stage.cluster.advance(TICKET_S)
+    end = outage(stage)
+    assert terms[0].released
+    end()
+    stage.until(lambda: len(terms) == 2, 3 * LEASE_S)
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("ends", ["before", "while suspended"])
+def test_a_job_that_ends_during_a_fault_is_recorded(fault, ends):
+    stage = KeepStage(stable=True)
+    program, runs, is_done = stage.program(1), [], []
+    program.client.connection.patience = None
+
+    async def job(held):
+        runs.append(held.fence)
+        while not is_done:
+            await program.process.wait(lambda: False, LEASE_S / 100)
+
+    def offer():
+        return program.client.once_per("job", 3600, job, clock=lambda: 1e9)
+
+    call = stage.begin(program, offer)
+    stage.cluster.advance(TICKET_S)
+    if ends == "before" and fault is not crash:  # a crash suspends the lock at once
+        stage.cluster.scheduler.after(round(LEASE_S / 2 * 1e6), is_done.append, True)
+    end = fault(stage)
+    is_done.append(True)
+    stage.cluster.advance(LONG_S)
+    end()
+    assert stage.result(call) is True
+    assert stage.call(program, offer) is False
+    assert len(runs) == 1
