@@ -34,7 +34,8 @@ def break_lock(url: str | None, name: str, space_name: str, fence: int | None, a
     """Take the lock NAME away from its holders on all hosts.
 
     The holders are notified, and keep their other locks. A holder that does not respond delays the break by one
-    lease period, plus the keep time if it has a kept lock.
+    lease period, plus the keep time if it has a kept lock. A parked lock cannot be broken, so the command waits
+    until it is resumed or expires.
 
     Breaking a lock does not stop the holder's process. If your storage does not check fencing tokens, kill the
     process instead.
@@ -46,6 +47,10 @@ def break_lock(url: str | None, name: str, space_name: str, fence: int | None, a
     """
     with dlm.connect(url, space=space_name, create=False, name="dlm") as locks:
         nodes = node_names(locks.session.channel)
+        parked = _parked(locks, name, fence)
+        for one in parked:
+            whom = process_text(one.pid, as_word(one.program or "?"))
+            say(f"dlm: {name!r} is parked for {whom}: waiting until it is resumed or expires", err=True)
         try:
             broken = locks.break_lock(name, fence=fence)
         except (dlm.PermissionDenied, dlm.NotSupported) as error:
@@ -57,11 +62,18 @@ def break_lock(url: str | None, name: str, space_name: str, fence: int | None, a
     elif broken:
         for one in broken:
             whom = "the orphan of " * one.orphan + process_text(one.pid, as_word(one.program or "?"))
-            where = "" if one.parked else f" of node {nodes.get(one.node, one.node)}"
-            say(f"took {name!r} from {whom}{where}, fence {one.fence}")
+            say(f"took {name!r} from {whom} of node {nodes.get(one.node, one.node)}, fence {one.fence}")
+    elif parked:
+        say(f"dlm: nothing was broken: the parked lock on {name!r} has expired or was released", err=True)
     elif recipes:
         for line in (f"dlm: {recipe_hints(recipes, nodes)}", *break_hints(recipes, nodes)):
             say(line, err=True)
     else:
         say(f"dlm: nobody holds {name!r}{f' with fence {fence}' if fence else ''}", err=True)
     return 0 if broken else 1
+
+
+def _parked(locks: dlm.Client, name: str, fence: int | None) -> list[dlm.Holder]:
+    info = locks.show(name)
+    holders = (info.holders or ()) if info else ()
+    return [one for one in holders if one.parked and one.mode is not dlm.Mode.NL and fence in (None, one.fence)]

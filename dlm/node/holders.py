@@ -44,7 +44,8 @@ def _conflicting(table: Table, key: bytes, mode: int) -> Iterator[Lock]:
             return
         if UNITS[lock.mode] & CONFLICTS[mode]:
             remaining -= UNITS[lock.mode]
-            yield lock
+            if lock not in table.waits.overdue.locks:
+                yield lock
 
 
 def lock_row(lock: Lock) -> LockRow:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 from dlm.errors import DLMError, NotSupported, PermissionDenied
@@ -24,12 +25,16 @@ async def break_lock(self: LockClient[Any], name: str | bytes, *, fence: int | N
     locks are not affected. If a holder does not respond, the call takes one lease period, plus the keep time for a
     kept lock. The holder's process continues to run and may still be writing; see :doc:`/docs/break-and-drain`.
 
+    A parked lock cannot be broken, because its holder may still rely on it. The call waits until the lock is
+    resumed and then breaks it, or until it expires.
+
     Args:
         name: The name of the lock.
         fence: Revoke only the lock with this fencing token. ``None`` revokes the locks of all holders.
 
     Returns:
-        The holders that lost the lock, or an empty tuple if there were none.
+        The holders whose lock was broken, or an empty tuple if there were none. A lock that has expired or was
+        released in the meantime does not count.
 
     Raises:
         ~dlm.PermissionDenied: The caller may not break the lock of a different user. The remaining holders still
@@ -39,19 +44,25 @@ async def break_lock(self: LockClient[Any], name: str | bytes, *, fence: int | N
         ~dlm.NotConnected: The daemon is unavailable.
     """
     key = name_bytes(name)
-    broken: list[Holder] = []
+    broken: dict[int, Holder] = {}  # by fencing token
+    awaited: list[Holder] = []
     refusal: DLMError | None = None
+    await _expire_overdue(self, key, fence or 0)
     for holder in await _holders(self, key):
+        if fence not in (None, holder.fence):
+            continue
         try:
-            if fence in (None, holder.fence) and await _ask(self, key, holder):
-                broken.append(holder)
+            if await _ask(self, key, holder):
+                broken[holder.fence] = holder
+            if holder.fence in broken or await _any_has_escaped(self, key, [holder]):
+                awaited.append(holder)
         except (PermissionDenied, NotSupported) as error:
             why = TOO_OLD if getattr(error, "code", "") == "unknown_verb" else error
             error.args = (f"lock {name_text(key)!r} stays with process {holder.pid} of node {holder.node}: {why}",)
             refusal = error
-    await _until_released(self, key, broken)
+    await _until_released(self, key, awaited, broken)
     if refusal is None:
-        return tuple(broken)
+        return tuple(broken.values())
     if broken:
         refusal.args = (f"{refusal}. It was taken from {len(broken)} of its holders",)
     raise refusal
@@ -64,35 +75,59 @@ async def _holders(self: LockClient[Any], name: bytes) -> list[Holder]:
 
 
 async def _ask(self: LockClient[Any], name: bytes, holder: Holder) -> bool:
-    """Begin the break of one lock. False if its holder has released it meanwhile.
+    """Begin the break of one lock. Return True if its node has done so.
 
     Only a node knows the user of a lock. So a parked one is broken when it has been resumed, or it expires.
     """
     if holder.parked:
-        return True
+        return False
     args = {"name": name, "node": holder.node, "session": holder.session, "h": holder.handle, "fence": holder.fence}
+    return await _outcome(self, args) == "broken"
+
+
+async def _outcome(self: LockClient[Any], args: dict[str, Any]) -> str:
     while (outcome := (await self.call("break", args))["outcome"]) == "again":
         await self.connection.driver().wait(lambda: False, RETRY_S)
-    return bool(outcome == "broken") or holder.fence in [
-        one.fence for one in await _holders(self, name) if one.kept
-    ]
+    return str(outcome)
 
 
-async def _until_released(self: LockClient[Any], name: bytes, broken: list[Holder]) -> None:
+async def _expire_overdue(self: LockClient[Any], name: bytes, fence: int) -> None:
+    """Expire the overdue lock with this fencing token, or all. No listing shows them, but they could be resumed.
+
+    A node that is too old has none, and the next listing reports a missing permission.
+    """
+    with suppress(NotSupported, PermissionDenied):
+        await _outcome(self, {"name": name, "node": 0, "session": 0, "h": fence, "fence": fence})
+
+
+async def _any_has_escaped(self: LockClient[Any], name: bytes, holders: list[Holder]) -> bool:
+    """True if one of these locks still exists, and is kept or has moved. An overdue one expires first."""
+    for holder in holders:
+        await _expire_overdue(self, name, holder.fence)
+    places = {holder.fence: _lock_of(holder) for holder in holders}
+    found = [one for one in await _holders(self, name) if one.fence in places] if holders else []
+    return any(one.kept or _lock_of(one) != places[one.fence] for one in found)
+
+
+async def _until_released(
+    self: LockClient[Any], name: bytes, awaited: list[Holder], broken: dict[int, Holder]
+) -> None:
     """A kept lock may move before its break has reached the table, so the break is repeated until it is gone.
 
     A restarted node uses its session numbers again. So only the fencing token identifies a grant.
     """
-    by_lock, fences, pause = {_lock_of(one): one for one in broken}, {one.fence for one in broken}, FIRST_PAUSE_S
-    while broken:
+    by_lock, fences, pause = {_lock_of(one): one for one in awaited}, {one.fence for one in awaited}, FIRST_PAUSE_S
+    while awaited:
         is_held = False
         for holder in await _holders(self, name):
             if holder.fence in fences:
                 by_lock[_lock_of(holder)], is_held = holder, True
-                await _ask(self, name, holder)
+                if await _ask(self, name, holder):
+                    broken.setdefault(holder.fence, holder)
             elif (before := by_lock.get(_lock_of(holder))) is not None:  # converted since, or another lock
                 is_held |= await _ask(self, name, before)
-        if not is_held:
+        may_move = [one for one in awaited if one.kept or one.fence not in broken]
+        if not is_held and not await _any_has_escaped(self, name, may_move):
             return
         await self.connection.driver().wait(lambda: False, pause)
         pause = min(2 * pause, RETRY_S)

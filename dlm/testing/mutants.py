@@ -344,8 +344,8 @@ KEPT = (
         (Resource.session_ended, "self.locks.get(key)",
             "next((each for each in self.locks.values() if each.kept and each.key[2] == key[2]), None)")),
     Mutant("the parked locks of a name have one key", "M3", (kept_locks.park, "lock.fence)", "0)")),
-    Mutant("expiry waits for no lease", "M4", (ParkedLocks.run, "replica.lease.all_over(now)", "now")),
-    Mutant("expiry waits for no keep time", "M4", (ParkedLocks.run, "lock.kept.keep_ms", "0")),
+    Mutant("expiry waits for no lease", "M4", (ParkedLocks._time_over, "replica.lease.all_over(now)", "now")),
+    Mutant("expiry waits for no keep time", "M4", (ParkedLocks._time_over, "lock.kept.keep_ms +", "")),
     # Either guard is enough: a holder that hears of the move resumes its lock again.
     Mutant("a late RESUME takes a lock from its holder in silence", "M5",
         (kept_locks.resume, "op.flags <= old.kept.move", "old.kept.move == SEALED"),

@@ -6,6 +6,7 @@ import msgpack
 
 from dlm.modes import NAMES, NL, NONE
 from dlm.node.holders import lock_row
+from dlm.table.grants.overdue import without_overdue
 from dlm.table.grants.resource import Resource, State
 from dlm.table.messages import split_key
 from dlm.table.names.directory import DirectoryEntry, Placement
@@ -20,9 +21,13 @@ _FORMS = {Placement.PRIVATE: "private", Placement.SHARED: "shared", Placement.HA
 
 
 def look(table: Table, key: bytes) -> tuple[DirectoryEntry | None, Resource | None]:
-    """Return the entry of a name unless it is free, and its locks if this node knows them. It stays packed."""
+    """Return the entry of a name unless it is free, and its locks if this node knows them. It stays packed.
+
+    An overdue lock hinders nobody, so it is left out (M24).
+    """
     entry = table.peek(key)
     resource = None if entry is None else contents(key, entry)
+    resource = resource and without_overdue(resource)
     return (entry, resource) if resource is None or resource.locks else (None, None)
 
 

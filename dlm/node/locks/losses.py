@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 
 from dlm.node.locks.handles import Handle, Session, Sessions
 from dlm.replication.replica import Replica
+from dlm.restart_limits import OVERDUE_US
 from dlm.table.effects import Expired
 from dlm.table.messages import split_key
 from dlm.types.names import name_text
@@ -46,7 +47,7 @@ CAUSES = {
     "broken": "broken with dlm break",
     "max_hold": "the program held the lock for longer than its max_hold",
     "released": "the lockspace was released by force",
-    "expired": "not resumed within the keep time",
+    "expired": "not resumed in time",
     "table_lost": "the cluster lost its lock table",
 }
 
@@ -150,7 +151,7 @@ class Losses:
     def _remember_end(self, session: Session, cause: str) -> None:
         replica, program = self._replica, (session.who.pid, session.who.name)
         self._ends.pop(program, None)
-        self._ends[program] = cause, replica.lease.all_over(replica.now) + 2 * replica.keep.longest
+        self._ends[program] = cause, replica.lease.all_over(replica.now) + 2 * replica.keep.longest + OVERDUE_US
         if len(self._ends) > REMEMBERED_ENDS:
             del self._ends[next(iter(self._ends))]
 

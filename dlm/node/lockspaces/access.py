@@ -23,6 +23,7 @@ from dlm.node.locks.handles import Handle, Sessions
 from dlm.node.locks.lockspace_visibility import may_see
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.orphan_permissions import administers
+from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.owners import creation
@@ -85,11 +86,13 @@ class LockspaceAccess:
         operations: Operations,
         cached: CachedLocks,
         taken: TakenLocks,
+        parked: ParkedLocks,
         jobs: PacedJobs,
         configured: Configured,
     ) -> None:
         self._jobs = jobs
         self._taken = taken
+        self._parked = parked
         self._cached = cached
         self._configured = configured
         self._replica = replica
@@ -173,46 +176,61 @@ class LockspaceAccess:
             yield from self._operations.closings.finish(Space(name).prefix)
         while not force and self._replica.table.pending_up_to:
             yield ITEM_COST - self._replica.table.apply_some(ITEM_COST)
+        if session in self._sessions and not self._why_not_released(session, name, force):
+            yield from self._parked.expire_lockspace(Space(name).prefix)
         if session in self._sessions:
             self._release(session, rid, name, force)
 
-    def _release(self, session: int, rid: int, name: str, force: int) -> None:
+    def _why_not_released(self, session: int, name: str, force: int) -> str:
+        """Return the code with which this node refuses a release; empty if the table has to decide."""
         replica = self._replica
         space = replica.table.spaces.get(name)
         if not replica.open:
-            code = "no_quorum"
-        elif space is None:
-            code = "no_space"
-        elif not space.owned_by(self._sessions[session].who.uid):
-            code = "permission"
-        elif space.shut:
-            code = "closing"
-        elif force <= FORCE_OTHERS and self._own_locks(space):
-            code = "space_busy"
-        elif not force and replica.table.failures.keep(name):
-            code = "space_waits"
-        else:
-            space.leaving = space.shut = True  # so that this stays so
-            view = None if force else self._view
-            self._start(Pending(session, rid, name, Kind.SPACE_RELEASE, (force,), view=view))
+            return "no_quorum"
+        if space is None:
+            return "no_space"
+        if not space.owned_by(self._sessions[session].who.uid):
+            return "permission"
+        if space.shut:
+            return "closing"
+        if force <= FORCE_OTHERS and self._own_locks(space):
+            return "space_busy"
+        return "space_waits" if not force and replica.table.failures.keep(name) else ""
+
+    def _release(self, session: int, rid: int, name: str, force: int) -> None:
+        if code := self._why_not_released(session, name, force):
+            self._refuse(session, rid, code, name)
             return
-        self._refuse(session, rid, code, name)
+        space = self._replica.table.spaces.by_name[name]
+        space.leaving = space.shut = True  # so that this stays so
+        view = None if force else self._view
+        self._start(Pending(session, rid, name, Kind.SPACE_RELEASE, (force,), view=view))
 
     def set_options(self, session: int, rid: int, name: str, changes: Changes) -> None:
         """Other options for a lockspace: of one's own, or as root, and for ``default`` as the daemon's user."""
+        self._jobs.start(self._set_later(session, rid, name, changes))
+
+    def _set_later(self, session: int, rid: int, name: str, changes: Changes) -> Iterator[int]:
+        """A job: overdue locks must not keep the lockspace from getting ``fencing`` or ``recovery``."""
+        if not PLAIN.changed(changes).keeps and not self._why_not_set(session, name):
+            yield from self._parked.expire_lockspace(Space(name).prefix)
+        if session not in self._sessions:
+            return
+        if code := self._why_not_set(session, name):
+            self._refuse(session, rid, code, name)
+            return
+        view = self._view if PLAIN.changed(changes).fencing else None
+        self._start(Pending(session, rid, name, Kind.SPACE_SET, (changes,), view=view))
+
+    def _why_not_set(self, session: int, name: str) -> str:
         replica = self._replica
         space, who = replica.table.spaces.get(name), self._sessions[session].who
         if not replica.open:
-            code = "no_quorum"
-        elif space is None:
-            code = "no_space"
-        elif not (space.owned_by(who.uid) or (name == DEFAULT.name and administers(replica, who))):
-            code = "permission"
-        else:
-            view = self._view if PLAIN.changed(changes).fencing else None
-            self._start(Pending(session, rid, name, Kind.SPACE_SET, (changes,), view=view))
-            return
-        self._refuse(session, rid, code, name)
+            return "no_quorum"
+        if space is None:
+            return "no_space"
+        may_set = space.owned_by(who.uid) or (name == DEFAULT.name and administers(replica, who))
+        return "" if may_set else "permission"
 
     def _own_locks(self, space: Space) -> bool:
         return self.leaving or self._has_handles(space.prefix, lambda handle: not handle.ending)

@@ -6,6 +6,10 @@ apply it at the same position, and the rules for changing options protect the lo
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
+from dlm.node.jobs import PacedJobs
+from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.replication.replica import Replica
 from dlm.table.effects import LockspaceEvent, LockspaceReply
 from dlm.table.lockspace_messages import VOID
@@ -21,8 +25,9 @@ __all__ = ["DefaultAnswer"]
 class DefaultAnswer:
     """Notices changes of the setting at one node."""
 
-    def __init__(self, replica: Replica, configured: Configured) -> None:
+    def __init__(self, replica: Replica, configured: Configured, parked: ParkedLocks, jobs: PacedJobs) -> None:
         self._replica, self._configured = replica, configured
+        self._parked, self._jobs = parked, jobs
         self._answer = replica.host.config.answer  #: as of the last primary view, or of the start
 
     @property
@@ -39,15 +44,18 @@ class DefaultAnswer:
         """
         self._follow_setting(view)
         if is_restored and self._replica.table.spaces.by_name[DEFAULT.name].options != self.options:
-            self._set_options()
+            self._jobs.start(self._set_options())
 
     def outcome(self, effect: LockspaceEvent) -> None:
         """Set the options again if a view has made the message void. Views follow each other while nodes start."""
         if effect == LockspaceReply(self._replica.me, 0, 0, DEFAULT.name, VOID):
-            self._set_options()
+            self._jobs.start(self._set_options())
 
-    def _set_options(self) -> None:
+    def _set_options(self) -> Iterator[int]:
+        """A job: overdue locks must not keep the lockspace from getting ``fencing`` or ``recovery``."""
         replica = self._replica
+        if not self.options.keeps:
+            yield from self._parked.expire_lockspace(DEFAULT.prefix)
         replica.send(Kind.SPACE_SET_IN_VIEW, (DEFAULT.name, 0, 0, tuple(self.options), *replica.table.ring))
 
     def _follow_setting(self, view: View) -> None:

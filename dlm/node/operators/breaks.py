@@ -7,26 +7,31 @@ The table sees an ordinary release later.
 A request names one grant, so a repeated or late one cannot hit the next holder. Its outcome is ``broken``, ``gone``
 (nothing to break), ``denied``, or ``again``: the client has to repeat it. The reply ``broken`` waits until all
 members have the seal of a kept lock, which could otherwise be resumed after a failure of the holder's node.
+
+An overdue lock has no node, and listings do not show it. A request for the node ``NOBODY`` expires such locks, so
+that they cannot be resumed after the break (M24). They were no holders, so the outcome is ``gone``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
 from dlm.arguments import BadArgument
-from dlm.modes import NONE
+from dlm.modes import NL, NONE
 from dlm.node.inspection import listing
+from dlm.node.jobs import PacedJobs
 from dlm.node.locks.cached_locks import CachedLocks
 from dlm.node.locks.handles import Sessions
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.orphan_permissions import acting_uid, may_drop
+from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.replication.replica import Replica, State
 from dlm.table import bodies
-from dlm.table.grants.lock import Key
+from dlm.table.grants.lock import NOBODY, Key, Lock
 from dlm.table.messages import Kind, Message, split_key
 from dlm.table.names.directory import Placement
 from dlm.table.names.history import Held
@@ -59,8 +64,12 @@ class Breaks:
         operations: Operations,
         cached: CachedLocks,
         locks: TakenLocks,
+        parked: ParkedLocks,
+        jobs: PacedJobs,
         send: Send,
     ) -> None:
+        self._parked = parked
+        self._jobs = jobs
         self._locks = locks
         self._replica = replica
         self._host = replica.host
@@ -79,14 +88,33 @@ class Breaks:
         """Break a lock, unless it was granted after ``fence``. Raises ``BadArgument``."""
         if self._replica.state is State.NO_QUORUM:
             raise BadArgument("this node is not in a primary view", code="no_quorum")
-        if not self._replica.open or lock[0] not in self._members:
+        overdue = self._overdue(key, lock[2]) if self._replica.open and lock[0] == NOBODY else []
+        if not overdue and (not self._replica.open or lock[0] not in self._members):
             self._host.reply(session, rid, {"outcome": "gone" if self._replica.open else "again"})
             return
         who = self._sessions[session].who
         uid = acting_uid(self._replica, who)
         self._ticket += 1
         self._waiting[self._ticket] = session, rid
+        if overdue:
+            self._jobs.start(self._expire(self._ticket, overdue))
+            return
         self._send(Kind.BREAK, bodies.Break(self._ticket, key, lock, fence, uid, caller_text(self._host, who)))
+
+    def _overdue(self, key: bytes, fence: int) -> list[Lock]:
+        """Return the overdue locks of a name except NL locks, or only the one with this fencing token."""
+        table = self._replica.table
+        entry = table.peek(key)
+        locks = entry.resource.locks.values() if entry is not None and entry.resource is not None else ()
+        overdue = (lock for lock in locks if lock in table.waits.overdue.locks)
+        return [lock for lock in overdue if lock.mode != NL and fence in (0, lock.fence)]
+
+    def _expire(self, ticket: int, locks: list[Lock]) -> Iterator[int]:
+        """A job. It needs no permission, because any request for the name would do the same."""
+        yield from self._parked.expire_all(locks)
+        yield from self._jobs.delivered()
+        if ticket in self._waiting:
+            self._replies.reply_when_stable(*self._waiting[ticket], partial(self._confirm, ticket, "gone"))
 
     def entered(self, view: View) -> None:
         """A regular view. It may have dropped messages."""
@@ -94,9 +122,9 @@ class Breaks:
         for ticket in list(self._waiting):
             self._reply(ticket, "again")
 
-    def _confirm(self, ticket: int, is_stable: bool) -> None:
+    def _confirm(self, ticket: int, outcome: str, is_stable: bool) -> None:
         if ticket in self._waiting:  # else a view has come first
-            self._reply(ticket, "broken" if is_stable else "again")
+            self._reply(ticket, outcome if is_stable else "again")
 
     def _reply(self, ticket: int, outcome: str) -> None:
         session, rid = self._waiting.pop(ticket)
@@ -116,7 +144,7 @@ class Breaks:
                 self._note(key, lock, Held(*fields), by)
             if Member(node, incarnation) == self._host.me and ticket in self._waiting:
                 if outcome == "broken":
-                    self._replies.reply_when_stable(*self._waiting[ticket], partial(self._confirm, ticket))
+                    self._replies.reply_when_stable(*self._waiting[ticket], partial(self._confirm, ticket, outcome))
                 else:
                     self._reply(ticket, outcome)
             return

@@ -32,7 +32,7 @@ MAX_EVENTS = 1000  #: in one answer
 def status(service: LockNode) -> LockStatus:
     """A snapshot for people and programs; msgpack-able."""
     table = service.table
-    forms = table.placements
+    forms, overdue = table.placements, len(table.waits.overdue.locks)
     return {
         "state": service.replica.state.value,
         "notice": ". ".join(notices(service).values()),
@@ -46,8 +46,8 @@ def status(service: LockNode) -> LockStatus:
         "spaces": len(table.spaces.by_name),
         "handles": sum(len(session.handles) for session in service.sessions.values()) - service.cached.count_idle(),
         "keep_ms": service.replica.keep.setting // 1000,
-        "kept": len(table.waits.kept),
-        "parked": len(table.waits.parked),
+        "kept": len(table.waits.kept) - overdue,
+        "parked": len(table.waits.parked) - overdue,
         "cleaning": service.replica.backlog.busy or service.jobs.unfinished or bool(table.pending_up_to),
         "outbox": len(service.replica.outbox),
         "sent": service.replica.outbox.sent,

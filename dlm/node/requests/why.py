@@ -23,6 +23,7 @@ from dlm.node.node import LockNode
 from dlm.node.requests import wait_reasons as waiting
 from dlm.table.deadlocks.search import blockers
 from dlm.table.grants.lock import Key, Lock, State
+from dlm.table.grants.overdue import without_overdue
 from dlm.table.grants.resource import Resource
 from dlm.table.messages import split_key
 from dlm.table.names.history import PLACEMENTS
@@ -67,6 +68,8 @@ def _answer(service: LockNode, chain: _Chain, key: bytes) -> dict[str, Any]:
     entry = None if key in table.vacant else table.find(key)
     space, plain = split_key(key)
     resource = entry.resource if entry is not None else None
+    if resource is not None and resource in table.waits.overdue.held and not without_overdue(resource).locks:
+        entry = resource = None
     queue = [] if resource is None else [*resource.converting, *resource.waiting]
     waits = [chain.wait(lock, resource, 0) for lock in queue[:MAX_WAITS] if resource is not None]
     untold = sum(handle.key == key for handle in service.replies.deferred)
@@ -166,7 +169,7 @@ class _Chain:
 
 
 def _holding(resource: Resource) -> list[Lock]:
-    return [lock for _, lock in sorted(resource.locks.items()) if lock.mode != NONE]
+    return [lock for _, lock in sorted(without_overdue(resource).locks.items()) if lock.mode != NONE]
 
 
 def _granted(table: Table) -> dict[tuple[bytes, Key], int]:

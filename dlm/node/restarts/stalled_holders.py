@@ -62,9 +62,6 @@ class StalledHolders:
             due = self.next_deadline()
             if due is None or now < due:
                 return
-            if len(self._replica.outbox) >= WINDOW:
-                self._paused_until = now + PAUSE_US
-                return
             which, granted_at = self.grants.popitem(last=False)
             handle = self._sessions.find(*which)
             if handle is not None and self._needs_keeping(handle) and self._was_alive(handle.session, granted_at):
@@ -72,6 +69,8 @@ class StalledHolders:
                     self._kept.keep(
                         handle, BY_NODE, ticket_of(secret_from(self.seeds[handle.session], handle.h)), 0
                     )
+                if len(self._replica.outbox) >= WINDOW:  # only slow down: busy clients can keep it that long
+                    self._paused_until = now + PAUSE_US
 
     def _needs_keeping(self, handle: Handle) -> bool:
         is_held = handle.mode != NONE and not handle.ending

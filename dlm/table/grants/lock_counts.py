@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from dlm.modes import CONFLICTING, CR, CW, EX, NL, NONE, PR, PW
 
-__all__ = ["CONFLICTS", "UNITS", "highest"]
+__all__ = ["CONFLICTS", "UNITS", "highest", "mask_of"]
 
 _FIELDS = {EX: (0, 4), PW: (4, 4), PR: (8, 24), CW: (32, 24), CR: (56, 24), NL: (80, 24)}  #: lowest bit, bits
 
 
-def _mask(mode: int) -> int:
+def mask_of(mode: int) -> int:
+    """Return the bits of the field of a mode."""
     start, bits = _FIELDS[mode]
     return (1 << bits) - 1 << start
 
@@ -22,9 +23,9 @@ def _mask(mode: int) -> int:
 UNITS = (*(1 << _FIELDS[mode][0] for mode in range(NL, EX + 1)), 0)
 
 #: ``CONFLICTS[asked]``: the fields that must be empty, but for the lock's own part, if that mode is to be granted.
-CONFLICTS = tuple(sum(_mask(mode) for mode in modes) for modes in CONFLICTING)
+CONFLICTS = tuple(sum(mask_of(mode) for mode in modes) for modes in CONFLICTING)
 
 
 def highest(held: int) -> int:
     """Return the highest mode that a lock holds, NONE if there is none."""
-    return next((mode for mode in range(EX, NONE, -1) if held & _mask(mode)), NONE)
+    return next((mode for mode in range(EX, NONE, -1) if held & mask_of(mode)), NONE)

@@ -67,7 +67,8 @@ class Door:
 
     def has_parked_locks(self) -> bool:
         """True if ``dlm ls`` would show a parked lock."""
-        return any(not lock.key[0] for lock in self.locker.table.waits.kept)
+        waits = self.locker.table.waits
+        return len(waits.parked) > len(waits.overdue.locks)
 
     def wants_clients(self) -> bool:
         """False if a remote client should prefer another node."""

@@ -17,7 +17,7 @@ from tests.mutation import fails_with, reverted
 from vsync.testing.mutants import FIRST
 
 
-@fails_with(reverted(breaking._until_released, "await _ask(self, name, holder)", "pass"))
+@fails_with(reverted(breaking._until_released, "await _ask(self, name, holder)", "False"))
 def test_a_break_follows_a_lock_into_a_session_with_the_same_number(monkeypatch):
     stage = KeepStage()
     holder, held = stage.holder(remote=False)
