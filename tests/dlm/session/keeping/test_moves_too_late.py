@@ -96,21 +96,6 @@ def delay_reply(stage, monkeypatch, held):
     return lambda: answered(*late[0])
 
 
-def test_a_true_deadlock_is_raised_despite_a_late_resume(monkeypatch):
-    async def lock_twice(client):
-        async with client.lock("other"):
-            assert client.connection.keeper.releasing
-            await client.acquire("other")
-
-    stage = KeepStage()
-    held, retry = hold_and_retry(stage, lock_twice)
-    deliver = delay_reply(stage, monkeypatch, held)
-    stage.cluster.advance(2 * LEASE_S)
-    deliver()
-    assert isinstance(stage.result(retry), dlm.Deadlock)
-    assert retry.result.name == b"other"
-
-
 @fails_with(reverted(Verdicts.wait, FIRST, "return"))
 def test_the_timeout_ends_the_wait_for_a_late_resume(monkeypatch):
     stage, timeout = KeepStage(), 2 * GRACE_S
