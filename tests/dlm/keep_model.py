@@ -1,7 +1,7 @@
 """An exhaustive model of the rules for kept locks: one name, one holder that moves, waiters everywhere.
 
-It has the rules M1 to M11, what a saved table must do for them, and a design that the product does not have yet:
-a parked lock whose time is over is only *overdue*, and a *late* reply to RESUME makes its handle valid again.
+It has the rules M1 to M11, what a saved table must do for them, and M23 to M26: a parked lock whose time is over
+is only *overdue*, and a *late* reply to RESUME makes its handle valid again. A *light* lock has only a ticket.
 
 Time passes in ticks, and every timer is a countdown. Any step may be late by any time; no timer is early. Session
 ``i`` of the holder is at node ``i``, and one more node has only a waiter. A node that is cut off keeps the rest of
