@@ -154,11 +154,13 @@ def test_a_lockspace_that_answers_at_delivery_loses_its_locks_as_before(keep):
 
 @fails_with(reverted(Kept.is_proof, FIRST, "return True"))
 def test_a_late_reply_without_proof_does_not_count():
-    stage, program, held = holding()
-    end = crash(stage)
+    stage, program, held = holding(keep=True)
+    stage.crash(1)
     stage.call(rival := stage.program(3), lambda: rival.client.set_space("default", answer="delivery"))
     stage.call(rival, lambda: rival.client.set_space("default", answer="stable"))
-    end()
+    stage.cluster.advance(LONG_S)
+    assert stage.parked()
+    stage.start(1)
     assert type(stage.call(program, held.wait_valid)) is dlm.LockLost
 
 
@@ -489,18 +491,18 @@ def test_a_leader_ends_its_term_at_the_suspension_and_leads_again_without_waitin
 
     async def lead():
         election = program.client.election("e")
-        while True:
-            with contextlib.suppress(dlm.LockLost):
-                async with await election.campaign() as term:
-                    terms.append(term)
-                    await term.ending.wait()
+        async with await election.campaign() as term:
+            terms.append(term)
+            await term.ending.wait()
 
-    stage.begin(program, lead)
+    first = stage.begin(program, lead)
     stage.cluster.advance(TICKET_S)
     end = outage(stage)
-    assert terms[0].released
+    assert type(first.result) is dlm.LockLost
+    second = stage.begin(program, program.client.election("e").campaign)
     end()
-    stage.until(lambda: len(terms) == 2, 3 * LEASE_S)
+    stage.until(second.ended, 3 * LEASE_S)
+    assert second.result.valid
 
 
 @pytest.mark.parametrize("fault", FAULTS)
