@@ -3,6 +3,8 @@
 import pytest
 
 import dlm
+from dlm.node.locks.operations import Operations
+from dlm.node.transitions import Transitions
 from dlm.replication import provisional
 from dlm.replication.lease import Lease
 from dlm.replication.provisional_table import ProvisionalTable
@@ -208,3 +210,41 @@ def test_no_table_yields_in_a_view_with_the_previous_release(former):
     start_empty(stage, 3)
     heal(stage)
     stage.takes_over(stage.waiter(node=1), held)
+
+
+def resume(stage, secret, space="default"):
+    """Send RESUME to node 1, after opening the lockspace as the library does."""
+    program = stage.program(1, remote=True)
+
+    async def flow():
+        client = await program.client.space(space, create=False)
+        return await client.call("resume", {"space": space, "name": b"r", "h": 100, "secret": secret, "move": 1})
+
+    return stage.begin(program, flow)
+
+
+@fails_with(reverted(Operations.ask, "self._replica.provisional.state is not None", "False"))
+def test_resume_at_an_empty_table_succeeds_if_the_old_table_continues():
+    stage = KeepStage()
+    stage.call(program := stage.program(2), lambda: program.client.create_space("billing"))
+    holders = {space: stage.holder(space=space) for space in ("default", "billing")}
+    for holder, _ in holders.values():
+        holder.cut_off()
+    start_empty(stage, 3)
+    calls = [resume(stage, held._kept.secret, space) for space, (_, held) in holders.items()]
+    stage.cluster.advance(LEASE_S)
+    assert not any(call.ended() for call in calls)
+    heal(stage)
+    assert [stage.result(call)["fence"] for call in calls] == [held.fence for _, held in holders.values()]
+
+
+@fails_with(reverted(Transitions._resume, "node.operations.has_deferred_resumes", "False"))
+def test_resume_is_refused_when_the_empty_table_has_become_final():
+    stage = KeepStage()
+    start_empty(stage, 3)
+    call = resume(stage, bytes(16))
+    stage.cluster.advance(LEASE_S)
+    stage.cluster[2].reform()
+    stage.cluster.advance(LEASE_S)
+    assert not call.ended()
+    assert isinstance(stage.result(call), dlm.NotHeld)
