@@ -29,11 +29,11 @@ from dlm.libdlm.losses import LeaseWatch
 from dlm.libdlm.status import Lksb
 from dlm.modes import CANCEL, FORCEUNLOCK, IVVALBLK, VALBLK, VALUE_DIRECTION, WRITES
 from dlm.session import replies
+from dlm.session.any_handle import POLL_S
 from dlm.session.callbacks import fitted
 from dlm.session.conversion import WRITERS, certain_mode
 from dlm.session.deadline import GRACE_S, Deadline
 from dlm.session.flows import run
-from dlm.session.handle import POLL_S
 from dlm.session.session import SERVICE
 from dlm.session.transaction import checked_xid
 from dlm.types.locks import NO_FLAGS, Flag, Holder, LockInfo, Mode

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from dlm.session.handle import POLL_S
+from dlm.session.any_handle import POLL_S
 
 if TYPE_CHECKING:
     from threading import RLock

@@ -44,6 +44,10 @@ STORIES = [
     "local acquire: drain",
     "local acquire drain wait: undrain",
     "local acquire: restart",
+    "stable acquire linger: linger",  # a local lock gets a ticket without a keep time
+    "stable acquire linger linger: release",
+    "stable acquire linger linger: restart",
+    "stable acquire linger linger: crash",  # it is resumed late
 ]
 #: One of these happens during the pause.
 EVENTS = [
@@ -59,10 +63,10 @@ class Trial:
         set_up, _, events = story.partition(":")
         kind, *steps = set_up.split()
         self.events = events.split()
-        self.last_node = 3 if "restart" in (*self.events, event) else 2  # fewer nodes are faster
+        self.last_node = 3 if {"restart", "crash"} & {*self.events, event} else 2  # fewer nodes are faster
         #: Less than the keep time, so a lock that stays parked is noticed.
         self.settle_s = 2 * LEASE_S if self.last_node == 3 else 0.6 * LEASE_S
-        self.stage = stage = KeepStage(self.last_node)
+        self.stage = stage = KeepStage(self.last_node, stable=kind == "stable")
         self.program, self.observer = stage.program(1, kind == "remote"), stage.program(self.last_node)
         self.program._way = WAY_US if kind == "remote" else self.program._way
         self.program.judge = lambda judge=self.program.judge: (judge(), self.compare_with_table())  # at each frame
@@ -73,6 +77,7 @@ class Trial:
         self.asked_to_keep = False
         self.has_abandoned = False  #: a release that does not wait for its confirmation has returned
         self.may_lose = False  #: an event has given the lock a reason to be lost
+        self.may_be_suspended = False  #: until it is resumed
         self.may_stay_parked = False  #: the program cannot know that the table has kept the lock, or cannot free it
         stage.call(self.program, self.client.open)
         for step in steps:
@@ -98,6 +103,9 @@ class Trial:
     def wait(self):
         self.stage.cluster.advance(PAUSE_S)
 
+    def linger(self):
+        self.stage.cluster.advance(0.85)
+
     def disconnect(self):
         self.program.reset(goes_to=1)
 
@@ -122,7 +130,7 @@ class Trial:
 
     def check(self):
         async def flow():
-            if not (self.held.valid or self.held.released or self.may_lose):
+            if not (self.held.valid or self.held.released or self.may_lose or self.may_be_suspended):
                 self.faults.append("the handle was not valid for a moment")
 
         self._use(flow)
@@ -158,6 +166,7 @@ class Trial:
         self._use(flow)
 
     def convert(self):
+        self.may_lose |= self.may_be_suspended  # an exception outside a block gives the lock up
         self._use(lambda: self.held.convert(Mode.PR))
 
     def persist(self):
@@ -232,6 +241,11 @@ class Trial:
         self.reset()
         self.stage.cluster.advance(2 * KEEP_S)
         self.program.goes_to = node
+
+    def crash(self):
+        self.may_be_suspended = True
+        self.stage.crash(1)
+        self.stage.cluster.scheduler.after(10_000, self.stage.cluster.restart, 1)
 
     def restart(self):
         """Node 1 restarts gracefully. A remote program moves to node 2."""

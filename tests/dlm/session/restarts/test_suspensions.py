@@ -1,0 +1,111 @@
+"""Default locks of threads in a fault that outlasts their time, on daemons with the settings of ``vsync init``."""
+
+import contextlib
+import threading
+
+import pytest
+
+import dlm
+from tests.dlm.client.fakes import InThread
+from tests.dlm.session.restarts.site import LONG_S, Site
+from tests.waiting import until
+from vsync.settings import INIT_SETTINGS
+
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(240)]
+
+
+@pytest.fixture(scope="module")
+def running():
+    site = Site(keep_ms=INIT_SETTINGS.timing.keep // 1000)
+    with site.cluster:
+        yield site
+
+
+class Work:
+    """A thread in the block of a lock. Its last step is ``finish(held)``, when it is told to end."""
+
+    def __init__(self, locks, name, finish=bool):
+        self.held, self.may_end = None, threading.Event()
+
+        def work():
+            with locks.lock(name, timeout=LONG_S) as self.held:
+                self.may_end.wait(LONG_S)
+                finish(self.held)
+
+        self.outcome = InThread(work).outcome
+        until(lambda: self.held)
+
+    def can_be_resumed(self):
+        return self.held._may_resume_late()
+
+
+def stall(site):
+    site.cluster.stop("a")
+    return lambda: site.cluster.cont("a")
+
+
+def crash(site):
+    site.cluster.kill("a")
+    return site.heal
+
+
+def stop_all(site):
+    for outcome in [InThread(lambda name=name: site.cluster.leave(name)).outcome for name in "abc"]:
+        assert outcome() == 0
+    return site.heal
+
+
+@pytest.mark.parametrize("fault", [stall, crash])
+def test_only_the_lock_that_a_rival_has_requested_is_lost(site, fault):
+    locks, rival = site.local("a"), site.local("c")
+    names = [f"{fault.__name__}/{role}" for role in ("waits", "ends", "wanted")]
+    waits, ends, wanted = Work(locks, names[0], dlm.Held.wait_valid), Work(locks, names[1]), Work(locks, names[2])
+    until(lambda: all(work.can_be_resumed() for work in (waits, ends, wanted)))
+    end = fault(site)
+    rival.acquire(names[2], timeout=LONG_S).release()
+    assert [work.held.suspended for work in (waits, ends, wanted)] == [True] * 3
+    assert not rival.lock(names[0]).locked()
+    waits.may_end.set()
+    end()
+    for work in (ends, wanted):
+        work.may_end.set()
+    assert (waits.outcome(), ends.outcome()) == (None, None)
+    with pytest.raises(dlm.LockLost):
+        wanted.outcome()
+    assert all(rival.acquire(name, timeout=LONG_S) for name in names)
+
+
+def test_an_outage_beyond_the_keep_time_costs_no_lock_and_repeats_no_job(site):
+    local, remote = site.local("a", patience=None), site.remote(patience=None)
+    works = [Work(locks, name, dlm.Held.wait_valid) for locks, name in ((local, "local"), (remote, "remote"))]
+    runs, has_stopped = [], threading.Event()
+
+    def job(held):
+        runs.append(held)
+        has_stopped.wait(LONG_S)
+
+    offer = InThread(lambda: local.once_per("nightly", 10**9, job))
+    until(lambda: runs)
+    end = stop_all(site)
+    has_stopped.set()
+    until(lambda: all(work.held.suspended for work in works), LONG_S)
+    end()
+    for work in works:
+        work.may_end.set()
+        assert work.outcome() is None
+    assert offer.outcome() is True
+    assert site.local("c").once_per("nightly", 10**9, job) is False
+
+
+def test_a_program_that_took_a_suspension_for_a_loss_can_start_over(site):
+    locks = site.local("a", patience=None)
+    first = locks.acquire("again")
+    until(first._may_resume_late)
+    end = crash(site)
+    assert first.lost.wait(LONG_S)
+    end()
+    second = locks.acquire("again", timeout=LONG_S)
+    assert (first.valid, second.valid) == (False, True)
+    with contextlib.suppress(dlm.LockLost):
+        first.release()
+    assert site.local("c").try_lock("again") is None
