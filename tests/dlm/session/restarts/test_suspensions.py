@@ -13,6 +13,8 @@ from vsync.settings import INIT_SETTINGS
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(240)]
 
+PERIOD_S = 300 * 86_400
+
 
 @pytest.fixture(scope="module")
 def running():
@@ -84,7 +86,7 @@ def test_an_outage_beyond_the_keep_time_costs_no_lock_and_repeats_no_job(site):
         runs.append(held)
         has_stopped.wait(LONG_S)
 
-    offer = InThread(lambda: local.once_per("nightly", 10**9, job))
+    offer = InThread(lambda: local.once_per("nightly", PERIOD_S, job))
     until(lambda: runs)
     end = stop_all(site)
     has_stopped.set()
@@ -94,7 +96,7 @@ def test_an_outage_beyond_the_keep_time_costs_no_lock_and_repeats_no_job(site):
         work.may_end.set()
         assert work.outcome() is None
     assert offer.outcome() is True
-    assert site.local("c").once_per("nightly", 10**9, job) is False
+    assert site.local("c").once_per("nightly", PERIOD_S, job) is False
 
 
 def test_a_program_that_took_a_suspension_for_a_loss_can_start_over(site):
