@@ -73,7 +73,7 @@ class Transitions:
         if leads and decision.full and said.keys() - decision.full and not replica.former_holders.waits:
             node.report_no_holders(bodies.Cause(0, *view.id, 0))
         if leads and decision.with_table and said.keys() - decision.continuing - decision.restored:
-            replica.donor = Donor(view.id, replica.table, replica.now)
+            replica.donor = Donor(view.id, replica.table, replica.now, node.parked.note_for)
         if replica.complete and replica.state is State.JOINING:
             self._run()
         node.replies_are_due()

@@ -9,19 +9,25 @@ but their position in the order does not matter.
 The donor sends slowly, ``ROWS`` names in a chunk and ``RATE`` names a second, so that clients do not notice. For
 the joiner the same work costs twice as much. It keeps the chunks and reads them in small steps
 (``dlm.table.budget``): the token waits while a node works, and with it all members.
+
+The copy also has the donor's watermarks (M23), and the rest of the time of each parked lock (M25).
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
+from heapq import heappush
+from typing import Any
 
 from dlm.replication.catch_up import ReplayLog
+from dlm.replication.lease import stretched
 from dlm.table import bodies, budget
 from dlm.table.budget import ITEM_COST
 from dlm.table.messages import Kind, Message, encode
-from dlm.table.snapshot import Damage, StateCopy, StateReader
+from dlm.table.snapshot import Damage, NoteFor, StateCopy, StateReader
 from dlm.table.table import Table
+from vsync.helpers.shapes import fits
 from vsync.types import Member, RingId
 
 __all__ = ["CHUNK_SIZE", "RATE", "READ", "ROWS", "Donor", "Joiner"]
@@ -34,14 +40,15 @@ READ = 32 * ITEM_COST  #: units of a turn (``dlm.table.budget``) for reading, wh
 FREED = 64  #: effects that are freed in one step
 RATE = 12_000  #: names a second
 BURST = 4 * ROWS  #: names sent at once without a pause, which is enough for a small table
+_TIMES_LEFT = [(int, int, bytes, int)]  #: for each parked lock of a name: two parts of its key, its ticket, and µs
 
 
 class Donor:
     """Sends the table to joining members."""
 
-    def __init__(self, ring: RingId, table: Table, now: int) -> None:
+    def __init__(self, ring: RingId, table: Table, now: int, times_left: NoteFor | None = None) -> None:
         self.ring = ring
-        self._copy = StateCopy(table, with_watermarks=True)
+        self._copy = StateCopy(table, times_left, with_watermarks=True)
         self._objects = self._copy.pieces()
         self._next = b""  #: the next part of the stream, not sent yet
         self._last = False  #: the stream has no further objects
@@ -123,7 +130,10 @@ class Joiner:
         self.ring = ring
         self.table = Table(me)
         self.received = 0  #: chunks
-        self._reader = StateReader(self.table, now)
+        #: A heap of the parked locks: when the time is over by this node's clock, the name, the key and the ticket.
+        self.deadlines: list[tuple[int, bytes, int, int, bytes]] = []
+        self._now = now
+        self._reader = StateReader(self.table, now, self._note_times)
         self._unread = self._all = False  #: of what has come, and whether that is all
         self._replaying = False  #: the state was there, and the log has been begun
         self._log: deque[tuple[int, Member, Message]] = deque()
@@ -158,7 +168,7 @@ class Joiner:
 
         Raise ``Damage`` if the table is not, byte for byte, what was sent.
         """
-        self.table.now = now
+        self.table.now = self._now = now
         if self._unread:
             reading = min(units, READ)
             left, done = budget.run_for(self._reader.read(), reading)
@@ -172,6 +182,14 @@ class Joiner:
             self._replaying = True
             kept.begin(self.table.applied)
         return budget.run_for(self._applying(kept), units)
+
+    def _note_times(self, name: bytes, times_left: Any) -> None:
+        """The donor has measured them before this moment, so no deadline is earlier than its own."""
+        if not fits(times_left, _TIMES_LEFT):
+            raise Damage("the times of its parked locks cannot be read")
+        for move, fence, ticket, left_us in times_left:
+            due = self._now + (stretched(left_us) if left_us > 0 else left_us)
+            heappush(self.deadlines, (due, name, move, fence, ticket))
 
     def _applying(self, kept: ReplayLog) -> Iterator[int]:
         while True:

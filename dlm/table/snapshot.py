@@ -11,7 +11,7 @@ was sent.
 
 A copy may have *notes*: what its node knows beyond the replicated state. They are extra fields at the end of a row,
 and are not part of the sum, so release 0.4.0 reads such a stream and ignores them. The row of a lockspace has its
-watermark (M23).
+watermark (M23). The row of a name may have a note of the caller's choice (M25).
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from dlm.table import lockspaces
 from dlm.table.budget import ITEM_COST
 from dlm.table.deferred_changes import DeferredChange
 from dlm.table.failures import Failures, affected_names
+from dlm.table.grants.resource import Resource
 from dlm.table.members import Membership
 from dlm.table.names.directory import DirectoryEntry, Placement
 from dlm.table.names.history import RollingChecksum
@@ -33,12 +34,15 @@ from dlm.table.names.sharded import ShardedDict
 from dlm.table.state import TableState
 from vsync.types import RingId
 
-__all__ = ["Damage", "StateCopy", "StateReader", "decode", "digest", "encode"]
+__all__ = ["Damage", "NoteFor", "StateCopy", "StateReader", "decode", "digest", "encode"]
 
 FORMAT = 3  #: says that the table has ``small_blocks``; nothing else differs from format 2
 FORMER = 2  #: in recordings of views that had a node of wire version 3 or older
 MODULUS = 1 << 64
 
+NoteFor = Callable[[Resource], object]  #: returns the note for a name; something false if it has none
+
+_NAME_FIELDS = 8  #: in the row of a name, without a note
 _PACK: Callable[[Any], bytes] = msgpack.Packer().pack
 
 
@@ -84,6 +88,11 @@ def _head(table: TableState, with_watermarks: bool = False) -> bytes:
     return _PACK((version, *state, spaces, table.failures.encode(), table.history.rolling.value))
 
 
+def _with_note(row: bytes, note: bytes | None) -> bytes:
+    """Append a packed field to a packed row, whose first byte contains the number of its fields."""
+    return row if note is None else bytes([row[0] + 1]) + row[1:] + note
+
+
 def _end(count: int, total: int) -> bytes:
     return _PACK((count, total))
 
@@ -104,13 +113,17 @@ class StateCopy(DeferredChange):
     name before a later change. There can be several copies at a time.
     """
 
-    __slots__ = ("_failures", "_keys", "_running", "_saved", "_table", "_with_watermarks", "count", "total")
+    __slots__ = (
+        "_failures", "_keys", "_note_for", "_notes", "_running", "_saved", "_table", "_with_watermarks", "count",
+        "total",
+    )  # fmt: skip
 
     on_demand = True
 
-    def __init__(self, table: TableState, *, with_watermarks: bool = False) -> None:
+    def __init__(self, table: TableState, note_for: NoteFor | None = None, with_watermarks: bool = False) -> None:
         super().__init__(table)
-        self._with_watermarks = with_watermarks
+        self._note_for, self._with_watermarks = note_for, with_watermarks
+        self._notes: ShardedDict[bytes, bytes] = ShardedDict()  #: of some of the saved rows
         self.count = self.total = 0  #: of the objects written
         self._table = table
         self._keys = table.keys.walk()
@@ -122,6 +135,8 @@ class StateCopy(DeferredChange):
     def apply_to(self, table: TableState, key: bytes, entry: DirectoryEntry) -> bool:
         """Save a name that somebody is about to look at, and perhaps to change."""
         self._saved[key] = _PACK(entry.encode(key))
+        if self._note_for is not None and entry.resource is not None and (note := self._note_for(entry.resource)):
+            self._notes[key] = _PACK(note)
         return True
 
     def alter(self, key: bytes, entry: DirectoryEntry) -> bool:
@@ -136,6 +151,7 @@ class StateCopy(DeferredChange):
     def drop(self) -> None:
         """Stop the copy: nobody needs it any more."""
         self._saved.clear()
+        self._notes.clear()
         if self._running:  # afterwards the table may be freed at any time
             self._running = False
             self._table.deferred.remove(self)
@@ -160,7 +176,7 @@ class StateCopy(DeferredChange):
         if entry is not None and entry.change_number < self.number:
             self._table.bring_up_to_date(key, entry, self.number)
         saved = self._saved.pop(key, None)
-        return b"" if saved is None else self._counted(saved)
+        return b"" if saved is None else _with_note(self._counted(saved), self._notes.pop(key, None))
 
     def _counted(self, data: bytes) -> bytes:
         self.count += 1
@@ -174,8 +190,9 @@ class StateCopy(DeferredChange):
 class StateReader:
     """Fills a new table, of a node that is master of no name in it, from the stream as it comes."""
 
-    def __init__(self, table: TableState, now: int) -> None:
+    def __init__(self, table: TableState, now: int, on_note: Callable[[bytes, Any], None] | None = None) -> None:
         self.whole = False
+        self._on_note = on_note  #: gets the name and the note, which may be anything
         self._table = table
         self._now = now
         self._count = self._total = 0
@@ -214,6 +231,8 @@ class StateReader:
         elif isinstance(row[0], bytes):
             _put(self._table, row)
             again = _PACK(self._table.names[row[0]].encode(row[0]))
+            if len(row) > _NAME_FIELDS and self._on_note is not None:
+                self._on_note(row[0], row[_NAME_FIELDS])
         else:
             again = _PACK(self._table.failures.add_affected(row))
         self._count, self._total = self._count + 1, (self._total + _hash(again)) % MODULUS

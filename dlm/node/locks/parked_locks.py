@@ -207,14 +207,22 @@ class ParkedLocks:
 
     # -- for a node that joins (M25)
 
-    def times_left(self) -> Iterator[TimeLeft]:
-        """Yield the rest of the time of each parked lock, roughly oldest first. The table may change in between.
+    def note_for(self, resource: Resource) -> list[tuple[object, ...]]:
+        """Return what a state transfer says about the parked locks of a name."""
+        return [row[1:] for row in self.times_left(resource.locks.values())] if self._index.parked else []
 
-        A lock that a deferred change has not parked yet is missing. Its time has not begun either.
-        """
+    def adopt_all(self, deadlines: list[tuple[int, bytes, int, int, bytes]]) -> Iterator[int]:
+        """A job: adopt and empty ``Joiner.deadlines``, oldest first."""
+        while deadlines:
+            due, *parking = heappop(deadlines)
+            self.adopt([TimeLeft._make((*parking, due - self._replica.now))])
+            yield ITEM_COST
+
+    def times_left(self, locks: Iterable[Lock] | None = None) -> Iterator[TimeLeft]:
+        """Yield the rest of the time of the parked locks among these; by default, of all."""
         index, replica = self._index, self._replica
-        for lock in list(index.parked):
-            if index is not self._index or (resource := index.parked.get(lock)) is None:
+        for lock in index.parked if locks is None else locks:
+            if (resource := index.parked.get(lock)) is None:
                 continue
             if lock in index.overdue.locks:
                 due = min(index.overdue.since.get(lock, replica.now), replica.now)
