@@ -170,7 +170,7 @@ class Replay:
                 self.problems.append(f"position {self.table.applied}: a record cannot be replayed: {error!r}")
                 return
             for each in self.table.history.shared:
-                if on_event is not None:
+                if on_event is not None and each[0][2]:  # an event without a word is hidden
                     on_event(Event(*each))
             self.table.history.shared.clear()
         self._sound()

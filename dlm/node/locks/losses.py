@@ -1,7 +1,8 @@
 """The node's account of lost locks, for its log, its metrics and ``vsync check``.
 
 A lock is lost if it ends while its program relies on it. A kept lock outlives its session and its node, so it is
-lost only when it is broken, expires, or is missing from a new table.
+lost only when it is broken, expires, or is missing from a new table. A lock with only a ticket counts like an
+ordinary one, even if it is resumed later: its handle has been invalid, and its program may never return for it.
 
 Two kinds of loss have no node left that could report them: a parked lock belongs to no node, and a node that stops
 takes its counters with it. Every member reports those, and one member adds them to its metric.
@@ -93,6 +94,7 @@ class Losses:
         self._quiet_until = 0
         self._lines: dict[tuple[str, str], dict[Program | None, _Line]] = {}  # by cause and explanation
         self._ends: dict[Program, tuple[str, int]] = {}  # why its locks were parked, and until when they may be
+        self._lost_with_table: set[tuple[int, int]] = set()  # pid and number of counted locks with only a ticket
 
     # -- clients of this node
 
@@ -108,6 +110,8 @@ class Losses:
         cause = "stopped" if reason == "leaving" else reason
         for number, session in sorted(self._sessions.items()):
             self._add_held(session, prefix, cause, taken.get(number, set()))
+        if cause == "table_lost":
+            self._lost_with_table = {(each.who.pid, h) for each in self._sessions.values() for h in each.tickets}
 
     def session_ends(self, number: int, code: str) -> None:
         """Note the end of a session. ``code`` is that of ``Service.interrupted``; it is empty after a close."""
@@ -122,7 +126,8 @@ class Losses:
 
     def resume_refused(self, handle: Handle) -> None:
         """The table does not have a kept lock. Unless the table is new, the lock was released or has expired."""
-        if self._replica.keep.table_was_lost(self._replica.now):
+        is_counted = (self._sessions[handle.session].who.pid, handle.h) in self._lost_with_table
+        if self._replica.keep.table_was_lost(self._replica.now) and not is_counted:
             self.add(handle, "table_lost")
 
     def _add_held(self, session: Session, prefix: bytes, cause: str, taken: set[int]) -> None:

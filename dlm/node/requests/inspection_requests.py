@@ -46,7 +46,7 @@ def status(service: LockNode) -> LockStatus:
         "spaces": len(table.spaces.by_name),
         "handles": sum(len(session.handles) for session in service.sessions.values()) - service.cached.count_idle(),
         "keep_ms": service.replica.keep.setting // 1000,
-        "kept": len(table.waits.kept) - overdue,
+        "kept": len(table.waits.kept) - len(table.waits.ticket_only) - overdue,
         "parked": len(table.waits.parked) - overdue,
         "cleaning": service.replica.backlog.busy or service.jobs.unfinished or bool(table.pending_up_to),
         "outbox": len(service.replica.outbox),

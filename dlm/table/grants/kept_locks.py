@@ -39,16 +39,16 @@ def keep(resource: Resource, op: Op, allowed: bool, out: LockEffects) -> None:
             out.append(Effect(EffectKind.KEEP_DONE, key, mode=0))
             return
         lock.kept = Keeping(op.value, max(op.flags, kept.keep_ms if kept else 0), 0)
-        index.kept[lock] = resource
-        history.asked(resource, lock, "kept")
+        index.ticket_changed(lock, resource)
+        history.ticket_changed(resource, lock, "kept", lock.kept.keep_ms)
         out.append(Effect(EffectKind.KEEP_DONE, key, mode=1))
     elif lock is not None and index is not None and kept is not None:
         if op.value == SEAL:
             lock.kept = kept._replace(move=SEALED)
         else:
             lock.kept = None
-            del index.kept[lock]
-            history.asked(resource, lock, "ordinary")
+            index.ticket_changed(lock, resource)
+            history.ticket_changed(resource, lock, "ordinary", kept.keep_ms)
 
 
 def raise_token(resource: Resource, key: Key, fence: int) -> None:
@@ -86,12 +86,13 @@ def expire(resource: Resource, op: Op, out: LockEffects) -> Lock | None:
     """EXPIRE. Release a lock if it is still in the parking that the message names (M4).
 
     The key is not enough for that: a lock that is kept again has a new ticket, and its move numbers begin anew.
-    Return the lock if this is its loss. A sealed lock was lost when it was broken.
+    Return the lock if this is its loss. A sealed lock was lost when it was broken, and one with only a ticket is
+    counted like an ordinary lock, when its handle ends.
     """
     lock = resource.locks.get((NOBODY, op.session, op.h))
     if lock is not None and lock.kept is not None and lock.kept.ticket == op.value:
         resource.unlock(lock.key, IVVALBLK, None, out, "not resumed in time")
-        return lock if lock.kept.move != SEALED else None
+        return lock if lock.kept.move != SEALED and lock.kept.keep_ms else None
     return None
 
 

@@ -103,7 +103,7 @@ class Keeping(NamedTuple):
     """What a kept lock has beyond other locks (``dlm.table.grants.kept_locks``)."""
 
     ticket: bytes
-    keep_ms: int  #: so long its handle is valid beyond its last lease
+    keep_ms: int  #: so long its handle is valid beyond its last lease; 0: the lock has only a ticket (M26)
     move: int  #: the number of its last RESUME
 
 

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import PR
+from dlm.modes import EX, NL, PR
 from dlm.node.locks import kept_locks
+from dlm.node.locks.losses import Losses
+from dlm.node.locks.replies import Replies
+from dlm.node.locks.taken_locks import TakenLocks
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.dlm.raw_sessions import Raw, secret, stable_stage
+from tests.mutation import fails_with, reverted
 
 KEEP_US = round(KEEP_S * 1e6)
 
@@ -132,3 +136,208 @@ def test_it_can_become_persistent():
     client.hang_up()
     stage.cluster.advance(LEASE_S)
     assert [row["orphan"] for row in Raw(stage, 2).call("show_fresh", name=b"r")["holders"]] == [True]
+
+
+def holder_of(stage, has_ticket, mode=EX, **args):
+    """Return a client of node 1 that holds ``r``."""
+    client = Raw(stage, 1)
+    if "space" in args:
+        client.call("space_open", space=args["space"])
+    client.call("watch_keeping")
+    (client.hold if has_ticket else client.lock)(mode=mode, **args)
+    return client
+
+
+def compared(story):
+    """Return what a story observes with a ticket. It must be the same as without one, and take about as long."""
+    results = []
+    for has_ticket in (False, True):
+        stage = stable_stage()
+        began = stage.cluster.now
+        results.append((story(stage, has_ticket), stage.cluster.now - began))
+    (ordinary, usual_s), (observed, took_s) = results
+    assert observed == ordinary
+    assert abs(took_s - usual_s) < LEASE_S / 8
+    return observed
+
+
+def seen_at(stage, node):
+    """Return what operators see of ``r`` at a node."""
+    client, status = Raw(stage, node), stage.locks.lockers[node].status()
+    row = client.call("show_fresh", name=b"r") or {"holders": []}
+    events = [event for event in client.call("history", name=b"r")["events"] if event["session"]]
+    return {
+        "holders": [(lock["node"], lock["mode"], lock["kept"], lock["parked"]) for lock in row["holders"]],
+        "status": {field: status[field] for field in ("kept", "parked", "lost")},
+        "history": [(event["what"], event["code"]) for event in events],
+        "held_at": len(client.call("held_at", name=b"r", position=status["applied"])["holders"]),
+    }
+
+
+def crash(stage, client):
+    stage.crash(1)
+
+
+def hang_up(stage, client):
+    client.hang_up()
+
+
+def close_lockspace(stage, client):
+    client.call("space_close", space="default")
+
+
+def close_by_node(stage, client):
+    stage.cluster[1].interrupted(client.end.number, "slow")
+    stage.cluster[1].close_session(client.end.number)
+
+
+def stall(stage, client):
+    stage.cluster[1].pause()
+    stage.cluster.advance(2 * LEASE_S)
+    stage.cluster[1].resume()
+
+
+def stop(stage, client):
+    stage.stop(1)
+
+
+def purge(stage, client):
+    assert client.call("purge", node=1, pid=client.end.number) == {"purged": 1}
+
+
+def break_lock(stage, client):
+    operator = Raw(stage, 2)
+    (lock,) = [each for each in operator.call("show_fresh", name=b"r")["holders"] if each["node"] == 1]
+    which = {field: lock[field] for field in ("node", "session", "h", "fence")}
+    assert operator.call("break", name=b"r", **which) == {"outcome": "broken"}
+
+
+ENDS = [crash, hang_up, close_lockspace, close_by_node, stall, stop, purge, break_lock]
+
+
+@pytest.mark.parametrize("end", ENDS)
+def test_operators_see_no_difference_from_an_ordinary_lock(end):
+    def story(stage, has_ticket):
+        Raw(stage, 3).lock(mode=NL)  # so that the name is replicated in both cases
+        client = holder_of(stage, has_ticket)
+        seen = [seen_at(stage, 3)]
+        end(stage, client)
+        stage.cluster.advance(3 * LEASE_S)
+        seen.append(seen_at(stage, 3))
+        Raw(stage, 2).lock()
+        lost = stage.locks.lockers[1].status()["lost"] if stage.cluster[1].up else None
+        return *seen, seen_at(stage, 3), lost, client.pushes("lost")
+
+    assert compared(story)[0]["status"]["kept"] == 0
+
+
+@pytest.mark.parametrize("lock_delay_ms", [0, round(1000 * LEASE_S)])
+@pytest.mark.parametrize("end", ENDS)
+def test_a_waiter_gets_it_as_soon_as_an_ordinary_lock_and_never_while_its_handle_is_valid(end, lock_delay_ms):
+    """A handle that outlasted its session until its last lease would overlap with the grant after a goodbye."""
+
+    def story(stage, has_ticket):
+        waiter = Raw(stage, 3)
+        waiter.call("space_set", lock_delay_ms=lock_delay_ms)
+        client = holder_of(stage, has_ticket)
+        generation, asked = client.end.generation, waiter.send("lock", h=1, name=b"r", mode=EX, valblk=True)
+        stage.cluster.advance(LEASE_S / 4)
+        if end is stall:
+            stage.cluster[1].pause()
+        else:
+            end(stage, client)
+        value_valid = waiter.result(asked)["value_valid"]
+        has_lease = client.end.generation == generation and stage.cluster[1].clock() < client.end.deadline
+        assert not has_lease or end in (hang_up, close_lockspace, close_by_node)
+        return value_valid
+
+    assert compared(story) is False
+
+
+@fails_with(reverted(TakenLocks._seal, "self._sessions.has_ticket(handle)", "keep"))
+@pytest.mark.parametrize("take", [break_lock, purge])
+def test_its_holder_cannot_evade_a_break_by_a_move(take):
+    stage = stable_stage()
+    client = holder_of(stage, True)
+    if take is purge:
+        client.send("purge", node=1, pid=client.end.number)
+    else:
+        take(stage, client)
+    stage.cluster.advance(LEASE_S / 8)
+    assert Raw(stage, 2).resume() == "broken"
+
+
+def test_its_hold_limit_frees_it():
+    def story(stage, has_ticket):
+        client = holder_of(stage, has_ticket, max_hold_us=round(LEASE_S * 1e6))
+        Raw(stage, 2).lock()
+        return client.pushes("lost")
+
+    assert compared(story) == [{"h": 1, "reason": "max_hold"}]
+
+
+@fails_with(reverted(Replies.outcome, "self._sessions.has_ticket(handle)", "self._sessions.keep_time(handle)"))
+def test_a_conversion_is_answered_only_when_all_members_have_it():
+    """M10. Otherwise RESUME would restore a mode that the program has given up."""
+    stage = stable_stage()
+    client = holder_of(stage, True)
+    stage.mute(1)
+    asked = client.send("convert", h=1, mode=NL)
+    stage.until(lambda: stage.kept(1)[0].mode == NL)
+    stage.cluster.advance(LEASE_S / 20)
+    assert stage.kept(3)[0].mode == EX
+    assert asked not in client.results
+
+
+@fails_with(reverted(Losses.resume_refused, "and not is_counted", ""))
+def test_it_is_counted_once_if_the_table_is_lost():
+    stage = stable_stage()
+    client = holder_of(stage, True)
+    stage.cluster[1].pause()
+    stage.until(stage.parked)
+    stage.crash(2, 3)
+    stage.start(2, 3)
+    stage.until(stage.grants)
+    stage.crash(2, 3)
+    stage.cluster[1].resume()
+    stage.start(2, 3)
+    stage.until(lambda: client.pushes("lost"))
+    assert client.resume() == "unknown"
+    assert stage.locks.lockers[1].status()["lost"] == 1
+
+
+# -- a planned restart does not take it for safe
+
+
+@pytest.mark.parametrize("stopping", [(1,), (2, 3)], ids=["stop", "pause"])
+def test_a_stop_waits_until_it_has_the_keep_time(stopping):
+    stage = stable_stage()
+    client = holder_of(stage, True)
+    for node in stopping:
+        stage.cluster[node].leave()
+    stage.cluster.advance(LEASE_S * 3 / 4)
+    assert not stage.locks.lockers[stopping[0]].leaving_now
+    assert client.call("keep", h=1, secret=secret(2))["keep_us"] == KEEP_US
+    client.send("ready")
+    stage.until(lambda: stage.locks.lockers[stopping[0]].leaving_now, LEASE_S / 2)
+
+
+@pytest.mark.parametrize("stopping", [(1,), (2, 3)], ids=["stop", "pause"])
+def test_requests_for_tickets_do_not_prolong_a_stop(stopping):
+    stage = stable_stage()
+    client, began = holder_of(stage, True), stage.cluster.now
+    for node in stopping:
+        stage.cluster[node].leave()
+    while any(stage.cluster[node].up for node in stopping):
+        client.send("keep", h=1, secret=secret(), ticket_only=True)
+        stage.cluster.advance(LEASE_S / 4)
+        assert stage.cluster.now - began < 3 * LEASE_S
+
+
+def test_a_drain_lists_it():
+    def story(stage, has_ticket):
+        holder_of(stage, has_ticket)
+        report = Raw(stage, 1).call("drain", on=True)
+        return [row["name"] for row in report["held"]], report["kept"], report["keep_us"]
+
+    assert compared(story) == (["r"], 0, KEEP_US)
