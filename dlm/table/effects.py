@@ -9,6 +9,7 @@ from dlm.table.grants.lock import Effect
 __all__ = [
     "AskForLocks", "Effects", "Expired", "FailureEvent", "FailureResolved", "FailureStarted", "KeptInTheWay",
     "LockspaceEnded", "LockspaceEvent", "LockspaceReply", "PurgeOrphans", "ReviewName", "SendContents",
+    "TicketsInTheWay",
 ]  # fmt: skip
 
 
@@ -67,6 +68,13 @@ class KeptInTheWay(NamedTuple):
     space: str
 
 
+class TicketsInTheWay(NamedTuple):
+    """A change of a lockspace has failed. Each node withdraws the tickets without a keep time that it has there."""
+
+    space: str
+    is_release: bool
+
+
 class LockspaceEnded(NamedTuple):
     """The lockspace was released, with all locks in it. Every node tells its clients."""
 
@@ -91,6 +99,6 @@ class FailureResolved(NamedTuple):
 
 FailureEvent = FailureStarted | FailureResolved
 
-LockspaceEvent = LockspaceReply | AskForLocks | KeptInTheWay | LockspaceEnded
+LockspaceEvent = LockspaceReply | AskForLocks | KeptInTheWay | TicketsInTheWay | LockspaceEnded
 
 Effects = list[Effect | SendContents | ReviewName | PurgeOrphans | Expired | LockspaceEvent | FailureEvent]

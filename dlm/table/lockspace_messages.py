@@ -8,7 +8,7 @@ from typing import Any
 from dlm.table import bodies
 from dlm.table.budget import ITEM_COST, Steps
 from dlm.table.deferred_changes import DeferredChange
-from dlm.table.effects import AskForLocks, Effects, KeptInTheWay, LockspaceEnded, LockspaceReply
+from dlm.table.effects import AskForLocks, Effects, KeptInTheWay, LockspaceEnded, LockspaceReply, TicketsInTheWay
 from dlm.table.lockspace_options import Options
 from dlm.table.lockspaces import Release, Space
 from dlm.table.members import Membership
@@ -16,12 +16,13 @@ from dlm.table.names.directory import DirectoryEntry
 from dlm.table.state import TableState
 
 __all__ = [
-    "KEPT", "VOID", "nodes_gone", "on_answer", "on_create", "on_forced_release", "on_release", "on_release_in_view",
-    "on_set", "on_set_in_view", "remove_contended",
+    "KEPT", "TICKETS", "VOID", "nodes_gone", "on_answer", "on_create", "on_forced_release", "on_release",
+    "on_release_in_view", "on_set", "on_set_in_view", "remove_contended",
 ]  # fmt: skip
 
 VOID = "void"  #: the code of a reply: the members have changed, so the node has to ask again
 KEPT = "space_kept"  #: the code of a reply: kept locks are in the way
+TICKETS = "space_tickets"  #: the same if all of them have only a ticket, which their nodes withdraw (M26)
 _PAGE = 64  #: names that are listed in one step
 
 
@@ -38,7 +39,10 @@ def on_set(table: TableState, sender: Membership, body: tuple[Any, ...], out: Ef
     name, session, ticket, changes = bodies.read(bodies.SpaceSet, body)
     space = table.spaces.get(name)
     if space is not None and not space.options.changed(changes).keeps and table.waits.has_kept(space.prefix):
-        out.append(LockspaceReply(sender.node, session, ticket, name, KEPT))
+        code = KEPT if table.waits.has_keep_time(space.prefix) else TICKETS
+        if code == TICKETS:
+            out.append(TicketsInTheWay(name, is_release=False))
+        out.append(LockspaceReply(sender.node, session, ticket, name, code))
         return
     if space is not None:
         if (options := space.options.changed(changes)) != space.options:
@@ -89,7 +93,12 @@ def on_forced_release(table: TableState, sender: Membership, body: tuple[Any, ..
     if (space := _to_release(table, sender, body, out)) is None:
         return
     if table.waits.has_kept(space.prefix):
-        out.extend([KeptInTheWay(name), LockspaceReply(sender.node, session, ticket, name, KEPT)])
+        code = KEPT if table.waits.has_keep_time(space.prefix) else TICKETS
+        if code == KEPT:
+            out.append(KeptInTheWay(name))
+        out.extend(
+            [TicketsInTheWay(name, is_release=True), LockspaceReply(sender.node, session, ticket, name, code)]
+        )
     else:
         _end(table, space, out)
         out.append(LockspaceReply(sender.node, session, ticket, name))

@@ -20,6 +20,7 @@ from dlm.node.jobs import PacedJobs
 from dlm.node.locks.cached_locks import CachedLocks
 from dlm.node.locks.deferred_replies import is_changing
 from dlm.node.locks.handles import Handle, Sessions
+from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.locks.lockspace_visibility import may_see
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.orphan_permissions import administers
@@ -30,8 +31,15 @@ from dlm.node.lockspaces.owners import creation
 from dlm.replication.replica import Replica
 from dlm.table import bodies
 from dlm.table.budget import ITEM_COST
-from dlm.table.effects import AskForLocks, KeptInTheWay, LockspaceEnded, LockspaceEvent, LockspaceReply
-from dlm.table.lockspace_messages import KEPT, VOID
+from dlm.table.effects import (
+    AskForLocks,
+    KeptInTheWay,
+    LockspaceEnded,
+    LockspaceEvent,
+    LockspaceReply,
+    TicketsInTheWay,
+)
+from dlm.table.lockspace_messages import KEPT, TICKETS, VOID
 from dlm.table.lockspace_options import PLAIN, Changes, Configured, Options
 from dlm.table.lockspaces import CREATE, DEFAULT, EXCLUSIVE, FORCE_OTHERS, Space
 from dlm.table.messages import Kind
@@ -40,6 +48,9 @@ from vsync.types import RingId, View
 __all__ = ["LockspaceAccess", "refusal"]
 
 Made = tuple[int, int, Options]  #: permissions, value limit, options
+
+#: How long a change of options is repeated while tickets are in its way. A node cannot withdraw every ticket.
+TICKETS_PATIENCE_US = 60_000_000
 
 _WORDS = {
     "no_space": "there is no lockspace {!r}: create it with dlm.connect(space=...) or `dlm space create`",
@@ -73,6 +84,7 @@ class Pending:
     fails: bool = False  #: an error is better than to wait for quorum
     sent: bool = False
     view: RingId | None = None  #: it counts only in this view (``dlm.replication.present_rules``)
+    until: int = 0  #: a change of options is repeated until then while tickets are in its way
 
 
 class LockspaceAccess:
@@ -86,12 +98,14 @@ class LockspaceAccess:
         operations: Operations,
         cached: CachedLocks,
         taken: TakenLocks,
+        kept: KeptLocks,
         parked: ParkedLocks,
         jobs: PacedJobs,
         configured: Configured,
     ) -> None:
         self._jobs = jobs
         self._taken = taken
+        self._kept = kept
         self._parked = parked
         self._cached = cached
         self._configured = configured
@@ -103,7 +117,7 @@ class LockspaceAccess:
         self._given_up: dict[str, set[int]] = {}  #: by lockspace: sessions that were told ahead of the table
         self._deferred: list[LockspaceReply] = []  #: replies that wait for the view that is being installed
         self._forced: dict[bytes, int] = {}  #: by prefix: until when a forced release lets no further lock be kept
-        self.repeats: deque[tuple[int, Pending]] = deque()  #: forced releases that wait for kept locks, with a time
+        self.repeats: deque[tuple[int, Callable[[], None]]] = deque()  #: requests that wait for locks, with a time
         self._ticket = 0
         self.leaving = False  #: this node's locks have no handles any more, but they last until its goodbye
         self._view: RingId | None = None  #: the last primary view
@@ -206,13 +220,14 @@ class LockspaceAccess:
         view = None if force else self._view
         self._start(Pending(session, rid, name, Kind.SPACE_RELEASE, (force,), view=view))
 
-    def set_options(self, session: int, rid: int, name: str, changes: Changes) -> None:
+    def set_options(self, session: int, rid: int, name: str, changes: Changes, until: int = 0) -> None:
         """Other options for a lockspace: of one's own, or as root, and for ``default`` as the daemon's user."""
-        self._jobs.start(self._set_later(session, rid, name, changes))
+        until = until or self._replica.now + TICKETS_PATIENCE_US
+        self._jobs.start(self._set_later(session, rid, name, changes, until))
 
-    def _set_later(self, session: int, rid: int, name: str, changes: Changes) -> Iterator[int]:
+    def _set_later(self, session: int, rid: int, name: str, changes: Changes, until: int) -> Iterator[int]:
         """A job: overdue locks must not keep the lockspace from getting ``fencing`` or ``recovery``."""
-        if not PLAIN.changed(changes).keeps and not self._why_not_set(session, name):
+        if not PLAIN.changed(changes).keeps and session in self._sessions and not self._why_not_set(session, name):
             yield from self._parked.expire_lockspace(Space(name).prefix)
         if session not in self._sessions:
             return
@@ -220,7 +235,7 @@ class LockspaceAccess:
             self._refuse(session, rid, code, name)
             return
         view = self._view if PLAIN.changed(changes).fencing else None
-        self._start(Pending(session, rid, name, Kind.SPACE_SET, (changes,), view=view))
+        self._start(Pending(session, rid, name, Kind.SPACE_SET, (changes,), view=view, until=until))
 
     def _why_not_set(self, session: int, name: str) -> str:
         replica = self._replica
@@ -264,6 +279,8 @@ class LockspaceAccess:
             prefix = Space(effect.space).prefix
             self._forced[prefix] = self._replica.lease.all_over(self._replica.now)
             self._jobs.start(self._break_kept(prefix))
+        elif isinstance(effect, TicketsInTheWay):
+            self._kept.clear_tickets(Space(effect.space).prefix, may_break=effect.is_release)
         elif isinstance(effect, AskForLocks):
             if self._replica.me in effect.nodes and not self.leaving:  # else the goodbye is the answer
                 self._jobs.start(self._answer(effect))
@@ -290,12 +307,13 @@ class LockspaceAccess:
         elif pending.session not in self._sessions:
             return
         elif effect.code == VOID:
-            repeat = self.release if kind is Kind.SPACE_RELEASE else self.set_options
-            repeat(pending.session, pending.rid, pending.name, *pending.body)
-        elif effect.code == KEPT and kind is Kind.SPACE_RELEASE:
-            self.repeats.append((self._replica.now + self._replica.host.config.timing.lease // 8, pending))
+            self._repeat(pending)
+        elif effect.code in (KEPT, TICKETS) and _waits_for(effect.code, pending, self._replica.now):
+            self.repeat_later(effect.code, partial(self._repeat, pending))
         elif effect.code:
-            self._refuse(pending.session, pending.rid, effect.code, effect.space)
+            self._refuse(
+                pending.session, pending.rid, KEPT if effect.code == TICKETS else effect.code, effect.space
+            )
         elif space is None and kind is not Kind.SPACE_RELEASE:
             self._refuse(pending.session, pending.rid, "no_space", effect.space)
         else:
@@ -303,6 +321,17 @@ class LockspaceAccess:
             row = {} if space is None or kind is Kind.SPACE_RELEASE else space.row()
             confirm = partial(self._confirm, effect.ticket, space, row)
             self._replies.reply_when_stable(pending.session, pending.rid, confirm)
+
+    def _repeat(self, pending: Pending) -> None:
+        if pending.kind is Kind.SPACE_RELEASE:
+            self.release(pending.session, pending.rid, pending.name, *pending.body)
+        else:
+            self.set_options(pending.session, pending.rid, pending.name, pending.body[0], pending.until)
+
+    def repeat_later(self, code: str, request: Callable[[], None]) -> None:
+        """Repeat a request that the table has refused with this code. Tickets go sooner than kept locks."""
+        pause = self._replica.host.config.timing.lease // (32 if code == TICKETS else 8)
+        self.repeats.append((self._replica.now + pause, request))
 
     def _confirm(self, ticket: int, space: Space | None, row: dict[str, Any], is_stable: bool) -> None:
         """Report a success. ``row`` is the lockspace as all members have it, whatever has been applied since."""
@@ -346,10 +375,9 @@ class LockspaceAccess:
                     self._taken.begin(handle, "released")
 
     def run(self, now: int) -> None:
-        """Repeat the forced releases whose time has come."""
+        """Repeat the requests whose time has come."""
         while self.repeats and self.repeats[0][0] <= now:
-            pending = self.repeats.popleft()[1]
-            self.release(pending.session, pending.rid, pending.name, *pending.body)
+            self.repeats.popleft()[1]()
 
     def next_deadline(self) -> int | None:
         """When ``run`` has something to do."""
@@ -503,6 +531,11 @@ class LockspaceAccess:
         refused = refusal(code, name)
         more = {"rule": refused.rule} if refused.rule else {}
         self._replica.host.refuse(session, rid, refused.code, str(refused), space=name, **more)
+
+
+def _waits_for(code: str, pending: Pending, now: int) -> bool:
+    """True if a request is repeated until the kept locks, or the tickets, that are in its way have gone."""
+    return pending.kind is Kind.SPACE_RELEASE or (code == TICKETS and now < pending.until)
 
 
 def refusal(code: str, name: str) -> arguments.BadArgument:

@@ -10,9 +10,10 @@ from collections.abc import Iterator
 
 from dlm.node.jobs import PacedJobs
 from dlm.node.locks.parked_locks import ParkedLocks
+from dlm.node.lockspaces.access import TICKETS_PATIENCE_US, LockspaceAccess
 from dlm.replication.replica import Replica
 from dlm.table.effects import LockspaceEvent, LockspaceReply
-from dlm.table.lockspace_messages import VOID
+from dlm.table.lockspace_messages import TICKETS, VOID
 from dlm.table.lockspace_options import Configured, Options, given
 from dlm.table.lockspaces import DEFAULT
 from dlm.table.messages import Kind
@@ -25,7 +26,12 @@ __all__ = ["DefaultAnswer"]
 class DefaultAnswer:
     """Notices changes of the setting at one node."""
 
-    def __init__(self, replica: Replica, configured: Configured, parked: ParkedLocks, jobs: PacedJobs) -> None:
+    def __init__(
+        self, replica: Replica, configured: Configured, lockspaces: LockspaceAccess, parked: ParkedLocks,
+        jobs: PacedJobs,
+    ) -> None:  # fmt: skip
+        self._lockspaces = lockspaces
+        self._repeat_until = 0  #: while tickets are in the way of the file's options
         self._replica, self._configured = replica, configured
         self._parked, self._jobs = parked, jobs
         self._answer = replica.host.config.answer  #: as of the last primary view, or of the start
@@ -44,12 +50,16 @@ class DefaultAnswer:
         """
         self._follow_setting(view)
         if is_restored and self._replica.table.spaces.by_name[DEFAULT.name].options != self.options:
+            self._repeat_until = self._replica.now + TICKETS_PATIENCE_US
             self._jobs.start(self._set_options())
 
     def outcome(self, effect: LockspaceEvent) -> None:
-        """Set the options again if a view has made the message void. Views follow each other while nodes start."""
+        """Set the options again if tickets were in the way, or a view made the message void while nodes start."""
         if effect == LockspaceReply(self._replica.me, 0, 0, DEFAULT.name, VOID):
             self._jobs.start(self._set_options())
+        is_delayed = effect == LockspaceReply(self._replica.me, 0, 0, DEFAULT.name, TICKETS)
+        if is_delayed and self._replica.now < self._repeat_until:
+            self._lockspaces.repeat_later(TICKETS, lambda: self._jobs.start(self._set_options()))
 
     def _set_options(self) -> Iterator[int]:
         """A job: overdue locks must not keep the lockspace from getting ``fencing`` or ``recovery``."""

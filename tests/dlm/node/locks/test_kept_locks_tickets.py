@@ -6,9 +6,12 @@ import pytest
 
 from dlm.modes import EX, NL, PR
 from dlm.node.locks import kept_locks
+from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.locks.losses import Losses
 from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
+from dlm.node.operators.drain import Drain
+from dlm.node.restarts import pause
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.dlm.raw_sessions import Raw, secret, stable_stage
 from tests.mutation import fails_with, reverted
@@ -33,7 +36,7 @@ def test_a_lock_with_only_a_ticket_is_resumed_with_its_token_and_still_has_no_ke
     first = Raw(stage, 1)
     assert gives_tickets(first)
     fence = first.hold()
-    assert keep_times(stage) == [0], "released libraries send 1 ms for keep=0.001, and rely on that time"
+    assert keep_times(stage) == [0]
     second = Raw(stage, 2)
     reply = second.resume()
     assert (reply["fence"], reply["ticket_only"]) == (fence, True)
@@ -52,6 +55,18 @@ def test_a_keep_time_can_be_added_and_given_up_again_without_losing_the_ticket()
     assert client.ticket(number=3)["keep_us"] == 0
     assert keep_times(stage) == [0]
     assert Raw(stage, 1).resume(3)["fence"] == fence
+
+
+@fails_with(reverted(KeptLocks.keep, "ticket, keep_ms)", "ticket, keep_ms - 1)"))
+def test_the_shortest_keep_time_is_more_than_a_ticket():
+    """Released libraries ask for 1 ms with ``keep=0.001``, and their handles then outlast the session."""
+    stage = stable_stage()
+    client = Raw(stage, 1)
+    client.lock()
+    assert client.call("keep", h=1, secret=secret(), keep_us=1000)["keep_us"] == 1000
+    close_by_node(stage, client)
+    Raw(stage, 3).lock()
+    assert stage.cluster[1].clock() > client.end.deadline + 1000
 
 
 def test_unkeep_removes_the_ticket():
@@ -309,8 +324,16 @@ def test_it_is_counted_once_if_the_table_is_lost():
 # -- a planned restart does not take it for safe
 
 
-@pytest.mark.parametrize("stopping", [(1,), (2, 3)], ids=["stop", "pause"])
-def test_a_stop_waits_until_it_has_the_keep_time(stopping):
+@fails_with(reverted(pause._has_only_kept_locks, "len(session.kept)", "len(session.kept) + len(session.tickets)"))
+def test_a_pause_waits_until_it_has_the_keep_time():
+    waits_for_the_keep_time(stopping=(2, 3))
+
+
+def test_a_stop_waits_until_it_has_the_keep_time():
+    waits_for_the_keep_time(stopping=(1,))
+
+
+def waits_for_the_keep_time(stopping):
     stage = stable_stage()
     client = holder_of(stage, True)
     for node in stopping:
@@ -334,6 +357,22 @@ def test_requests_for_tickets_do_not_prolong_a_stop(stopping):
         assert stage.cluster.now - began < 3 * LEASE_S
 
 
+def test_tickets_add_no_message_to_a_stop():
+    sent = []
+    for has_ticket in (False, True):
+        stage = stable_stage()
+        client, locker = holder_of(stage, has_ticket), stage.locks.lockers[1]
+        before = locker.status()["sent"]
+        stage.cluster[1].leave()
+        client.call("keep", h=1, secret=secret(2))
+        sent.append(locker.status()["sent"] - before)
+    assert sent[1] <= sent[0]
+
+
+@fails_with(
+    reverted(Drain._find_holders, "h in session.kept", "self._sessions.has_ticket(handle)"),
+    reverted(Drain._shortest_keep_time, " and lock.kept.keep_ms:", ":"),
+)
 def test_a_drain_lists_it():
     def story(stage, has_ticket):
         holder_of(stage, has_ticket)
