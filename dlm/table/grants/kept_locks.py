@@ -3,6 +3,7 @@
 KEEP gives a granted lock a *ticket*, the hash of its client's secret. From then on its name stays shared. When its
 session or its node ends, the lock is *parked*: it belongs to no node, and still excludes others. RESUME moves the
 lock to a new session from wherever it is, with the same fencing token. EXPIRE releases a parked lock.
+The table does the same for a lock whose keep time is 0. Nodes treat that as an ordinary lock (M26).
 
 docs/design/kept-locks.md has the rules M1 to M11.
 """

@@ -64,9 +64,26 @@ def test_the_shortest_keep_time_is_more_than_a_ticket():
     client = Raw(stage, 1)
     client.lock()
     assert client.call("keep", h=1, secret=secret(), keep_us=1000)["keep_us"] == 1000
+    valid_until = client.end.deadline + 1000
     close_by_node(stage, client)
     Raw(stage, 3).lock()
-    assert stage.cluster[1].clock() > client.end.deadline + 1000
+    assert stage.cluster[1].clock() > valid_until
+
+
+@fails_with(reverted(KeptLocks._send_keep, ", *self._current_token(handle)", ""))
+def test_a_cached_lock_gets_its_ticket_with_the_token_of_its_current_use():
+    stage = stable_stage()
+    Raw(stage, 2).lock(mode=NL)  # on a replicated name, only the holder's node knows that token
+    holder = stage.program(1)
+
+    async def use_repeatedly():
+        while not (held := await holder.client.acquire("r", cache=True)).entry.uses:
+            await held.release()
+        return held
+
+    held = stage.call(holder, use_repeatedly)
+    stage.until(stage.kept)
+    assert [(lock.kept.keep_ms, lock.fence) for lock in stage.kept()] == [(0, held.fence)]
 
 
 def test_unkeep_removes_the_ticket():
