@@ -211,7 +211,8 @@ def test_the_commands_of_the_manual_set_the_fast_timers_and_the_defaults(rig):
         return json.loads(a.must("vsync config show --json").out)["settings"]
 
     defaults = settings()
-    fast, back = re.findall(r"^vsync config set .*", (ROOT / "docs/failures.md").read_text(), re.MULTILINE)
+    section = (ROOT / "docs/failures.md").read_text().partition("### Fast timers")[2]
+    fast, back = re.findall(r"^vsync config set .*", section, re.MULTILINE)
     a.must(fast)
     assert settings()["timing.token_ms"] == 250
     a.must(back)
