@@ -2,7 +2,8 @@
 
 A lock is lost if it ends while its program relies on it. A kept lock outlives its session and its node, so it is
 lost only when it is broken, expires, or is missing from a new table. A lock with only a ticket counts like an
-ordinary one, even if it is resumed later: its handle has been invalid, and its program may never return for it.
+ordinary one, with one exception: after the cluster has continued without its node, the program has the keep time to
+resume it. The table cannot count such locks, because it also expires those of dead hosts.
 
 Two kinds of loss have no node left that could report them: a parked lock belongs to no node, and a node that stops
 takes its counters with it. Every member reports those, and one member adds them to its metric.
@@ -14,6 +15,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
+from dlm.modes import NONE
 from dlm.node.locks.handles import Handle, Session, Sessions
 from dlm.replication.replica import Replica
 from dlm.restart_limits import OVERDUE_US
@@ -90,7 +92,10 @@ class Losses:
         self.here = RecentLosses()  #: of this node's clients
         self.elsewhere = RecentLosses()  #: parked locks, and those of nodes that have stopped
         self.taken: Iterable[tuple[int, int]] = ()  #: handles that are broken or purged, but still in their session
-        self.log_at = 0  #: when ``write_log`` is due; 0 if no line waits
+        self.log_at = 0  #: when ``write_log`` is due; 0 if no line waits and no lock is suspended
+        #: The locks with only a ticket that the node's membership has taken with it: their session, cause and key.
+        self._suspended: dict[tuple[int, int], tuple[Session, str, bytes]] = {}
+        self._suspended_until = 0
         self._quiet_until = 0
         self._lines: dict[tuple[str, str], dict[Program | None, _Line]] = {}  # by cause and explanation
         self._ends: dict[Program, tuple[str, int]] = {}  # why its locks were parked, and until when they may be
@@ -109,9 +114,29 @@ class Losses:
             taken.setdefault(number, set()).add(h)
         cause = "stopped" if reason == "leaving" else reason
         for number, session in sorted(self._sessions.items()):
-            self._add_held(session, prefix, cause, taken.get(number, set()))
+            uncounted = taken.get(number, set())
+            if session.tickets and cause in ("evicted", "diverged"):
+                uncounted = uncounted | self._suspend(session, cause, uncounted)
+            self._add_held(session, prefix, cause, uncounted)
         if cause == "table_lost":
             self._lost_with_table = {(each.who.pid, h) for each in self._sessions.values() for h in each.tickets}
+
+    def _suspend(self, session: Session, cause: str, taken: set[int]) -> set[int]:
+        """Put off counting the locks of a session that have only a ticket, and return their numbers."""
+        handles = [session.handles.peek(h) or session.handles.get(h) for h in sorted(session.tickets - taken)]
+        held = [each for each in handles if each is not None and each.mode != NONE and not each.ending]
+        self._suspended |= {(each.session, each.h): (session, cause, each.key) for each in held}
+        self._suspended_until = self._replica.lease.all_over(self._replica.now) + self._replica.keep.longest
+        self.log_at = self.log_at or self._suspended_until
+        return {each.h for each in held}
+
+    def resumed(self, handle: Handle) -> None:
+        """A RESUME has succeeded."""
+        self._suspended.pop((handle.session, handle.h), None)
+
+    def _give_up(self, which: tuple[int, int]) -> None:
+        session, cause, key = self._suspended.pop(which)
+        self._add(session, cause, 1, [key])
 
     def session_ends(self, number: int, code: str) -> None:
         """Note the end of a session. ``code`` is that of ``Service.interrupted``; it is empty after a close."""
@@ -127,7 +152,9 @@ class Losses:
     def resume_refused(self, handle: Handle) -> None:
         """The table does not have a kept lock. Unless the table is new, the lock was released or has expired."""
         is_counted = (self._sessions[handle.session].who.pid, handle.h) in self._lost_with_table
-        if self._replica.keep.table_was_lost(self._replica.now) and not is_counted:
+        if (handle.session, handle.h) in self._suspended:
+            self._give_up((handle.session, handle.h))
+        elif self._replica.keep.table_was_lost(self._replica.now) and not is_counted:
             self.add(handle, "table_lost")
 
     def _add_held(self, session: Session, prefix: bytes, cause: str, taken: set[int]) -> None:
@@ -195,12 +222,19 @@ class Losses:
         line = lines.setdefault(program if has_own_line else None, _Line())
         line.count += count
         line.keys += keys[: NAMES_PER_LINE - len(line.keys)]
-        self.log_at = self.log_at or max(self._replica.now + COLLECT_US, self._quiet_until)
+        due = max(self._replica.now + COLLECT_US, self._quiet_until)
+        self.log_at = min(self.log_at or due, due)
 
     def write_log(self) -> None:
         """Write the lines that wait."""
+        replica = self._replica
+        if not replica.open:  # no program can resume its locks yet
+            self._suspended_until = replica.lease.all_over(replica.now) + replica.keep.longest
+        for which in list(self._suspended) if replica.now >= self._suspended_until else ():
+            self._give_up(which)
         waiting, self._lines = self._lines, {}
-        self.log_at, self._quiet_until = 0, self._replica.now + PAUSE_US
+        self.log_at = self._suspended_until if self._suspended else 0
+        self._quiet_until = replica.now + PAUSE_US if waiting else self._quiet_until
         for (cause, why), lines in waiting.items():
             event = ABANDONED if cause == "disconnected" else LOST
             for program, line in lines.items():

@@ -257,6 +257,7 @@ def test_operators_see_no_difference_from_an_ordinary_lock(end):
         stage.cluster.advance(3 * LEASE_S)
         seen.append(seen_at(stage, 3))
         Raw(stage, 2).lock()
+        stage.cluster.advance(KEEP_S * (end is stall))  # for so long, its program might still resume it
         lost = stage.locks.lockers[1].status()["lost"] if stage.cluster[1].up else None
         return *seen, seen_at(stage, 3), lost, client.pushes("lost")
 

@@ -6,6 +6,7 @@ import logging
 import pytest
 
 import dlm
+from dlm.node.locks.losses import Losses
 from dlm.restart_limits import MAX_TICKETS_PER_SESSION, OVERDUE_US
 from dlm.session.handle import LockHandle
 from dlm.session.keeping import keeps, kept
@@ -169,7 +170,7 @@ def test_a_late_reply_without_proof_does_not_count():
 
 @fails_with(reverted(Kept.refresh_validity, ORDINARY_END, "now >= last_lease"))
 def test_a_lock_with_only_a_ticket_is_invalid_as_soon_as_its_session_ends():
-    stage, program, held = holding()
+    stage, _, held = holding()
     assert stage.kept()
     assert not held.kept
     held._session.channel.note_lease(*held._session.lease())
@@ -232,6 +233,23 @@ def test_the_keeper_rests_while_all_locks_have_their_tickets(monkeypatch):
     monkeypatch.setattr(Keeper, "_tick", lambda *args: polls.append(tick(*args)))
     stage.cluster.advance(10)
     assert len(polls) <= 10 / (8 * LEASE_S) + 1
+
+
+@fails_with(reverted(Losses.resumed, FIRST, "return"))
+def test_the_node_counts_only_the_locks_that_a_stall_has_really_cost():
+    stage, program, _ = holding()
+    names = ("wanted", "forgotten")
+    _, forgotten = (stage.call(program, lambda name=name: program.client.acquire(name)) for name in names)
+    stage.cluster.advance(TICKET_S)
+    end = stall(stage)
+    takes_and_releases(stage, "wanted")
+    with pytest.raises(dlm.LockSuspended):
+        forgotten.check()
+    end()
+    stage.cluster.advance(2 * LEASE_S)
+    assert stage.locks.lockers[1].status()["lost"] == 1
+    stage.cluster.advance(LONG_S)
+    assert [stage.locks.lockers[node].status()["lost"] for node in (1, 2, 3)] == [2, 0, 0]
 
 
 # -- the end of a block

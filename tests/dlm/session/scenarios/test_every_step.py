@@ -218,7 +218,7 @@ def test_an_exception_at_every_step_with_a_kept_lock(work, moves):
     assert faults_of_interrupts(work, moves, range(1 + FRESH_SEED % stride, MOST_STEPS, stride)) == []
 
 
-@fails_with(reverted(Keeps.keep, "not new.asked_us", "False"))
+@fails_with(reverted(Keeps.keep, "not (new.asked_us or note.serial in self.tickets)", "False"))
 def test_an_interrupt_before_the_request_to_keep_leaves_nothing_in_the_keeper(monkeypatch):
     monkeypatch.setattr(LockHandle, "begin_keeping", lambda *_: strike())
     trial = Trial("remote:")
