@@ -23,7 +23,8 @@ ROOT = Path(__file__).parents[1]
 #: Patterns of files. A name after a colon selects one function.
 AREAS = {
     "keeping": """dlm/session/keeping/*.py dlm/node/restarts/*.py dlm/node/requests/keep_requests.py
-        dlm/*/*/kept_locks.py dlm/node/locks/parked_locks.py dlm/replication/keep_time.py""",
+        dlm/*/*/kept_locks.py dlm/node/locks/parked_locks.py dlm/table/grants/overdue.py
+        dlm/replication/keep_time.py""",
     "leases": """dlm/replication/lease.py dlm/replication/*_holders.py vsync/ipc/lease_page.py
         vsync/runtime/loop/leases.py vsync/ipc/remote/lease.py vsync/ipc/remote/channel.py:_renew
         vsync/ring/ordering/token_visit.py:_accept vsync/core/core.py:lease_basis""",

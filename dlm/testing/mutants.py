@@ -45,6 +45,7 @@ from dlm.session.cache.cache_policy import CachedLocks
 from dlm.session.keeping.keeper import Keeper
 from dlm.session.keeping.kept import Kept
 from dlm.table import lockspace_messages, lockspace_options
+from dlm.table.deadlocks.waits import WaitIndex
 from dlm.table.grants import kept_locks
 from dlm.table.grants.resource import Resource
 from dlm.table.names.directory import FenceReserve
@@ -346,6 +347,8 @@ KEPT = (
     Mutant("the parked locks of a name have one key", "M3", (kept_locks.park, "lock.fence)", "0)")),
     Mutant("expiry waits for no lease", "M4", (ParkedLocks._time_over, "replica.lease.all_over(now)", "now")),
     Mutant("expiry waits for no keep time", "M4", (ParkedLocks._time_over, "lock.kept.keep_ms +", "")),
+    Mutant("a lock with a keep time is overdue as soon as it is parked", "M4",
+        (WaitIndex.add, "not lock.kept.keep_ms", "True")),
     # Either guard is enough: a holder that hears of the move resumes its lock again.
     Mutant("a late RESUME takes a lock from its holder in silence", "M5",
         (kept_locks.resume, "op.flags <= old.kept.move", "old.kept.move == SEALED"),

@@ -141,6 +141,18 @@ def test_history_has_names_of_nodes_and_no_word_shared(daemon, capsys):
     assert (first, holder.split()[0]) == ("position 8: the queues are at all nodes", "a")
 
 
+def test_a_break_says_that_it_waits_for_a_parked_lock_and_does_not_claim_its_expiry(daemon, capsys):
+    parked = {**lock(1, "EX", "EX", 81), "node": 0, "kept": True, "parked": True}
+    rows = [{**SHARED, "holders": [parked], "converting": []}] * 4
+    daemon.script["show"] = lambda args: rows.pop() if rows else {**SHARED, "holders": [], "converting": []}
+    daemon.script["break"] = lambda args: {"outcome": "gone"}
+    assert main(["break", "job/1"]) == 1
+    said = capsys.readouterr()
+    assert (said.out, rows) == ("", [])
+    assert "waiting until it is resumed or expires" in said.err
+    assert "nothing was broken" in said.err
+
+
 def test_a_refused_break_names_the_node(daemon, capsys):
     daemon.script["show"] = lambda args: SHARED
     daemon.script["break"] = lambda args: RequestFailed("permission", "it is another user's")

@@ -43,6 +43,7 @@ def a_node_dies_with_a_keep_that_only_it_has(stage: KeepStage) -> None:
 
 
 @catches("a kept lock ends with its node", "expiry waits for no keep time")
+@catches("a lock with a keep time is overdue as soon as it is parked")
 def a_node_dies_and_its_holder_finds_no_other(stage: KeepStage) -> None:
     _, held = stage.holder()
     waiter = stage.waiter()

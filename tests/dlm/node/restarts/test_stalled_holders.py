@@ -29,6 +29,15 @@ def test_a_stall_right_after_the_grant_costs_no_lock(seconds):
     stage.outlives(held, waiter, at=1)
 
 
+def test_a_node_whose_queue_of_messages_is_always_long_still_keeps_the_lock(monkeypatch):
+    monkeypatch.setattr("dlm.node.restarts.stalled_holders.WINDOW", 1)
+    monkeypatch.setattr("dlm.replication.outbox.Outbox.__len__", lambda outbox: len(outbox._entries) + 1)
+    stage = KeepStage()
+    holder, _ = stage.holder(keep=None)
+    stall(stage, holder, LEASE_S)
+    assert stage.kept()
+
+
 def test_a_stall_beyond_the_keep_time_ends_the_lock():
     stage = KeepStage()
     holder, held = stage.holder(keep=None)
