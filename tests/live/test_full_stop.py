@@ -166,11 +166,13 @@ def test_the_status_and_the_log_name_the_table_that_continues():
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_a_longer_stop_expires_the_locks_but_not_the_record_of_a_period(nodes):
     with started(nodes, keep_ms=1000) as site:
-        locks = site.local("a")
-        held = [locks.acquire("local"), remote_client(site, "a").acquire("remote")]
+        locks, remote = site.local("a"), remote_client(site, "a")
+        held = [locks.acquire("local"), remote.acquire("remote")]
         assert runs_daily_job(locks)
         stop_together(site.cluster)
         until(lambda: all(each.lost.is_set() for each in held))
+        for client in (locks, remote):  # otherwise they would resume their locks before the newcomer asks
+            client.close()
         site.heal()
         newcomer = site.local(site.cluster.names[-1])
         assert "saved" in origins(site)
