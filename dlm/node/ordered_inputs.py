@@ -80,6 +80,7 @@ class OrderedInputs:
         counted = after.enter(installed)
         self._change_lease(installed, before, after.departed)
         node.full_stop.view(view)
+        node.goodbye_wait.installed(view)
         node.kept.view(view)  # before the grants of this view
         backlog.add_ordered(installed, partial(self.enter, installed))
         if node.replica.installing:  # else the table has decided already

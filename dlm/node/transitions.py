@@ -17,6 +17,7 @@ from dlm.replication.backlog import Delivered, Installed
 from dlm.replication.catch_up import MissedMessages
 from dlm.replication.forecast import Forecast
 from dlm.replication.replica import State
+from dlm.replication.saved_goodbyes import goodbyes_in
 from dlm.replication.state_transfer import Donor
 from dlm.replication.surviving_state import (
     HeldMessage,
@@ -68,6 +69,7 @@ class Transitions:
         leads = me == min(decision.with_table or said)
         node.lockspaces.entered(view)
         node.default_answer.entered(view, is_restored=leads and me in decision.restored)
+        node.goodbye_wait.entered(view)
         node.recovery.entered(leads)
         node.fencing.entered(decision, {member: summary.agents for member, (_, summary) in said.items()})
         if leads and decision.full and said.keys() - decision.full and not replica.former_holders.waits:
@@ -88,6 +90,8 @@ class Transitions:
     ) -> None:
         """Take the table into the view, and carry out the effects of that."""
         replica = self._node.replica
+        if self._node.recorders.open and goodbyes_in(view, decision.continuing, replica.table.ring, 0):
+            self._node.recorders.over("a node has returned with its saved goodbye")  # a recording has no row for it
         self._node.recorders.view(view, decision.continuing, prefix, rest)
         done = replica.continue_in(view, decision, prefix, rest)
         replica.backlog.start(self._resume(done))
@@ -238,5 +242,6 @@ class Transitions:
         frozen, node.replica.state = node.replica.frozen, state
         if not frozen:
             node.fencing.frozen()
+            node.saving.frozen()
             node.lockspaces.frozen()
             node.replica.backlog.start(node.operations.freeze())

@@ -1,7 +1,7 @@
 """A lock table that a node has saved at a graceful stop, and the rule for when it continues (M19).
 
-The content of the file is a header followed by a table snapshot (``dlm.table.snapshot``). Most starts join a
-running cluster and discard the file, so the snapshot is decoded only after a view has chosen it.
+The content of the file is a header, a table snapshot (``dlm.table.snapshot``), and perhaps the node's goodbye. Most
+starts join a running cluster and discard the file, so the snapshot is decoded only after a view has chosen it.
 """
 
 from __future__ import annotations
@@ -29,6 +29,9 @@ FORMAT = 1  #: of the header. It must rise with the format of the snapshot, whic
 
 _HEADER = struct.Struct(">HQQQQ")  # format, ring number, ring representative, position, rest of the wait
 _READ_BYTES = 1 << 16
+#: Release 0.4.0 reads this as the start of a string that is never completed, and so ignores it. A snapshot ends
+#: with a hash, so no lock name or value can imitate it.
+_GOODBYE = b"\xc4\xffgoodbye\n"
 
 
 class SavedSummary(NamedTuple):
@@ -60,23 +63,27 @@ class SavedTable:
         if version != FORMAT:
             raise ValueError(f"has table format {version}, but this release reads format {FORMAT}")
         self.content = content
-        digest = hashlib.blake2b(memoryview(content)[_HEADER.size :], digest_size=8).digest()
+        self.has_goodbye = content.endswith(_GOODBYE)  #: the node has stopped as it would have with a quorum (M20)
+        self._end = len(content) - len(_GOODBYE) * self.has_goodbye  # of the snapshot
+        digest = hashlib.blake2b(memoryview(content)[_HEADER.size : self._end], digest_size=8).digest()
         self.summary = SavedSummary(RingId(seq, rep), applied, digest, empty_wait)
 
     def load(self, table: Table) -> Iterator[int]:
         """A job: fill a new table. The file's checksum was right, so ``Damage`` from here means a bug."""
         reader = StateReader(table, table.now)
-        for start in range(_HEADER.size, len(self.content), _READ_BYTES):
-            reader.put(self.content[start : start + _READ_BYTES])
+        for start in range(_HEADER.size, self._end, _READ_BYTES):
+            reader.put(self.content[start : min(start + _READ_BYTES, self._end)])
             yield from reader.read()
         if not reader.whole or (table.ring, table.applied) != (self.summary.ring, self.summary.applied):
             raise Damage("the saved table does not match its header")
 
 
-def table_pieces(table: Table, empty_wait: int) -> Iterator[bytes]:
+def table_pieces(table: Table, empty_wait: int, has_goodbye: bool = False) -> Iterator[bytes]:
     """Yield the content of a file for this table."""
     yield _HEADER.pack(FORMAT, *table.ring, table.applied, empty_wait)
     yield from StateCopy(table, with_watermarks=True).pieces()
+    if has_goodbye:
+        yield _GOODBYE
 
 
 def saved_summaries(view: View) -> dict[int, SavedSummary]:

@@ -16,6 +16,7 @@ import msgpack
 
 from dlm.replication.present_rules import all_know_rules
 from dlm.replication.provisional import may_yield, newest_table_view
+from dlm.replication.saved_goodbyes import goodbyes_in
 from dlm.replication.saved_table import newest_saved
 from dlm.table.budget import ITEM_COST, Start
 from dlm.table.lockspace_options import PLAIN, Options
@@ -245,7 +246,7 @@ def primary_view(
     5. Their private names become unknown. Names in handover become shared without locks, and then the operations
        that waited there are applied.
     6. Grant what has become possible, in queue order, name by name.
-    7. Admit all other members, with serial number 0.
+    7. Withdraw the failures of nodes that bring a saved goodbye. Admit all other members, with serial number 0.
 
     The steps are a job for ``start``. The result is complete when it is done.
 
@@ -268,6 +269,7 @@ def _enter(
     yield from _replay(table, prefix, done)
     done.before = len(done.applied)
     # 2
+    former_ring = table.ring
     table.begin_epoch(view.id, all_know_rules(view))
     if not _follows_all_primary_views(view):
         table.spaces.raise_watermarks(table.highest_token)
@@ -284,6 +286,9 @@ def _enter(
     # 5, 6: both name by name; members that said goodbye lost their locks then
     yield from table.removing_members(failed, done.effects)
     # 7
+    for node, position in goodbyes_in(view, going_on, former_ring, table.applied).items():
+        if freed := table.failures.withdraw(view.entries[node].member, position):
+            done.effects.append(freed)
     admit_members(table, view, done.effects)
 
 

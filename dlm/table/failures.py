@@ -29,7 +29,7 @@ from typing import Any
 
 from dlm.modes import NL
 from dlm.table.effects import FailureResolved, FailureStarted
-from dlm.table.lockspace_options import FENCING, RECOVERY, words
+from dlm.table.lockspace_options import DELAY, FENCING, RECOVERY, words
 from dlm.table.lockspaces import Space, Spaces
 from dlm.table.members import Membership
 from dlm.table.messages import prefix_of
@@ -228,6 +228,12 @@ class Failures:
     def returned(self, node: int, incarnation: int) -> FailureResolved | None:
         """The node is back as a new member and has ended its old locks itself: it need not be fenced."""
         return self.clear(node, incarnation, EVERYWHERE, FENCING, "it is back")
+
+    def withdraw(self, member: Member, position: int) -> FailureResolved | None:
+        """The node is back, and the membership that the view at ``position`` ended had stopped gracefully (M20)."""
+        found = [each for each in self.all if (each.node, each.position) == (member.node, position)]
+        bits = FENCING | RECOVERY | DELAY
+        return self._less(found, bits, FailureResolved(*member, EVERYWHERE, bits, "it had stopped gracefully"))
 
     def clear(
         self, node: int, incarnation: int, space: str, bits: int, who: str, upto: int | None = None

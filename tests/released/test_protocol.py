@@ -29,6 +29,7 @@ OTHERS = {
     "dlm.replication.present_rules:TOKENS_ASIDE": (0xC01, TOKEN_KEY),
     "dlm.replication.provisional:PROVISIONAL_ASIDE": (0xF01, TOKEN_KEY),
     "dlm.replication.remote_holders:REMOTE_ASIDE": (0x301, TOKEN_KEY),
+    "dlm.replication.saved_goodbyes:GOODBYE_ASIDE": (0x1601, TOKEN_KEY),
     "dlm.replication.saved_table:SAVED_ASIDE": (0xE01, TOKEN_KEY),
     "dlm.table.grants.kept_locks:SEALED": (1 << 32, "every member stores it in a kept lock that is being broken"),
     "vsync.keystore.contents:MAX_BYTES": (2 << 20, "every node must accept the largest key store of the others"),

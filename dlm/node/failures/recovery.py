@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from dlm.node.failures.goodbye_wait import GoodbyeWait
 from dlm.node.locks.replies import Replies
 from dlm.replication.lease import stretched
 from dlm.replication.replica import Replica
@@ -35,9 +36,10 @@ class Asked(NamedTuple):
 class FailureRecovery:
     """What one node does about failures."""
 
-    def __init__(self, replica: Replica, replies: Replies) -> None:
+    def __init__(self, replica: Replica, replies: Replies, goodbye_wait: GoodbyeWait) -> None:
         self._replica = replica
         self._replies = replies
+        self._goodbye_wait = goodbye_wait
         self._leads = False  #: the lowest full member of the primary view
         self._said: dict[tuple[str, int, int, int], int] = {}  #: in this view: of which failure, what
         self._asked: list[Asked] = []
@@ -89,6 +91,7 @@ class FailureRecovery:
                 self._clear(failure, failure.needs & ~self._needed_before(failure), "no name is concerned")
             if failure.needs & DELAY and now >= self.due(failure):
                 self._clear(failure, DELAY, "lock_delay")
+        self._goodbye_wait.run(now)
         self._tell_watchers()
 
     def _needed_before(self, failure: Failure) -> int:
@@ -129,8 +132,10 @@ class FailureRecovery:
         return [each for each in every if each.space == space and each.needs & RECOVERY and each.keys]
 
     def ready(self, failure: Failure) -> bool:
-        """True if the failed node cannot use its locks any more."""
+        """True if the failed node cannot use its locks any more, and no goodbye can withdraw the failure."""
         replica = self._replica
+        if self._goodbye_wait.covers(failure):
+            return False
         return replica.open and not failure.needs & FENCING and replica.now >= replica.lease.grace_until
 
     def row(self, failure: Failure) -> dict[str, Any]:

@@ -6,11 +6,13 @@ from collections.abc import Iterator, Sequence
 
 import msgpack
 
+from dlm.node.locks.handles import Sessions
 from dlm.replication.replica import Replica, State
 from dlm.replication.saved_table import SavedTable, table_pieces
 from dlm.table.messages import BATCHABLE_STARTS, Kind, Message, decode
 from dlm.table.table import Table
 from vsync.service import Undelivered
+from vsync.types import NO_RING, RingId
 
 __all__ = ["Saving"]
 
@@ -18,10 +20,26 @@ __all__ = ["Saving"]
 class Saving:
     """The saved table of one node."""
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: Replica, sessions: Sessions) -> None:
         self._replica = replica
+        self._sessions = sessions
+        self._has_interrupted = False  #: the last loss of the quorum has surprised a holder
         self.table: SavedTable | None = None  #: from the start until the first primary view
         self.problem = ""  #: why the file that the node found at its start is of no use
+
+    @property
+    def goodbye(self) -> RingId:
+        """The view in which the previous process has stopped gracefully, if its file says so (M20)."""
+        return self.table.summary.ring if self.table is not None and self.table.has_goodbye else NO_RING
+
+    def frozen(self) -> None:
+        """The node has lost its quorum. Unless a stop has announced that, holders are interrupted by a failure.
+
+        Their work could continue when the quorum returns. A stop before then leaves it unfinished.
+        """
+        prefixes = [space.prefix for space in self._replica.table.spaces if space.options.needs]
+        holders = (session.handles.holds(prefix) for prefix in prefixes for session in self._sessions.values())
+        self._has_interrupted = not self._replica.paused and any(holders)
 
     def found(self, content: bytes | None, problem: str) -> None:
         """The node has started with a file. ``problem`` says why there is no content."""
@@ -41,13 +59,14 @@ class Saving:
             return iter([self.table.content])
         if not replica.has_table or not replica.keep.setting:
             return None
+        has_goodbye = not (replica.frozen and self._has_interrupted)
         # The clients must not hear what the remaining messages decide, so the table leaves the replica first.
         table, replica.table = replica.table, Table(replica.me)
         replica.state, replica.complete = State.NO_QUORUM, False
         for each in undelivered:
             for message in _operations(each.payload) if each.ring == table.ring else ():
                 table.apply(each.origin, message)
-        return table_pieces(table, replica.keep.empty_wait(replica.now))
+        return table_pieces(table, replica.keep.empty_wait(replica.now), has_goodbye)
 
 
 def _operations(payload: bytes) -> list[Message]:

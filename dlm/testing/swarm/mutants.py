@@ -13,6 +13,7 @@ import argparse
 import sys
 from collections.abc import Sequence
 
+from dlm.node.failures.goodbye_wait import GoodbyeWait
 from dlm.node.failures.node_fencing import Fencing
 from dlm.node.failures.recovery import FailureRecovery
 from dlm.node.hold_limits import HoldLimits
@@ -39,6 +40,7 @@ from dlm.session.keeping.keeper import Keeper
 from dlm.session.keeping.keeps import Keeps
 from dlm.session.keeping.kept import Kept
 from dlm.session.keeping.moves import Moves
+from dlm.table.failures import Failures
 from dlm.table.state import TableState
 from dlm.table.table import Table
 from dlm.testing.swarm.run import run_full_stop, run_seed
@@ -150,6 +152,12 @@ _OF_FULL_STOPS = (
         (FullStop.leaves_quorum_behind, FIRST, "return False")),
     Mutant("full stop: a node that could not say goodbye has no time to start", "SPARED",
         (Fencing._first_pause, " or target.node in self._not_started", "")),
+    Mutant("full stop: a saved goodbye withdraws no failure", "GOODBYE",
+        (Failures.withdraw, FIRST, "return None")),
+    Mutant("full stop: applications do not wait for saved goodbyes", "GOODBYE",
+        (GoodbyeWait.covers, FIRST, "return False")),
+    Mutant("full stop: a clock ends the wait for saved goodbyes", "GOODBYE",
+        (GoodbyeWait.covers, "return wait", "return self._replica.now < self._until and wait")),
 )  # fmt: skip
 MUTANTS = (
     Mutant("a private name is used without its deferred changes", "GRANT-Q2",

@@ -151,6 +151,7 @@ def draw_full_stop(seed: int) -> Plan:
         programs = replace(programs, **CACHING, programs=3, interval=TOKEN // 10, remote=0.0, keeping=0.0)
     delay = rng.choice([0, 0, 0, TOKEN // 1000])
     space = plan.locks.space._replace(fencing=script.has_fencing, lock_delay_ms=delay)
+    space = space._replace(recovery=True) if script.has_recovery else space
     budgets = {
         **plan.budgets,
         **(_SLOW_TRANSFER if script.has_slow_transfers else {}),

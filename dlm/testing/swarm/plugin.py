@@ -23,6 +23,7 @@ from dlm.testing.simulated_clients import Client, Handle, Operation, split_name
 from dlm.testing.swarm.clients import SwarmClients
 from dlm.testing.swarm.confirmed_options import ConfirmedOptions
 from dlm.testing.swarm.episodes import Episodes
+from dlm.testing.swarm.full_stops.goodbyes import WAIT_KEEP_TIMES, GoodbyeRule
 from dlm.testing.swarm.full_stops.operator import FullStop
 from dlm.testing.swarm.full_stops.pauses import PauseRule
 from dlm.testing.swarm.full_stops.rules import FullStopRules
@@ -77,6 +78,9 @@ class SwarmPlugin(LockPlugin):
             self.episodes = Episodes(self.plan, self.programs, incidents)
         else:
             self.episodes = FullStop(self.plan, self.programs, incidents, stop_rules)
+            cluster.add(GoodbyeRule(self.programs, incidents))
+            if self.plan.full_stop.has_recovery:
+                self._node_failures.recovers_after = (WAIT_KEEP_TIMES + 1) * self.plan.ring.timing.keep
         cluster.add(self.health_rules)
         cluster.add(self._losses)
         if self.plan.ring.timing.keep:

@@ -66,6 +66,8 @@ FULL_STOP_STATES = (
     "stop during a state transfer",
     "short stop that may cost no lock",
     "simultaneous stop with fencing",
+    "failure withdrawn by a late goodbye",
+    "return during a recovery",
     "first grant in time",
     "lock resumed from a restored table",
     "term resumed from a restored table",

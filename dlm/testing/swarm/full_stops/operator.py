@@ -18,6 +18,7 @@ from dlm.testing.programs.incidents import NEVER, Incidents
 from dlm.testing.programs.plugin import Programs
 from dlm.testing.programs.process import SECOND
 from dlm.testing.swarm.episodes import Episodes, Steps
+from dlm.testing.swarm.full_stops.goodbyes import WAIT_KEEP_TIMES
 from dlm.testing.swarm.full_stops.rules import FILE, FullStopRules
 from dlm.testing.swarm.plan import LEASE, TIMING, TOKEN, Plan
 from vsync.core.saved_state import file_pieces, stamp_and_content
@@ -124,6 +125,8 @@ class FullStop(Episodes):
 
     def _draw_targets(self) -> list[SimNode]:
         nodes = self._rng.sample(self._nodes, len(self._nodes))
+        if self._script.has_recovery:
+            nodes.sort(key=self._latecomers.__contains__)
         return nodes[: self._majority] if self._script.is_majority_only else nodes
 
     def _is_simultaneous(self, targets: Sequence[SimNode]) -> bool:
@@ -458,6 +461,10 @@ class FullStop(Episodes):
         yield from self._stop_all(self._draw_targets(), self._script.order)
 
     # -- before the latecomers start
+
+    def _after_long_absence(self) -> Steps:
+        """The latecomers return around the end of the wait for their goodbyes, or while applications recover."""
+        yield WAIT_KEEP_TIMES * self._keep + self._rng.randint(-2 * LEASE, LEASE)
 
     def _after_crash_all(self) -> Steps:
         """The file of a latecomer is then the only copy, and it is outdated."""

@@ -43,6 +43,7 @@ class Script:
     after: str = ""  #: before the latecomers start
     keep_leases: int = 3  #: the keep time
     has_fencing: bool = False  #: lockspace ``default`` demands it, so its locks cannot be kept
+    has_recovery: bool = False  #: it demands that too. The latecomers stop last, and applications recover slowly
     has_slow_transfers: bool = False
     has_cached_locks: bool = False  #: programs take them again and again, without asking their node
     has_healthy_programs: bool = True  #: they neither stall nor break locks, and their cables are not cut
@@ -90,4 +91,8 @@ def with_rare_parts(script: Script, rng: Random) -> Script:
         return Script(3, script.order, is_majority_only=script.is_majority_only, has_cached_locks=True)
     if kind < 0.2:
         return Script(rng.choice([3, 3, 5]), script.order, before="empty_start")
+    if kind < 0.27:
+        after = rng.choice(["long_absence", "", script.after])
+        nodes, again = rng.choice([3, 3, 5]), rng.choice(["", "", "", script.again])
+        return Script(nodes, "one_by_one", has_latecomers=True, has_recovery=True, again=again, after=after)
     return script

@@ -1,0 +1,219 @@
+"""A stop that completed gracefully does not count as a failure, unless a recovery may have begun (M20)."""
+
+import pytest
+
+import dlm
+from dlm.node.failures.goodbye_wait import KEEP_TIMES, GoodbyeWait
+from dlm.node.restarts.saving import Saving
+from dlm.replication import saved_goodbyes
+from dlm.table.failures import Failures
+from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
+from tests.mutation import fails_with, reverted
+from vsync.testing.mutants import FIRST
+
+WAIT_S = KEEP_TIMES * KEEP_S
+NO_GOODBYE = reverted(Failures.withdraw, FIRST, "return None")
+IGNORES_FORMER = reverted(
+    saved_goodbyes._reports,
+    "sorted(view.entries.items()) if all_know_goodbyes(view) else ()",
+    "[each for each in view.entries.items() if GOODBYE_ASIDE in each[1].announcements]",
+)
+
+
+def with_recovery(nodes=3, at=None):
+    """Return a stage whose last node holds ``r`` in a lockspace with ``recovery``, and the holder with its lock."""
+    stage = KeepStage(nodes)
+    program = stage.program(1)
+    stage.call(program, lambda: program.client.create_space("disks", recovery=True))
+    return stage, *stage.holder(remote=False, keep=None, space="disks", node=at or nodes)
+
+
+def stop(stage, *nodes):
+    for node in nodes:
+        stage.stop(node)
+
+
+def recoverer(stage, node=2):
+    """Return the call of an application that waits for a failure."""
+    program = stage.program(node)
+    return stage.begin(program, stage.open(program, "disks").next_recovery)
+
+
+def is_granted(stage):
+    waiter, until = stage.waiter(node=1, space="disks"), stage.cluster.now + 3 * LEASE_S
+    stage.until(lambda: waiter.ended() or stage.cluster.now > until)
+    return waiter.ended() and waiter.result.valid
+
+
+def lose_quorum_by_crash(stage):
+    stage.stop(1)
+    stage.crash(2)
+    stage.until(lambda: not stage.cluster[3].view.primary)
+
+
+@fails_with(NO_GOODBYE)
+@pytest.mark.parametrize("first", [(1, 2, 3), (1, 3), (1, 2)], ids=str)
+def test_nodes_that_stop_one_after_another_need_no_recovery(first):
+    stage, *_ = with_recovery()
+    stop(stage, 1, 2, 3)
+    stage.start(*first)
+    stage.start(*{1, 2, 3} - set(first))
+    assert is_granted(stage)
+    assert not any(locker.table.failures for locker in stage.locks.lockers.values())
+
+
+@fails_with(reverted(GoodbyeWait.covers, FIRST, "return False"))
+def test_an_application_hears_nothing_of_a_node_that_returns_during_the_wait():
+    stage, *_ = with_recovery()
+    stop(stage, 1, 2, 3)
+    stage.start(1, 2)
+    told, program = recoverer(stage), stage.program(1)
+    disks = stage.open(program, "disks")
+    stage.cluster.advance(WAIT_S - 2 * LEASE_S)
+    assert [each.ready for each in stage.call(program, disks.recoveries)] == [False]
+    refusal = stage.call(program, lambda: disks.recovered(3))
+    assert (type(refusal), refusal.code) == (dlm.InvalidRequest, "early")
+    stage.start(3)
+    assert is_granted(stage)
+    assert not told.ended()
+
+
+def test_the_wait_passes_to_the_nodes_that_join():
+    stage, *_ = with_recovery(5)
+    stop(stage, 1, 2, 3, 4, 5)
+    stage.start(1, 2, 3)
+    stage.start(4)
+    for node in (1, 2, 3):
+        stage.stop(node)
+        stage.start(node)
+    told = recoverer(stage, 4)
+    stage.start(5)
+    assert is_granted(stage)
+    assert not told.ended()
+
+
+@fails_with(NO_GOODBYE)
+def test_a_goodbye_also_counts_for_a_table_that_has_stayed_in_memory():
+    stage, *_ = with_recovery(5, at=4)
+    stop(stage, 1, 2, 3, 4)
+    stage.start(1, 4)
+    assert stage.origin(1) == "running"
+    assert is_granted(stage)
+
+
+@fails_with(reverted(GoodbyeWait.next_deadline, FIRST, "return None"))
+def test_a_node_that_stays_away_needs_recovery_after_the_wait():
+    stage, *_ = with_recovery()
+    stop(stage, 1, 2, 3)
+    stage.start(1, 2)
+    began, told = stage.cluster.now, recoverer(stage)
+    stage.cluster.advance(WAIT_S + LEASE_S)
+    assert told.ended()
+    assert told.ended_at - began == pytest.approx(WAIT_S, abs=LEASE_S)
+
+
+@fails_with(reverted(GoodbyeWait.covers, " and failure.node not in wait.returned", ""))
+def test_a_node_that_returns_without_a_goodbye_needs_recovery_without_the_wait():
+    stage, *_ = with_recovery()
+    stop(stage, 1, 2)
+    stage.crash(3)
+    stage.start(1, 2)
+    told = recoverer(stage)
+    stage.start(3)
+    assert not is_granted(stage)
+    assert told.ended()
+
+
+@fails_with(reverted(saved_goodbyes.goodbyes_in, "report.goodbye == wait.ring", "report.goodbye != NO_RING"))
+def test_a_goodbye_does_not_count_for_a_later_membership():
+    """The node has started, has held the lock again, and has crashed. Then it gets its earlier goodbye back."""
+    stage, *_ = with_recovery()
+    stop(stage, 1, 2, 3)
+    stage.cluster.restart(3)
+    earlier = stage.locks.lockers[3].saving.table
+    stage.start(1, 2)
+    stage.until(lambda: stage.locks.lockers[3].replica.open)
+    stage.holder(remote=False, keep=None, space="disks", node=3)
+    stop(stage, 1, 2)
+    stage.crash(3)
+    stage.start(1, 2)
+    stage.cluster.restart(3)
+    stage.locks.lockers[3].saving.table = earlier
+    stage.until(lambda: stage.locks.lockers[3].replica.open)
+    assert not is_granted(stage)
+
+
+def test_a_second_restore_does_not_reopen_the_wait():
+    stage, *_ = with_recovery()
+    stop(stage, 1, 2, 3)
+    stage.start(1, 2)
+    stage.result(recoverer(stage))
+    stage.stop_together(1, 2)
+    stage.start(1, 2, 3)
+    assert not is_granted(stage)
+
+
+@fails_with(reverted(Failures.withdraw, "(each.node, each.position) == (member.node, position)", "True"))
+def test_a_goodbye_does_not_withdraw_an_earlier_failure_of_the_same_process():
+    stage, *_ = with_recovery()
+    stage.cluster.partition([1, 2], [3])
+    stage.until(lambda: len(stage.cluster[1].view.members) == 2)
+    stage.cluster.heal()
+    stage.until(lambda: len(stage.cluster[1].view.members) == 3 and stage.locks.lockers[3].replica.open)
+    stop(stage, 1, 2, 3)
+    stage.start(1, 2, 3)
+    assert not is_granted(stage)
+
+
+@fails_with(IGNORES_FORMER)
+def test_a_member_of_the_previous_release_ends_the_wait():
+    """It reports the failure to its applications."""
+    stage, *_ = with_recovery(5)
+    stop(stage, 1, 2, 3, 4, 5)
+    stage.start(1, 2, 3)
+    stage.cluster[4].former = True
+    stage.start(4)
+    stage.stop(4)
+    stage.start(5)
+    assert not is_granted(stage)
+
+
+def test_a_node_that_the_others_have_excluded_has_failed_although_it_is_then_stopped():
+    stage, program, held = with_recovery()
+    stage.call(program, lambda: held.release(wait=True))
+    stage.cluster.partition([1, 2], [3])
+    stage.until(lambda: not stage.cluster[3].view.primary and len(stage.cluster[1].view.members) == 2)
+    stage.stop(3)
+    stage.cluster.heal()
+    stage.start(3)
+    assert not is_granted(stage)
+
+
+@fails_with(reverted(Saving.pieces, "not (replica.frozen and self._has_interrupted)", "True"))
+def test_a_holder_that_a_crash_has_interrupted_still_needs_recovery():
+    stage, *_ = with_recovery()
+    lose_quorum_by_crash(stage)
+    stage.stop(3)
+    stage.start(1, 2, 3)
+    assert not is_granted(stage)
+
+
+@fails_with(reverted(Saving.frozen, " if space.options.needs", ""))
+def test_a_node_without_such_a_holder_needs_no_recovery_after_the_crash_of_another():
+    stage, program, held = with_recovery()
+    stage.call(program, lambda: held.release(wait=True))
+    stage.holder(remote=False, node=3)
+    lose_quorum_by_crash(stage)
+    stage.stop(3)
+    stage.start(1, 2, 3)
+    assert is_granted(stage)
+
+
+def test_the_goodbye_outlasts_a_start_without_a_quorum():
+    stage, *_ = with_recovery()
+    stop(stage, 1, 2, 3)
+    stage.cluster.restart(3)
+    stage.until(lambda: stage.cluster[3].view is not None)
+    stage.stop(3)
+    stage.start(1, 2, 3)
+    assert is_granted(stage)
