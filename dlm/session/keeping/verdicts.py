@@ -51,7 +51,7 @@ class Verdicts:
             held = note()
             if held is None or held.released or not note.told:
                 self.forget(note)
-            elif note.belongs_to(*new._session.identity(None)):
+            elif not held._is_awaited and note.belongs_to(*new._session.identity(None)):
                 if held.loss_now():
                     held._end_at_suspension()
                 self.give_up(note)
@@ -73,8 +73,8 @@ class Verdicts:
     def warn_if_forgotten(self, note: Registration) -> None:
         """A lock is valid again after a late RESUME. Warn once if the program does not seem to expect that."""
         held = note()
-        is_unexpected = note.told and note.holder is None and held is not None and not held._is_awaited
-        if is_unexpected and not self._has_warned:
+        may_be_forgotten = note.relied_on and note.told and note.holder is None
+        if may_be_forgotten and held is not None and not (held._is_awaited or self._has_warned):
             self._has_warned = True
             text = "lock %r is valid again after its suspension; release it if the program no longer uses it"
             _log.warning(text, name_text(note.name))

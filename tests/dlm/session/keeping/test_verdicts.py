@@ -12,6 +12,7 @@ from dlm.session.handle import LockHandle
 from dlm.session.keeping import keeps, kept
 from dlm.session.keeping.keeper import Keeper
 from dlm.session.keeping.kept import Kept
+from dlm.session.keeping.moves import Moves
 from dlm.session.keeping.verdicts import Verdicts
 from dlm.session.requests import acquire_plain
 from dlm.testing.programs.beliefs import would_be_valid
@@ -165,6 +166,28 @@ def test_a_late_reply_without_proof_does_not_count():
     assert type(stage.call(program, held.wait_valid)) is dlm.LockLost
 
 
+@pytest.mark.parametrize("keep", [None, True])
+@fails_with(reverted(Kept.refresh_validity, "return self.refresh_validity()", "return self.lost"))
+def test_a_check_that_overlaps_a_stale_late_reply_does_not_find_the_lock_valid(monkeypatch, keep):
+    """The reply to RESUME stays unread while a rival gets the lock. Then the reader interrupts a check."""
+    stage, _, held = holding(keep)
+    unread, handle_reply = [], Moves._answered
+    monkeypatch.setattr(Moves, "_answered", lambda *args: unread.append(args))
+    crash(stage)()
+    stage.until(lambda: unread)
+    stall(stage)
+    assert stage.result(stage.waiter()).valid
+
+    def switch_to_reader():
+        while unread:
+            handle_reply(*unread.pop())
+        return False
+
+    held._kept.hang_ups.insert(0, switch_to_reader)
+    assert not held.valid
+    assert not unread
+
+
 # -- locks with only a ticket
 
 
@@ -233,6 +256,23 @@ def test_the_keeper_rests_while_all_locks_have_their_tickets(monkeypatch):
     monkeypatch.setattr(Keeper, "_tick", lambda *args: polls.append(tick(*args)))
     stage.cluster.advance(10)
     assert len(polls) <= 10 / (8 * LEASE_S) + 1
+
+
+@pytest.mark.parametrize("remote", [False, True])
+def test_a_program_does_little_while_it_waits_out_an_outage(monkeypatch, remote):
+    """A host may have a thousand of them, and needs its CPUs to start the daemon."""
+    stage = KeepStage(stable=True)
+    program, held = stage.holder(remote, keep=None)
+    stage.cluster.advance(TICKET_S)
+    stage.crash(1)
+    stage.until(lambda: held.suspended and held._session.closed, LONG_S)
+    stage.begin(program, held.wait_valid)
+    checks, check = [], LockHandle.still_suspended
+    monkeypatch.setattr(LockHandle, "still_suspended", lambda self: checks.append(None) or check(self))
+    dials = program.client.connection.failed_dials
+    stage.cluster.advance(seconds := 4)
+    assert program.client.connection.failed_dials - dials <= 3 * seconds
+    assert len(checks) <= 20 * seconds
 
 
 @fails_with(reverted(Losses.resumed, FIRST, "return"))
@@ -383,6 +423,40 @@ def test_a_program_that_saw_the_suspension_can_request_the_name_again(fault):
     assert not isinstance(stage.result(call), dlm.Deadlock)
     stage.takes_over(call, handles[0])
     assert isinstance(stage.call(program, handles[0].release), dlm.LockLost)
+
+
+@pytest.mark.parametrize("next_step", ["request", "drop"])
+@fails_with(reverted(LockHandle._wait_valid, "not is_valid and self.suspended", "False"))
+def test_a_program_whose_wait_has_timed_out_has_seen_the_suspension(next_step):
+    stage = KeepStage(stable=True)
+    program, timed_out = stage.program(1), []
+
+    async def work():
+        held = await program.client.acquire("r")
+        await program.process.wait(lambda: False, TICKET_S + LEASE_S)
+        timed_out.append(not await held.wait_valid(LEASE_S))
+        await program.process.wait(lambda: False, 2 * LONG_S)
+        if next_step == "request":
+            await (await program.client.acquire("r")).release()
+
+    call = stage.begin(program, work)
+    stage.cluster.advance(TICKET_S)
+    crash(stage)()
+    assert (stage.result(call), timed_out) == (None, [True])
+    stage.cluster.advance(LONG_S)
+    assert is_free(stage)
+
+
+def test_a_second_reader_does_not_take_the_lock_from_a_task_that_waits_for_it():
+    stage, program, held = holding(mode="PR")
+    end = stall(stage)
+    assert not held.valid
+    first = stage.begin(program, held.wait_valid)
+    second = stage.begin(program, lambda: program.client.acquire("r", "PR"))
+    stage.cluster.advance(LEASE_S)
+    end()
+    assert stage.result(second).valid
+    assert stage.result(first) is True
 
 
 def test_a_request_during_the_stall_does_not_deadlock_either():
@@ -549,3 +623,23 @@ def test_a_job_that_ends_during_a_fault_is_recorded(fault, ends):
     assert stage.result(call) is True
     assert stage.call(program, offer) is False
     assert len(runs) == 1
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_a_counter_continues_after_a_suspension(fault):
+    stage = KeepStage(stable=True)
+    program, is_over = stage.program(1), []
+
+    async def count():
+        async with program.client.counter("c") as counter:
+            await counter.add(5)
+            while not is_over:
+                await program.process.wait(lambda: False, LEASE_S)
+            return await counter.add(1)
+
+    call = stage.begin(program, count)
+    stage.cluster.advance(TICKET_S)
+    fault(stage)()
+    stage.cluster.advance(LONG_S)
+    is_over.append(True)
+    assert stage.result(call) == 6

@@ -111,3 +111,21 @@ def test_a_program_that_took_a_suspension_for_a_loss_can_start_over(site):
     with contextlib.suppress(dlm.LockLost):
         first.release()
     assert site.local("c").try_lock("again") is None
+
+
+@pytest.mark.parametrize("fault", [stall, crash])
+def test_a_counter_continues_and_a_lock_of_libdlm_ends_with_its_session(site, fault):
+    locks, rival, reasons = site.local("a", patience=None), site.local("c"), []
+    space = site.stack.enter_context(dlm.Lockspace(locks, on_lost=lambda _, reason: reasons.append(reason)))
+    space.lock_wait(dlm.Mode.EX, name := f"libdlm/{fault.__name__}")
+    with locks.counter(fault.__name__) as counter, locks.lock("younger") as held:
+        counter.add(5)
+        until(held._may_resume_late)
+        end = fault(site)
+        until(lambda: not rival.lock("younger").locked(), LONG_S)
+        end()
+        assert held.wait_valid(LONG_S)
+        assert rival.acquire(name, timeout=10)
+        assert reasons
+        until(lambda: not site.locks("a")["parked"])
+        assert counter.add(1) == 6
