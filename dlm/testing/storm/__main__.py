@@ -20,7 +20,7 @@ from typing import Any
 
 from dlm.testing.linear import Verdict
 from dlm.testing.storm.faults import FAULTS
-from dlm.testing.storm.losses import fates
+from dlm.testing.storm.losses import fates, revivals
 from dlm.testing.storm.remote import RemoteStorm
 from dlm.testing.storm.run import Plan, Storm
 from dlm.testing.storm.space_faults import SPACE_FAULTS
@@ -97,6 +97,7 @@ def _tell(storm: Storm, verdict: Verdict, seconds: float) -> None:
     if storm.plan.keep_leases:
         moved, losses = fates(storm.notes.all)
         print(f"long locks   {moved} were valid in a later session; {losses.total()} were lost")
+        print(f"             {revivals(storm.notes.all)} locks were valid again after a suspension")
         for (fault, reason, kept), count in sorted(losses.items()):
             print(f"             {count} {'kept' if kept else 'not kept'}, at the fault {fault!r}: {reason}")
     if verdict.good:

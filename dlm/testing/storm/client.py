@@ -99,6 +99,7 @@ class Grip:
         self.name = name
         self.pushed = threading.Event()  #: ``on_lost`` has been called
         self.gone = False  #: the client has noticed a loss that is final
+        self.is_patient = False  #: it does nothing that would give up a suspended lock, so it may be resumed late
         self._book = book
         self._chance = chance
         self._session = session
@@ -119,13 +120,14 @@ class Grip:
     # -- the lock
 
     def acquire(self, mode: dlm.Mode, timeout: float, keep: bool = False) -> bool:
-        """Request the lock; True if it was granted. ``keep``: with a callback for its loss."""
+        """Request the lock; True if it was granted. ``keep``: for seconds."""
         op = self._book.call(
             Verb.ACQUIRE, self._handle, name=self.name, mode=mode.name, node=self._session.node, patient=timeout > 0
         )
         views, (space, name) = self._session.views, split_name(self.name)
         try:
-            on_lost = self._on_lost if keep else None
+            self.is_patient = keep and self._session.moves and self._chance.random() < 0.5
+            on_lost = self._on_lost if keep and not self.is_patient else None
             locks = self._session.locks if views is None else views.get(space)
             at_once = (self._session.moves and self._chance.random() < (0.5 if keep else 0.05)) or None
             self._held = locks.acquire(name, mode, timeout, on_lost=on_lost, keep=at_once)
@@ -171,17 +173,24 @@ class Grip:
         with self._checking:
             # Read the time first, so that no note claims a longer hold than there was.
             t, deadline = boot_us(), self._deadline()
-            try:
-                self.held.check()
-            except dlm.LockLost as lost:
-                if self._lost != lost.reason:
-                    self._lost, self.gone = lost.reason, lost.reason not in PASSING
-                    self._book.write(What.LOST, handle=self._handle, reason=lost.reason, deadline=self._deadline())
+            if (reason := self._loss()) is not None:
+                if self._lost != reason:
+                    self._lost, self.gone = reason, reason not in PASSING
+                    self._book.write(What.LOST, handle=self._handle, reason=reason, deadline=self._deadline())
                 return False
             self._lost = ""
             state = KEPT * bool(self.held.kept_until()) + MOVED * (self.held._session.channel is not self._channel)
             self._book.write(What.SEEN, t, handle=self._handle, deadline=deadline, value=state)
             return True
+
+    def _loss(self) -> str | None:
+        if self.is_patient:
+            return self.held.lost.reason
+        try:
+            self.held.check()
+        except dlm.LockLost as lost:
+            return lost.reason
+        return None
 
     def still_held(self) -> bool:
         """Check the lock. If its lease has expired, wait for a new one in half of the cases."""
@@ -399,7 +408,7 @@ class Worker:
         if kept is not None:
             if kept.check():
                 kept.use()
-            if kept.gone and not kept.pushed.wait(PUSH_S):
+            if kept.gone and not kept.is_patient and not kept.pushed.wait(PUSH_S):
                 raise RuntimeError(f"{self.name}: the loss of {kept.held!r} was never pushed to on_lost")
             kept.release()
 

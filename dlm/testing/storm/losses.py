@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dlm.testing.calls import PASSING, Note, Result, Verb, What
 from dlm.testing.storm.registers import is_kept
 
-__all__ = ["KEPT", "MOVED", "fates"]
+__all__ = ["KEPT", "MOVED", "fates", "revivals"]
 
 KEPT, MOVED = 1, 2  #: bits of ``value`` in a note that says that a lock is valid
 
@@ -41,3 +41,15 @@ def fates(notes: Sequence[Note]) -> tuple[int, Counter[tuple[str, str, bool]]]:
             before = troubles[: bisect_right(troubles, (note.t, ""))]
             losses[before[-1][1] if before else "no fault", note.reason, bool(states[lock] & KEPT)] += 1
     return len(moved), losses
+
+
+def revivals(notes: Sequence[Note]) -> int:
+    """Return how many locks were seen valid again after a suspension."""
+    suspended: set[tuple[str, int]] = set()
+    revived: set[tuple[str, int]] = set()
+    for note in notes:
+        if note.what is What.LOST:
+            suspended.add((note.client, note.handle))
+        elif note.what is What.SEEN and (note.client, note.handle) in suspended:
+            revived.add((note.client, note.handle))
+    return len(revived)
