@@ -33,8 +33,7 @@ def _look_at(held: LockHandle) -> tuple[str | None, int]:
 
     A handle remembers a loss that it sees. A program that does not look has no such help, so the rules ask a copy.
     """
-    twin = object.__new__(type(held))
-    vars(twin).update(vars(held), observed=False)
+    twin = _copy_of(held)
     if held._kept is not None:
         twin._kept = kept = copy(held._kept)
         kept.place, kept.keeper = copy(kept.place), _NO_KEEPER
@@ -44,6 +43,12 @@ def _look_at(held: LockHandle) -> tuple[str | None, int]:
         return twin.loss_now(), twin.kept_until()
     finally:
         connection.losses = log
+
+
+def _copy_of(held: LockHandle) -> LockHandle:
+    twin = object.__new__(type(held))
+    vars(twin).update(vars(held), observed=False)
+    return twin
 
 
 class Belief:
@@ -62,12 +67,34 @@ class Belief:
         self.limit = 0  #: Its ``max_hold`` in µs, as the program has passed it.
         self.kept_until = 0  #: The latest end of its keep time that was seen, by the program's clock.
         self.asked_to_keep = held._wants_keeping() and self.may_be_kept()
+        self.is_given_up = self.name.endswith(b"/leader")  #: The program takes a suspension for a loss.
+        self.revived_at = 0  #: When a late RESUME last made it valid again.
         self._counted: set[str] = set()
-        self._loss = _loss_now(held)
+        self.loss = _loss_now(held)  #: As of the last call of ``new_loss``.
 
     def is_kept(self) -> bool:
         """True if the handle counts on a keep time, or did so when it was lost."""
         return self.held._kept is not None and bool(self.held._kept.keep_us)
+
+    def has_default_keep(self) -> bool:
+        """True if the program has left it to the library when to keep the lock, which is not persistent."""
+        held = self.held
+        return held._keep is None and not held._wants_keeping() and held not in self.program.world.persistent
+
+    def has_ticket(self) -> bool:
+        """True if the program has read the reply to its latest KEEP."""
+        return (kept := self.held._kept) is not None and kept.has_ticket and not kept.asking
+
+    def is_between_sessions(self) -> bool:
+        """True if the handle's session has ended, or has lost the lock, and no other one has it yet."""
+        held, kept = self.held, self.held._kept
+        has_ended = held._session.closed or held._session.lease()[0] > held.generation
+        return bool(has_ended or (kept is not None and kept.place.over))
+
+    def drop_handle(self) -> None:
+        """Do not keep the handle alive. The program has dropped it, so it relies on it no longer."""
+        self.held = _copy_of(self.held)
+        self.held.end_use()
 
     def was_resumed(self) -> bool:
         """True if the lock has moved to another session."""
@@ -80,15 +107,16 @@ class Belief:
     def new_loss(self) -> str | None:
         """Return the reason if the handle has been suspended or lost since the last call."""
         held, program = self.held, self.program
-        if self._loss not in (None, "lease") or program.is_catching_up():
+        if self.loss not in (None, "lease"):
             return None
         loss, until = held.lost_reason, held.kept_until()
         end = until or held._session.lease()[1]
-        if program.clock() >= min(end, held.hold_until() or end):  # a resting keeper has not counted all leases
+        is_doubtful = self.loss or (held._kept is not None and not until and self.is_between_sessions())
+        if is_doubtful or program.clock() >= min(end, held.hold_until() or end):  # a resting keeper lacks leases
             loss, until = _look_at(held)
         self.kept_until = until or self.kept_until
-        before, self._loss = self._loss, loss
-        return self._loss if self._loss != before else None
+        before, self.loss = self.loss, loss
+        return self.loss if self.loss != before else None
 
     def news(self) -> list[str]:
         """Return what has happened to a kept lock for the first time, for the counts of a run."""

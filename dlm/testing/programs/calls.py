@@ -6,7 +6,8 @@ STOP  A campaign returns immediately after ``stop()``, whatever it waits for.
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from typing import Any, TypeVar
 
 from dlm import errors
@@ -26,7 +27,7 @@ from dlm.testing.simulated_clients import join_name
 from dlm.types.locks import NO_FLAGS, Flag, Mode
 from vsync.testing.violation import Violation
 
-__all__ = ["RandomCalls"]
+__all__ = ["EXPECTED", "PERMITS", "RandomCalls"]
 
 R = TypeVar("R")
 ANYWHERE = (
@@ -72,6 +73,9 @@ class RandomCalls:
                 self._world.met[type(error).__name__] += 1
                 if isinstance(error, errors.NoSuchSpace):
                     self._spaces.clear()
+                if isinstance(error, errors.LockLost) and self.call.startswith("convert"):  # as from ``check()``
+                    for belief in self.program.beliefs:
+                        belief.is_given_up |= belief.held.fence == error.fence
             except errors.InvalidRequest as error:
                 if error.code not in REFUSALS and not (self.call == CAMPAIGN and error.rule == "E7"):
                     raise
@@ -164,9 +168,22 @@ class RandomCalls:
         if not (has_value or "invalidate" in args) or all(part.kept_until() for part in held._parts):
             self.release_began = self._world.cluster.scheduler.now
         try:
-            await self._make(f"release({args})", held.release(**args))
+            with nullcontext() if isinstance(held, AsyncTerm) else self._reporting_rivals(held):
+                await self._make(f"release({args})", held.release(**args))
         finally:
             self.release_began = None
+
+    @contextmanager
+    def _reporting_rivals(self, held: AsyncHandle) -> Iterator[None]:
+        """UNBROKEN. The code inside releases this handle, and must raise if a rival has had one of its locks."""
+        rival = self._rival_of(held)
+        yield
+        if rival:
+            raise Violation("UNBROKEN", f"{self.program}: the release of {held!r} has succeeded after {rival}")
+
+    def _rival_of(self, held: AsyncHandle) -> str:
+        beliefs = [belief for belief in self.program.beliefs if belief.held in held._parts]
+        return next(filter(None, map(self._world.holders.rival_of, beliefs)), "")
 
     def _moment(self) -> int:
         """Draw a time in µs: often so short that it ends while a reply is on its way."""
@@ -297,7 +314,7 @@ class RandomCalls:
         if flags & (Flag.PERSISTENT | Flag.ORPHAN):
             world.persistent.append(held)
         self.held.append(held)
-        self._got(held, args["max_hold"])
+        self._got(held, args["max_hold"], bool(args["on_lost"]))
 
     def _check_reuse(self, held: AsyncHeld, cache: bool | None) -> None:
         """LEASE. The call has not waited, so the lock comes from the cache. Raises ``Violation``."""
@@ -316,7 +333,7 @@ class RandomCalls:
         self._world.met["together"] += 1
         self.held.append(group)
         for held in group:
-            self._got(held, args["max_hold"])
+            self._got(held, args["max_hold"], bool(args["on_lost"]))
 
     async def _recipe(self) -> None:
         """Take a permit or lead. Each is a lock in EX, so the rules for holders and fences judge it."""
@@ -332,9 +349,9 @@ class RandomCalls:
         self.held.append(got)
         self.program.got(got.held)
 
-    def _got(self, held: LockHandle, max_hold: float | None = None) -> None:
+    def _got(self, held: LockHandle, max_hold: float | None = None, has_on_lost: bool = False) -> None:
         self._world.granted += 1
-        belief = self.program.got(held, max_hold)
+        belief = self.program.got(held, max_hold, has_on_lost)
         if held.fences > 1:
             self._world.fences.reserved(belief, held.fences)
         if held.value_valid and not has_recipes_value(belief.name):  # a rival may ask for the lock of a recipe

@@ -26,7 +26,7 @@ class Loss:
         self._held = held = belief.held
         self._lease = program.world.cluster.options.timing.lease
         self._names = {(session, held.serial) for session in program.sessions}
-        self._granted = min(incidents.granted.get(name, belief.since) for name in self._names)
+        self.granted = min(incidents.granted.get(name, belief.since) for name in self._names)
         self._node: int = held._session.channel.welcome["node"]["id"]
         self._is_keepable = belief.may_be_kept() and self._names.isdisjoint(incidents.not_keepable)
         self._is_kept = belief.is_kept() or (belief.asked_to_keep and self._is_keepable)
@@ -44,7 +44,7 @@ class Loss:
         """Nothing has failed since the grant, so any stop should have had this lock kept in time (M15)."""
         trouble = max(self._incidents.unrecovered, self._incidents.hindered(self._program))
         is_prompt = self._program.longest_lag <= PROMPT * self._lease
-        return self._is_keepable and is_prompt and trouble < self._granted - self._lease
+        return self._is_keepable and is_prompt and trouble < self.granted - self._lease
 
     def was_closed(self) -> bool:
         """The program has ended the handle itself."""
@@ -55,12 +55,16 @@ class Loss:
     def limit_is_over(self) -> bool:
         """The hold limit has passed since the grant. The library's question about the rest may count twice."""
         belief = self._belief
-        held_for = self._incidents.now - self._granted + (1 + LIMIT_ERROR) * (belief.since - self._granted)
+        held_for = self._incidents.now - self.granted + (1 + LIMIT_ERROR) * (belief.since - self.granted)
         return self._reason == "max_hold" and 0 < (1 - LIMIT_ERROR) * belief.limit <= held_for
 
     def was_taken(self) -> bool:
         """A break or a forced release was aimed at this lock."""
         return self._held.space in self._incidents.forced or not self._names.isdisjoint(self._incidents.broken)
+
+    def was_given_up(self) -> bool:
+        """The program has not noticed a late RESUME, and has requested the name again."""
+        return bool(self._belief.revived_at) and self._belief.is_given_up and self._reason != "lease"
 
     def awaits_confirmation(self) -> bool:
         """The node holds back the lease of a slow program, from which another lock was taken."""
@@ -71,7 +75,7 @@ class Loss:
 
     def table_was_lost(self) -> bool:
         """The cluster has begun an empty table since the grant."""
-        return self._incidents.table_lost >= self._granted
+        return self._incidents.table_lost >= self.granted
 
     def table_was_damaged(self) -> bool:
         """A fault has changed the checksum of a table."""
@@ -84,7 +88,8 @@ class Loss:
 
     def node_has_failed(self) -> bool:
         """The node has failed since the grant. One that is cut off still grants for the rest of its lease."""
-        has_failed = self._incidents.node_failed[self._node] >= self._granted - self._lease
+        since = max(self.granted - self._lease, self._belief.revived_at)
+        has_failed = self._incidents.node_failed[self._node] >= since
         return not self._is_kept and has_failed and not self._has_met_only_graceful_stops()
 
     def ring_was_disturbed(self) -> bool:
@@ -99,7 +104,8 @@ class Loss:
         return not self._is_kept and is_remote and self._is_recent(self._incidents.hindered(self._program))
 
     def _has_met_a_stop(self) -> bool:
-        return not self._is_kept and self._incidents.node_stopping[self._node] >= self._granted
+        since = max(self.granted, self._belief.revived_at)
+        return not self._is_kept and self._incidents.node_stopping[self._node] >= since
 
     def could_not_be_kept(self) -> bool:
         """The node has stopped, and this is not a lock that can be kept."""
@@ -148,16 +154,21 @@ EXCUSES = (
         "saved.",
     ),
     Excuse(
+        "given up",
+        Loss.was_given_up,
+        "A lock that has become valid again is lost if its program last saw it suspended, and gives it up.",
+    ),
+    Excuse(
         "keep time over",
         Loss.keep_time_is_over,
-        "A kept lock is lost or suspended if its keep time expires before its program can reach a node that "
-        "grants locks.",
+        "A kept lock runs out of time if its keep time expires before its program can reach a node that grants "
+        "locks.",
     ),
     Excuse(
         "node failed",
         Loss.node_has_failed,
-        "An ordinary lock is lost when its daemon crashes, when the cluster continues without its node, or when a"
-        " second view change interrupts its node while that node is catching up on missed messages.",
+        "An ordinary lock runs out of time when its daemon crashes, when the cluster continues without its node, "
+        "or when a second view change interrupts its node while that node is catching up on missed messages.",
     ),
     Excuse(
         "not keepable",

@@ -152,4 +152,5 @@ class Incidents:
 
     def hindered(self, program: Program) -> int:
         """Return when a program was last unable to talk to its node."""
-        return max(self.stalled[program], self.cut_off[program], program.cut_at)
+        unreachable = min(program.unreachable_until, self.now)
+        return max(self.stalled[program], self.cut_off[program], program.cut_at, unreachable)

@@ -1,6 +1,7 @@
 """The rules that judge what programs lose, and how long they wait.
 
 HELD    A handle stays valid until its release, unless one of the ``excuses`` applies. A suspension is a loss.
+        What follows a suspension between two sessions is judged in ``late.suspensions``.
 RETURN  A release returns within the keep time and a few leases, even if the quorum does not come back. Only
         one that writes the value block of an ordinary lock waits for the quorum.
 
@@ -16,6 +17,9 @@ from dlm.testing.health_rules import HealthRules
 from dlm.testing.programs.beliefs import Belief
 from dlm.testing.programs.excuses import CLOSED, EXCUSES, EXPIRED, Loss
 from dlm.testing.programs.incidents import Incidents
+from dlm.testing.programs.late.overdue import OverdueRule
+from dlm.testing.programs.late.requests import Requests
+from dlm.testing.programs.late.suspensions import SuspensionRules
 from dlm.testing.programs.plugin import Programs
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SimNode
@@ -39,12 +43,17 @@ class LossRules(Plugin):
         if health is not None:
             self.incidents.healthy_since = health.covered_since
             self.incidents.last_fault = health.last_fault
+        self._requests = Requests(world)
+        self.suspensions = SuspensionRules(world, self.incidents, self._requests)
+        self.overdue = OverdueRule(world, self.incidents, self._requests)
         world.on_belief = self._check_held
         world.on_entered.append(self.incidents.entered)
 
     def begin(self, cluster: SimCluster) -> None:
         """Start sampling."""
         self._sample()
+        for rules in (self._requests, self.suspensions, self.overdue) if cluster.options.timing.keep else ():
+            cluster.add(rules)
 
     def asked(
         self, node: SimNode, session: int, rid: int, service: str, verb: str, args: Mapping[str, Any]
@@ -66,8 +75,17 @@ class LossRules(Plugin):
 
     def _check_held(self, belief: Belief) -> None:
         program = belief.program
-        if not program.process.alive or (reason := belief.new_loss()) is None:
+        if not program.process.alive or program.is_catching_up():
             return
+        was_adrift, reason = self.suspensions.is_adrift(belief), belief.new_loss()
+        if reason is not None and (reason == "max_hold" or not was_adrift):
+            belief.is_given_up |= self.suspensions.is_replaced(belief)
+            self._check_loss(belief, reason)
+        if self._world.cluster.options.timing.keep:
+            self.suspensions.look(belief)
+
+    def _check_loss(self, belief: Belief, reason: str) -> None:
+        program = belief.program
         self.incidents.sample()
         loss = Loss(belief, reason, self.incidents)
         allowed = (CLOSED,) if self._planned or program.must_not_lose else EXCUSES

@@ -54,7 +54,7 @@ class Periodic(RandomCalls):
         if self._happens(0.1):
             await self._make("reset_once()", program.client.reset_once(SPARE_JOB))
             return
-        name, fences = SPARE_JOB if self._happens(0.2) else JOB, []
+        name, fences, rivals = SPARE_JOB if self._happens(0.2) else JOB, [], []
         at_most_once = period % 3 == 1
         timeout = 0 if period % 4 == 3 else None
 
@@ -66,11 +66,14 @@ class Periodic(RandomCalls):
                 if at_most_once:
                     world.runs.confirmed(period, held.fence)
             await program.process.sleep(self._moment())
+            rivals.append(self._rival_of(held))
 
         call = program.client.once_per(
             name, 1, job, timeout=timeout, keep=self._keep(), clock=self._period, at_most_once=at_most_once
         )
         has_run = await self._make("once_per()", call)
+        if any(rivals):
+            raise Violation("UNBROKEN", f"{program} has recorded a run of {name!r} after {rivals[0]}")
         world.met["periodic job ran" if has_run else "periodic job skipped"] += 1
         world.met["period skipped with a restored table"] += world.is_restored and not has_run
         for fence in fences:

@@ -48,7 +48,7 @@ class Programs(Plugin):
         keep_off_stderr()
         forget_unwritten()
         self.habits = habits
-        self.fences, self.values = fences, values
+        self.holders, self.fences, self.values = holders, fences, values
         self.takes_orphans = takes_orphans
         self.met: Counter[str] = Counter()  #: how often rare things happened, by name
         self.granted = 0
@@ -64,7 +64,6 @@ class Programs(Plugin):
         self.on_belief: Callable[[Belief], object] = bool  #: called with each handle that may have changed
         self.on_entered: list[Callable[[Entered], None]] = [self.runs.entered]
         self.on_reuse: list[Callable[[Program], None]] = []  #: called when a program takes a lock from its cache
-        self._holders = holders
         self._number = FIRST_NUMBER
         self._peopled: list[SimNode] = []
 
@@ -77,9 +76,9 @@ class Programs(Plugin):
         """Show the rules a handle that is new or may have changed. Raises ``Violation``."""
         known, belief.fence = belief.fence, belief.held.fence
         if known:
-            self._holders.check(belief)
+            self.holders.check(belief)
         else:
-            self._holders.granted(belief)
+            self.holders.granted(belief)
         if belief.fence != known:
             self.fences.granted(belief)
 

@@ -52,6 +52,7 @@ class Program:
         self.roams = remote  #: it knows the addresses of all nodes
         self.must_not_lose = False  #: no loss of a lock is excused
         self.stopped_until = self.cut_at = -HOUR  #: of the last time, by the scheduler
+        self.unreachable_until = -HOUR  #: it can open no session until then
         self._timing = timing = world.cluster.options.timing
         self._way = rng.choice([200, timing.lease // 50]) if remote else SOCKET_US
         self._other_clock = other_clock
@@ -120,6 +121,8 @@ class Program:
 
     async def _open_channel(self) -> SimChannel:
         rng, world = self.rng, self.world
+        if self.process.scheduler.now < self.unreachable_until:
+            raise NotConnected("the network is unreachable", url=URL)
         has_to_choose = self.roams and (self.channel is not None or not self.home.up)
         await self._reach(rng.choice(self._best_nodes()) if has_to_choose else self.home)
         door = world.doors.get(self.home.id)
@@ -145,10 +148,11 @@ class Program:
 
     # -- what it believes
 
-    def got(self, held: LockHandle, max_hold: float | None = None) -> Belief:
+    def got(self, held: LockHandle, max_hold: float | None = None, has_on_lost: bool = False) -> Belief:
         """A call has returned this handle. Raises ``Violation``."""
         belief = Belief(self, held)
         belief.limit = round((max_hold or 0) * MILLION)
+        belief.is_given_up |= has_on_lost
         self.beliefs.append(belief)
         self.world.judge(belief)
         return belief

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import argparse
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from dlm.testing.swarm import rare_states
-from dlm.testing.swarm.plan import draw_full_stop, draw_plan
-from dlm.testing.swarm.run import run_full_stop, run_seed
+from dlm.testing.swarm.plan import Plan, draw_full_stop, draw_outages, draw_plan
+from dlm.testing.swarm.run import Outcome, run_plan
 from vsync.helpers.option_types import SEED
 from vsync.testing.tools.seeds import counts
 from vsync.testing.tools.spread import add_seed_options, spread
@@ -27,17 +27,18 @@ def main(argv: Sequence[str] | None = None) -> int:
     kind = parser.add_mutually_exclusive_group()
     kind.add_argument("--kept", action="store_true", help="give each seed a keep time")
     kind.add_argument("--full-stops", action="store_true", help="restart all nodes, or a majority, in each seed")
+    kind.add_argument("--outages", action="store_true", help="let outages outlast the keep time in each seed")
     parser.add_argument("--health", action="store_true", help="count sick hosts and healthy time")
     args = parser.parse_args(argv)
     seeds = args.seeds if args.seed is None else [args.seed]
+    draw = (
+        draw_full_stop if args.full_stops else draw_outages if args.outages else partial(draw_plan, kept=args.kept)
+    )
     if args.seed is not None:
-        plan = draw_full_stop(args.seed) if args.full_stops else draw_plan(args.seed, args.kept)
-        print("\n".join(plan.lines()))
+        print("\n".join(draw(args.seed).lines()))
     failed, cpu, events, granted, met = [], 0.0, 0, 0, Counter[str]()
     counted = Counter[str]()
-    for outcome in spread(
-        run_full_stop if args.full_stops else partial(run_seed, kept=args.kept), seeds, args.jobs
-    ):
+    for outcome in spread(partial(_run, draw), seeds, args.jobs):
         cpu, events, granted = cpu + outcome.cpu, events + outcome.events, granted + outcome.granted
         met += outcome.met
         counted += outcome.counted
@@ -47,10 +48,14 @@ def main(argv: Sequence[str] | None = None) -> int:
     if args.health:
         print("\n".join(counts(counted)))
     gaps = rare_states.gaps(met)
-    if met[rare_states.KEPT_SEED] or met[rare_states.FULL_STOP_SEED]:
-        print("\n".join(rare_states.report(met) + gaps))
-    again = f"{PROG}{' --kept' * args.kept}{' --full-stops' * args.full_stops} --seed"
+    if lines := rare_states.report(met):
+        print("\n".join(lines + gaps))
+    again = f"{PROG}{' --kept' * args.kept}{' --full-stops' * args.full_stops}{' --outages' * args.outages} --seed"
     verdict = f"{len(failed)} with a violation; repeat one: {again} {failed[0]}" if failed else "no violation"
     work = f"{events} events, {granted} grants, {cpu / len(seeds):.3f} s CPU per seed"
     print(f"{len(seeds)} seeds, {work}, {verdict}")
     return 1 if failed or gaps else 0
+
+
+def _run(draw: Callable[[int], Plan], seed: int) -> Outcome:
+    return run_plan(draw(seed))

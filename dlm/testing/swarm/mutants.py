@@ -43,7 +43,8 @@ from dlm.session.keeping.moves import Moves
 from dlm.table.failures import Failures
 from dlm.table.state import TableState
 from dlm.table.table import Table
-from dlm.testing.swarm.run import run_full_stop, run_seed
+from dlm.testing.swarm.outage_mutants import OF_OUTAGES
+from dlm.testing.swarm.run import run_full_stop, run_outages, run_seed
 from vsync.config import new_cluster
 from vsync.core import saved_state
 from vsync.core.departure import Departure
@@ -189,11 +190,14 @@ MUTANTS = (
         (HoldLimits._free, FIRST, "return")),
     *_OF_KEPT_LOCKS,
     *_OF_FULL_STOPS,
+    *OF_OUTAGES,
 )  # fmt: skip
 
 
 def run_for(mutant: Mutant, seed: int) -> str:
     """Run a seed of the kind that this mutant needs, on the code as it is. Return the broken rule, if any."""
+    if mutant in OF_OUTAGES:
+        return run_outages(seed).rule
     if mutant in _OF_FULL_STOPS:
         return run_full_stop(seed).rule
     return run_seed(seed, kept=mutant in _OF_KEPT_LOCKS).rule

@@ -8,13 +8,13 @@ from random import Random
 from dlm.table.lockspace_options import Options as SpaceOptions
 from dlm.testing.programs.habits import CACHING, CONVERTING, HEALTHY, Habits
 from dlm.testing.random_clients import LockOptions
-from dlm.testing.swarm.budgets import Budgets, draw_budgets
+from dlm.testing.swarm.budgets import SMALL_CAPS, Budgets, draw_budgets
 from dlm.testing.swarm.full_stops.scripts import Script, draw_script, with_rare_parts
 from vsync.testing.faults.health import LEAST_LEASE, ROTATIONS
 from vsync.testing.simulator.options import LinkOptions, Options, scaled
 from vsync.types import QuorumConfig
 
-__all__ = ["ACTS", "KEEP_TIMES", "LEASE", "TIMING", "TOKEN", "Plan", "draw_full_stop", "draw_plan"]
+__all__ = ["ACTS", "KEEP_TIMES", "LEASE", "TIMING", "TOKEN", "Plan", "draw_full_stop", "draw_outages", "draw_plan"]
 
 #: Few rotations of an idle token and a short lease: a run spends its time on requests, not on waiting.
 TIMING = replace(scaled(0.1), hold=22_000, lease=150_000)
@@ -31,6 +31,8 @@ ACTS = (
 _OPERATIONS = ("restart", "rolling_restart", "drain_and_undo", "drain_and_restart", "change_and_restart")
 _MOVES = ("rolling_restart", "crash", "crash_after_confirmation", "lose_disk", "lose_disk")
 _DISASTERS = ("break_kept", "break_kept", "lose_all_disks", "lose_quorum", "stall_after_grant", "strand_holder")
+#: Each is a method of ``Outages``.
+_OUTAGES = ("stall", "partition", "crash", "crash_majority", "stop", "reboot", "freeze", "cut", "full_stop")
 _PROGRAMS_ALONE = 0.06  #: the share of seeds that have only programs
 _KEPT = 0.15  #: the share of seeds that have a keep time
 _LIMITED = 0.2  #: the share of all seeds in which programs use ``max_hold``
@@ -39,6 +41,7 @@ _MIXED = 5  #: one of so many seeds with a keep time has a node of the last rele
 _SICK = 0.08  #: the share of seeds without episodes that have sick hosts
 _STALLS = 0.1  #: the share of seeds with a keep time in which a majority stalls, and nothing else fails
 _FULL_STOPS = 0.03  #: the share of all seeds in which all nodes, or a majority, are stopped
+_WITH_OUTAGES = 0.04  #: the share of all seeds in which outages outlast the keep time
 _RANDOM_FAULTS, _PLANNED = 0.2, 0.35  #: shares of those seeds; the others have disasters
 _TAKE_OVER = 0.6  #: the share of seeds with the focus "force" that get the act "take_over" instead
 #: The share of seeds that have an act, if it is not the usual one.
@@ -88,6 +91,7 @@ class Plan:
     opts_in: bool = False  #: operators change the setting ``locks.answer``, and lockspace ``default`` follows it
     mixed: bool = False  #: the last node runs the last release
     full_stop: Script | None = None  #: it replaces the random faults and acts
+    outages: tuple[str, ...] = ()  #: likewise
 
     @property
     def names(self) -> int:
@@ -103,6 +107,8 @@ def draw_plan(seed: int, kept: bool = False) -> Plan:
     """Return the plan of a seed. Some have a keep time; with ``kept`` all."""
     if Random(f"swarm/full stop/{seed}").random() < _FULL_STOPS:
         return draw_full_stop(seed)
+    if Random(f"swarm/outages113/{seed}").random() < _WITH_OUTAGES:
+        return draw_outages(seed)
     return _with_hold_limits(_draw_plan(seed, kept))
 
 
@@ -161,6 +167,30 @@ def draw_full_stop(seed: int) -> Plan:
         plan, ring=ring, locks=replace(plan.locks, programs=programs, space=space), episodes=(), full_stop=script,
         budgets=budgets, mixed=False,
         agents=script.has_fencing, remote=bool(programs.remote), opts_in=False, owned=False,
+    )  # fmt: skip
+    return _with_hold_limits(plan)
+
+
+def draw_outages(seed: int) -> Plan:
+    """Return a run with outages that outlast the keep time. Most holders have no rival."""
+    rng = Random(f"swarm/outages/plan/{seed}")
+    plan = _with_episodes(_with_kept_locks(_draw(seed), rng), rng, planned=False)
+    hop = TOKEN // rng.choice([30, 60, 120])
+    timing = replace(plan.ring.timing, hold=36_000, token_retransmit=49_000, keep=2 * LEASE)
+    ring = replace(plan.ring, nodes=3, timing=timing, links=LinkOptions(hop // 2, hop), quorum=QuorumConfig())
+    spaces = rng.choice([("default",), ("default", "s")])
+    assert plan.locks.programs is not None
+    programs = replace(
+        plan.locks.programs, programs=rng.choice([0, 0, 1]), holders=1, interval=TOKEN, staying=0.9, end=0.0,
+        remote=0.3, spaces=spaces, batch=rng.choice([2, 128]), periodic=False,
+    )  # fmt: skip
+    space = SpaceOptions(stable=rng.random() < 0.9, lock_delay_ms=rng.choice([*[0] * 5, TOKEN // 1000]))
+    caps = {name: value for name, value in SMALL_CAPS.items() if rng.random() < 0.1}
+    budgets = {**plan.budgets, **caps, "dlm.restart_limits.OVERDUE_US": 9 * LEASE}
+    plan = replace(
+        plan, ring=ring, locks=replace(plan.locks, programs=programs, space=space), created=space, spaces=spaces,
+        budgets=budgets, owned=len(spaces) > 1, remote=True, opts_in=False, episodes=(),
+        outages=tuple(rng.choices(_OUTAGES, k=2)),
     )  # fmt: skip
     return _with_hold_limits(plan)
 

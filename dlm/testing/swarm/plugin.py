@@ -9,11 +9,13 @@ from functools import partial
 from random import Random
 from typing import Any
 
+from dlm import restart_limits
 from dlm.modes import NONE
 from dlm.node.service import DlmService
 from dlm.table.grants.pins import PIN
 from dlm.table.lockspace_options import Options
 from dlm.testing.node_failures import sections
+from dlm.testing.programs.late.tasks import Judges
 from dlm.testing.programs.limit_rule import LimitRule
 from dlm.testing.programs.losses import LossRules
 from dlm.testing.random_clients import LockOptions, RandomClients
@@ -23,18 +25,21 @@ from dlm.testing.simulated_clients import Client, Handle, Operation, split_name
 from dlm.testing.swarm.clients import SwarmClients
 from dlm.testing.swarm.confirmed_options import ConfirmedOptions
 from dlm.testing.swarm.episodes import Episodes
+from dlm.testing.swarm.former_locks import make_former, strip_table
 from dlm.testing.swarm.full_stops.goodbyes import WAIT_KEEP_TIMES, GoodbyeRule
 from dlm.testing.swarm.full_stops.operator import FullStop
 from dlm.testing.swarm.full_stops.pauses import PauseRule
 from dlm.testing.swarm.full_stops.rules import FullStopRules
 from dlm.testing.swarm.operators import Operators
+from dlm.testing.swarm.outages import Outages
 from dlm.testing.swarm.plan import Plan
-from dlm.testing.swarm.rare_states import FULL_STOP_SEED, KEPT_SEED
+from dlm.testing.swarm.rare_states import FULL_STOP_SEED, KEPT_SEED, OUTAGE_SEED
 from dlm.testing.swarm.recordings import Recordings
 from dlm.testing.table_watch import watch_table
 from dlm.testing.workload import LockPlugin
 from vsync.service import Service
 from vsync.testing.simulator.cluster import SimCluster
+from vsync.testing.simulator.former_release import FormerCore
 from vsync.testing.simulator.host import SimNode
 from vsync.testing.trace import Noted
 from vsync.testing.violation import Violation
@@ -49,6 +54,7 @@ class SwarmPlugin(LockPlugin):
     """The lock managers, their model clients and the operators in one swarm run."""
 
     model: SwarmClients
+    episodes: Episodes
     recordings: Recordings
 
     def __init__(self, plan: Plan) -> None:
@@ -74,7 +80,10 @@ class SwarmPlugin(LockPlugin):
         self._losses = LossRules(self.programs, self.plan.planned, self.health_rules)
         incidents = self._losses.incidents
         stop_rules = FullStopRules(self.programs, incidents)
-        if self.plan.full_stop is None:
+        if self.plan.outages:
+            judges = Judges(self._losses.suspensions, self._losses.overdue)
+            self.episodes = Outages(self.plan, self.programs, incidents, judges)
+        elif self.plan.full_stop is None:
             self.episodes = Episodes(self.plan, self.programs, incidents)
         else:
             self.episodes = FullStop(self.plan, self.programs, incidents, stop_rules)
@@ -90,9 +99,8 @@ class SwarmPlugin(LockPlugin):
         cluster.add(PauseRule(self.programs))
         if self.episodes.running:
             cluster.add(self.episodes)
-        self.programs.met[KEPT_SEED if self.plan.full_stop is None else FULL_STOP_SEED] += bool(
-            self.plan.ring.timing.keep
-        )
+        kind = OUTAGE_SEED if self.plan.outages else KEPT_SEED if self.plan.full_stop is None else FULL_STOP_SEED
+        self.programs.met[kind] += bool(self.plan.ring.timing.keep)
         self.programs.met["seed with planned operations only"] += self.plan.planned
 
     def _draw_clients(self, options: LockOptions) -> RandomClients:
@@ -138,6 +146,18 @@ class SwarmPlugin(LockPlugin):
         vars(locker).update(fire=timed_fire, next_deadline=after_turn, tidy=late_tidy)
         return (locker,)
 
+    def started(self, node: SimNode) -> None:
+        """A node of the last release has another lock manager too."""
+        if node.former:
+            make_former(self.lockers[node.id])
+        super().started(node)
+
+    def carried_out(self, node: SimNode) -> None:
+        """Such a node may have got another table."""
+        if isinstance(node.core, FormerCore):
+            strip_table(self.lockers[node.id])
+        super().carried_out(node)
+
     def _noted(self, event: Noted) -> None:
         if event.name == "dlm.view" and event.fields["state"] == "running":
             self._confirmed.check(event.who.node, self.lockers[event.who.node].table)
@@ -176,8 +196,9 @@ class SwarmPlugin(LockPlugin):
         super().settle(cluster)
 
     def patience(self, cluster: SimCluster) -> int:
-        """Breaks, lock delays and failed fence agents follow each other."""
-        return super().patience(cluster) + 20 * cluster.options.longest_lease
+        """Breaks, lock delays and failed fence agents follow each other. An overdue lock may be left after them."""
+        overdue = restart_limits.OVERDUE_US * bool(cluster.options.timing.keep)
+        return super().patience(cluster) + 20 * cluster.options.longest_lease + overdue
 
     def settled(self, cluster: SimCluster) -> str:
         """Return what is still missing."""

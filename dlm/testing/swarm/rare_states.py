@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from collections import Counter
 
-__all__ = ["ENOUGH_SEEDS", "FULL_STOP_SEED", "FULL_STOP_STATES", "KEPT_SEED", "RARE_STATES", "gaps", "report"]
+__all__ = [
+    "ENOUGH_SEEDS", "FULL_STOP_SEED", "FULL_STOP_STATES", "KEPT_SEED", "OUTAGE_SEED", "OUTAGE_STATES",
+    "RARE_STATES", "gaps", "report",
+]  # fmt: skip
 
 KEPT_SEED = "seed with a keep time"
 FULL_STOP_SEED = "seed with a full stop"
+OUTAGE_SEED = "seed with outages"
 ENOUGH_SEEDS = 300  #: With fewer seeds that have a keep time, a state may be missed by chance.
 RARE_STATES = (
     KEPT_SEED,
@@ -74,24 +78,49 @@ FULL_STOP_STATES = (
     "counter continued from a restored table",
     "period skipped with a restored table",
 )
+OUTAGE_STATES = (
+    OUTAGE_SEED,
+    "suspended between two sessions",
+    "resumed late",
+    "resumed late with only a ticket",
+    "resumed late by a remote program",
+    "resumed late from a restored table",
+    "resumed late beside a compatible request",
+    "block succeeds after a suspension",
+    "block ended without a verdict",
+    "job succeeds after a suspension",
+    "suspended lock given up",
+    "suspended handle dropped",
+    "suspended lock requested again",
+    "request granted after an overdue lock",
+    "name with an overdue lock listed",
+    "overdue lock broken",
+    "visit at a node that has just joined",
+    "visit at a node that nobody hears",
+    "answer set to delivery",
+    "answer set to stable",
+    "node upgraded",
+    "final loss: requested",
+    "final loss: overdue for too long",
+)
+_STATES = {KEPT_SEED: RARE_STATES, FULL_STOP_SEED: FULL_STOP_STATES, OUTAGE_SEED: OUTAGE_STATES}
 
 
 def report(met: Counter[str]) -> list[str]:
-    """Return a line for each rare state, and for each excuse that a loss has needed."""
-    losses = sorted(what for what in met if what.startswith("loss: "))
-    states = (*(RARE_STATES if met[KEPT_SEED] else ()), *(FULL_STOP_STATES if met[FULL_STOP_SEED] else ()))
-    return [f"{met[what]:8} {what}" for what in (*states, *losses)]
+    """Return a line for each rare state, and for each excuse that a loss has needed. Without a keep time, none."""
+    losses = sorted(what for what in met if what.startswith(("loss: ", "final loss: ")))
+    states = [what for kind, states in _STATES.items() if met[kind] for what in states if what not in losses]
+    return [f"{met[what]:8} {what}" for what in (*states, *losses)] if states else []
 
 
 def gaps(met: Counter[str]) -> list[str]:
     """Return what the seeds have not exercised, although there were enough of them."""
-    found = []
-    if met[KEPT_SEED] >= ENOUGH_SEEDS:
-        found += [f"never reached: {what}" for what in RARE_STATES if not met[what]]
-        if 3 * met["resumed"] < met["kept"]:
-            found.append("less than a third of the kept locks were resumed")
-    if met[FULL_STOP_SEED] >= ENOUGH_SEEDS:
-        found += [f"never reached: {what}" for what in FULL_STOP_STATES if not met[what]]
-        if 2 * met["table restored"] < met[FULL_STOP_SEED]:
-            found.append("the table was restored in less than half of the seeds")
+    kinds = [kind for kind in _STATES if met[kind] >= ENOUGH_SEEDS]
+    found = [f"never reached: {what}" for kind in kinds for what in _STATES[kind] if not met[what]]
+    if KEPT_SEED in kinds and 3 * met["resumed"] < met["kept"]:
+        found.append("less than a third of the kept locks were resumed")
+    if FULL_STOP_SEED in kinds and 2 * met["table restored"] < met[FULL_STOP_SEED]:
+        found.append("the table was restored in less than half of the seeds")
+    if OUTAGE_SEED in kinds and met["resumed late"] < met[OUTAGE_SEED]:
+        found.append("less than one lock per seed was resumed late")
     return found

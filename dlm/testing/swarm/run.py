@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
 from dlm.testing.swarm.budgets import SHORT_PAUSES, shrunk
-from dlm.testing.swarm.plan import Plan, draw_full_stop, draw_plan
+from dlm.testing.swarm.plan import Plan, draw_full_stop, draw_outages, draw_plan
 from dlm.testing.swarm.plugin import SwarmPlugin
 from vsync.testing.faults.nemesis import Nemesis
 from vsync.testing.simulator.cluster import SimCluster
@@ -20,7 +20,7 @@ from vsync.testing.simulator.deadline import Deadline
 from vsync.testing.simulator.run import seldom_collected
 from vsync.testing.violation import Violation
 
-__all__ = ["Outcome", "run_full_stop", "run_plan", "run_seed"]
+__all__ = ["Outcome", "run_full_stop", "run_outages", "run_plan", "run_seed"]
 
 SECOND = 1_000_000
 MAX_EVENTS = 200_000  #: a run with more is taken for one that spins; the usual one has a thousand
@@ -54,10 +54,15 @@ def run_full_stop(seed: int) -> Outcome:
     return run_plan(draw_full_stop(seed))
 
 
+def run_outages(seed: int) -> Outcome:
+    """The same for a seed of ``--outages``."""
+    return run_plan(draw_outages(seed))
+
+
 def run_plan(plan: Plan) -> Outcome:
     """The same for a plan."""
     began, rule, text = time.process_time(), "", ""
-    with seldom_collected(), shrunk(plan.budgets), shrunk(SHORT_PAUSES if plan.ring.timing.keep else {}):
+    with seldom_collected(), shrunk(SHORT_PAUSES if plan.ring.timing.keep else {}), shrunk(plan.budgets):
         swarm = SwarmPlugin(plan)
         cluster = SimCluster(options=plan.ring, plugins=[swarm], keep_events=1)
         try:

@@ -77,6 +77,15 @@ def report_a_damaged_table(stage, holder):
     holder.beliefs[0].held._lose("diverged")
 
 
+def request_again_after_a_late_resume(stage, holder):
+    held = holder.beliefs[0].held
+    stage.crash(1)
+    stage.until(lambda: not held.valid, 2 * KEEP_S)
+    stage.start(1)
+    stage.until(lambda: holder.beliefs[0].revived_at)
+    stage.call(holder, lambda: holder.client.acquire("r"))
+
+
 #: By excuse: whether the holder is remote, its argument ``keep``, and what happens.
 CAUSES = {
     "closed": (False, None, lambda stage, holder: stage.call(holder, holder.client.close)),
@@ -85,6 +94,7 @@ CAUSES = {
     "loss not confirmed": (False, None, break_another_lock_of_a_slow_reader),
     "table lost": (False, True, restart_all),
     "keep time over": (False, True, lambda stage, holder: stage.crash(1)),
+    "given up": (False, True, request_again_after_a_late_resume),
     "node failed": (False, None, lambda stage, holder: stage.crash(1)),
     "no lease": (False, None, lambda stage, holder: stage.crash(2, 3)),
     "remote program silent": (True, False, lambda stage, holder: holder.cut_off()),
@@ -97,6 +107,8 @@ CAUSES = {
 
 def excuses_for(cause, planned=False):
     stage, (remote, keep, happen) = JudgedStage(planned), CAUSES[cause]
+    if cause == "given up":
+        stage.call(operator := stage.program(2), lambda: operator.client.set_space("default", answer="stable"))
     holder, _ = stage.holder(remote=remote, keep=keep)
     happen(stage, holder)
     return stage.excuses()

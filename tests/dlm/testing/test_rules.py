@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any
 
@@ -65,6 +66,16 @@ class TestHolders:
         world.now = 1_000
         world.clients[1].page.deadline = 2_000
         world.grant(1, EX, 2)
+
+    @pytest.mark.parametrize(("rival", "is_broken"), [(PR, False), (CW, True), (EX, True)])
+    def test_valid_again_after_a_rival_has_released(self, world: World, rival: int, is_broken: bool) -> None:
+        first = world.grant(0, PR, 1)
+        world.now, world.clients[1].page.deadline = 1_000, 2_000
+        world.clients[1].drop(world.grant(1, rival, 2))
+        world.holders.check(first)
+        world.clients[0].page.deadline = 2_000
+        with pytest.raises(Violation, match="UNBROKEN") if is_broken else nullcontext():
+            world.holders.check(first)
 
     def test_just_before_the_deadline(self, world: World) -> None:
         world.grant(0, EX, 1)

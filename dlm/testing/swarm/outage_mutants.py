@@ -1,0 +1,96 @@
+"""A bug for each rule of suspended and overdue locks. Their seeds run as with ``--outages``."""
+
+from __future__ import annotations
+
+from dlm.node.inspection import listing
+from dlm.node.locks.operations import Operations
+from dlm.node.locks.parked_locks import ParkedLocks
+from dlm.node.operators.breaks import Breaks
+from dlm.recipes import once
+from dlm.replication import saved_table
+from dlm.replication.state_transfer import Donor
+from dlm.session.any_handle import AnyHandle
+from dlm.session.handle import LockHandle
+from dlm.session.keeping import keeps
+from dlm.session.keeping.keeps import Keeps
+from dlm.session.keeping.kept import Kept
+from dlm.session.keeping.verdicts import Verdicts
+from dlm.table import lockspace_messages, snapshot
+from dlm.table.grants.overdue import Overdue
+from dlm.table.lockspaces import Spaces
+from vsync.testing.mutants import FIRST, Mutant
+
+__all__ = ["OF_OUTAGES"]
+
+OF_OUTAGES = (
+    # M8 and M27: the library
+    Mutant("late: a lock is lost when its time runs out", "UNWANTED",
+        (Kept._may_resume_late, FIRST, "return False")),
+    Mutant("late: a suspended lock is not resumed", "VERDICT",
+        (Kept.needs_resume, FIRST, "if self.awaits_verdict() and self.unlock is None: return False")),
+    Mutant("late: check() accepts a suspended lock", "CALL",
+        (AnyHandle.check, FIRST, "if self.loss_now() == 'lease': return")),
+    Mutant("late: the end of a block does not wait for the verdict", "VERDICT",
+        (AnyHandle._wait_at_end_of_block, FIRST, "return")),
+    Mutant("late: the end of a block ignores the verdict", "UNBROKEN",
+        (AnyHandle._wait_at_end_of_block, FIRST, "return self.abandon()")),
+    Mutant("late: the record of a job does not wait for the verdict", "VERDICT",
+        (once.write_and_release, "await held._wait_for_verdict(deadline.rest())", "pass")),
+    Mutant("late: a lock returns after on_lost", "FORSAKEN",
+        (AnyHandle._watch, "self._end_at_suspension()", "pass")),
+    Mutant("late: a lock returns after check() has raised outside a block", "FORSAKEN",
+        (LockHandle._write_off, FIRST, "return")),
+    Mutant("late: check() gives a lock up inside a block", "UNWANTED",
+        (LockHandle._write_off, " and note.holder is None", "")),
+    Mutant("late: a lock returns after its handle was dropped", "FORSAKEN",
+        (Kept._may_resume_late, " and not note.told", ""),
+        (Verdicts.give_up, FIRST, "if note() is None: return")),
+    Mutant("late: a lock returns although its name is requested again", "FORSAKEN",
+        (Verdicts.make_way, FIRST, "return")),
+    # M23: the watermark
+    Mutant("late: a reply counts without proof", "PROOF",
+        (Kept.is_proof, FIRST, "return True")),
+    Mutant("late: a lockspace with delivery has a watermark", "PROOF",
+        (Spaces.watermark, "not self.options(key).settles", "False")),
+    Mutant("late: a change to stable does not raise the watermark", "PROOF",
+        (lockspace_messages.on_set, "space.watermark = table.highest_token", "pass")),
+    Mutant("late: a copy of the table has the watermark 0", "PROOF",
+        (Spaces.encode, "space.watermark)", "0)")),
+    Mutant("late: a table from the last release has the watermark 0", "PROOF",
+        (snapshot._put_head, "table.highest_token", "0")),
+    Mutant("late: a joiner gets no watermark", "UNWANTED",
+        (Donor.__init__, "with_watermarks=True", "with_watermarks=False")),
+    Mutant("late: the watermark is not saved", "UNWANTED",
+        (saved_table.table_pieces, "with_watermarks=True", "with_watermarks=False")),
+    # M24 and M25: overdue locks
+    Mutant("late: an overdue lock expires without a request", "UNWANTED",
+        (ParkedLocks._set_overdue, "if lock.kept.move == SEALED or", "if True or")),
+    Mutant("late: an overdue lock does not expire for a waiter", "OVERDUE",
+        (Overdue.add, "if resource.queued:", "if False:")),
+    Mutant("late: an overdue lock stays for ever", "OVERDUE",
+        (ParkedLocks._next_expiry, "if not since:", "if True:")),
+    Mutant("late: no EXPIRE precedes a try", "OVERDUE",
+        (ParkedLocks.make_way, FIRST, "return"), (Operations.repeat_try, FIRST, "return False")),
+    Mutant("late: an overdue reader yields to any request", "UNWANTED",
+        (Overdue.to_expire, "_YIELDING[mode]", "-1")),
+    Mutant("late: an overdue writer or NL lock yields only to conflicting requests", "OVERDUE",
+        (Overdue.to_expire, "_YIELDING[mode]", "CONFLICTS[mode]"),
+        (Overdue.hinders, "_YIELDING[mode]", "CONFLICTS[mode]")),
+    Mutant("late: an overdue lock is listed", "OVERDUE",
+        (listing.look, "without_overdue(resource)", "resource")),
+    Mutant("late: a break leaves an overdue lock", "OVERDUE",
+        (Breaks._overdue, FIRST, "return []")),
+    Mutant("late: a joiner starts the timers of parked locks again", "OVERDUE",
+        (ParkedLocks.adopt, FIRST, "return")),
+    # M26: locks with only a ticket
+    Mutant("late: a default local lock gets no ticket", "UNWANTED",
+        (keeps._wants_ticket, FIRST, "return False")),
+    Mutant("late: a lock with only a ticket is valid between two sessions", "GRANT-Q2",
+        (Kept.refresh_validity, "late = bool(place.over) or generation != place.generation or now >= deadline",
+            "late = not place.over and (generation != place.generation or now >= deadline)")),
+    Mutant("late: a lock with only a ticket is overdue only after a lease", "OVERDUE",
+        (ParkedLocks._time_over, "if not lock.kept.keep_ms:", "if False:"),
+        (Overdue.add, FIRST, "if since == NOT_TIMED: return")),
+    Mutant("late: a graceful stop gives no keep time to a lock with a ticket", "HELD",
+        (Keeps.needs_longer, FIRST, "if not kept.keep_us: return False")),
+)  # fmt: skip
