@@ -115,8 +115,10 @@ class FullStop:
 
     def _review_pause(self) -> None:
         replica, view = self._replica, self._view
+        if view is None:
+            return
         nodes = [member.node for member in self.stopping]
-        takes_quorum = view is not None and bool(nodes) and not evaluate_without(view, *nodes).primary
+        takes_quorum = bool(nodes) and not evaluate_without(view, *nodes).primary
         if takes_quorum == replica.paused:
             return
         replica.paused = takes_quorum  # only a view ends a pause, and it retries all deferred replies

@@ -109,6 +109,17 @@ def test_a_paused_node_grants_a_new_lock_only_when_the_quorum_is_back():
     assert stage.result(call).valid
 
 
+def test_a_node_that_stops_without_a_quorum_stays_paused():
+    """Otherwise it would send its remote clients to other nodes, although none can serve them."""
+    stage = KeepStage()
+    stage.stop_together(1, 2)
+    stage.until(lambda: not stage.cluster[3].view.primary)
+    replica = stage.locks.lockers[3].replica
+    assert replica.paused
+    stage.stop(3)
+    assert replica.paused
+
+
 @fails_with(reverted(Pause.clients_are_ready, "now - self._progress_at >= lease", "False"))
 def test_a_lock_that_cannot_be_kept_delays_the_stop_by_one_lease_only():
     stage = KeepStage()
