@@ -17,7 +17,7 @@ from vsync.helpers.text_table import show_all
 
 __all__ = ["main"]
 
-COLUMNS = ("SCENARIO", "SYSTEM", "SIZE", "LOST", "COST", "UNIT", "RATIO", "WAKES/S")
+COLUMNS = ("SCENARIO", "SYSTEM", "SIZE", "LOST", "INTERRUPTED", "COST", "UNIT", "RATIO", "WAKES/S")
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -62,9 +62,11 @@ def _parser() -> argparse.ArgumentParser:
 def _row(name: str, tree: Path, size: int, runs: Sequence[Result], base: Sequence[Result]) -> list[object]:
     """Losses are shown for each run, and the rest as medians. A ratio compares two runs of the same round."""
     lost = ",".join(str(run.lost) for run in runs if run.lost is not None)
+    interrupted = ",".join(str(run.interrupted) for run in runs if run.interrupted is not None)
     ratios = [run.cost / other.cost for run, other in zip(runs, base, strict=True) if run.cost and other.cost]
     cost, wakeups = _middle([run.cost for run in runs]), _middle([run.wakeups for run in runs])
-    return [name, str(tree), size, lost or "-", cost, SCENARIOS[name].unit or "-", _middle(ratios), wakeups]
+    unit = SCENARIOS[name].unit or "-"
+    return [name, str(tree), size, lost or "-", interrupted or "-", cost, unit, _middle(ratios), wakeups]
 
 
 def _middle(values: Sequence[float | None]) -> str:

@@ -26,6 +26,7 @@ __all__ = ["Programs", "lock_name"]
 
 FILES_PER_PROGRAM, SPARE_FILES = 4, 200
 POLL_S = 0.1
+SUSPENDED = "locks are still suspended"
 AT_ONCE = 2  #: programs that connect together. A client skips a node that is slow to accept it
 
 
@@ -67,8 +68,13 @@ class Programs(Opened):
         self.wait_until_moved_from(*nodes)
         return stop_s, time.monotonic() - began
 
+    def count_interrupted(self) -> int:
+        """Return the number of locks that have not been valid all the time. A leader would have lost those."""
+        return sum(self._parent.ask(0, "each", "count_interrupted", range(len(self._urls))))
+
     def count_lost(self) -> int:
-        """Return the number of locks that are not valid, or for which ``on_lost`` has been called."""
+        """Wait until no lock is suspended, and return the number of those that are lost."""
+        until(lambda: not any(self._parent.ask(0, "each", "is_suspended", range(len(self._urls)))), SUSPENDED, 1)
         return sum(self._parent.ask(0, "each", "count_lost", range(len(self._urls))))
 
     def _in_turn(self, verb: str) -> None:
@@ -127,13 +133,13 @@ class _Program:
         self._url, self._numbers = url, numbers
         self._handles: list[dlm.Held] = []
         self._unmoved: list[dlm.Held] = []
-        self._reported: set[int] = set()  #: the ids of the handles for which ``on_lost`` was called
+        self._reported: set[int] = set()  #: the ids of the handles that a thread has found invalid
 
     def acquire(self) -> None:
         locks = dlm.connect(self._url, name="holder")
-        # A suspension ends a real job too. With many locks, the callbacks would only add to the cost.
-        on_lost = self._note_loss if len(self._numbers) == 1 else None
-        self._handles = [locks.acquire(lock_name(n), timeout=WAIT_S, on_lost=on_lost) for n in self._numbers]
+        self._handles = [locks.acquire(lock_name(n), timeout=WAIT_S) for n in self._numbers]
+        if len(self._handles) == 1:  # with many locks, the threads would only add to the cost
+            threading.Thread(target=self._watch, args=self._handles, daemon=True).start()
         self._unmoved, self._first_session = list(self._handles), self._handles[0]._session
 
     def wait(self) -> None:
@@ -147,11 +153,22 @@ class _Program:
             self._unmoved.pop()
         return not self._unmoved
 
-    def count_lost(self) -> int:
-        return sum(not held.valid or id(held) in self._reported for held in self._handles)
+    def count_interrupted(self) -> int:
+        def was_resumed_late(held: dlm.Held) -> bool:
+            return hasattr(held._session.registered.get(held.serial), "lapse")
 
-    def _note_loss(self, held: dlm.Held, *_: object) -> None:
-        self._reported.add(id(held))
+        return sum(not held.valid or id(held) in self._reported or was_resumed_late(held) for held in self._handles)
+
+    def is_suspended(self) -> bool:
+        return any(held.suspended for held in self._handles)
+
+    def count_lost(self) -> int:
+        return sum(not held.valid for held in self._handles)
+
+    def _watch(self, held: dlm.Held) -> None:
+        """``on_lost`` would give the lock up at a suspension."""
+        if held.wait_lost(None):
+            self._reported.add(id(held))
 
 
 @contextlib.contextmanager

@@ -46,6 +46,7 @@ class Result(NamedTuple):
 
     cost: float | None = None  #: in the scenario's unit; less is better
     lost: int | None = None  #: locks
+    interrupted: int | None = None  #: locks that were suspended or lost
     wakeups: float | None = None  #: of one program, per second
 
 
@@ -69,9 +70,8 @@ def _idle(tree: Path, size: int, are_waiting: bool) -> Result:
         programs.wait() if are_waiting else programs.acquire()
         time.sleep(SETTLE_S)
         cpu, woken = _rates(cluster, programs.pids)
-        return Result(
-            (cpu - cpu_without_programs) / size, None if are_waiting else programs.count_lost(), woken / size
-        )
+        lost = None if are_waiting else programs.count_lost()
+        return Result((cpu - cpu_without_programs) / size, lost, wakeups=woken / size)
 
 
 def _rates(cluster: CheckoutCluster, pids: Sequence[int]) -> tuple[float, float]:
@@ -84,6 +84,10 @@ def _rates(cluster: CheckoutCluster, pids: Sequence[int]) -> tuple[float, float]
     return cpu / took, woken / took
 
 
+def _result(cost: float | None, programs: Programs) -> Result:
+    return Result(cost, programs.count_lost(), programs.count_interrupted())
+
+
 def _stall(tree: Path, size: int) -> Result:
     """Two of the three daemons stand still."""
     with _holders(CheckoutCluster(tree), ANY_NODE, size) as (cluster, programs):
@@ -93,7 +97,7 @@ def _stall(tree: Path, size: int) -> Result:
         cluster.cont("a")
         cluster.cont("b")
         time.sleep(VERDICT_S - STALL_S)
-        return Result(lost=programs.count_lost())
+        return _result(None, programs)
 
 
 def _kill(tree: Path, size: int) -> Result:
@@ -111,7 +115,7 @@ def _kill(tree: Path, size: int) -> Result:
         programs.wait_until_moved_from("c")
         took = time.monotonic() - began
         time.sleep(max(VERDICT_S - took, 0))
-        return Result(took, programs.count_lost())
+        return _result(took, programs)
 
 
 def _restart(tree: Path, size: int, orders: Sequence[str] = (), local: int = LOCAL_PROGRAMS) -> Result:
@@ -122,7 +126,7 @@ def _restart(tree: Path, size: int, orders: Sequence[str] = (), local: int = LOC
     keep_ms = max(INIT_SETTINGS.timing.keep // 1000, keep_ms_for(size))
     with _holders(CheckoutCluster(tree, timing={"keep_ms": keep_ms}), orders, size, local) as (cluster, programs):
         _, took = programs.restart(cluster, "c")
-        return Result(took, programs.count_lost())
+        return _result(took, programs)
 
 
 @contextmanager

@@ -146,4 +146,5 @@ def full_restart(bench: Bench) -> Iterator[LoadRow]:
             programs.acquire()
             stop_s, seconds = programs.restart(cluster, *cluster.names)
             note = f"{programs.count_lost()} of {count} locks lost; the stop took {stop_s:.2f} s"
+            note += f"; {programs.count_interrupted()} were interrupted"
         yield LoadRow(f"all nodes: locks of {len(urls)} programs", count, seconds, note=note)

@@ -52,7 +52,9 @@ def _restart(bench: Bench, size: int, remote: bool) -> LoadRow:
         programs.acquire()
         with scene.measure(case, size, ring=False, may_lose=True) as row:
             stop_s, _ = programs.restart(cluster, "c")
-        lost = programs.count_lost()
+        lost, interrupted = programs.count_lost(), programs.count_interrupted()
     bystander = f"; bystander: {row.note}" if row.note else ""
-    row.note = f"{lost} of {size} locks lost; the stop took {stop_s:.2f} s{bystander}"
+    row.note = (
+        f"{lost} of {size} locks lost; the stop took {stop_s:.2f} s; {interrupted} were interrupted{bystander}"
+    )
     return row

@@ -6,11 +6,13 @@ import time
 
 import pytest
 
+import dlm
 from dlm.bench.fleet import scenarios
 from dlm.bench.fleet.command import main
 from dlm.bench.fleet.cpu_limit import PERIOD_S, cpu_limit
-from dlm.bench.fleet.programs import Programs
+from dlm.bench.fleet.programs import Programs, lock_name
 from tests.timers import LiveCluster
+from tests.waiting import until
 from vsync.bench.worker_processes import cpu_s
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
@@ -36,7 +38,20 @@ def test_locks_that_are_not_kept_count_as_lost():
         programs.acquire()
         assert programs.count_lost() == 0
         programs.restart(cluster, "c")
-        assert programs.count_lost() == 3
+        assert (programs.count_lost(), programs.count_interrupted()) == (3, 3)
+
+
+def test_locks_that_are_resumed_late_count_as_interrupted():
+    cluster = LiveCluster()
+    with cluster, Programs([cluster["c"].url, cluster["a"].url], 4) as programs:
+        programs.acquire()
+        with dlm.connect(cluster["a"].url) as locks:  # a name is replicated from its ticket on
+            until(lambda: all(locks.show(lock_name(number)).holders for number in (0, 2)))
+        with dlm.connect(cluster["c"].url) as locks:
+            locks.acquire("later", keep=True).release(wait=True)  # so the tickets have been confirmed
+        cluster.kill("c")
+        cluster.restart("c")
+        assert (programs.count_lost(), programs.count_interrupted()) == (0, 2)
 
 
 def test_a_busy_process_gets_no_more_than_its_cpu_limit():
