@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from itertools import islice
 
 from dlm.modes import NONE
 from dlm.node.locks.handles import Handle, Session, Sessions
@@ -81,6 +82,15 @@ class RecentLosses:
         return Counter({why: count for why, (count, at) in self._by_cause.items() if now - at < LATELY_US})
 
 
+@dataclass(slots=True)
+class _Suspended:
+    """Locks of one session that count as lost unless they are resumed."""
+
+    session: Session
+    cause: str
+    keys: dict[int, bytes] = field(default_factory=dict)  #: by handle number
+
+
 class Losses:
     """The losses that one node knows of."""
 
@@ -93,8 +103,8 @@ class Losses:
         self.elsewhere = RecentLosses()  #: parked locks, and those of nodes that have stopped
         self.taken: Iterable[tuple[int, int]] = ()  #: handles that are broken or purged, but still in their session
         self.log_at = 0  #: when ``write_log`` is due; 0 if no line waits and no lock is suspended
-        #: The locks with only a ticket that the node's membership has taken with it: their session, cause and key.
-        self._suspended: dict[tuple[int, int], tuple[Session, str, bytes]] = {}
+        #: By session: the locks with only a ticket that the node's membership has taken with it.
+        self._suspended: dict[int, _Suspended] = {}
         self._suspended_until = 0
         self._quiet_until = 0
         self._lines: dict[tuple[str, str], dict[Program | None, _Line]] = {}  # by cause and explanation
@@ -125,18 +135,16 @@ class Losses:
         """Put off counting the locks of a session that have only a ticket, and return their numbers."""
         handles = [session.handles.peek(h) or session.handles.get(h) for h in sorted(session.tickets - taken)]
         held = [each for each in handles if each is not None and each.mode != NONE and not each.ending]
-        self._suspended |= {(each.session, each.h): (session, cause, each.key) for each in held}
+        suspended = self._suspended.setdefault(session.handles.session, _Suspended(session, cause))
+        suspended.keys |= {each.h: each.key for each in held}
         self._suspended_until = self._replica.lease.all_over(self._replica.now) + self._replica.keep.longest
         self.log_at = self.log_at or self._suspended_until
         return {each.h for each in held}
 
     def resumed(self, handle: Handle) -> None:
         """A RESUME has succeeded."""
-        self._suspended.pop((handle.session, handle.h), None)
-
-    def _give_up(self, which: tuple[int, int]) -> None:
-        session, cause, key = self._suspended.pop(which)
-        self._add(session, cause, 1, [key])
+        if (suspended := self._suspended.get(handle.session)) is not None:
+            suspended.keys.pop(handle.h, None)
 
     def session_ends(self, number: int, code: str) -> None:
         """Note the end of a session. ``code`` is that of ``Service.interrupted``; it is empty after a close."""
@@ -152,8 +160,8 @@ class Losses:
     def resume_refused(self, handle: Handle) -> None:
         """The table does not have a kept lock. Unless the table is new, the lock was released or has expired."""
         is_counted = (self._sessions[handle.session].who.pid, handle.h) in self._lost_with_table
-        if (handle.session, handle.h) in self._suspended:
-            self._give_up((handle.session, handle.h))
+        if (suspended := self._suspended.get(handle.session)) is not None and handle.h in suspended.keys:
+            self._add(suspended.session, suspended.cause, 1, [suspended.keys.pop(handle.h)])
         elif self._replica.keep.table_was_lost(self._replica.now) and not is_counted:
             self.add(handle, "table_lost")
 
@@ -230,8 +238,11 @@ class Losses:
         replica = self._replica
         if not replica.open:  # no program can resume its locks yet
             self._suspended_until = replica.lease.all_over(replica.now) + replica.keep.longest
-        for which in list(self._suspended) if replica.now >= self._suspended_until else ():
-            self._give_up(which)
+        for number in list(self._suspended) if replica.now >= self._suspended_until else ():
+            if (lost := self._suspended.pop(number)).keys:
+                self._add(
+                    lost.session, lost.cause, len(lost.keys), list(islice(lost.keys.values(), NAMES_PER_LINE))
+                )
         waiting, self._lines = self._lines, {}
         self.log_at = self._suspended_until if self._suspended else 0
         self._quiet_until = replica.now + PAUSE_US if waiting else self._quiet_until

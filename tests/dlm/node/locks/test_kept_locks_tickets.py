@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from cProfile import Profile
+
 import pytest
 
 from dlm.modes import EX, NL, PR
@@ -337,6 +339,24 @@ def test_it_is_counted_once_if_the_table_is_lost():
     stage.until(lambda: client.pushes("lost"))
     assert client.resume() == "unknown"
     assert stage.locks.lockers[1].status()["lost"] == 1
+
+
+def calls_to_count_losses(count):
+    stage = stable_stage()
+    client, locker = Raw(stage, 1), stage.locks.lockers[1]
+    for h in range(1, count + 1):
+        client.hold(h, b"r%d" % h)
+    stall(stage, client)
+    stage.until(lambda: len(client.pushes("lost")) == count and locker.replica.open)
+    locker.replica.now = locker.losses.log_at
+    with Profile() as profile:
+        locker.losses.write_log()
+    assert locker.losses.total == count
+    return sum(entry.callcount for entry in profile.getstats())
+
+
+def test_counting_the_locks_that_were_not_resumed_takes_one_short_turn():
+    assert calls_to_count_losses(40) == calls_to_count_losses(20)
 
 
 # -- a planned restart does not take it for safe
