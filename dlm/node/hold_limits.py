@@ -10,7 +10,7 @@ from dlm.modes import IVVALBLK
 from dlm.node.jobs import WINDOW
 from dlm.node.locks.handles import Handle, Request, Sessions
 from dlm.node.locks.operations import Operations
-from dlm.node.locks.parked_locks import AT_ONCE, PAUSE_US
+from dlm.node.locks.parked_locks import AT_ONCE
 from dlm.node.locks.replies import Replies
 from dlm.node.locks.request_timeouts import Entry, Timeouts
 from dlm.node.locks.taken_locks import TakenLocks
@@ -21,6 +21,7 @@ from dlm.table.messages import RESUME, Kind
 
 __all__ = ["HoldLimits"]
 
+PAUSE_US = 5_000  #: while too many messages of this node are under way
 RETRY_US = 20_000  #: until the next look at a lock that is about to be parked
 
 

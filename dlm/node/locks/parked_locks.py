@@ -30,7 +30,6 @@ from dlm.table.messages import Kind
 __all__ = ["ParkedLocks", "TimeLeft"]
 
 AT_ONCE = 128  #: locks that are looked at in one turn
-PAUSE_US = 5_000  #: while too many messages of this node are under way
 #: The most EXPIRE messages ahead of one request. That suffices for the gate of the largest semaphore. If there are
 #: more, the request waits for the rest, or is repeated if it is a try.
 AHEAD_OF_REQUEST = 1024
@@ -56,7 +55,7 @@ class ParkedLocks:
         self._jobs = jobs
         self._of_table: WaitIndex | None = None  #: the index of the table that the timers belong to
         self._numbers = itertools.count()
-        self._paused_until = 0
+        self._sent, self._window_end = 0, replica.outbox.mark()  #: EXPIRE messages since this mark
         self._reviewed = 0  #: the last change of a lockspace that has been looked at
         self._due: dict[Lock, int] = {}  #: the earliest time of each lock in ``timers``
         self._to_expire: OrderedDict[Lock, None] = OrderedDict()
@@ -96,8 +95,8 @@ class ParkedLocks:
         if index.newly_parked or index.overdue.wanted or self._reviewed != self._replica.table.spaces.last_change:
             return now
         times = [self.timers[0][0]] if self.timers else []
-        if (expiry := self._next_expiry(now)) is not None:
-            times.append(max(expiry[0], self._paused_until))
+        if self._replica.outbox.passed(self._window_end) and (expiry := self._next_expiry(now)) is not None:
+            times.append(expiry[0])
         return min(times, default=None)
 
     def _time_over(self, lock: Lock, resource: Resource, now: int) -> int:
@@ -150,17 +149,15 @@ class ParkedLocks:
         return now if len(since) > MAX_OVERDUE else since[oldest] + OVERDUE_US, oldest
 
     def _expire_some(self, now: int) -> None:
-        is_busy, sent = len(self._replica.outbox) >= WINDOW, 0
-        if is_busy and now < self._paused_until:
-            return
+        """Wait for the ring after each ``WINDOW`` of messages. Busy clients must not slow this down any further."""
+        outbox = self._replica.outbox
         for _ in range(AT_ONCE):
-            if (expiry := self._next_expiry(now)) is None or now < expiry[0]:
+            if not outbox.passed(self._window_end) or (expiry := self._next_expiry(now)) is None or now < expiry[0]:
                 return
             self._to_expire.pop(expiry[1], None)
-            sent += self.expire(expiry[1])
-            if is_busy and sent:  # only slow down, because busy clients can keep the outbox that long
-                self._paused_until = now + PAUSE_US
-                return
+            self._sent += self.expire(expiry[1])
+            if self._sent == WINDOW:
+                self._sent, self._window_end = 0, outbox.mark()
 
     def expire(self, lock: Lock) -> bool:
         """Send EXPIRE for a lock. Return False if it is not overdue, or if that has been done."""

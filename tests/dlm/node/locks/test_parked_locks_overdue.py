@@ -7,10 +7,12 @@ from cProfile import Profile
 import pytest
 
 from dlm.modes import CR, EX, NL, PR, PW
+from dlm.node.jobs import WINDOW
 from dlm.node.locks import parked_locks
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.node import LockNode
+from dlm.replication.outbox import Outbox
 from dlm.replication.replica import Replica
 from dlm.table.deadlocks.waits import WaitIndex
 from dlm.table.failures import Failures
@@ -142,11 +144,16 @@ def test_the_work_of_a_turn_and_of_a_request_does_not_grow_with_overdue_locks():
     assert calls_with_overdue_locks(2000) == calls_with_overdue_locks(2)
 
 
-def test_a_node_whose_queue_of_messages_is_always_long_still_expires_locks(monkeypatch):
-    monkeypatch.setattr(parked_locks, "WINDOW", 0)  # as with hundreds of busy clients
-    stage = stable_stage()
-    parked_lock(stage)
-    assert Raw(stage, 3).lock()["fence"]
+def test_many_waiters_at_busy_nodes_get_the_locks_of_a_dead_host_after_one_lease(monkeypatch):
+    stage, numbers = stable_stage(), range(1, 201)
+    holder, waiter = Raw(stage, 1), Raw(stage, 3)
+    holder.result([holder.send("lock", h=h, name=b"r%d" % h, mode=EX) for h in numbers][-1])
+    holder.result([holder.send("keep", h=h, secret=secret(), ticket_only=True) for h in numbers][-1])
+    asked = {waiter.send("lock", h=h, name=b"r%d" % h, mode=EX) for h in numbers}
+    stage.cluster.advance(SOON_S)
+    monkeypatch.setattr(Outbox, "__len__", lambda self: WINDOW + len(self._entries))  # as with many busy clients
+    stage.crash(1)
+    stage.until(lambda: asked <= waiter.results.keys(), LEASE_S + SOON_S)
 
 
 # -- requests
