@@ -149,7 +149,7 @@ def test_lockspaces_continue_but_default_gets_the_options_of_the_file_again():
     assert {name: space.options.lock_delay_ms for name, space in spaces.items()} == {"default": 0, "billing": 250}
 
 
-@fails_with(reverted(DefaultAnswer.outcome, "self._set_options()", "iter(())"))
+@fails_with(reverted(DefaultAnswer.outcome, "DEFAULT.name, VOID):", "DEFAULT.name, None):"))
 def test_default_gets_the_options_of_the_file_although_a_node_joins_while_the_table_is_loaded():
     stage = KeepStage()
     stage.stop_together(1, 2, 3)
