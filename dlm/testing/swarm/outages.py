@@ -6,6 +6,7 @@ Each outage has new holders, which have had time to get their tickets.
 from __future__ import annotations
 
 from collections.abc import Callable
+from random import Random
 
 from dlm import restart_limits
 from dlm.testing.programs.beliefs import Belief
@@ -33,6 +34,7 @@ class Outages(Episodes):
         self.running, self._judges = True, judges
         self._holders: list[Outlasting] = []
         self._names = 0
+        self._aimed = Random(f"swarm/aimed visits/{plan.seed}")
 
     def _play(self) -> Steps:
         rng = self._rng
@@ -85,6 +87,10 @@ class Outages(Episodes):
         for belief in rng.sample(wanted, min(rng.choice([0, 1, 2, 3]), len(wanted))):
             delay = rng.choice([rng.randint(1, length), max(length - rng.randint(LEASE // 4, LEASE), 1)])
             self._cluster.scheduler.after(delay, self._visit, belief, rng.choice(others), rng.choice(VISITS))
+        for style, delay in (("wait", LEASE // 4), ("break", length - LEASE // 2)):  # these need their moment
+            if wanted and self._aimed.random() < 0.3:
+                belief, node = self._aimed.choice(wanted), self._aimed.choice(others)
+                self._cluster.scheduler.after(delay, self._visit, belief, node, style)
         yield rng.randint(1, length // 2)
         if rng.random() < 0.1:
             yield from self._change_answer()

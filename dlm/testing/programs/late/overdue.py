@@ -47,6 +47,8 @@ class OverdueRule(Plugin):
         self._seen: dict[int, tuple[object, set[Parking]]] = {}  #: By node: its table, and the parkings in it.
         self._blocking: dict[Parking, int] = {}  #: Since when a request has waited for it.
         self._transferred = NEVER  #: When a node last got a table.
+        #: When a view last came, or frames were lost. A node that stays away does not hinder the others.
+        self._ring_hindered = NEVER
         world.on_entered.append(self._entered)
         requests.on_answered = self._answered
 
@@ -78,6 +80,7 @@ class OverdueRule(Plugin):
         return not any(isinstance(door.node.core, FormerCore) for door in self._world.doors.values())
 
     def _entered(self, seen: Entered) -> None:
+        self._ring_hindered = self._incidents.now
         if seen.empty or seen.restored is not None:
             self._due.clear()
 
@@ -97,6 +100,9 @@ class OverdueRule(Plugin):
             self._world.met["request granted after an overdue lock"] += ok and bool(overdue)
 
     def _sample(self) -> None:
+        network = self._world.cluster.network
+        if network.options.loss or network.drop is not None or network.ports.is_active:
+            self._ring_hindered = self._incidents.now
         doors = [door for door in self._world.doors.values() if door.locker.replica.complete]
         for door in doors:
             self._start_timers(door)
@@ -130,7 +136,8 @@ class OverdueRule(Plugin):
             where = f"the overdue lock {lock.key} of {resource.name!r}"
             if any(yields(lock.mode, each.asked) for each in (*resource.converting, *resource.waiting)):
                 self._blocking[parking] = blocking.get(parking, now)
-                if now - max(self._blocking[parking], disturbed) > self._lease // 2:
+                waited = now - max(self._blocking[parking], self._ring_hindered)
+                if waited > (self._lease // 2 if disturbed < now - waited else 3 * self._lease // 2):
                     raise Violation("OVERDUE", f"a request waits for {where}")
             end = max(due, self._transferred) + int(DRIFT * restart_limits.OVERDUE_US)
             if now - max(end, disturbed) > self._lease:

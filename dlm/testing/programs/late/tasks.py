@@ -259,7 +259,7 @@ class Visitor(_Once):
         await self._take(client, 0)
 
     async def _do_wait(self, client: AsyncClient) -> None:
-        await self._take(client, self._rng.randint(1, 6 * self._lease) / SECOND)
+        await self._take(client, self._rng.randint(1, 10 * self._lease) / SECOND)
 
     async def _do_look(self, client: AsyncClient) -> None:
         name, rule = join_name(self._lock_space, self._lock_name), self._judges.overdue
