@@ -137,6 +137,11 @@ class Counting(RandomCalls):
         await super().run()
         self._counter.abandon()
 
+    async def release_all(self) -> None:
+        """Close the counter now, because the task's pause may outlast the run."""
+        if not self.call:
+            self._counter.abandon()
+
     async def _open(self) -> None:
         """Do what ``async with`` does, which needs an event loop. The rules watch the NL lock of the number."""
         claims = Claims()
