@@ -202,6 +202,7 @@ class _Client:
             held = locks.acquire(NAME)
         except dlm.LockLost:
             return  # lost before it could be used
+        held._end_at_suspension()
         with self._turn, contextlib.suppress(dlm.LockLost), held:
             self._tell("holds", fence=held.fence)
             if held.lost.wait(HOLD_S):

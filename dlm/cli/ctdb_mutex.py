@@ -73,6 +73,7 @@ def ctdb_mutex(url: str | None, name: str, space: str) -> int:
             locks = stack.enter_context(dlm.Client(url, space=space, name="ctdb", patience=0))
             locks.connection.confirms_breaks = False  # this process ends before the next holder begins
             held = locks.acquire(os.fsencode(name), timeout=0)
+            held._end_at_suspension()
         except dlm.LockTimeout as error:
             return _refuse(CONTENTION, None if error.reason == "held" else str(error))
         except (dlm.NotConnected, dlm.LockLost) as error:

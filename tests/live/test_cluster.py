@@ -279,7 +279,9 @@ def test_leaving_is_not_dying(cluster: LiveCluster) -> None:
             assert cluster.leave("c") == 0
             granted = waiter.wait()
             assert not grants_wait(cluster, "b")
-            assert held.lost.reason in ("leaving", "daemon_gone")
+            with pytest.raises(dlm.LockLost) as lost:
+                held.check()
+            assert lost.value.reason in ("leaving", "daemon_gone")
             assert granted.fence > held.fence
             granted.release(wait=True)
         left = until(lambda: after(views, lambda view: view.left), "the view without it")

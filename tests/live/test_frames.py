@@ -151,7 +151,7 @@ def test_counters_of_real_daemons_agree(unharmed: LiveCluster) -> None:
         assert sent() == claimed
         assert status(unharmed, "a")["services"]["dlm"]["fast"] - fast == 400
 
-        keep = [each.acquire("ours", dlm.Mode.NL) for each in (one, two)]
+        keep = [each.acquire("ours", dlm.Mode.NL, keep=False) for each in (one, two)]
         before = sent()
         for _ in range(50):
             two.acquire("ours").release(wait=True)

@@ -250,3 +250,10 @@ def test_no_mix_of_faults_shows_two_valid_exclusive_handles(kind, seed):
         asyncio.run(main(cluster))
     assert not contenders.overlaps
     assert min(map(len, contenders.granted.values())) > 1
+
+
+def test_a_break_lists_a_parked_lock_that_it_has_waited_out(cluster):
+    held = cluster.connect("a").acquire("job", keep=True)
+    cluster.kill("a")
+    assert [holder.fence for holder in cluster.break_lock("job")] == [held.fence]
+    assert not held.valid

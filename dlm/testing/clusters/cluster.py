@@ -473,10 +473,16 @@ def _count_waiters(locks: dlm.Client, name: str | bytes) -> int:
 
 def _break(locks: dlm.Client, name: str | bytes) -> tuple[dlm.Holder, ...]:
     """The fencing tokens spare a waiter that gets a permit while the other permits are being broken."""
-    if broken := locks.break_lock(name):
+    if broken := _take_away(locks, name):
         return broken
     held = [each for recipe in _recipes(locks, name) for each in recipe.holders]
-    return tuple(one for lock, holder in held for one in locks.break_lock(lock, fence=holder.fence))
+    return tuple(one for lock, holder in held for one in _take_away(locks, lock, holder.fence))
+
+
+def _take_away(locks: dlm.Client, name: str | bytes, fence: int | None = None) -> tuple[dlm.Holder, ...]:
+    """Return the holders that lose the lock. A break waits until a parked lock expires, but does not list it."""
+    kept = [one for one in locks.holders(name, fresh=True) or () if one.kept and fence in (None, one.fence)]
+    return tuple({one.fence: one for one in (*kept, *locks.break_lock(name, fence=fence))}.values())
 
 
 def _with_init_settings(config: str) -> str:
