@@ -92,7 +92,7 @@ class Conversion(Reply):
             return
         if not ended and self._awaits_resume(kept):
             if not self.settled and kept.awaits_verdict():  # the caller must stop its work; the conversion goes on
-                super().settle(None, error)
+                Reply.settle(self, None, error)
             return
         self._cut_off = None
         if ended:
