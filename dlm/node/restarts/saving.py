@@ -24,6 +24,7 @@ class Saving:
         self._replica = replica
         self._sessions = sessions
         self._has_interrupted = False  #: the last loss of the quorum has surprised a holder
+        self._had_no_lease = False  #: the stop has found a holder without a lease, before a view showed why
         self.table: SavedTable | None = None  #: from the start until the first primary view
         self.problem = ""  #: why the file that the node found at its start is of no use
 
@@ -37,9 +38,18 @@ class Saving:
 
         Their work could continue when the quorum returns. A stop before then leaves it unfinished.
         """
+        self._has_interrupted = self._has_unwarned_holder()
+
+    def stopping(self) -> None:
+        """The node begins its stop. After a failure, the lease expires before the view comes."""
+        replica = self._replica
+        if not replica.frozen and replica.now >= replica.lease.deadline:
+            self._had_no_lease = self._has_unwarned_holder()
+
+    def _has_unwarned_holder(self) -> bool:
         prefixes = [space.prefix for space in self._replica.table.spaces if space.options.needs]
         holders = (session.handles.holds(prefix) for prefix in prefixes for session in self._sessions.values())
-        self._has_interrupted = not self._replica.paused and any(holders)
+        return not self._replica.paused and any(holders)
 
     def found(self, content: bytes | None, problem: str) -> None:
         """The node has started with a file. ``problem`` says why there is no content."""
@@ -59,7 +69,7 @@ class Saving:
             return iter([self.table.content])
         if not replica.has_table or not replica.keep.setting:
             return None
-        has_goodbye = not (replica.frozen and self._has_interrupted)
+        has_goodbye = not (replica.frozen and self._has_interrupted) and not self._had_no_lease
         # The clients must not hear what the remaining messages decide, so the table leaves the replica first.
         table, replica.table = replica.table, Table(replica.me)
         replica.state, replica.complete = State.NO_QUORUM, False

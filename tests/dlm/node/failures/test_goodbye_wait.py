@@ -7,6 +7,7 @@ from dlm.node.failures.goodbye_wait import KEEP_TIMES, GoodbyeWait
 from dlm.node.restarts.saving import Saving
 from dlm.replication import saved_goodbyes
 from dlm.table.failures import Failures
+from dlm.testing.programs.beliefs import would_be_valid
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 from vsync.testing.mutants import FIRST
@@ -198,7 +199,7 @@ def test_a_holder_that_a_crash_has_interrupted_still_needs_recovery():
     assert not is_granted(stage)
 
 
-@fails_with(reverted(Saving.frozen, " if space.options.needs", ""))
+@fails_with(reverted(Saving._has_unwarned_holder, " if space.options.needs", ""))
 def test_a_node_without_such_a_holder_needs_no_recovery_after_the_crash_of_another():
     stage, program, held = with_recovery()
     stage.call(program, lambda: held.release(wait=True))
@@ -217,3 +218,15 @@ def test_the_goodbye_outlasts_a_start_without_a_quorum():
     stage.stop(3)
     stage.start(1, 2, 3)
     assert is_granted(stage)
+
+
+@fails_with(reverted(Saving.stopping, FIRST, "return"))
+def test_a_holder_whose_lease_a_crash_has_ended_needs_recovery_although_the_stop_precedes_the_view():
+    stage, _, held = with_recovery()
+    stage.stop(1)
+    stage.crash(2)
+    stage.until(lambda: not would_be_valid(held))
+    assert stage.cluster[3].view.primary
+    stage.stop(3)
+    stage.start(1, 2, 3)
+    assert not is_granted(stage)
