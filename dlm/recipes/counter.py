@@ -17,13 +17,14 @@ from typing import Any, Self
 from dlm.errors import DLMError, InvalidRequest, LockLost, NotConnected, NotHeld
 from dlm.recipes.copying import ProcessBound
 from dlm.recipes.mistakes import needs_client
+from dlm.session.any_handle import POLL_S
 from dlm.session.blocks import Block
 from dlm.session.deadline import FOREVER, TRY_PATIENCE_S, Deadline, Timeout
 from dlm.session.flows import Claims, blocking_call, run
 from dlm.session.handle import LockHandle
 from dlm.session.keeping.kept import RESUMABLE_REASONS
 from dlm.session.lock_client import LockClient
-from dlm.session.replies import recipe_name
+from dlm.session.replies import recipe_name, too_late
 from dlm.session.requests import LockRequest
 from dlm.session.session import Session
 from dlm.types.locks import NO_FLAGS, Flag, Mode
@@ -92,8 +93,16 @@ class CounterBase(ProcessBound):
             await connection.watch.driver.wait(lambda: connection.closed, connection.pause_s())
 
     async def _renew(self, claims: Claims, session: Session, deadline: Deadline) -> None:
-        """Replace NL locks that are lost."""
+        """Replace NL locks that are lost. A suspended one may turn out so, and any request would expire it."""
         former = self._anchors[-2:]
+
+        def are_decided() -> bool:
+            return bool(session.closed) or True not in [each._is_undecided() for each in former]
+
+        if session.keeper.locks and not are_decided():
+            if not await session.wait(are_decided, deadline.patient().rest(), lambda: POLL_S):
+                raise too_late(self.name, deadline.timeout)
+            session.check_open()
         if lost := [error for each in former if (error := each.loss_error()) and error.reason != "lease"]:
             pair = await self._pair(claims, session, deadline)
             self._lost = lost[0]

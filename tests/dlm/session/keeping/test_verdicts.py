@@ -643,3 +643,26 @@ def test_a_counter_continues_after_a_suspension(fault):
     stage.cluster.advance(LONG_S)
     is_over.append(True)
     assert stage.result(call) == 6
+
+
+@pytest.mark.parametrize("keep", [None, True])
+@pytest.mark.parametrize("fault", [stall, partition])
+def test_an_addition_during_a_suspension_does_not_restart_the_counter(fault, keep):
+    stage = KeepStage(stable=True)
+    program, is_due = stage.program(1), []
+    program.client.connection.keep = keep
+
+    async def count():
+        async with program.client.counter("c") as counter:
+            await counter.add(5)
+            while not is_due:
+                await program.process.wait(lambda: False, LEASE_S / 4)
+            return await counter.add(1)
+
+    call = stage.begin(program, count)
+    stage.cluster.advance(TICKET_S)
+    end = fault(stage)
+    is_due.append(True)
+    stage.cluster.advance(LEASE_S)
+    end()
+    assert stage.result(call) == 6
