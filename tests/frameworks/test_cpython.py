@@ -7,6 +7,7 @@ them read private counters, begin with no permits, or reset the barrier.
 import asyncio
 import contextlib
 import types
+import threading
 import unittest
 from functools import partial
 
@@ -82,6 +83,8 @@ def test_threading(suite, name, locks, monkeypatch):
     # The tests count the threads of the whole process; here the client's and those of other tests come and go.
     monkeypatch.setattr(lock_tests.threading_helper, "wait_threads_exit", lambda *_: contextlib.nullcontext())
     monkeypatch.setattr(lock_tests.threading_helper, "threading_cleanup", lambda *_: None)
+    threads = threading.enumerate
+    monkeypatch.setattr(threading, "enumerate", lambda: [one for one in threads() if one.name[:4] != "dlm-"])
     monkeypatch.setattr(lock_tests.support, "reap_children", lambda: None)  # it would take those of other tests
     case = suite(name)
     case.locktype = partial(adapters.ThreadLock, locks, reentrant=suite is lock_tests.RLockTests)

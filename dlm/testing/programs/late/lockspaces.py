@@ -29,6 +29,7 @@ class LockspaceRecord:
         self.unsettled: defaultdict[str, int] = defaultdict(int)
         self.with_former = 0  #: The highest token of a view with a node of the last release.
         self._position = NO_RING, 0
+        self._changed_at: dict[str, int] = {}  #: The last position with a change. Two may cancel out in a turn.
 
     def look(self, door: Door) -> None:
         """A node has ended a turn."""
@@ -47,8 +48,11 @@ class LockspaceRecord:
         if any(isinstance(cluster[node].core, FormerCore) for node in view.nodes if node in cluster.nodes):
             self.with_former = token
         before, self.options = self.options, {space.name: space.options for space in table.spaces}
-        for name, options in self.options.items():
-            if before.get(name, options) != options:
+        for space in table.spaces:
+            name, options, position = space.name, space.options, table.spaces.changed_at(space.prefix)
+            is_new_change = position > self._changed_at.get(name, position)
+            self._changed_at[name] = max(position, self._changed_at.get(name, 0))
+            if before.get(name, options) != options or (name in before and is_new_change):
                 self.changed[name] = cluster.scheduler.now
             if not (options.settles and before.get(name, options).settles):
                 self.maybe_unsettled[name] = token
