@@ -6,8 +6,8 @@ them read private counters, begin with no permits, or reset the barrier.
 
 import asyncio
 import contextlib
-import types
 import threading
+import types
 import unittest
 from functools import partial
 
