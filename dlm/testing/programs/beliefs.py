@@ -69,6 +69,7 @@ class Belief:
         self.asked_to_keep = held._wants_keeping() and self.may_be_kept()
         self.is_given_up = self.name.endswith(b"/leader")  #: The program takes a suspension for a loss.
         self.revived_at = 0  #: When a late RESUME last made it valid again.
+        self.may_have_seen_suspension = False  #: Its keep time ended in a stall, during which no rule looks at it.
         self._counted: set[str] = set()
         self.loss = _loss_now(held)  #: As of the last call of ``new_loss``.
 

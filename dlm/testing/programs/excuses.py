@@ -64,7 +64,8 @@ class Loss:
 
     def was_given_up(self) -> bool:
         """The program has not noticed a late RESUME, and has requested the name again."""
-        return bool(self._belief.revived_at) and self._belief.is_given_up and self._reason != "lease"
+        was_suspended = bool(self._belief.revived_at) or self._belief.may_have_seen_suspension
+        return was_suspended and self._belief.is_given_up and self._reason != "lease"
 
     def awaits_confirmation(self) -> bool:
         """The node holds back the lease of a slow program, from which another lock was taken."""

@@ -75,6 +75,8 @@ class LossRules(Plugin):
 
     def _check_held(self, belief: Belief) -> None:
         program = belief.program
+        if program.is_catching_up() and belief.is_kept() and program.clock() >= belief.kept_until > 0:
+            belief.may_have_seen_suspension = True
         if not program.process.alive or program.is_catching_up():
             return
         was_adrift, reason = self.suspensions.is_adrift(belief), belief.new_loss()

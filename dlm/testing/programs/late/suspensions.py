@@ -104,7 +104,8 @@ class SuspensionRules(Plugin):
 
     def is_replaced(self, belief: Belief) -> bool:
         """True if the program has requested the name again, perhaps unaware that the handle was valid again."""
-        return bool(belief.revived_at) and self._was_requested_again(belief, belief.revived_at)
+        was_suspended = bool(belief.revived_at) or belief.may_have_seen_suspension
+        return was_suspended and self._was_requested_again(belief, belief.revived_at or belief.since)
 
     def look(self, belief: Belief) -> None:
         """Judge a handle whose ``loss`` is up to date. Raises ``Violation``."""
@@ -133,7 +134,8 @@ class SuspensionRules(Plugin):
 
     def _update_age(self, belief: Belief, story: _Story) -> None:
         program, now = belief.program, self._incidents.now
-        has_room = len(program.beliefs) <= restart_limits.MAX_TICKETS_PER_SESSION
+        locks = max(len(program.beliefs), len(belief.held._session.registered))  # those of recipes count too
+        has_room = locks <= restart_limits.MAX_TICKETS_PER_SESSION
         if not (has_room and program.node is not None and belief.has_default_keep()):
             story.eligible_since, story.is_aged = now, False
         elif not story.is_aged and belief.loss is None:
