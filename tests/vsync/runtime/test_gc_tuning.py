@@ -31,12 +31,11 @@ def spared() -> object:
 
 
 def test_a_full_collection_looks_at_nothing_twice(spared: object) -> None:
-    gc.collect()
-    before = gc.get_freeze_count()
     kept = [[number] for number in range(10_000)]
     gc.collect()
-    assert gc.get_freeze_count() >= before + len(kept)
-    assert len(gc.get_objects()) < 10_000  # those that a collection would look at
+    scanned = gc.get_objects()  # those that a collection would look at
+    assert set(map(id, scanned)).isdisjoint(map(id, kept))
+    assert len(scanned) < 10_000
 
 
 @pytest.fixture
