@@ -214,7 +214,8 @@ class SuspensionRules(Plugin):
     def block_failed(self, belief: Belief, began: int) -> None:
         """The normal end of a block, or the record of a job, has raised for a lock that was suspended all along."""
         story, waited = self._stories.get(belief), self._incidents.now - began
-        if story is None or not story.is_covered or self._excuse(belief, story, "lease"):
+        reason = "max_hold" if belief.held.lost_reason == "max_hold" else "lease"
+        if story is None or not story.is_covered or self._excuse(belief, story, reason):
             return
         if waited < DRIFT * belief.held._session.root.keep_us:
             raise Violation("VERDICT", f"{belief} has waited only {waited // 1000} ms for {belief.name!r}")
