@@ -666,3 +666,11 @@ def test_an_addition_during_a_suspension_does_not_restart_the_counter(fault, kee
     stage.cluster.advance(LEASE_S)
     end()
     assert stage.result(call) == 6
+
+
+@fails_with(reverted(Kept.is_proof, "held.fence or 1", "held.fence"))
+def test_a_lock_that_the_node_keeps_before_its_caller_has_read_the_grant_has_the_proof():
+    _, _, held = holding(keep=True)
+    held._fence = 0
+    assert held._kept.is_proof({"watermark": 0})
+    assert not held._kept.is_proof({"watermark": 1})
