@@ -14,7 +14,7 @@ from typing import TypeVar
 
 from vsync.helpers.timeouts import MAX_SECONDS
 
-__all__ = ["MAX_COUNT", "SEED", "duration", "for_click", "leading_url", "number", "time_type", "whole"]
+__all__ = ["MAX_COUNT", "SEED", "bare", "duration", "for_click", "leading_url", "number", "time_type", "whole"]
 
 MAX_COUNT = (1 << 63) - 1  #: what a request can carry
 UNIT_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
@@ -22,12 +22,17 @@ UNIT_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 _T = TypeVar("_T")
 
 
+def bare(text: str) -> str:
+    """Return a value without the white space, quotes and byte order mark that ``.env`` files leave around it."""
+    return text.strip(" \t\r\n\v\f\u00a0\ufeff\"'")
+
+
 def whole(low: int, high: int, what: str = "a whole number") -> Callable[[str], int]:
     """Return the type of an option for a whole number."""
 
     def convert(text: str) -> int:
         with contextlib.suppress(ValueError):
-            if low <= (value := int(text)) <= high:
+            if low <= (value := int(bare(text))) <= high:
                 return value
         raise ArgumentTypeError(f"{text!r} is not {what} from {low} to {high}")
 
@@ -39,7 +44,7 @@ def number(low: float, high: float, what: str = "a number", endless: bool = Fals
 
     def convert(text: str) -> float:
         with contextlib.suppress(ValueError):
-            if low <= (value := float(text)) <= high or (endless and value == math.inf):
+            if low <= (value := float(bare(text))) <= high or (endless and value == math.inf):
                 return value
         raise ArgumentTypeError(f"{text!r} is not {what} from {low} to {high}{', or inf' if endless else ''}")
 
@@ -55,9 +60,9 @@ def duration(
     """
 
     def convert(text: str) -> float:
-        found = re.fullmatch(r"(.*[\d.]) *(ms|s|m|h|d)", text)
+        found = re.fullmatch(r"(.*[\d.]) *(ms|s|m|h|d)", bare(text))
         with contextlib.suppress(ValueError):
-            value = float(found[1]) * UNIT_MS[found[2]] / UNIT_MS[unit] if found else float(text)
+            value = float(found[1]) * UNIT_MS[found[2]] / UNIT_MS[unit] if found else float(bare(text))
             if low <= value <= high or (endless and value == math.inf):
                 return value
         limits = f"from {low} to {high} {unit}{', or inf' if endless else ''}"
