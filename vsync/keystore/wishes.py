@@ -6,8 +6,10 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from vsync.errors import ConfigError, StateDirectoryError
+from vsync.helpers.option_types import bare
 from vsync.helpers.shapes import COUNT
 from vsync.keystore import sealed
 from vsync.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS, is_key
@@ -18,11 +20,16 @@ __all__ = ["FILE", "Wishes", "split_seeds"]
 FILE = "seeds"
 _MAGIC = b"vsync-seeds-1\n"
 _SHAPE = ([str], is_key, COUNT, COUNT, bool, str, [str])
+#: Version 2 is written only if it is needed, so that 0.4.0 can read the file otherwise.
+_MAGIC_2, _SHAPE_2 = b"vsync-seeds-2\n", (*_SHAPE, COUNT)
+_LIST = re.compile(r"\[(?![\w.]*:[\w.]*:[\w.:%-]*\])(.*)\]", re.DOTALL)  #: in brackets, but not an IPv6 address
 
 
 def split_seeds(texts: Iterable[str]) -> tuple[str, ...]:
-    """Return the seeds in these texts, each of which may list several with commas or spaces."""
-    return tuple(dict.fromkeys(seed for text in texts for seed in re.findall(r"[^,\s]+", text)))
+    """Return the seeds in these texts. Each may list several, with commas or spaces, or as in JSON or YAML."""
+    lists = [found[1] if (found := _LIST.fullmatch(text)) else text for text in map(bare, texts)]
+    seeds = [bare(seed) for text in lists for seed in re.findall(r"[^,\s]+", text)]
+    return tuple(dict.fromkeys(filter(None, seeds)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,12 +43,15 @@ class Wishes:
     leave_on_stop: bool = False
     name: str = ""  #: empty: the host name
     addresses: tuple[str, ...] = ()  #: with ports; empty: the address from which the host reaches its seeds
+    voters: int = 0  #: for a cluster that this host founds; 0: every joiner votes
 
     def __post_init__(self) -> None:
         if not self.seeds:
             raise ConfigError("no seed is specified; give the addresses of the hosts, or a name that has them all")
         if type(self.expect) is not int or not 0 <= self.expect <= MOST_EXPECTED:
             raise ConfigError(f"expect must be a number of hosts from 1 to {MOST_EXPECTED}")
+        if type(self.voters) is not int or not 0 <= self.voters <= MOST_EXPECTED:
+            raise ConfigError(f"voters must be a number of nodes from 1 to {MOST_EXPECTED}")
         if self.remove_after_ms and self.remove_after_ms not in REMOVE_AFTER_MS:
             shortest = REMOVE_AFTER_MS.start // 1000
             raise ConfigError(f"the time after which a node is removed must be between {shortest} s and a year")
@@ -49,7 +59,7 @@ class Wishes:
     @classmethod
     def read(cls, state_dir: Path) -> Wishes | None:
         """Return ``None`` if the node does not use seeds. Raises ``StateDirectoryError``."""
-        row = sealed.read(state_dir / FILE, _MAGIC, _SHAPE, "repeat vsync up")
+        row = sealed.read_with(state_dir / FILE, _decode, "repeat vsync up")
         try:
             return row and cls(row[0], ClusterKey(row[1]), *row[2:])
         except ConfigError:
@@ -60,4 +70,10 @@ class Wishes:
     def write(self, state_dir: Path) -> None:
         """Raises ``StateDirectoryError``."""
         rest = self.expect, self.remove_after_ms, self.leave_on_stop, self.name, self.addresses
-        sealed.write(state_dir / FILE, _MAGIC, (self.seeds, self.secret.secret, *rest))
+        magic, added = (_MAGIC_2, (self.voters,)) if self.voters else (_MAGIC, ())
+        sealed.write(state_dir / FILE, magic, (self.seeds, self.secret.secret, *rest, *added))
+
+
+def _decode(data: bytes) -> Any:
+    magic, shape = (_MAGIC_2, _SHAPE_2) if data.startswith(_MAGIC_2) else (_MAGIC, _SHAPE)
+    return sealed.unseal(data, magic, shape)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -10,7 +11,7 @@ import click
 from vsync.cli.host.common import listen_option, node_options, opened_place, report_node, tell
 from vsync.cli.options import EXIT_NOT_PRIMARY, daemon_options, manage, print_json, timers_option
 from vsync.client.client import connect
-from vsync.helpers.option_types import time_type
+from vsync.helpers.option_types import bare, time_type
 from vsync.helpers.text_table import say
 from vsync.ipc.portability import require_linux
 from vsync.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS
@@ -41,7 +42,22 @@ def _cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return command
 
 
-@click.command()
+class _WithVariables(click.Command):
+    """Takes the default of an option from the environment, where values often have quotes or a line end."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        from vsync.keystore.wishes import split_seeds
+
+        defaults: dict[str, Any] = {}
+        for option in self.params:
+            variable = "VSYNC_" + option.opts[-1].removeprefix("--").replace("-", "_").upper()
+            if option.name and option.expose_value and (text := bare(os.environ.get(variable, ""))):
+                defaults[option.name] = split_seeds([text]) if option.multiple else text
+        ctx.default_map = defaults
+        return super().parse_args(ctx, args)
+
+
+@click.command(cls=_WithVariables)
 @click.option(
     "--seeds",
     multiple=True,
@@ -50,6 +66,12 @@ def _cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
     help="The addresses of the hosts, or a DNS name that has them all. Repeat it, or separate them with commas.",
 )
 @_cluster_options
+@click.option(
+    "--voters",
+    type=click.IntRange(0, MOST_EXPECTED),
+    metavar="N",
+    help="How many nodes have a vote. Further members stand by. With 0, the default, every node votes.",
+)
 @click.option("--leave-on-stop", is_flag=True, help="Leave the cluster when the daemon stops, if N voters remain.")
 @click.option("--foreground", is_flag=True, help="Become the daemon, as in a container. This requires --dir.")
 @node_options
@@ -64,6 +86,8 @@ def up(folder: str | None, foreground: bool, wait: float, as_json: bool, **optio
     cluster of its seeds. With --expect, the seeds found a cluster if none of them has ever had one.
 
     All hosts need the same join secret, from --secret-file or $VSYNC_SECRET. Create it with "openssl rand -hex 32".
+
+    Each option can also be a variable, such as $VSYNC_SEEDS or $VSYNC_REMOVE_AFTER.
 
     If the node is not ready after --wait, the exit code is 3, and the daemon keeps trying. With --wait 0, the
     command returns at once with exit code 0.
@@ -87,6 +111,7 @@ def up(folder: str | None, foreground: bool, wait: float, as_json: bool, **optio
         options["leave_on_stop"],
         options["name"] and checked_name(options["name"], "--name"),
         addresses,
+        options["voters"] or 0,
     )
     network = Network(options["cluster"], options["transport"] or "", options["listen"], options["timers"])
     with opened_place(folder) as place:

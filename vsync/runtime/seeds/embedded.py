@@ -11,6 +11,7 @@ from pathlib import Path
 from vsync.config import addresses
 from vsync.config.file import DEFAULT_CLUSTER, Site, load, load_site, load_without_file
 from vsync.errors import ConfigError, NotConnected
+from vsync.helpers.option_types import bare
 from vsync.keystore import ports
 from vsync.keystore.autopilot import MOST_EXPECTED
 from vsync.keystore.join_secret import parse_secret, read_secret
@@ -34,6 +35,7 @@ def wishes_of(
     address: str | Sequence[str] | None,
     remove_after: float | None,
     leave_on_stop: bool,
+    voters: int | None = None,
 ) -> Wishes:
     """Check the arguments of ``Node``. Raises ``ConfigError``."""
     if secret is not None and not isinstance(secret, str):
@@ -52,10 +54,18 @@ def wishes_of(
         read_secret(None, "secret=") if secret is None else parse_secret(secret, "secret="),
         0 if expect is None else expect,
         math.ceil(1000 * (remove_after or 0)),
-        bool(leave_on_stop),
+        _is_true(leave_on_stop),
         addresses.checked_name(name, "name=") if name is not None else "",
         own,
+        0 if voters is None else voters,
     )
+
+
+def _is_true(value: object) -> bool:
+    """Programs pass the text of a variable. Other values than a ``bool`` have always worked, so none is refused."""
+    if isinstance(value, str):
+        return bare(value).lower() not in ("", "0", "false", "f", "no", "n", "off")
+    return bool(value)
 
 
 def _texts(given: str | Sequence[str], argument: str) -> list[str]:

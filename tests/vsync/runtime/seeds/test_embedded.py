@@ -68,6 +68,7 @@ def test_three_nodes_found_a_cluster_and_a_fourth_joins_and_leaves(tmp_path, mon
     [
         *({"seeds": value} for value in ("", [], " , ", 7410, [None], b"a", "a:b", "a:70000")),
         *({"expect": value} for value in (0, -1, 10**6, "3", 3.0, True)),
+        *({"voters": value} for value in (-1, 10**6, "3", True)),
         *({"remove_after": value} for value in (0, 1, -5, "10m", float("nan"), float("inf"))),
         *({"secret": value} for value in (None, "", SECRET[:20], SECRET.encode(), SECRET + "é")),
         *({"name": value} for value in ("", "a b", 1)),
@@ -269,3 +270,9 @@ def test_a_forked_child_neither_uses_the_node_nor_keeps_its_directory_and_ports(
             os.close(tell_done)
         assert os.waitpid(child, 0)[1] == 0
     """, tmp_path / "a")  # fmt: skip
+
+
+@pytest.mark.parametrize("value", [True, 1, "true", "yes", False, 0, None, "", "false", '"False"\r', "0", "no"])
+def test_leave_on_stop_may_be_the_text_of_a_variable(tmp_path, value):
+    node = seeded(tmp_path / "a", leave_on_stop=value)
+    assert node._seeded._wishes.leave_on_stop is (value in (True, "true", "yes"))
