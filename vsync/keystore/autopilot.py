@@ -8,11 +8,12 @@ from typing import Any, NamedTuple
 from vsync.helpers.shapes import COUNT, PAIR, either
 from vsync.transport.cluster_key import KEY_BYTES, ClusterKey
 
-__all__ = ["MOST_EXPECTED", "REMOVE_AFTER_MS", "Autopilot", "Identity", "Stopping", "is_key"]
+__all__ = ["MOST_EXPECTED", "REMOVE_AFTER_MS", "VOTERS", "Autopilot", "Identity", "Stopping", "is_key"]
 
 MOST_EXPECTED = 32
 #: The shortest time is longer than a graceful restart takes, and the longest is a year.
 REMOVE_AFTER_MS = range(5_000, 366 * 86_400_000 + 1)
+VOTERS = range(3, MOST_EXPECTED + 1)  #: fewer voters would survive no failure
 
 
 def is_key(value: object) -> bool:
@@ -40,24 +41,34 @@ class Autopilot:
     """Its ``repr`` does not show the secret."""
 
     secret: ClusterKey | None  #: derived from the join secret; ``None`` after that was revoked
-    expect: int  #: no automatic change leaves fewer voters
+    expect: int  #: the fewest founders; see also ``least_voters``
     remove_after_ms: int = 0  #: how long a node may be absent; 0: for ever
     revoked: tuple[str, ...] = ()  #: the fingerprints of former secrets
     retired: tuple[Identity, ...] = ()  #: removed without an operator, so their hosts may join again
     stopping: tuple[Stopping, ...] = ()
+    voters: int = 0  #: further members stand by without a vote; 0: every joiner votes
+    #: With ``voters``: the nodes that have their votes from autopilot, and not from an operator. ``None``: all.
+    appointed: tuple[int, ...] | None = None
 
     SHAPE = (either(is_key, None), COUNT, COUNT, [str], [PAIR], [(PAIR, COUNT, bool)])
+    SHAPE_WITH_VOTERS = (*SHAPE, VOTERS, either([COUNT], None))
+
+    @property
+    def least_voters(self) -> int:
+        """No automatic change leaves fewer."""
+        return min(self.expect, self.voters or self.expect)
 
     @property
     def row(self) -> tuple[Any, ...]:
         """The form in which it is stored. It contains the secret."""
         secret = self.secret and self.secret.secret
-        return secret, self.expect, self.remove_after_ms, self.revoked, self.retired, self.stopping
+        more = (self.voters, self.appointed) if self.voters else ()
+        return secret, self.expect, self.remove_after_ms, self.revoked, self.retired, self.stopping, *more
 
     @classmethod
     def of(cls, row: Any) -> Autopilot:
-        """Reverse ``row``, for a value that has ``SHAPE``."""
-        secret, expect, remove_after_ms, revoked, retired, stopping = row
+        """Reverse ``row``, for a value that has one of the two shapes."""
+        secret, expect, remove_after_ms, revoked, retired, stopping, *more = row
         return cls(
             secret and ClusterKey(secret),
             expect,
@@ -65,4 +76,5 @@ class Autopilot:
             revoked,
             tuple(Identity(*each) for each in retired),
             tuple(Stopping(Identity(*who), *rest) for who, *rest in stopping),
+            *more,
         )

@@ -18,7 +18,7 @@ from vsync.transport.key_change import Keys
 
 __all__ = ["MAX_BYTES", "Client", "Invited", "KeyStore"]
 
-VERSION = 2  #: the newest; a key store without autopilot is written in version 1
+VERSION = 3  #: the newest; see ``KeyStore.version``
 MAX_BYTES = 2 << 20
 
 
@@ -49,7 +49,11 @@ _KEYS = (is_key, either(is_key, None), either(is_key, None))
 _CLIENT = (str, COUNT, COUNT, str, bytes)
 _INVITED = (bytes, range(1 << 36), COUNT, COUNT, bool, bytes, COUNT, COUNT)
 _FIELDS = (COUNT, bytes, _KEYS, str, [_CLIENT], [_INVITED], [(COUNT,) * 4])
-_SHAPE = either((range(1, 2), *_FIELDS), (range(VERSION, VERSION + 1), *_FIELDS, Autopilot.SHAPE))
+_SHAPE = either(
+    (range(1, 2), *_FIELDS),
+    (range(2, 3), *_FIELDS, Autopilot.SHAPE),
+    (range(3, 4), *_FIELDS, Autopilot.SHAPE_WITH_VOTERS),
+)
 
 
 @dataclass(frozen=True)
@@ -65,13 +69,18 @@ class KeyStore:
     due: tuple[Due, ...] = ()  #: votes that nodes are still to get
     autopilot: Autopilot | None = None
 
+    @property
+    def version(self) -> int:
+        """The oldest format that can hold it. Release 0.4.0 reads versions 1 and 2."""
+        return 1 if self.autopilot is None else 3 if self.autopilot.voters else 2
+
     @cached_property
     def packed(self) -> bytes:
         """The bytes that are stored and sent. They show the secrets."""
         three = self.keys.key, self.keys.next_key, self.keys.previous_key
         keys = [key and key.secret for key in three]
         rows = self.clients, self.invitations, self.due
-        version, more = (VERSION, [self.autopilot.row]) if self.autopilot else (1, [])
+        version, more = self.version, [self.autopilot.row] if self.autopilot else []
         packed: bytes = msgpack.packb((version, self.serial, self.cluster, keys, self.node_pem, *rows, *more))
         return packed
 
