@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from vsync.helpers.shapes import COUNT, PAIR, either, fits
 from vsync.keystore.autopilot import Identity
 from vsync.keystore.folder import StoredNode
+from vsync.node_list import NodeList
 
 __all__ = [
     "Former", "Founder", "Founding", "Greeting", "Newcomer", "Running", "Verdict", "decode", "encode", "terms_of",
@@ -74,6 +75,7 @@ class Newcomer:
     #: The hosts that its seeds have named, with itself, if it would found a cluster with them. Otherwise empty.
     sees: tuple[bytes, ...]
     founding: Founding | None  #: to which it is committed
+    aliases: tuple[str, ...] = ()  #: addresses among its seeds that its host has too, in the other IP version
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +91,7 @@ class Running:
     cluster: bytes
     who: Identity
     verdict: Verdict
+    node_list: NodeList | None = None  #: on which the verdict rests; 0.4.0 does not send it
 
 
 Greeting = Newcomer | Former | Running
@@ -98,25 +101,29 @@ _RUNNING = (str, bytes, PAIR, str)
 
 
 def encode(greeting: Greeting) -> dict[str, Any]:
-    """Return the reply."""
+    """Return the reply. 0.4.0 ignores further keys, but rejects longer rows."""
     if isinstance(greeting, Newcomer):
         founding = greeting.founding and greeting.founding.row
-        return {"newcomer": (greeting.terms, greeting.founder, greeting.sees, founding)}
+        row = greeting.terms, greeting.founder, greeting.sees, founding
+        return {"newcomer": row, "aliases": greeting.aliases}
     if isinstance(greeting, Running):
-        return {"running": (greeting.terms, greeting.cluster, greeting.who, greeting.verdict.value)}
+        packed = greeting.node_list and greeting.node_list.packed
+        return {"running": (greeting.terms, greeting.cluster, greeting.who, greeting.verdict.value), "list": packed}
     return {"former": True}
 
 
 def decode(reply: dict[str, Any]) -> Greeting:
     """Reverse ``encode``. Raises ``ValueError``."""
-    if fits(reply, {"newcomer": _NEWCOMER}):
+    reply = {"aliases": (), "list": None, **reply}
+    if fits(reply, {"newcomer": _NEWCOMER, "aliases": [str]}):
         terms, founder, sees, founding = reply["newcomer"]
         if not founder[2]:
             raise ValueError("the host has no address")
-        return Newcomer(terms, Founder(*founder), sees, founding and Founding.of(founding))
+        return Newcomer(terms, Founder(*founder), sees, founding and Founding.of(founding), reply["aliases"])
     if fits(reply, {"running": _RUNNING}):
         terms, cluster, who, verdict = reply["running"]
-        return Running(terms, cluster, Identity(*who), Verdict(verdict))
+        node_list = None if reply["list"] is None else NodeList.unpack(reply["list"])
+        return Running(terms, cluster, Identity(*who), Verdict(verdict), node_list)
     if fits(reply, {"former": bool}):
         return Former()
     raise ValueError("the greeting has an unknown form")

@@ -37,6 +37,8 @@ def sent(reply):
         Former(),
         Newcomer("terms", FOUNDER, (), None),
         Newcomer("terms", FOUNDER, FOUNDING.hosts, FOUNDING),
+        Newcomer("terms", FOUNDER, (), None, ("[fd00::1]:7410",)),
+        Running("terms", b"cluster", Identity(2, 7), Verdict.REMOVED, NODES),
         *(Running("terms", b"cluster", Identity(2, 7), verdict) for verdict in Verdict),
     ],
 )
@@ -44,11 +46,21 @@ def test_a_greeting_survives_the_wire(greeting):
     assert decode(sent(encode(greeting))) == greeting
 
 
+def test_the_rows_are_those_of_0_4_0_and_suffice():
+    running, newcomer = ("terms", b"cluster", (2, 7), "removed"), ("terms", FOUNDER, (), None)
+    assert sent(encode(Running(*running[:3], Verdict.REMOVED, NODES)))["running"] == running
+    assert sent(encode(Newcomer(*newcomer, ("[fd00::1]:7410",))))["newcomer"] == newcomer
+    assert decode(sent({"running": running})).node_list is None
+    assert decode(sent({"newcomer": newcomer})).aliases == ()
+
+
 BAD = {
     "empty": {},
     "an unknown kind": {"stranger": True},
     "too short": {"running": ("terms", b"cluster", (1, 0))},
     "an unknown verdict": {"running": ("terms", b"cluster", (1, 0), "perhaps")},
+    "a damaged node list": {"running": ("terms", b"cluster", (1, 0), "listed"), "list": NODES.packed[:-1]},
+    "aliases that are no texts": {"newcomer": ("terms", FOUNDER, (), None), "aliases": (1,)},
     "a negative number": {"newcomer": ("terms", FOUNDER._replace(expect=-1), (), None)},
     "no address": {"newcomer": ("terms", FOUNDER._replace(addresses=()), (), None)},
     "a damaged proposal": {"newcomer": ("terms", FOUNDER, (), (FOUNDING.hosts, FOUNDING.row[1][:-1]))},
