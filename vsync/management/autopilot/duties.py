@@ -88,13 +88,14 @@ class Duties:
         try:
             standing, store = self._changes.present()
         except RequestFailed:
-            verdict = Verdict.NO_QUORUM
+            verdict, node_list = Verdict.NO_QUORUM, None
         else:
             _check_secret(store, secret)
-            verdict = rules.verdict(standing.node_list, store, args["host"], Identity(*args["was"]))
+            node_list = standing.node_list
+            verdict = rules.verdict(node_list, store, args["host"], Identity(*args["was"]))
         who = Identity(stored.node, stored.node_list.added_in(stored.node) or 0)
         terms = terms_of(stored.cluster, self._node.transport["transport"], self._node.transport["mtu"])
-        return greetings.encode(Running(terms, stored.store.cluster, who, verdict))
+        return greetings.encode(Running(terms, stored.store.cluster, who, verdict, node_list))
 
     def _enter(self, secret: bytes, host: Mapping[str, Any], source: str) -> Mapping[str, Any]:
         cluster, number = self._node.cluster, rules.entry_number(host["host"])

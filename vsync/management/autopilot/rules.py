@@ -16,7 +16,7 @@ from typing import Any
 from vsync.errors import RequestFailed
 from vsync.keystore.autopilot import Autopilot, Identity, Stopping
 from vsync.keystore.contents import Invited, KeyStore
-from vsync.management.admission import admit, invited
+from vsync.management.admission import admit, check_quorum_lasts, invited
 from vsync.management.autopilot.greetings import Verdict
 from vsync.management.changes import Draft
 from vsync.management.own_node import Standing
@@ -132,9 +132,13 @@ def enter(standing: Standing, store: KeyStore, cluster: str, host: Mapping[str, 
     if replaces:
         old = _identity(node_list, replaces)
         store = _without_resignation(store, old)
-        if old != was:  # its disk may return at another address
-            store = _retiring(store, old)
+        store = _retiring(store, old)  # its disk, or a copy of it, may return at another address
     name = free_name(host["name"], (peer for peer in node_list.peers if peer.node != replaces))
+    try:
+        check_quorum_lasts(standing, replaces)
+    except RequestFailed:  # its remedy is for invitations, and would remove hosts that have just rejoined
+        remedy = "run vsync check there, and remove the nodes that it names"
+        raise RequestFailed("refused", f"its quorum is overridden; {remedy}") from None
     return admit(standing, store, cluster, {**host, "number": number, "name": name, "was": 0}, now)
 
 

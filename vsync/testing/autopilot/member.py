@@ -80,12 +80,13 @@ class SimMember(Process):
         try:
             standing, store = self._present()
         except RequestFailed:
-            verdict = Verdict.NO_QUORUM
+            verdict, node_list = Verdict.NO_QUORUM, None
         else:
             _check_secret(store, keys)
-            verdict = rules.verdict(standing.node_list, store, question["host"], Identity(*question["was"]))
+            node_list = standing.node_list
+            verdict = rules.verdict(node_list, store, question["host"], Identity(*question["was"]))
         assert self._disk.identity is not None
-        return Running(TERMS, stored.store.cluster, self._disk.identity, verdict)
+        return Running(TERMS, stored.store.cluster, self._disk.identity, verdict, node_list)
 
     def enter(self, keys: Sequence[ClusterKey], request: Mapping[str, Any], disk: SimDisk) -> Task[bytes]:
         """Return the files of the caller's node. Only the rules look at the caller's ``disk``."""

@@ -44,7 +44,6 @@ class MemberRules:
         self.last: View | None = None  #: the newest primary view in force
         self.node_list = first.node_list  #: of that view
         self.expelled: set[Identity] = set()  #: by an operator
-        self.moved: dict[Identity, SimDisk] = {}  #: the disk that has taken each of these nodes to a new address
         self._ring, self._plan, self._first = ring, ring.world.plan, first
         self._causes: dict[bytes, tuple[Daemon, str | Entry]] = {}  # by the digest of a draft
         self._announced: set[Member] = set()
@@ -88,7 +87,6 @@ class MemberRules:
             world.met[f"in force: {cause}{', which retires a node' if gone else ''}"] += 1
             if isinstance(cause, Entry):
                 cause.disk.has_history = True
-                self.moved |= {who: cause.disk for who in gone if who == cause.had}
             elif cause == "announcement":
                 self._announced.add(daemon.me)
             elif cause == "new secret":

@@ -112,7 +112,7 @@ MUTANTS = (
         (rules.next_duty, "_retiring(_with(store, stopping=rest), who)", "_with(store, stopping=rest)")),
     PlannedMutant("a node whose address was taken is not retired", "AUTO-HEALS",
         _scaling(*["renumber"] * 4, seeds=5, scaling_interval=SECOND // 10),
-        (rules.enter, "if old != was:", "if False:")),
+        (rules.enter, "_retiring(store, old)", "store")),
     PlannedMutant("a host does not replace the dead node at its address", "AUTO-HEALS",
         _scaling("wipe", remove_after=0),
         (rules.enter, "replaces = at_address or", "replaces = 0 or")),

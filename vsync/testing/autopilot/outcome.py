@@ -84,11 +84,8 @@ def _wrong_nodes(world: World, ring: Ring, members: set[int]) -> str:
 
 
 def _is_shut_out(ring: Ring, host: Host) -> bool:
-    """True if an operator has removed the host's node, or if a copy of its disk has taken that node."""
-    who = host.disk.identity
-    return who is not None and (
-        who in ring.member_rules.expelled or ring.member_rules.moved.get(who, host.disk) is not host.disk
-    )
+    """True if an operator has removed the host's node."""
+    return host.disk.identity in ring.member_rules.expelled
 
 
 def _excuse(world: World) -> str:

@@ -76,14 +76,14 @@ def test_a_host_at_the_address_of_a_dead_node_replaces_it_and_the_old_disk_may_r
     assert cluster.verdict(Identity(3, 0), b"old") is Verdict.MAY_ENTER
 
 
-def test_a_move_retires_the_old_copy_for_good():
+def test_after_a_move_the_old_copy_may_enter_as_a_new_node():
     cluster, was = Cluster(), Identity(3, 0)
     cluster.lose(3)
     assert cluster.verdict(was) is Verdict.LISTED
     cluster.enter(at=9, was=was)
     assert cluster.node_list.peer(3) == Peer(3, "new", (address(9),), 0)
     assert cluster.verdict(was) is Verdict.MAY_ENTER, "the host may have missed the reply"
-    assert cluster.verdict(was, b"copy") is Verdict.REMOVED
+    assert cluster.verdict(was, b"copy") is Verdict.MAY_ENTER
 
 
 def test_a_node_that_an_operator_has_removed_is_refused():
@@ -103,7 +103,7 @@ def test_no_host_enters_another_cluster_or_during_a_key_rotation_or_under_policy
     assert refusal(cluster.enter, at=4) == "refused"
 
 
-@fails_with(reverted(rules.enter, "if old != was:", "if old != was and not is_repeated:"))
+@fails_with(reverted(rules.enter, "_retiring(store, old)", "store if is_repeated else _retiring(store, old)"))
 def test_a_host_enters_again_if_a_clone_with_its_id_has_taken_its_new_node():
     cluster = Cluster()
     cluster.enter(at=4)
