@@ -17,7 +17,7 @@ from vsync.cli.commands import cli
 from vsync.cli.options import EXIT_ERROR, EXIT_UNREACHABLE
 from vsync.errors import NotConnected, VsyncError
 from vsync.helpers.habits import with_habits
-from vsync.helpers.pasted_keys import PASTED_KEY, quotes_secret
+from vsync.helpers.pasted_keys import PASTED_KEY, quotes_secret, without_secrets
 from vsync.helpers.text_table import any_text, say
 
 __all__ = ["main", "run"]
@@ -51,6 +51,8 @@ def run(argv: Sequence[str] | None = None) -> int:
         if quotes_secret(e.format_message(), arguments):
             say(_SECRET_ARGUMENT, err=True)
         else:
+            if isinstance(e, click.UsageError) and not isinstance(e, click.BadParameter):  # an unexpected argument
+                e.message = without_secrets(e.message, arguments)
             e.show()
         return e.exit_code
     except (click.Abort, KeyboardInterrupt):

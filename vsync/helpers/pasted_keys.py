@@ -6,7 +6,7 @@ import os
 import re
 from collections.abc import Iterable
 
-__all__ = ["PASTED_KEY", "is_pasted_key", "may_be_secret", "quotes_secret", "unescaped"]
+__all__ = ["PASTED_KEY", "is_pasted_key", "may_be_secret", "quotes_secret", "unescaped", "without_secrets"]
 
 #: The end of the error message, after the name of the setting.
 PASTED_KEY = "contains a key, not a path; save the key in a file with permissions 0600, and give that file's path"
@@ -21,6 +21,7 @@ _SIGNS = (
     r"dnN5bmMgY2xpZW50|IyB2c3luYyBj|dnN5bmMta2V5|IyBXcml0dGVu|LS0tLS1CRUdJ|IyBBIGJhY2t1",
 )
 _LONGEST_NAME = 255  #: of a file
+_SHORTEST_SECRET = 32
 
 
 def is_pasted_key(text: str) -> bool:
@@ -38,6 +39,14 @@ def quotes_secret(message: str, arguments: Iterable[str]) -> bool:
     """True if the message contains part of a secret that is among the arguments of a command."""
     secrets = filter(is_pasted_key, arguments)
     return any(piece in message for secret in secrets for piece in re.findall(r"[A-Za-z0-9+/]{16}", secret))
+
+
+def without_secrets(message: str, arguments: Iterable[str]) -> str:
+    """Return an error message without the arguments of its command that may be a join secret."""
+    for argument in sorted(arguments, key=len, reverse=True):
+        if len(argument) >= _SHORTEST_SECRET and not os.path.exists(argument):
+            message = message.replace(argument, "[hidden]").replace(repr(argument)[1:-1], "[hidden]")
+    return message
 
 
 def unescaped(text: str) -> str:

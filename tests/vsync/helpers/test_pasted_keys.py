@@ -80,3 +80,10 @@ def test_load_key(key):
 def test_a_file_may_have_any_name(tmp_path):
     (path := tmp_path / "vsync-key-1 copy").touch()
     assert not is_pasted_key(str(path))
+
+
+@pytest.mark.parametrize("words", ["autopilot set --secret-variable", "autopilot set", "autopilot", "up --seeds a"])
+@pytest.mark.parametrize("secret", ["8f1c2b7a9d3e4f5061728394a5b6c7d8", "/x1c2b7a9d3e4f50+1728394a5b6c7d8=\r"])
+def test_a_usage_error_does_not_quote_a_join_secret(words, secret, capsys):
+    assert vsync.cli.run([*words.split(), secret]) == 2
+    assert secret[4:16] not in "".join(capsys.readouterr())
