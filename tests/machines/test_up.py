@@ -124,7 +124,7 @@ def forms(secret):
 
 
 def test_the_secret_is_in_no_output_and_does_not_cross_the_network(rig):
-    text, key = rig.secret.read_text(), read_secret(rig.secret, "")
+    text, key = rig.secret.read_text(), read_secret(rig.secret, "").key
     machines = a, b, _ = [rig.add(name) for name in "abc"]
     capture = rig.folder / "capture"
     with capture.open("wb") as file:

@@ -10,7 +10,7 @@ from typing import Any
 
 from vsync.errors import ConfigError, StateDirectoryError
 from vsync.helpers.option_types import bare
-from vsync.helpers.shapes import COUNT
+from vsync.helpers.shapes import COUNT, either
 from vsync.keystore import sealed
 from vsync.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS, is_key
 from vsync.transport.cluster_key import ClusterKey
@@ -21,7 +21,7 @@ FILE = "seeds"
 _MAGIC = b"vsync-seeds-1\n"
 _SHAPE = ([str], is_key, COUNT, COUNT, bool, str, [str])
 #: Version 2 is written only if it is needed, so that 0.4.0 can read the file otherwise.
-_MAGIC_2, _SHAPE_2 = b"vsync-seeds-2\n", (*_SHAPE, COUNT)
+_MAGIC_2, _SHAPE_2 = b"vsync-seeds-2\n", (*_SHAPE, COUNT, either(is_key, None))
 _LIST = re.compile(r"\[(?![\w.]*:[\w.]*:[\w.:%-]*\])(.*)\]", re.DOTALL)  #: in brackets, but not an IPv6 address
 
 
@@ -44,6 +44,7 @@ class Wishes:
     name: str = ""  #: empty: the host name
     addresses: tuple[str, ...] = ()  #: with ports; empty: the address from which the host reaches its seeds
     voters: int = 0  #: for a cluster that this host founds; 0: every joiner votes
+    literal: ClusterKey | None = None  #: as in ``JoinSecret``; if it equals ``secret``, the host founds no cluster
 
     def __post_init__(self) -> None:
         if not self.seeds:
@@ -61,7 +62,7 @@ class Wishes:
         """Return ``None`` if the node does not use seeds. Raises ``StateDirectoryError``."""
         row = sealed.read_with(state_dir / FILE, _decode, "repeat vsync up")
         try:
-            return row and cls(row[0], ClusterKey(row[1]), *row[2:])
+            return row and cls(row[0], ClusterKey(row[1]), *row[2:8], *(key and ClusterKey(key) for key in row[8:]))
         except ConfigError:
             raise StateDirectoryError(
                 f"{state_dir / FILE} was written by a later release; repeat vsync up"
@@ -70,7 +71,8 @@ class Wishes:
     def write(self, state_dir: Path) -> None:
         """Raises ``StateDirectoryError``."""
         rest = self.expect, self.remove_after_ms, self.leave_on_stop, self.name, self.addresses
-        magic, added = (_MAGIC_2, (self.voters,)) if self.voters else (_MAGIC, ())
+        new = self.voters, self.literal and self.literal.secret
+        magic, added = (_MAGIC_2, new) if any(new) else (_MAGIC, ())
         sealed.write(state_dir / FILE, magic, (self.seeds, self.secret.secret, *rest, *added))
 
 

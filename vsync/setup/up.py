@@ -16,6 +16,7 @@ from vsync.config import addresses
 from vsync.config.file import DEFAULT_CLUSTER, load_daemon, load_site, timing_table
 from vsync.errors import ConfigError
 from vsync.keystore.folder import StoredNode
+from vsync.keystore.join_secret import TAKEN_LITERALLY
 from vsync.keystore.wishes import Wishes
 from vsync.presets import Preset
 from vsync.settings import INIT_SETTINGS
@@ -63,6 +64,7 @@ def prepare(place: Place, wishes: Wishes, network: Network, foreground: bool, te
     listen = addresses.listening(network.listen, wishes.addresses) if network.listen else ()
     is_outdated = place.config.exists() and _differs(place, network, listen)
     if host.stored is not None:
+        wishes = _with_secret_of_cluster(wishes, host.stored, tell)
         _check_node(place, host.stored, wishes, network, tell)
     # The pledge is written before the configuration. So a configuration without a pledge shows a lost disk.
     has_been_node = host.state is not HostState.NEW or place.has_former_config
@@ -108,6 +110,16 @@ def _differs(place: Place, network: Network, listen: Sequence[str]) -> bool:
 def _lacks_timers(place: Place, network: Network) -> bool:
     """A value that the operator has edited counts as present."""
     return not network.timing.keys() <= timing_table(str(place.config)).keys()
+
+
+def _with_secret_of_cluster(wishes: Wishes, stored: StoredNode, tell: Callable[[str], None]) -> Wishes:
+    """A node founds nothing, so it needs only the reading that its cluster has. Then 0.4.0 can read its file."""
+    known = stored.store.autopilot and stored.store.autopilot.secret
+    if not known or known not in (wishes.secret, wishes.literal):
+        return wishes
+    if known == wishes.literal:
+        tell(f"Warning: {TAKEN_LITERALLY}.")
+    return replace(wishes, secret=known, literal=None)
 
 
 def _check_node(

@@ -15,7 +15,7 @@ from vsync.helpers.option_types import bare, time_type
 from vsync.helpers.text_table import say
 from vsync.ipc.portability import require_linux
 from vsync.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS
-from vsync.keystore.join_secret import VARIABLE, read_secret
+from vsync.keystore.join_secret import TAKEN_LITERALLY, VARIABLE, read_secret
 
 __all__ = ["autopilot", "up"]
 
@@ -103,15 +103,19 @@ def up(folder: str | None, foreground: bool, wait: float, as_json: bool, **optio
     from vsync.setup.up import Network, become_daemon, prepare
 
     seeds, addresses = with_ports(split_seeds(options["seeds"]), options["addresses"])
+    secret = read_secret(options["secret_file"], _SECRET_FILE)
+    if secret.slip:
+        tell(f"Warning: {secret.slip}. No cluster is founded with this text.")
     wishes = Wishes(
         seeds,
-        read_secret(options["secret_file"], _SECRET_FILE),
+        secret.key,
         options["expect"] or 0,
         round(1000 * (options["remove_after"] or 0)),
         options["leave_on_stop"],
         options["name"] and checked_name(options["name"], "--name"),
         addresses,
         options["voters"] or 0,
+        secret.literal,
     )
     network = Network(options["cluster"], options["transport"] or "", options["listen"], options["timers"])
     with opened_place(folder) as place:
@@ -175,7 +179,7 @@ def set_(
     remove_after = 0 if never_remove else remove_after
     if not has_secret and expect is None and remove_after is None:
         raise click.UsageError("specify at least one setting to change; --help lists them")
-    secret = read_secret(secret_file, _SECRET_FILE).secret if has_secret else None
+    secret = _secret_to_set(url, secret_file) if has_secret else None
     remove_after_ms = None if remove_after is None else round(1000 * remove_after)
     return _ask(
         url, as_json, "set_autopilot", secret=secret, revoke=False, expect=expect, remove_after_ms=remove_after_ms
@@ -187,9 +191,22 @@ def set_(
 def revoke(url: str | None, as_json: bool) -> int:
     """Revoke the join secret, so that no host can join with it any more.
 
-    The present nodes stay in the cluster. To evict one, also remove it and run "vsync keys rotate".
+    The present nodes stay in the cluster, but one that gets a new address then needs "vsync move", and one that
+    is removed automatically stays out. To evict a node, also remove it and run "vsync keys rotate".
     """
     return _ask(url, as_json, "set_autopilot", secret=None, revoke=True, expect=None, remove_after_ms=None)
+
+
+def _secret_to_set(url: str | None, file: str | None) -> bytes:
+    given = read_secret(file, _SECRET_FILE)
+    if given.literal is None:
+        return given.key.secret
+    with connect(url, "vsync") as client:
+        present = manage(client, "autopilot")
+    key = given.key_for(present)
+    if given.literal.fingerprint == present["secret"]:
+        tell(f"Warning: {TAKEN_LITERALLY}.")
+    return key.secret
 
 
 def _ask(url: str | None, as_json: bool, verb: str, **args: Any) -> int:
@@ -210,7 +227,7 @@ def _lines(answer: Mapping[str, Any]) -> list[str]:
     return [
         f"Hosts join with the secret {secret}."
         if secret
-        else "The join secret is revoked, so no host joins by itself.",
+        else "The join secret is revoked, so no host joins by itself, not even a node that has a new address.",
         f"Absent nodes are removed after {seconds:.10g} s." if seconds else "Absent nodes are not removed.",
         f"Automatic changes leave at least {answer['expect']} {'voters' if answer['expect'] > 1 else 'voter'}.",
     ]

@@ -49,15 +49,17 @@ def wishes_of(
     if name is not None and not isinstance(name, str):
         raise ConfigError("name must be a string")
     full, own = with_ports(split_seeds(_texts(seeds, "seeds")), _texts(address or (), "address"))
+    given = read_secret(None, "secret=") if secret is None else parse_secret(secret, "secret=")
     return Wishes(
         full,
-        read_secret(None, "secret=") if secret is None else parse_secret(secret, "secret="),
+        given.key,
         0 if expect is None else expect,
         math.ceil(1000 * (remove_after or 0)),
         _is_true(leave_on_stop),
         addresses.checked_name(name, "name=") if name is not None else "",
         own,
         0 if voters is None else voters,
+        given.literal,
     )
 
 
