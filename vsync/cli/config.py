@@ -12,6 +12,8 @@ import click
 from vsync.cli.options import EXIT_ERROR, daemon_options, print_json, timers_option
 from vsync.client.client import connect
 from vsync.config.toml import parse_toml
+from vsync.errors import VsyncError
+from vsync.health.declared import short_wait
 from vsync.helpers.option_types import MAX_COUNT, duration
 from vsync.helpers.text import setting
 from vsync.helpers.text_table import say, show
@@ -92,6 +94,9 @@ def set_(url: str | None, as_json: bool, timers: Preset | None, settings: tuple[
                 "vsync: timed out, but the change may still take effect; check with vsync config show", err=True
             )
             return EXIT_ERROR
+        with contextlib.suppress(VsyncError, TimeoutError):  # the change has succeeded
+            for found in short_wait(client.status()):
+                say(f"vsync: warning: {found.cause}; {found.details['hint']}", err=True)
     _show(answer, as_json)
     return 0
 

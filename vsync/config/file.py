@@ -18,7 +18,7 @@ from typing import Any
 
 from vsync.config.adopted import default_client_port, name_in_paths
 from vsync.config.groups import read_groups
-from vsync.config.plugins import service_names
+from vsync.config.plugins import load_services, service_names
 from vsync.config.remote import read_remote
 from vsync.config.table import Section, meant
 from vsync.config.toml import read_toml
@@ -26,7 +26,7 @@ from vsync.errors import ConfigError
 from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
 from vsync.keystore.folder import Folder, StoredNode
 from vsync.node_list import MAX_BYTES, MAX_NODE, MAX_VOTES, NodeList, parse_address
-from vsync.settings import ANSWERS
+from vsync.settings import ANSWERS, INIT_SETTINGS
 from vsync.settings import Settings as SharedSettings
 from vsync.status.lifecycle import Command, HostState, Names, refusal
 from vsync.timing import Timing, limits_ms
@@ -37,8 +37,9 @@ from vsync.types import POLICIES, ClusterConfig, Peer, QuorumConfig
 
 __all__ = [
     "DEFAULT_CLUSTER", "DEFAULT_CONFIG", "DEFAULT_SOCKET", "MAX_SOCKET_PATH", "DaemonConfig", "Settings", "Site",
-    "directory_option", "key_files", "listed_node", "listen_addresses", "load", "load_daemon", "load_keys",
-    "load_site", "load_without_file", "local_daemon", "timing_table", "transport_name", "with_paths",
+    "check_declared", "declared_settings", "directory_option", "key_files", "listed_node", "listen_addresses",
+    "load", "load_daemon", "load_keys", "load_site", "load_without_file", "local_daemon", "refuse_client_keys",
+    "timing_table", "transport_name", "with_paths",
 ]  # fmt: skip
 
 DEFAULT_CLUSTER = "vsync"
@@ -111,6 +112,38 @@ def load_site(file: str) -> Site:
     if root.tables("nodes"):
         root.fail("nodes", "cannot be combined with seeds; run vsync adopt, and then delete these tables")
     return Site(cluster.name("name"), TransportConfig(_kind(cluster), None, listen_addresses(file), _mtu(cluster)))
+
+
+def declared_settings(file: str) -> dict[str, Any]:
+    """Return the cluster-wide settings that a file names, by key. Raises ``ConfigError``."""
+    root = _root(file)
+    named = {f"{table}.{key}" for table in ("timing", "quorum", "locks") for key in root.table(table).values}
+    return {key: value for key, value in _shared(root, INIT_SETTINGS, True).by_key().items() if key in named}
+
+
+def check_declared(file: str) -> None:
+    """Raise ``ConfigError`` if a node could not start with this file, which a founding would show too late."""
+    root = _root(file)
+    shared = _shared(root, INIT_SETTINGS, True)
+    read_groups(root.table("group"))
+    read_remote(root.table("remote"))
+    root.know("cluster", "node", "nodes", "daemon")
+    sections = _sections(root)
+    root.end()
+    config = ClusterConfig(load_site(file).cluster, 1, (Peer(1, "new", ("localhost:7410",)),), sections=sections)
+    load_services(replace(config.with_settings(shared), stored_peers=True))
+
+
+def refuse_client_keys(file: str) -> None:
+    """Raise ``ConfigError`` if the file of a host that may found a cluster declares client keys."""
+    root = _root(file)
+    for table, key in (root, "clients"), (root.table("remote"), "keys"):
+        if key in table.values:
+            table.fail(
+                key,
+                "client keys cannot be declared, because a second cluster would accept them too, and grant the "
+                "same locks; remove this, and run vsync clients add when the cluster exists",
+            )
 
 
 def load_without_file(site: Site, state_dir: Path) -> Settings:
@@ -219,14 +252,8 @@ def _settings(
         listen = listen[: len(me.addresses)]
         peers = tuple(replace(peer, addresses=peer.addresses[: len(listen) or 1]) for peer in peers)
     usual = (joined and joined.node_list.files) or SharedSettings(Timing(), QuorumConfig())
-    timing, quorum = _timing(root.table("timing"), usual.timing), _quorum(root.table("quorum"), usual.quorum)
-    if stored is not None and quorum.policy in ("two_node", "none"):
-        root.table("quorum").fail(
-            "policy", "would let both sides of a network partition change a managed cluster's keys; use majority"
-        )
-    locks = root.table("locks")
-    answer = locks.choice("answer", ANSWERS, usual.answer)
-    locks.end()
+    shared = _shared(root, usual, stored is not None)
+    timing, quorum, answer = shared.timing, shared.quorum, shared.answer
     groups = read_groups(root.table("group"))
     client_port = default_client_port((listen or me.addresses)[0], peers, transport.kind) if joined else ""
     remote = read_remote(root.table("remote"), client_port)
@@ -241,6 +268,18 @@ def _settings(
     except ConfigError as e:
         root.fail("nodes", str(e))
     return Settings(config, daemon, transport, stored is not None)
+
+
+def _shared(root: Section, usual: SharedSettings, is_managed: bool) -> SharedSettings:
+    timing, quorum = _timing(root.table("timing"), usual.timing), _quorum(root.table("quorum"), usual.quorum)
+    if is_managed and quorum.policy in ("two_node", "none"):
+        root.table("quorum").fail(
+            "policy", "would let both sides of a network partition change a managed cluster's keys; use majority"
+        )
+    locks = root.table("locks")
+    answer = locks.choice("answer", ANSWERS, usual.answer)
+    locks.end()
+    return SharedSettings(timing, quorum, answer)
 
 
 def _stored(root: Section, cluster: str, state_dir: Path) -> StoredNode | None:

@@ -9,7 +9,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from vsync.health import hosts, join_ports, membership, network, remote, services, sick_hosts, versions, votes
+from vsync.health import (
+    declared,
+    hosts,
+    join_ports,
+    membership,
+    network,
+    remote,
+    services,
+    sick_hosts,
+    versions,
+    votes,
+)
 from vsync.health.finding import CHECKS, Diagnosis, Finding, Level, level
 from vsync.health.hosts import unreachable
 from vsync.health.remedies import with_remedy
@@ -35,7 +46,7 @@ _EFFECTS = ("address_unusable", "join_port_unusable", "next_start_fails", "key_c
 
 def findings(status: Status, site: Site | None = None, local: Sequence[Diagnosis] = ()) -> list[Finding]:
     """Return all that needs an operator now, the worst first. ``local``: what the files of the host show."""
-    checks = (sick_hosts, membership, votes, join_ports, network, hosts, services, remote, versions)
+    checks = (sick_hosts, membership, votes, join_ports, network, hosts, services, remote, declared, versions)
     found = _without_effects([*local, *(each for module in checks for each in module.check(status))])
     found = [_explained_by_loss(each, status) for each in found]
     if any(each.code == "file_unusable" for each in local):  # it tells what the daemon only hints at

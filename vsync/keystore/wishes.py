@@ -12,7 +12,7 @@ from vsync.errors import ConfigError, StateDirectoryError
 from vsync.helpers.option_types import bare
 from vsync.helpers.shapes import COUNT, either
 from vsync.keystore import sealed
-from vsync.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS, is_key
+from vsync.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS, VOTERS, is_key
 from vsync.transport.cluster_key import ClusterKey
 
 __all__ = ["FILE", "Wishes", "split_seeds"]
@@ -51,11 +51,17 @@ class Wishes:
             raise ConfigError("no seed is specified; give the addresses of the hosts, or a name that has them all")
         if type(self.expect) is not int or not 0 <= self.expect <= MOST_EXPECTED:
             raise ConfigError(f"expect must be a number of hosts from 1 to {MOST_EXPECTED}")
-        if type(self.voters) is not int or not 0 <= self.voters <= MOST_EXPECTED:
-            raise ConfigError(f"voters must be a number of nodes from 1 to {MOST_EXPECTED}")
+        if type(self.voters) is not int or self.voters not in (0, *VOTERS):
+            raise ConfigError(f"voters must be a number of nodes from {VOTERS.start} to {VOTERS[-1]}")
         if self.remove_after_ms and self.remove_after_ms not in REMOVE_AFTER_MS:
             shortest = REMOVE_AFTER_MS.start // 1000
             raise ConfigError(f"the time after which a node is removed must be between {shortest} s and a year")
+
+    @property
+    def autopilot(self) -> dict[str, int]:
+        """The settings of ``Autopilot`` that were specified."""
+        values = {"expect": self.expect, "voters": self.voters, "remove_after_ms": self.remove_after_ms}
+        return {key: value for key, value in values.items() if value}
 
     @classmethod
     def read(cls, state_dir: Path) -> Wishes | None:

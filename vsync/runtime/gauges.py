@@ -22,7 +22,7 @@ from vsync.ipc.room import KEPT_DESCRIPTORS, OWN_DESCRIPTORS
 from vsync.keystore.folder import Folder
 from vsync.types import ClusterConfig
 
-__all__ = ["Gauges", "free_space"]
+__all__ = ["Gauges", "edition", "free_space"]
 
 LOOK_S = 1.0
 _SESSION_DESCRIPTORS = 2  #: a socket and a lease page
@@ -56,7 +56,7 @@ class Gauges:
         self.unwritable = False  #: no new file can be created in the state directory
         self.descriptors: dict[str, Any] = {}
         self._state_dir, self._file, self._node, self._changed = state_dir, file, node, changed
-        self._read = self._edition()
+        self._read = edition(file)
         self._looks: tuple[Callable[[], None], ...] = ()
         self._closed = threading.Event()
         self._thread = threading.Thread(target=self._run, name="vsync-gauges", daemon=True)
@@ -77,8 +77,8 @@ class Gauges:
             self._measure()
             for look in self._looks:
                 look()
-            if (edition := self._edition()) not in (None, self._read):
-                self._read = edition
+            if (present := edition(self._file)) not in (None, self._read):
+                self._read = present
                 with contextlib.suppress(VsyncError, OSError):  # what it has said before counts
                     self._changed(load(self._file, self._node, state_dir=self._state_dir).cluster)
 
@@ -92,12 +92,14 @@ class Gauges:
         self.runtime_full = runtime is not None and runtime.lacks(SPARE_PAGES * mmap.PAGESIZE)
         self.unwritable = self._state_dir is not None and _is_unwritable(Path(self._state_dir))
 
-    def _edition(self) -> tuple[int, ...] | None:
-        try:
-            found = os.stat(self._file)
-        except OSError:
-            return None
-        return (found.st_ino, found.st_ctime_ns, found.st_size) if stat.S_ISREG(found.st_mode) else None
+
+def edition(file: str | Path) -> tuple[int, ...] | None:
+    """Return a value that changes with the file; ``None`` if that is not a regular file."""
+    try:
+        found = os.stat(file)
+    except OSError:
+        return None
+    return (found.st_ino, found.st_ctime_ns, found.st_size) if stat.S_ISREG(found.st_mode) else None
 
 
 def _open_descriptors(limit: int) -> int:

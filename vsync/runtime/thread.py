@@ -69,6 +69,7 @@ class LaunchSettings:
     socket: Path | None
     runtime_dir: Path | None
     recorder_bytes: int
+    autopilot: dict[str, int] | None = None  #: ``Wishes.autopilot`` of an embedded node with seeds
 
 
 class NodeThread:
@@ -193,7 +194,8 @@ class NodeThread:
     def _vitals(self, core: Core, transport: Transport) -> Vitals:
         folder, options = self._settings.state_dir, self._settings.transport
         file = options.file if isinstance(options, TransportConfig) else ""
-        return Vitals(core, transport, None if folder is None else os.path.abspath(folder), file)
+        state_dir = None if folder is None else os.path.abspath(folder)
+        return Vitals(core, transport, state_dir, file, self._settings.autopilot)
 
     def _open_transport(self, incarnation: int, folder: Folder | None) -> Transport:
         options = self._settings.transport

@@ -18,6 +18,7 @@ from vsync.runtime.disk_watch import DiskWatch
 from vsync.runtime.gauges import Gauges
 from vsync.runtime.next_start import NextStart
 from vsync.runtime.overview import Overview
+from vsync.runtime.seeds.declared import Declarations
 from vsync.settings import Settings
 from vsync.transport import Transport
 from vsync.transport.facts import KEY_LIST, LEFT, FactExchange, Facts
@@ -33,7 +34,14 @@ RUNNING = "running"  #: an empty file in the state directory, from the start to 
 class Vitals:
     """Used by the node's thread. ``file``: the configuration file, if there is one."""
 
-    def __init__(self, core: Core, transport: Transport, state_dir: str | None, file: str) -> None:
+    def __init__(
+        self,
+        core: Core,
+        transport: Transport,
+        state_dir: str | None,
+        file: str,
+        autopilot: Mapping[str, int] | None = None,
+    ) -> None:
         self.disk = DiskWatch(state_dir, self._tell)
         self.key_list: Callable[[], str] | None = None  #: returns its fingerprint, if there is one
         self._core, self._state_dir = core, state_dir
@@ -42,6 +50,7 @@ class Vitals:
         self._gauges = Gauges(state_dir, file, core.me.node, self._file_changed)
         keys = self._links.keys_in_force if self._links else None
         self._next_start = NextStart(file, core.me.node, keys, state_dir)
+        self._declarations = Declarations(core, state_dir, file, autopilot)
         self._file: Settings | None = None  # what the file says, if it was edited
         self._started = boot_us()
         self._pauses = {"count": 0, "last_us": 0, "longest_us": 0}
@@ -60,7 +69,7 @@ class Vitals:
         self._core.nodes.edited_settings = self._edited_settings
         self.disk.start(socket)
         self._gauges.pages = pages
-        self._gauges.start(*looks, *([self._next_start.look] if socket else []))
+        self._gauges.start(*looks, self._declarations.look, *([self._next_start.look] if socket else []))
         self._tell_soon()
 
     def close(self, last_words: str | None) -> None:
@@ -94,7 +103,8 @@ class Vitals:
         )
         refused = {row["node"] for row in (*core.engine.status()["refused"], *transport.get("refused", ()))}
         here = {"state_dir": self._state_dir and one_line(self._state_dir), "pid": os.getpid()}
-        return {"facts": list(overview.rows.values()), "absent": overview.absent(refused), **here}
+        declared = {"declared": self._declarations.status()}
+        return {"facts": list(overview.rows.values()), "absent": overview.absent(refused), **here, **declared}
 
     def _note_start(self) -> None:
         """If all daemons have crashed at once, none remembers that. So each finds it out for itself."""

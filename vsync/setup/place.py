@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
 import json
 import os
@@ -30,8 +31,10 @@ __all__ = ["USER", "Displaced", "Place", "writing"]
 USER = "vsync"  #: of the service
 _SYSTEM_STATE = Path("/var/lib/vsync")
 _SECRET_BYTES = 16
+_READ_ONLY = (errno.EROFS, errno.EACCES, errno.EPERM, errno.EBUSY)  #: the last is for a mounted file
 _SECRET_FILE = "host.secret"
 _NO_CLUSTER = b"\n# This host was the last node of its cluster, or has never been a node.\n"
+_MARKER = b"This host has run as a node, or has waited for a cluster. See docs/autopilot.md.\n"
 _HEAD = "# The cluster manages its nodes, keys and timers: see vsync nodes, keys, clients and config.\n"
 
 
@@ -78,6 +81,29 @@ class Place:
         """True if a previous configuration shows that this host has been a node of a cluster that may exist."""
         with writing(self.former_config):
             return self.former_config.exists() and not self._read_former_config().endswith(_NO_CLUSTER)
+
+    @property
+    def is_declared(self) -> bool:
+        """True if the configuration is the user's. All releases have begun their own with the same comment."""
+        with writing(self.config):
+            return self.config.exists() and _HEAD.strip().encode() not in read_file(self.config, 5)
+
+    def is_unused(self) -> bool:
+        """For a host without state: true if its configuration was declared, and nothing shows a former node."""
+        usual = _SYSTEM_STATE / "node" if self.is_system else self.config.with_name("state")  # a file may forget it
+        signs = (*self._markers, self.config.with_name(_SECRET_FILE), usual / "record")
+        return self.is_declared and not any(map(os.path.lexists, signs)) and not Folder(usual).exists()
+
+    def can_be_marked(self) -> bool:
+        """False if both places for the marker are read-only."""
+        return any(map(_can_be_created, self._markers))
+
+    def mark_used(self) -> None:
+        """Make the configuration count as history, even after a playbook has overwritten it."""
+        marker = next(filter(_can_be_created, self._markers), None)
+        if marker and not os.path.lexists(marker):
+            with writing(marker):
+                replace_file(marker, _MARKER, 0o644)
 
     @property
     def has_seeds(self) -> bool:
@@ -171,6 +197,7 @@ class Place:
                     if prepare is not None:
                         prepare(directory)
                     Folder(self.state_dir).write(stored)
+        self.mark_used()
 
     def write_wishes(self, wanted: wishes.Wishes, former: bool) -> bool:
         """Let the daemon use seeds. Return false if it has these wishes already. ``former``: see ``Disk.begin``."""
@@ -267,11 +294,22 @@ class Place:
             self.config.with_name(_SECRET_FILE).unlink(missing_ok=True)
         if self.config.exists():
             self.set_config_aside()
+        for marker in self._markers:  # the renamed file is the history now
+            with contextlib.suppress(OSError):
+                marker.unlink()
 
     def set_config_aside(self) -> None:
         """Give the configuration the ending ``.old``. It may have tables that the operator wrote."""
         with writing(self.config):
-            self.config.replace(self.former_config)
+            try:
+                self.config.replace(self.former_config)
+            except OSError as e:
+                if e.errno not in _READ_ONLY or not (markers := list(filter(os.path.lexists, self._markers))):
+                    raise
+                raise ConfigError(
+                    f"{self.config} is read-only, and stays; to let this host found a new cluster once the old one "
+                    f"has ceased to exist, delete {' and '.join(map(str, markers))}"
+                ) from None
 
     def note_no_cluster(self) -> None:
         """Record that the cluster of the previous configuration has ceased to exist, or never had this host."""
@@ -281,6 +319,11 @@ class Place:
     @property
     def former_config(self) -> Path:
         return self.config.with_name(f"{self.config.name}.old")
+
+    @property
+    def _markers(self) -> tuple[Path, Path]:
+        """The second is for a configuration in a read-only directory."""
+        return Path(f"{self.config}.used"), Path(f"{self.state_dir}.used")
 
     @property
     def _former_state_dir(self) -> Path:
@@ -308,6 +351,10 @@ class Place:
 
     def _as_owner(self) -> AbstractContextManager[object]:
         return as_user(USER) if self.is_system else contextlib.nullcontext()
+
+
+def _can_be_created(path: Path) -> bool:
+    return os.access(next(each for each in path.absolute().parents if os.path.exists(each)), os.W_OK)
 
 
 def _delete_own_files(directory: Path) -> None:

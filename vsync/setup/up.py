@@ -13,7 +13,14 @@ from dataclasses import replace
 from typing import Any, NamedTuple, NoReturn
 
 from vsync.config import addresses
-from vsync.config.file import DEFAULT_CLUSTER, load_daemon, load_site, timing_table
+from vsync.config.file import (
+    DEFAULT_CLUSTER,
+    check_declared,
+    load_daemon,
+    load_site,
+    refuse_client_keys,
+    timing_table,
+)
 from vsync.errors import ConfigError
 from vsync.keystore.folder import StoredNode
 from vsync.keystore.join_secret import TAKEN_LITERALLY
@@ -66,9 +73,24 @@ def prepare(place: Place, wishes: Wishes, network: Network, foreground: bool, te
     if host.stored is not None:
         wishes = _with_secret_of_cluster(wishes, host.stored, tell)
         _check_node(place, host.stored, wishes, network, tell)
-    # The pledge is written before the configuration. So a configuration without a pledge shows a lost disk.
-    has_been_node = host.state is not HostState.NEW or place.has_former_config
+    elif is_outdated and place.is_declared:
+        raise ConfigError(
+            f"{place.config} contradicts --cluster, --transport, --listen or --timers; edit it, or omit the option"
+        )
+    # The pledge is written before the marker and before a generated configuration. So either of them without a
+    # pledge shows a lost disk.
+    is_unused = host.state is HostState.WIPED and place.is_unused()
+    has_been_node = not (host.state is HostState.NEW or is_unused) or place.has_former_config
+    may_found = bool(wishes.expect) and (not has_been_node or place.has_only_waited())
+    if may_found and place.is_declared:
+        _check_declaration(place)
     changed = place.write_wishes(wishes, has_been_node)
+    try:
+        place.mark_used()
+    except ConfigError as e:
+        if may_found:
+            raise
+        tell(str(e))  # a full disk must not keep a node from starting
     if host.stored is None and is_outdated:
         Daemon(place).stop()
         tell(f"The previous configuration does not match the options, and was renamed to {place.config}.old.")
@@ -88,6 +110,16 @@ def prepare(place: Place, wishes: Wishes, network: Network, foreground: bool, te
     if foreground and (log_file := load_daemon(str(place.config), None).log_file):
         tell(f"The daemon logs to {log_file}. To log to standard error, delete log_file from {place.config}.")
     return changed
+
+
+def _check_declaration(place: Place) -> None:
+    refuse_client_keys(str(place.config))
+    check_declared(str(place.config))
+    if not place.can_be_marked():
+        raise ConfigError(
+            f"neither {place.config.parent} nor {place.state_dir.parent} can be written, so this host could not "
+            "tell a first start from a lost disk; make one of them writable, or omit --expect"
+        )
 
 
 def become_daemon(place: Place) -> NoReturn:

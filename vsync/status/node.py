@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Literal, NotRequired, TypedDict
 
+from vsync.status.declared import Declared
 from vsync.status.locks import LockStatus
 from vsync.status.problem import ProblemRow
 
@@ -438,6 +439,7 @@ class HostStatus(TypedDict, total=False):
     absent: list[Absent]
     state_dir: str | None
     pid: int
+    declared: Declared | None  #: ``None``: the host has no seeds
 
 
 class Status(HostStatus):

@@ -14,7 +14,7 @@ from vsync.client.client import connect
 from vsync.helpers.option_types import bare, time_type
 from vsync.helpers.text_table import say
 from vsync.ipc.portability import require_linux
-from vsync.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS
+from vsync.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS, VOTERS
 from vsync.keystore.join_secret import TAKEN_LITERALLY, VARIABLE, read_secret
 
 __all__ = ["autopilot", "up"]
@@ -68,9 +68,9 @@ class _WithVariables(click.Command):
 @_cluster_options
 @click.option(
     "--voters",
-    type=click.IntRange(0, MOST_EXPECTED),
+    type=click.IntRange(VOTERS.start, VOTERS[-1]),
     metavar="N",
-    help="How many nodes have a vote. Further members stand by. With 0, the default, every node votes.",
+    help="How many nodes have a vote; further members stand by. Default: every node votes.",
 )
 @click.option("--leave-on-stop", is_flag=True, help="Leave the cluster when the daemon stops, if N voters remain.")
 @click.option("--foreground", is_flag=True, help="Become the daemon, as in a container. This requires --dir.")

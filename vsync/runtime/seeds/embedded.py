@@ -9,11 +9,13 @@ from dataclasses import replace
 from pathlib import Path
 
 from vsync.config import addresses
-from vsync.config.file import DEFAULT_CLUSTER, Site, load, load_site, load_without_file
+from vsync.config.file import DEFAULT_CLUSTER, Site, load, load_site, load_without_file, refuse_client_keys
 from vsync.errors import ConfigError, NotConnected
+from vsync.helpers.logs import get_logger
 from vsync.helpers.option_types import bare
 from vsync.keystore import ports
 from vsync.keystore.autopilot import MOST_EXPECTED
+from vsync.keystore.folder import Folder
 from vsync.keystore.join_secret import parse_secret, read_secret
 from vsync.keystore.wishes import Wishes, split_seeds
 from vsync.runtime.process import NodeProcess
@@ -25,6 +27,8 @@ from vsync.transport.config import TRANSPORTS, TransportConfig
 from vsync.types import ClusterConfig, Peer
 
 __all__ = ["Seeded", "wishes_of"]
+
+_log = get_logger("vsync.seeds")
 
 
 def wishes_of(
@@ -108,10 +112,17 @@ class Seeded:
     ) -> Supervisor:
         """Begin to look for the cluster. ``launch`` gets the ``settings``, completed with the node on the disk."""
 
+        if self._file and self._wishes.expect and not Folder(self.state_dir).exists():
+            try:
+                refuse_client_keys(self._file)
+            except ConfigError as e:  # 0.4.0 ignored them, and such a program must still start
+                _log.warning("client_keys_ignored", why=str(e))
+
         def launch_stored() -> NodeThread | NodeProcess:
             file, state_dir = self._file, self.state_dir
             loaded = load(file, state_dir=state_dir) if file else load_without_file(self._site, state_dir)
-            return launch(replace(settings, config=loaded.cluster, transport=loaded.transport))
+            found = replace(settings, config=loaded.cluster, transport=loaded.transport)
+            return launch(replace(found, autopilot=self._wishes.autopilot))
 
         return Supervisor(Disk(self.state_dir), self._site, lambda: self._wishes, launch_stored, may_be_new=True)
 

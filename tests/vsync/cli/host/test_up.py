@@ -1,6 +1,8 @@
 """What ``vsync up`` stores for the daemon. No daemon starts."""
 
+import os
 import secrets
+import shutil
 import tempfile
 from pathlib import Path
 
@@ -8,7 +10,9 @@ import pytest
 from click.testing import CliRunner
 
 from vsync.cli.commands import cli
+from vsync.errors import ConfigError
 from vsync.keystore.wishes import Wishes
+from vsync.runtime.seeds.disk import Disk
 
 SECRET = secrets.token_hex(32)
 
@@ -40,3 +44,101 @@ def test_options_come_from_variables_as_env_files_deliver_them(up, folder):
     assert stored == Wishes(("a:7410", "b:7410"), stored.secret, 2, 600_000, False, "n", (), 5)
     assert up(VSYNC_LEAVE_ON_STOP="true").exit_code == 0
     assert Wishes.read(folder / "state").leave_on_stop
+
+
+# -- a declared configuration
+
+DECLARED = '[cluster]\nname = "vsync"\n[daemon]\nstate_dir = "{0}/state"\nsocket = "{0}/vsyncd.sock"\n'
+#: The first line of each file that the releases up to 0.4.0 have written.
+GENERATED = "# The cluster manages its nodes, keys and timers: see vsync nodes, keys, clients and config.\n"
+
+
+@pytest.fixture
+def play(up, folder):
+    """Return a function that overwrites the file and runs the command, as a playbook does."""
+
+    def run(more="", *options, head=""):
+        (folder / "vsyncd.toml").write_text(head + DECLARED.format(folder) + more)
+        return up("--expect", "3", *options)
+
+    return run
+
+
+def may_found(folder):
+    return not Disk(folder / "state").has_been_node()
+
+
+def test_a_declared_file_is_history_only_after_its_first_use(play, folder):
+    for _ in range(2):
+        assert play("[dlm.lockspace.default]\nlock_delay_ms = 256\n").exit_code == 0
+        assert may_found(folder)
+    shutil.rmtree(folder / "state")
+    assert play().exit_code == 0
+    assert not may_found(folder)
+
+
+def test_a_generated_file_without_a_marker_is_history(play, folder):
+    assert play(head=f"# Ansible managed\n{GENERATED}").exit_code == 0
+    assert not may_found(folder)
+
+
+def test_overwriting_a_generated_file_keeps_the_history(up, play, folder):
+    up()
+    shutil.rmtree(folder / "state")
+    play()
+    assert not may_found(folder)
+
+
+@pytest.mark.parametrize("sign", ["host.secret", "vsyncd.toml.old", "state/record"])
+def test_what_a_node_of_an_earlier_release_has_left_is_history(up, folder, sign):
+    (folder / "state").mkdir()
+    (folder / sign).touch()
+    (folder / "vsyncd.toml").write_text(DECLARED.format(folder).replace("/state", "/other"))
+    assert up().exit_code == 0
+    assert Disk(folder / "other").has_been_node()
+
+
+def test_a_declared_host_can_start_over_by_the_printed_steps(play, folder):
+    play()
+    shutil.rmtree(folder / "state")
+    assert CliRunner().invoke(cli, ["leave", "--yes", "--dir", str(folder)]).exit_code == 0
+    (folder / "vsyncd.toml.old").unlink()
+    play()
+    assert may_found(folder)
+
+
+def test_a_read_only_directory_moves_the_marker_beside_the_state(up, folder, monkeypatch):
+    read_only, access = {folder, folder / "disk"}, os.access
+    monkeypatch.setattr(
+        os, "access", lambda path, *rest, **more: path not in read_only and access(path, *rest, **more)
+    )
+    (disk := folder / "disk").mkdir()
+    (folder / "vsyncd.toml").write_text(DECLARED.format(disk))
+    assert isinstance(up("--expect", "3").exception, ConfigError)
+    assert not list(disk.iterdir())
+    read_only.remove(disk)
+    for is_new in True, False:
+        assert up("--expect", "3").exit_code == 0
+        assert may_found(disk) is is_new
+        shutil.rmtree(disk / "state")
+    assert sorted(path.name for path in folder.iterdir()) == ["disk", "vsyncd.toml"]
+
+
+@pytest.mark.parametrize(
+    ("more", "options", "named"),
+    [
+        ('[remote]\nkeys = "clients.keys"\n', [], "second cluster"),
+        ('[clients.app]\nuser = "app"\n', [], "second cluster"),
+        ("[timing]\nkeep_ms = -1\n", [], "keep_ms"),
+        ("[timings]\nkeep_ms = 1\n", [], "timings"),
+        ("[dlm.lockspace.default]\nvalue_limt = 1\n", [], "value_limt"),
+        ('[quorum]\npolicy = "two_node"\n', [], "policy"),
+        ("", ["--transport", "udp"], "--transport"),
+        ("", ["--timers", "calm"], "--timers"),
+    ],
+)
+def test_a_wrong_declaration_is_refused_and_leaves_the_host_new(play, folder, more, options, named):
+    error = play(more, *options).exception
+    assert isinstance(error, ConfigError)
+    assert named in str(error)
+    assert [path.name for path in folder.iterdir()] == ["vsyncd.toml"]

@@ -1,0 +1,75 @@
+"""Follows what a running node's host declares: playbooks rewrite the files without restarting the daemon."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from vsync.config.file import declared_settings
+from vsync.core.core import Core
+from vsync.errors import VsyncError
+from vsync.helpers.logs import get_logger
+from vsync.keystore import wishes
+from vsync.keystore.folder import Folder
+from vsync.runtime.gauges import edition
+from vsync.settings import INIT_SETTINGS
+from vsync.status.declared import WAITED_FOR, Declared, differences, excess_ms
+
+__all__ = ["Declarations"]
+
+_log = get_logger("vsync.seeds")
+
+
+class Declarations:
+    """``look`` can hang with a disk, so the node's thread only calls ``status``.
+
+    ``given``: ``Wishes.autopilot`` of an embedded node. A daemon has its wishes in the state directory.
+    """
+
+    def __init__(self, core: Core, state_dir: str | None, file: str, given: Mapping[str, int] | None) -> None:
+        self._core, self._state_dir, self._file, self._given = core, state_dir, file, given
+        self._autopilot = given  # ``None``: the host has no seeds
+        self._settings: dict[str, Any] = {}
+        self._seen: object = None
+        self._logged: object = {}, 0
+        self.look()
+
+    def status(self) -> Declared | None:
+        """Return ``None`` if the host has no seeds."""
+        if (autopilot := self._autopilot) is None:
+            return None
+        settings, agreed = self._settings, self._core.node_list.settings
+        wait_ms = sum((INIT_SETTINGS.by_key() | settings)[key] for key in WAITED_FOR)
+        in_force = agreed.by_key() if agreed else {}
+        return {"autopilot": dict(autopilot), "settings": settings, "wait_ms": wait_ms, "in_force": in_force}
+
+    def look(self) -> None:
+        """Read the files if anything has changed, and log new differences. An unusable file has its own finding."""
+        if self._state_dir is None:
+            return
+        state_dir = Path(self._state_dir)
+        seen = edition(self._file), edition(state_dir / wishes.FILE), self._core.node_list
+        if seen == self._seen:
+            return
+        self._seen = seen
+        with contextlib.suppress(VsyncError, OSError):
+            if self._given is None:
+                stored = wishes.Wishes.read(state_dir)
+                self._autopilot = stored and stored.autopilot
+            if self._autopilot is not None:
+                self._settings = declared_settings(self._file) if seen[0] else self._settings
+                self._log_differences(state_dir)
+
+    def _log_differences(self, state_dir: Path) -> None:
+        declared, stored = self.status(), Folder(state_dir).read()
+        if declared and stored and (autopilot := stored.store.autopilot):
+            differ = differences(declared, {key: getattr(autopilot, key) for key in declared["autopilot"]})
+            if (found := (differ, excess_ms(declared))) == self._logged:
+                return
+            self._logged = found
+            for key, (wanted, in_force) in differ.items():
+                _log.warning("declaration_differs", key=key, declared=wanted, in_force=in_force)
+            if found[1]:
+                _log.warning("declared_times_short", by_ms=found[1])
