@@ -55,6 +55,8 @@ def test_check_gives_the_reason_and_a_stopped_daemon_gets_a_start(hosts):
         return found
 
     assert REASON in finding()["cause"]
+    assert len(finding()["steps"]) == 1
+    assert REASON in hosts.attempt("a", "check").stdout.splitlines()[0]
     hosts.kill("a")
     assert REASON not in finding()["cause"]
     assert finding()["steps"][0]["command"].startswith("vsync start")

@@ -274,6 +274,7 @@ def test_every_code_has_steps_and_their_commands_exist(site):
         "removable": {"b": 2},
         "everyone": ["a", "b"],
         "links": 2,
+        "present_votes": 1,
         "vote_changes": [("b", 1)],
         "as_node": "c c:1 --id 3",
         "setting": "k=1",

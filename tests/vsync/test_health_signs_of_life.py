@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.vsync.some_statuses import S, cluster
+from tests.vsync.some_statuses import NODES, S, cluster
 from vsync.health import findings
 from vsync.status.problem import Problem
 from vsync.transport.refusals import SHOWN_US, Refusals
@@ -59,6 +59,28 @@ def test_a_sign_withholds_every_kind_of_override(sign):
 def test_the_condition_of_an_override_covers_nodes_that_this_one_does_not_know():
     (condition,) = {step.condition for step in findings(alone(PROBLEMS[0]))[0].steps if step.when == "gone"}
     assert "including any that were added while this one was away" in condition
+
+
+@pytest.mark.parametrize(
+    ("votes", "emptied", "dead", "removed"),
+    [
+        ((1, 1, 1), "bc", "", "b"),
+        ((1, 1, 1), "b", "c", "c"),
+        ((1, 1, 1, 1), "cd", "", ""),
+        ((1, 1, 1, 1, 1), "cde", "", "c"),
+        ((1, 1, 1, 1, 1), "bcd", "e", "ebc"),
+        ((1, 1, 1, 0), "bcd", "", "b"),
+    ],
+)
+def test_after_lost_disks_the_removals_end_before_a_waiting_host_can_rejoin(votes, emptied, dead, removed):
+    status = cluster(votes, absent=emptied + dead, primary=False, cause="died", seen="silent")
+    status["quorum"]["problem"] = PROBLEMS[0].row(managed=True)
+    status["key_store"]["autopilot"] = {"admits": True, "expect": 3, "remove_after_ms": 0, "voters": 0}
+    for row in status["key_store"]["join_ports"]:
+        row["seen"] = "waiting" if NODES[row["node"]] in emptied else "silent"
+    steps = [step for each in findings(status) for step in each.steps if step.host == "a" or not dead]
+    commands = ["vsync bootstrap --override", *(f"vsync nodes remove {name}" for name in removed)]
+    assert [step.command for step in steps if step.command] == commands
 
 
 def test_a_caller_with_another_key_is_remembered_for_a_while():

@@ -96,7 +96,9 @@ def _examine(
     if status is None:
         assert answer.trouble is not None
         finding = host.why_not_running(timeout) if answer.trouble.kind in ("not_running", "waiting") else None
-        return "cannot get the daemon's status", [finding or unreachable(answer.trouble, host.site(Site()))]
+        finding = finding or unreachable(answer.trouble, host.site(Site()))
+        is_waiting = finding.code == "daemon_waiting"
+        return finding.cause.partition("; ")[0] if is_waiting else "cannot get the daemon's status", [finding]
     site = host.site(Site.of(status))
     found = findings(status, site, host.beside_daemon(status, timeout))
     if is_primary(status):

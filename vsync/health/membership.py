@@ -93,19 +93,24 @@ def _as_node(status: Status) -> str:
 
 def _if_all_are_gone(status: Status) -> Details:
     """Return what continuing without the absent nodes takes, unless another node may be running."""
+    emptied = [row["name"] for row in status["nodes"] if sightings(status).get(row["id"]) == "waiting"]
     if signs := signs_of_life(status):
-        return {"signs_of_life": signs}
+        return {"signs_of_life": signs, "emptied": emptied}
     if status["quorum"].get("policy") == "manual" or not (is_primary(status) or has_looked(status)):
-        return {}
+        return {"emptied": emptied}
     removable = {row["name"]: row["votes"] for row in status["nodes"] if not row["member"]}
-    has_voter = any(row["votes"] for row in status["nodes"] if row["member"])
-    return {"removable": removable, "needs_vote": not has_voter}
+    votes = sum(row["votes"] for row in status["nodes"] if row["member"])
+    return {"removable": removable, "needs_vote": not votes, "emptied": emptied, "present_votes": votes}
 
 
 def _if_all_have_moved(status: Status) -> Details:
     """Hosts that have moved simultaneously call each other's old addresses, so none of them ever hears another."""
     absent = status.get("absent", ())
-    if not absent or any(row["cause"] != "never_heard" for row in absent):
+    if (
+        not absent
+        or any(row["cause"] != "never_heard" for row in absent)
+        or "waiting" in sightings(status).values()
+    ):
         return {}
     nodes = status["nodes"]
     return {"everyone": [row["name"] for row in nodes], "links": len(nodes[0]["address"].split(", "))}
@@ -151,6 +156,8 @@ def _why_absent(status: Status, node: int) -> tuple[str, str]:
     cause, text = told.get(node, ("silent", "for a reason that this daemon does not report"))
     if node in refused_nodes(status):
         return "absent_refused", "refused"
+    if sightings(status).get(node) == "waiting":
+        return "absent_emptied", "its host has an empty disk, and is waiting to join again"
     if quorum_code(status) == "overridden" and cause not in RUNNING:  # a start could make a second primary view
         return "absent_overridden", text
     if cause in ("cut", "apart") and broken_paths(status):

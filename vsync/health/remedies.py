@@ -23,6 +23,7 @@ _REPAIR_PATH = "repair the network fault that the finding about paths reports"
 _BY_HAND = {
     "absent_cut": ("wait", "repair the broken path; the nodes then rejoin automatically"),
     "absent_disk_hung": ("repair_disk", "repair the disk of the state directory on {nodes}"),
+    "absent_emptied": ("wait", "such a host joins when this view has a quorum; if not, run vsync check on {nodes}"),
     "absent_lossy": ("wait", f"{_REPAIR_PATH}; the nodes then rejoin automatically"),
     "absent_apart": ("wait", "wait a moment; if this persists, run vsync check on {nodes}"),
     "absent_overridden": ("wait", "see the finding about the quorum override"),
@@ -188,10 +189,29 @@ def _if_gone(found: Diagnosis, steps: Iterable[Step]) -> list[Step]:
 def _removals(found: Diagnosis, site: Site) -> list[Step]:
     """One change moves one vote, and the last voter cannot be removed."""
     commands = [f"vsync nodes set {site.node} --votes 1"] if found.details.get("needs_vote") else []
-    for name, votes in found.details.get("removable", {}).items():
+    for name, votes in _to_remove(found, site).items():
         commands += [f"vsync nodes set {name} --votes {fewer}" for fewer in range(min(votes, 10) - 1, 0, -1)]
         commands.append(f"vsync nodes remove {name}")
     return [site.at_daemon(site.node, command) for command in commands]
+
+
+def _to_remove(found: Diagnosis, site: Site) -> dict[str, int]:
+    """A waiting host replaces its node as soon as the members have half of the votes (``check_quorum_lasts``).
+
+    The removals end there, because a further one would hit the new node, and keep its host out for good.
+    """
+    absent = found.details.get("removable", {})
+    emptied = [name for name in found.details.get("emptied", ()) if name in absent and site.admits]
+    removed = {name: votes for name, votes in absent.items() if name not in emptied}
+    surplus = sum(absent[name] for name in emptied) - (found.details.get("present_votes") or 1)
+    for name in sorted(emptied, key=lambda name: -absent[name]):
+        if surplus > 0 or absent[name] > 1:
+            removed[name], surplus = absent[name], surplus - absent[name]
+    return removed
+
+
+def _not_emptied(found: Diagnosis) -> Diagnosis:
+    return replace(found, nodes=tuple(name for name in found.nodes if name not in found.details.get("emptied", ())))
 
 
 def _give_up_absent(found: Diagnosis, site: Site) -> list[Step]:
@@ -230,19 +250,23 @@ def _not_there(found: Diagnosis, site: Site) -> list[Step]:
 
 @_remedy_of("daemon_waiting")
 def _waiting(found: Diagnosis, site: Site) -> list[Step]:
-    """The reason in the cause names its own remedy. A host cannot tell whether a cluster has autopilot."""
-    steps = [Step("wait", "remove that obstacle; the daemon keeps trying")]
-    if "stopped" not in found.details:  # its files were not read
-        return steps
-    steps = [site.daemon("start", "")] if found.details["stopped"] else steps
-    without = "if the cluster does not use autopilot"
-    steps += only_if("invited", f"{without}, and lists this host", _join(site, "", "", replaces=True))
-    steps += only_if("new", f"{without}, and has no node for this host", _join(site, "", "", replaces=False))
-    if former := found.details.get("former_config"):
-        anew = f"without a backup, run vsync leave and delete {former} on each host, and then repeat vsync up"
-        steps += only_if("all_lost", "if all nodes have lost their disks", [site.on_host("", "vsync restore FILE")])
-        steps += only_if("start_over", "if you want a new cluster", [Step("look", anew)])
-    return steps + only_if("unwanted", "if this host should not be a node", [site.on_host("", "vsync leave")])
+    """The daemon's reason names its own remedy. Only two reasons leave a doubt that the operator must resolve."""
+    if found.details.get("stopped"):
+        return [site.daemon("start", "")]
+    steps = [Step("wait", found.details.get("hint") or "wait, or start the missing hosts; the daemon keeps trying")]
+    if "does not accept this join secret" in found.cause and "stopped" in found.details:
+        without = "if the cluster does not use autopilot"
+        steps += only_if("invited", f"{without}, and lists this host", _join(site, "", "", replaces=True))
+        steps += only_if("new", f"{without}, and has no node for this host", _join(site, "", "", replaces=False))
+    if "has been a node" in found.cause and (former := found.details.get("former_config")):
+        admit = site.at_daemon(
+            "", "vsync autopilot set --expect 3 --secret-file PATH", "with the options of vsync up"
+        )
+        anew = f"run vsync leave and delete {former} on each host, repeat vsync up, and create new client keys"
+        lost = "if all nodes have lost their disks"
+        steps += only_if("all_lost", lost, [site.on_host("", "vsync restore FILE"), admit])
+        steps += only_if("start_over", f"{lost}, and there is no backup", [Step("look", anew)])
+    return steps
 
 
 @_remedy_of("socket_missing")
@@ -309,7 +333,8 @@ def _on_probation(found: Diagnosis, site: Site) -> list[Step]:
 def _no_quorum(found: Diagnosis, site: Site) -> list[Step]:
     if not found.nodes:
         return [Step("look", "docs/quorum.md explains this result")]
-    steps = [Step("wait", f"restore contact with {found.names}")]
+    others = _not_emptied(found)
+    steps = [Step("wait", f"restore contact with {others.names}")] if others.nodes else []
     if signs := found.details.get("signs_of_life"):
         steps.append(Step("look", f"do not override the quorum: {'; '.join(signs)}"))
     steps += _move_all(found, site, "if the other hosts have new addresses")
@@ -318,12 +343,14 @@ def _no_quorum(found: Diagnosis, site: Site) -> list[Step]:
             "keep_off", "make sure that vsyncd is off on them and stays off, or locks can have two holders"
         )
         override = site.at_daemon(site.node, "vsync bootstrap --override")
+        if not others.nodes:
+            keep_off = Step("keep_off", f"make sure that the old disks of {found.names} never run again")
         may_wait_for_joiner = found.code == "waits_for_all" and site.managed and len(found.nodes) == 1
-        if may_wait_for_joiner:
+        if may_wait_for_joiner and others.nodes:
             steps += _finish_join(found.nodes[0], override)
         all_gone = f"if {ALL_OTHERS}, are permanently gone"
         steps += only_if("gone", all_gone, [keep_off, override, *_removals(found, site)])
-    return steps
+    return steps or [Step("wait", "wait a moment, and run vsync check again")]
 
 
 def _finish_join(name: str, override: Step) -> list[Step]:
@@ -338,8 +365,10 @@ def _finish_join(name: str, override: Step) -> list[Step]:
 
 @_remedy_of("overridden")
 def _overridden(found: Diagnosis, site: Site) -> list[Step]:
-    keep_off = Step("keep_off", f"keep {found.names} off until the network to this node works")
-    starts = [site.daemon("start", name) for name in found.nodes]
+    if not (others := _not_emptied(found)).nodes:
+        return _removals(found, site) or [_by_hand(*_BY_HAND["absent_emptied"], found, site)]
+    keep_off = Step("keep_off", f"keep {others.names} off until the network to this node works")
+    starts = [site.daemon("start", name) for name in others.nodes]
     return [keep_off, *starts, *_if_gone(found, _removals(found, site))]
 
 
@@ -368,6 +397,17 @@ def _second_primary(found: Diagnosis, site: Site) -> list[Step]:
         Step("repair_network", "repair the network between both sides, and check the data that the locks protect"),
         *(site.daemon("start", name) for name in found.nodes),
     ]
+
+
+@_remedy_of("second_cluster", "node_lists_diverged")
+def _two_sides(found: Diagnosis, site: Site) -> list[Step]:
+    """No node can know which side is right."""
+    text = "on each host of the side that should not exist, run vsync leave --force, and check the protected data"
+    apart = Step(
+        "look", "remove the hosts of each from the seeds of the other, and give them different join secrets"
+    )
+    steps = only_if("unwanted", "if there should be one cluster", [Step("look", text)])
+    return steps + (only_if("wanted", "if both are intended", [apart]) if found.code == "second_cluster" else [])
 
 
 # -- hosts with a past

@@ -17,7 +17,7 @@ __all__ = ["ALL_OTHERS", "RUNNING", "has_looked", "signs_of_life"]
 #: Who must be off before an override.
 ALL_OTHERS = "all nodes outside this view, including any that were added while this one was away"
 RUNNING = ("cut", "apart", "disk_hung")  #: causes for which a node is absent although its daemon runs
-_NO_LISTENER = ("closed", "silent")
+_NO_NODE = ("closed", "silent", "waiting")
 
 
 def signs_of_life(status: Status) -> list[str]:
@@ -28,7 +28,7 @@ def signs_of_life(status: Status) -> list[str]:
     running |= {row["id"] for row in status.get("absent", ()) if row["cause"] in RUNNING}
     running |= set(transport["corosync"]["group"]) if "corosync" in transport else set()
     running -= members
-    answering = {node for node, seen in sightings(status).items() if seen not in _NO_LISTENER} - members - running
+    answering = {node for node, seen in sightings(status).items() if seen not in _NO_NODE} - members - running
     signs = {
         f"vsyncd is running on {names(status, running)}": running,
         f"the join port of {names(status, answering)} accepts connections": answering,

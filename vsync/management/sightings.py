@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from vsync.errors import RequestFailed
 from vsync.keystore.folder import StoredNode
 from vsync.management.calls import HandshakeFailed, HandshakeTimedOut, certificate_at
-from vsync.management.certificates import Roster, is_ahead, pin_of, pin_shown, roster_shown
+from vsync.management.certificates import Roster, is_ahead, is_of_seeker, pin_of, pin_shown, roster_shown
 from vsync.node_list import Peer
 from vsync.status.node import Sighting
 
@@ -48,6 +48,8 @@ def sight_all(peers: Iterable[Peer], stored: StoredNode) -> dict[Peer, Sighting]
 
 def judge(certificate: bytes, stored: StoredNode) -> Sighting:
     """As ``sight``, for the certificate that the port has shown. That of an older release has no roster."""
+    if is_of_seeker(certificate):
+        return "waiting"
     ours, theirs, store = Roster.of(stored), roster_shown(certificate), stored.store
     if theirs is not None:
         if theirs.cluster != ours.cluster:

@@ -111,13 +111,21 @@ def _waiting(place: Place, host: Host, site: Site) -> Diagnosis | None:
         needs_operator = not (site.admits and host.members) or host.state in (HostState.REMOVED, HostState.REPLACED)
         if not why or (needs_operator and host.state in _STATES):
             return None
-        return critical("daemon", "daemon_waiting", f"vsyncd is waiting for its cluster: {why}")
+        return _waits_for(why)
     details: Details = {"stopped": not is_running}
     if not place.has_only_waited():
         details["former_config"] = place.former_config
-    cause = f"vsyncd is waiting for its cluster: {why or 'it is starting'}"
+    if is_running:
+        return _waits_for(why or "it is starting", **details)
     stopped = "vsyncd is stopped, and this host has not found its cluster yet"
-    return critical("daemon", "daemon_waiting", cause if is_running else stopped, **details)
+    return critical("daemon", "daemon_waiting", stopped, **details)
+
+
+def _waits_for(why: str, **details: Unpack[Details]) -> Diagnosis:
+    """A reason that has a remedy ends with it."""
+    if "; " in why:
+        why, _, details["hint"] = why.rpartition("; ")
+    return critical("daemon", "daemon_waiting", f"vsyncd is waiting for its cluster: {why}", **details)
 
 
 def _check_access(path: Path) -> None:

@@ -139,6 +139,8 @@ _SPECIAL_REFUSALS = {
     "directory, set name under [node] or state_dir under [daemon]; if this node has lost its "
     f"disk, repeat vsync up if the cluster uses autopilot, or else {_REPLACE}; "
     "otherwise add a [[nodes]] table with id, name and address for each node",
+    (_S.MEMBER, Command.RESTORE): "this host is already node {node} of cluster {cluster}; to replace that cluster "
+    "with the backup, first run vsync leave --force{option} on each of its hosts",
     (_S.FOREIGN, Command.INIT): "this host is a node of cluster {cluster}; omit --cluster, or run "
     "vsync leave{option} first",
     (_S.HAND_WRITTEN, Command.RESTORE): "{config} is a static configuration; if its cluster is lost, "

@@ -105,6 +105,8 @@ def _follow(site, machine, row):
         "restore_address": lambda host: site.renumber(host, site.old_addresses[host]),
     }
     noted = len(site.rig.transcript)
+    if not site.autopilot and row["code"] == "daemon_waiting" and "correct the seeds" in row["remedy"]:
+        hands["up"](machine)
     if steps:
         advice.follow(machine, row | {"steps": steps}, when, hands, site.nodes, strict=False)
     return len(site.rig.transcript) > noted

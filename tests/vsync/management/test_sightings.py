@@ -42,6 +42,11 @@ def test_the_certificate_tells_who_answers(seen, theirs):
     assert judge(shown(**theirs), OURS) == seen
 
 
+def test_a_host_without_a_node_is_told_from_a_node():
+    pem = self_signed(certificates._private(OURS.store.keys.key), "vsync seed", "")
+    assert judge(ssl.PEM_cert_to_DER_cert(certificate_of(pem)), OURS) == "waiting"
+
+
 @pytest.mark.parametrize(("listens", "seen"), [(True, "stalled"), (False, "closed")])
 def test_a_port_that_accepts_connections_without_serving_them_is_a_paused_daemon(monkeypatch, listens, seen):
     monkeypatch.setattr("vsync.management.calls.CONNECT_S", 0.3)
