@@ -63,10 +63,9 @@ def test_a_node_returns_at_a_new_address_and_its_old_copy_is_retired(rig):
     settled(rig, [a, b, c])
     assert stored(c).node == node
 
-    view = a.answer()["view"]["id"]
-    assert old.boot()
-    assert eventually(lambda: old.answer()["services"]["nodes"]["outside"], 60)
-    assert (old.is_primary(), a.answer()["view"]["id"]) == (False, view)
+    old.boot()  # as a second copy of a machine image would
+    settled(rig, [a, b, c, old])
+    assert (stored(c).node, stored(old).node) == (node, 4)
 
 
 def test_a_running_node_follows_its_address_also_to_that_of_a_dead_node(rig):

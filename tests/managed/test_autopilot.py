@@ -80,7 +80,7 @@ def test_a_removal_by_the_operator_is_final(hosts):
     grow(hosts, "d")
     before = added(hosts, "d")
     hosts("a", "nodes", "remove", "d", "--yes")
-    until(lambda: hosts.answer("d")["services"]["nodes"]["outside"], "the notice")
+    until(lambda: not hosts.status("d"), "the stop")
     hosts.stop("d")
 
     def waits_because_of_the_removal():

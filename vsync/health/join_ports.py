@@ -12,6 +12,10 @@ __all__ = ["check", "explained_nodes", "sightings"]
 
 _JOIN_PORT = 3  #: its distance from the ring's port
 _NO_ANSWER = ("closed", "silent", "stalled")
+_CONFLICTS = {
+    "other_cluster": ("second_cluster", "two different clusters"),
+    "other_list": ("node_lists_diverged", "two parts of this cluster whose node lists contradict each other"),
+}
 
 
 def sightings(status: Status) -> dict[int, Sighting]:
@@ -29,6 +33,7 @@ def explained_nodes(status: Status) -> set[int]:
 def check(status: Status) -> Iterator[Diagnosis]:
     """Return the diagnoses."""
     seen = sightings(status)
+    yield from _conflicts(status)
     for row in (row for row in status["nodes"] if row["id"] in seen):
         if row["member"] and seen[row["id"]] in _NO_ANSWER:
             port = _first_port(row) + _JOIN_PORT
@@ -42,6 +47,15 @@ def check(status: Status) -> Iterator[Diagnosis]:
             yield warning("keys", "join_port_no_tls", cause, row["name"])
         elif found := _absent(status, row, seen[row["id"]]):
             yield found
+
+
+def _conflicts(status: Status) -> Iterator[Diagnosis]:
+    store = status.get("key_store")
+    rows = store.get("conflicts", []) if store else []
+    for kind, (code, what) in _CONFLICTS.items():
+        if where := ", ".join(row["address"] for row in rows if row["kind"] == kind):
+            cause = f"the seeds lead to {what}, so both sides can grant the same lock; the other side is at {where}"
+            yield critical("refused", code, cause, where=where)
 
 
 def _absent(status: Status, row: NodeRow, seen: Sighting) -> Diagnosis | None:

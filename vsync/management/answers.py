@@ -9,6 +9,7 @@ from typing import Any
 
 from vsync.errors import RequestFailed
 from vsync.helpers.logs import get_logger
+from vsync.helpers.shapes import fits
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import StoredNode
 from vsync.management.admission import NOT_VALID, admit, invited
@@ -16,6 +17,7 @@ from vsync.management.adoption import file_key_list
 from vsync.management.autopilot.duties import Duties
 from vsync.management.certificates import invitation_secret, member_secret
 from vsync.management.changes import Changes, Draft
+from vsync.management.conflict_board import ConflictBoard, is_kind
 from vsync.management.local_store import LocalStore
 from vsync.management.members import Members
 from vsync.management.messages import SEEKER_VERBS, Request
@@ -32,16 +34,25 @@ class Answers:
     """Thread-safe."""
 
     def __init__(
-        self, node: OwnNode, members: Members, local: LocalStore, changes: Changes, duties: Duties
+        self,
+        node: OwnNode,
+        members: Members,
+        local: LocalStore,
+        changes: Changes,
+        duties: Duties,
+        board: ConflictBoard,
     ) -> None:
         self._node, self._members, self._local, self._changes = node, members, local, changes
-        self._duties = duties
+        self._duties, self._board = duties, board
 
     def answer(self, request: Request, source: str) -> Mapping[str, Any]:
         """Return the result. Raises ``VsyncError``."""
         verb, secret, args = request
         if verb in SEEKER_VERBS:
-            return self._duties.answer(verb, secret, args, source)
+            reply = self._duties.answer(verb, secret, args, source)
+            if fits(args, {"conflict": (str, is_kind)}):  # only now is the caller authenticated
+                self._board.note(*args["conflict"])
+            return reply
         keys = self._node.keys.accepted
         good = (invitation_secret(key, args["number"]) if verb == "join" else member_secret(key) for key in keys)
         if not any(secrets.compare_digest(secret, each) for each in good):

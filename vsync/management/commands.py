@@ -25,10 +25,12 @@ from vsync.management.adoption import adopt
 from vsync.management.autopilot.duties import Duties, listing
 from vsync.management.certificates import invitation_secret, pin_of
 from vsync.management.changes import Changes, Draft, persist
+from vsync.management.conflict_board import ConflictBoard, is_kind
 from vsync.management.local_store import LocalStore, key_list_of
 from vsync.management.members import Members
 from vsync.management.own_node import OwnNode, Standing
 from vsync.management.rotation import Rotation
+from vsync.status.node import ConflictKind
 
 __all__ = ["Commands"]
 
@@ -55,6 +57,7 @@ _ARGUMENTS: dict[str, dict[str, Any]] = {
         "remove_after_ms": either(REMOVE_AFTER_MS, range(1), None),
     },
     "resign": {},
+    "conflict": {"address": str, "kind": is_kind},
 }  # fmt: skip
 
 _log = get_logger("vsync.keys")
@@ -64,10 +67,16 @@ class Commands:
     """Thread-safe. A command blocks until all members have its change."""
 
     def __init__(
-        self, node: OwnNode, members: Members, local: LocalStore, changes: Changes, duties: Duties
+        self,
+        node: OwnNode,
+        members: Members,
+        local: LocalStore,
+        changes: Changes,
+        duties: Duties,
+        board: ConflictBoard,
     ) -> None:
         self._node, self._members, self._local, self._changes = node, members, local, changes
-        self._duties = duties
+        self._duties, self._board = duties, board
 
     def run(self, verb: str, args: Mapping[str, Any], uid: int) -> Mapping[str, Any]:
         """Return the reply to the user ``uid``. Raises ``VsyncError``."""
@@ -75,7 +84,7 @@ class Commands:
         if not fits(dict(args), shape):
             raise RequestFailed("invalid", f"{verb} needs these arguments: {', '.join(shape)}")
         result: Mapping[str, Any] = getattr(self, f"_{verb}")(**{name: args[name] for name in shape})
-        if shape or verb == "backup":
+        if (shape and verb != "conflict") or verb == "backup":
             what = {name: args[name] for name in shape if name not in ("certificate", "secret")}
             _log.warning("key_store_command", command=verb, by=uid, arguments=what)
         return result
@@ -116,6 +125,10 @@ class Commands:
 
     def _resign(self) -> dict[str, Any]:
         return {"resigned": self._duties.resign()}
+
+    def _conflict(self, address: str, kind: ConflictKind) -> dict[str, Any]:
+        self._board.note(address, kind)
+        return {}
 
     # ------------------------------------------------------------ invitations
 

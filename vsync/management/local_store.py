@@ -112,7 +112,11 @@ class LocalStore:
         """The next start reads the configuration by them, such as the names in the tables of fence agents."""
         with self._writing:
             before = self._stored
-            if before and before.node_list.peers != node_list.peers and node_list.peer(before.node):
+            is_same = before and (before.node_list.peers, before.node_list.added) == (
+                node_list.peers,
+                node_list.added,
+            )
+            if before and not is_same and node_list.peer(before.node):
                 self._check_open()
                 stored = before._replace(node_list=replace(node_list, files=before.node_list.files))
                 if self._folder is not None:

@@ -11,6 +11,7 @@ from vsync.management.autopilot.duties import Duties
 from vsync.management.certificates import Roster, port_context
 from vsync.management.changes import Changes
 from vsync.management.commands import Commands
+from vsync.management.conflict_board import ConflictBoard
 from vsync.management.follower import Follower
 from vsync.management.local_store import LocalStore
 from vsync.management.lookout import Lookout
@@ -29,9 +30,10 @@ class Management:
         self.local = LocalStore(node, members, folder, lists)
         changes = Changes(node, members, self.local)
         self.duties = duties = Duties(node, self.local, changes)
-        self.commands = Commands(node, members, self.local, changes, duties)
+        self.board = board = ConflictBoard()
+        self.commands = Commands(node, members, self.local, changes, duties, board)
         self._node = node
-        self._port = JoinPort(self._context, Answers(node, members, self.local, changes, duties).answer)
+        self._port = JoinPort(self._context, Answers(node, members, self.local, changes, duties, board).answer)
         self.lookout = Lookout(node, members, self.local)
         self.follower = Follower(node, members, self.local, changes, self._port, self.lookout, duties)
 

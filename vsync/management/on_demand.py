@@ -119,6 +119,8 @@ class OnDemand:
             status["present"] = view.primary and node_list.key_store == store.digest
             status["votes_due"] = [due.node for due in still_due(node_list, store.due) if due.gets > due.has]
             status["votes_settled"] = next_vote(node_list, store.due, view.nodes, view.nodes) is None
+        if management and (conflicts := management.board.rows()):
+            status["conflicts"] = conflicts
         if autopilot := store and store.autopilot:
             status["autopilot"] = {
                 "admits": autopilot.secret is not None,

@@ -18,6 +18,7 @@ NODE = {
     "add_client": Arguments("name uid gid certificate", "operator"),
     "revoke_client": Arguments("name"),
     **dict.fromkeys(("backup", "autopilot", "resign"), Arguments()),
+    "conflict": Arguments("address kind"),
     "set_autopilot": Arguments("secret expect remove_after_ms", "revoke"),
 }
 

@@ -13,6 +13,8 @@ __all__ = [
     "NODES_CHANGED",
     "Absent",
     "ClientPort",
+    "ConflictKind",
+    "ConflictRow",
     "Corosync",
     "Descriptors",
     "Disk",
@@ -268,6 +270,16 @@ class JoinPortRow(TypedDict):
     seen: Sighting
 
 
+ConflictKind = Literal["other_cluster", "other_list"]
+
+
+class ConflictRow(TypedDict):
+    """A node that can grant the same locks. It is a seed of this host, or has this host as a seed."""
+
+    address: str
+    kind: ConflictKind
+
+
 class AutopilotStatus(TypedDict):
     admits: bool  #: there is a join secret that is not revoked
     expect: int
@@ -285,6 +297,7 @@ class KeyStoreStatus(TypedDict):
     trouble: str
     problem: NotRequired[ProblemRow | None]  #: the same, with its code
     join_ports: NotRequired[list[JoinPortRow]]
+    conflicts: NotRequired[list[ConflictRow]]  #: only if there are any
     autopilot: NotRequired[AutopilotStatus]  #: only if it is enabled
 
 

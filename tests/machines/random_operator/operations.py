@@ -450,8 +450,11 @@ def _await_absence(site, machine):
 
 
 def _await_notice(machine):
-    is_told = eventually(lambda: machine.status().get("services", {}).get("nodes", {}).get("outside"), 60)
-    assert is_told, f"{machine} reaches a member, but is not told that it was removed"
+    def is_told():
+        """By the ring, or by a seed."""
+        return machine.status().get("services", {}).get("nodes", {}).get("outside") or machine.why_waiting()
+
+    assert eventually(is_told, 60), f"{machine} reaches a member, but is not told that it was removed"
 
 
 def _decide_about(site, machine):

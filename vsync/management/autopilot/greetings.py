@@ -7,7 +7,7 @@ from enum import Enum
 from typing import Any, NamedTuple
 
 from vsync.helpers.shapes import COUNT, PAIR, either, fits
-from vsync.keystore.autopilot import Identity
+from vsync.keystore.autopilot import MOST_EXPECTED, Identity
 from vsync.keystore.folder import StoredNode
 from vsync.node_list import NodeList
 
@@ -76,6 +76,7 @@ class Newcomer:
     sees: tuple[bytes, ...]
     founding: Founding | None  #: to which it is committed
     aliases: tuple[str, ...] = ()  #: addresses among its seeds that its host has too, in the other IP version
+    voters: int = 0  #: what it was told for ``Autopilot.voters``
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,7 +106,7 @@ def encode(greeting: Greeting) -> dict[str, Any]:
     if isinstance(greeting, Newcomer):
         founding = greeting.founding and greeting.founding.row
         row = greeting.terms, greeting.founder, greeting.sees, founding
-        return {"newcomer": row, "aliases": greeting.aliases}
+        return {"newcomer": row, "aliases": greeting.aliases, "voters": greeting.voters}
     if isinstance(greeting, Running):
         packed = greeting.node_list and greeting.node_list.packed
         return {"running": (greeting.terms, greeting.cluster, greeting.who, greeting.verdict.value), "list": packed}
@@ -114,12 +115,14 @@ def encode(greeting: Greeting) -> dict[str, Any]:
 
 def decode(reply: dict[str, Any]) -> Greeting:
     """Reverse ``encode``. Raises ``ValueError``."""
-    reply = {"aliases": (), "list": None, **reply}
-    if fits(reply, {"newcomer": _NEWCOMER, "aliases": [str]}):
+    reply = {"aliases": (), "voters": 0, "list": None, **reply}
+    if fits(reply, {"newcomer": _NEWCOMER, "aliases": [str], "voters": range(MOST_EXPECTED + 1)}):
         terms, founder, sees, founding = reply["newcomer"]
         if not founder[2]:
             raise ValueError("the host has no address")
-        return Newcomer(terms, Founder(*founder), sees, founding and Founding.of(founding), reply["aliases"])
+        return Newcomer(
+            terms, Founder(*founder), sees, founding and Founding.of(founding), reply["aliases"], reply["voters"]
+        )
     if fits(reply, {"running": _RUNNING}):
         terms, cluster, who, verdict = reply["running"]
         node_list = None if reply["list"] is None else NodeList.unpack(reply["list"])

@@ -19,24 +19,27 @@ Invariants:
 - A host that has been a node never again says that it is a newcomer.
 - A host gives up a commitment only if the founding cannot be completed, or if another cluster exists already.
 - A host replaces its node only with one that a primary view has admitted.
+- Only a newer node list stops a node that has a quorum (``conflicts``). Silence neither stops nor releases a node.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
 from vsync.keystore.autopilot import Autopilot, Identity
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import StoredNode
+from vsync.management.autopilot.conflicts import conflict, dismisses, is_newer
 from vsync.management.autopilot.greetings import Former, Founder, Founding, Greeting, Newcomer, Running, Verdict
 from vsync.management.autopilot.rules import entry_number, free_name
 from vsync.node_list import MAX_BYTES, NodeList, Peer
 from vsync.settings import INIT_SETTINGS
+from vsync.status.node import ConflictKind
 from vsync.transport.cluster_key import ClusterKey
 
-__all__ = ["Answers", "Enter", "Found", "Own", "Pledge", "Run", "Seeker", "Step", "Store", "Wait"]
+__all__ = ["Answers", "Enter", "Found", "Move", "Own", "Pledge", "Run", "Seeker", "Step", "Stop", "Store", "Wait"]
 
 #: By address: the greeting, or the reason why there is none.
 Answers = Mapping[str, Greeting | str]
@@ -62,6 +65,7 @@ class Own(NamedTuple):
     name: str
     addresses: tuple[str, ...]  #: at which other hosts reach it now
     autopilot: Autopilot  #: for a cluster that it proposes; ``expect`` is 0 if it must not found one
+    aliases: tuple[str, ...] = ()  #: see ``Newcomer.aliases``
 
 
 class Wait(NamedTuple):
@@ -89,11 +93,23 @@ class Enter(NamedTuple):
     request: dict[str, Any]
 
 
+class Move(NamedTuple):
+    """Write these addresses into the files of the cluster's only node."""
+
+    addresses: tuple[str, ...]
+
+
 class Run(NamedTuple):
     """Run the node that is on the disk."""
 
 
-Step = Wait | Store | Found | Enter | Run
+class Stop(NamedTuple):
+    """Stop the running node, and search again."""
+
+    is_final: bool  #: an operator has removed it, so the host will stay out
+
+
+Step = Wait | Store | Found | Enter | Move | Run
 
 
 class Seeker:
@@ -115,6 +131,10 @@ class Seeker:
         self._unstored_id = new_id()
         self._sees: tuple[bytes, ...] = ()
         self._announced: list[str] = []  # the addresses that the newcomers among the seeds have given as their own
+        self._newest: Running | None = None  # the greeting with the newest node list that this process has heard
+        self.suspected: dict[str, ConflictKind] = {}  #: by address, in the last ``review``
+        #: Those that the one before has shown too. A seed may not have noticed yet that its view has ended.
+        self.conflicts: dict[str, ConflictKind] = {}
 
     @property
     def host(self) -> bytes:
@@ -122,15 +142,24 @@ class Seeker:
         return self.pledge.host or self._unstored_id
 
     @property
-    def question(self) -> dict[str, Any]:
-        """The arguments of ``hello``."""
-        return {"host": self.host, "was": self._identity or Identity(0, 0)}
+    def is_dismissed(self) -> bool:
+        """True if a seed has proved that the node on the disk is no longer in the cluster."""
+        seed, stored = self._newest, self.stored
+        return seed is not None and stored is not None and is_newer(seed, stored) and dismisses(seed, stored)
+
+    def question(self, own: Own, address: str) -> dict[str, Any]:
+        """Return the arguments of ``hello``. It mentions a conflict, as the other side may not ask this host."""
+        kind = self.conflicts.get(address)
+        told = {"conflict": (own.addresses[0], kind)} if kind else {}
+        return {"host": self.host, "was": self._identity or Identity(0, 0), **told}
 
     def greeting(self, own: Own) -> Greeting:
         """Return what to answer while no node runs on this host."""
         if self.pledge.former or self.stored is not None:
             return Former()
-        return Newcomer(own.terms, self._founder(own), self._sees, self.pledge.founding)
+        return Newcomer(
+            own.terms, self._founder(own), self._sees, self.pledge.founding, own.aliases, own.autopilot.voters
+        )
 
     def also_ask(self) -> list[str]:
         """Return the addresses that matter besides the seeds: of the other founders, or of all known nodes."""
@@ -156,9 +185,10 @@ class Seeker:
 
         All answers must have been asked for after the previous step was carried out.
         """
+        seeds = _without_aliases(own, seeds)
         answers = {**others, **seeds}
         if self.stored is not None:
-            return self._as_node(own, self.stored, answers)
+            return self._as_node(own, self.stored, seeds, answers)
         running = {address: each for address, each in answers.items() if isinstance(each, Running)}
         clusters, founding = {each.cluster for each in running.values()}, self.pledge.founding
         obstacle = "a cluster exists" if running else self._obstacle(own, seeds, answers)
@@ -176,6 +206,21 @@ class Seeker:
             return self._as_committed(own, founding, answers)
         return Wait(obstacle) if obstacle else self._as_uncommitted(own, founders, seeds)
 
+    def review(self, own: Own, seeds: Answers, others: Answers, is_primary: bool) -> Run | Store | Stop:
+        """As ``decide``, while the node runs. ``stored`` must have been read after the answers."""
+        running = {address: each for address, each in {**others, **seeds}.items() if isinstance(each, Running)}
+        self._hear(running.values())
+        step = Run() if is_primary else self.decide(own, seeds, others)
+        if self.is_dismissed or isinstance(step, Enter | Move):
+            self.suspected, self.conflicts = {}, {}
+            return Stop(self._is_final)
+        if isinstance(step, Store):
+            return step
+        kinds = {address: self.stored and conflict(each, self.stored) for address, each in running.items()}
+        before, self.suspected = self.suspected, {address: kind for address, kind in kinds.items() if kind}
+        self.conflicts = dict(self.suspected.items() & before.items())
+        return Run()
+
     # ------------------------------------------------------------ founding
 
     def _obstacle(self, own: Own, seeds: Answers, answers: Answers) -> str:
@@ -191,6 +236,11 @@ class Seeker:
             return "this host has been a node, so it founds no cluster, and no seed is a member; start the members"
         if not own.autopilot.expect:
             return "no seed is a member of a cluster; to found one, specify the expected number of hosts (--expect)"
+        if own.autopilot.secret is None:
+            return (
+                "the text that was given as the join secret is not one, so this host founds no cluster; "
+                "repeat vsync up with a secret from openssl rand -hex 32"
+            )
         newcomers = {address: each for address, each in seeds.items() if isinstance(each, Newcomer)}
         for address, each in newcomers.items():
             if each.terms != own.terms:
@@ -221,20 +271,22 @@ class Seeker:
             if each.sees != self._sees:
                 return Wait(f"the host at {address} is not ready, or has different seeds; its log tells which")
         if self.host == self._sees[0]:
-            return self._propose(own, [founders[host] for host in self._sees])
+            wishes = [own.autopilot.voters, *(each.voters for each in others.values())]
+            voters = max(wishes) if all(wishes) else 0  # 0 is the most, and the only value that 0.4.0 can store
+            return self._propose(own, [founders[host] for host in self._sees], voters)
         for each in others.values():
             if each.founder.host == self._sees[0] and each.founding and self._still_fits(own, each.founding):
                 return Store(Pledge(self.host, each.founding))
         return Wait(f"{founders[self._sees[0]].name} has not proposed the new cluster yet")
 
-    def _propose(self, own: Own, founders: list[Founder]) -> Step:
+    def _propose(self, own: Own, founders: list[Founder], voters: int) -> Step:
         peers: list[Peer] = []
         for node, each in enumerate(founders, 1):
             peers.append(Peer(node, free_name(each.name, peers), each.addresses))
         node_list = replace(NodeList.of_file(peers), settings=INIT_SETTINGS, files=INIT_SETTINGS)
         if len(node_list.packed) > MAX_BYTES - _SPARE_BYTES:
             return Wait(f"the seeds name {len(peers)} hosts, which are too many for a cluster; list fewer")
-        autopilot = replace(own.autopilot, expect=max(each.expect for each in founders))
+        autopilot = replace(own.autopilot, expect=max(each.expect for each in founders), voters=voters)
         first = StoredNode(own.cluster, 1, node_list, b"", replace(self._new_store(), autopilot=autopilot))
         return Store(Pledge(self.host, Founding(self._sees, first)))
 
@@ -277,7 +329,17 @@ class Seeker:
         stored = self.stored
         return stored and Identity(stored.node, stored.node_list.added_in(stored.node) or 0)
 
-    def _as_node(self, own: Own, stored: StoredNode, answers: Answers) -> Step:
+    @property
+    def _is_final(self) -> bool:
+        return self.is_dismissed and self._newest is not None and self._newest.verdict is Verdict.REMOVED
+
+    def _hear(self, seeds: Iterable[Running]) -> None:
+        """The verdict is remembered, or the node would start again as soon as its seeds missed one round."""
+        if (stored := self.stored) is not None:
+            newer = [each for each in (self._newest, *seeds) if each and is_newer(each, stored)]
+            self._newest = max(newer, key=lambda each: (_version(each), not dismisses(each, stored)), default=None)
+
+    def _as_node(self, own: Own, stored: StoredNode, seeds: Answers, answers: Answers) -> Step:
         pledge = self.pledge
         is_id_used_up = not pledge.former or (pledge.host and stored.invitation == entry_number(pledge.host))
         if is_id_used_up:  # the next entry must not be mistaken for a repetition of the last one
@@ -288,34 +350,50 @@ class Seeker:
             for address, each in answers.items()
             if isinstance(each, Running) and each.cluster == stored.store.cluster
         }
-        verdicts = {each.verdict for each in running.values()}
-        if Verdict.MAY_ENTER in verdicts:
-            return self._enter(own, running, self._identity)
+        self._hear(running.values())
+        # 0.4.0 sends no list, and must still be able to admit the host of a retired node.
+        trusted = {
+            address: each for address, each in running.items() if is_newer(each, stored) or not each.node_list
+        }
+        if any(each.verdict is Verdict.MAY_ENTER for each in trusted.values()):
+            return self._enter(own, trusted, self._identity)
         if own.addresses == stored.own.addresses:
-            return Run()
+            return self._stay_out(stored) if self.is_dismissed else Run()
         if any(each.who == self._identity for each in running.values()):
             return self._enter(own, running, None)  # this host is a clone, and the original keeps its place
+        verdicts = {each.verdict for each in running.values()}
         if Verdict.REMOVED in verdicts:
-            return Wait(
-                f"node {stored.own.name} was removed or replaced; to join as a new node, run vsync leave first"
-            )
+            return self._stay_out(stored)
         if Verdict.LISTED in verdicts:
             return self._enter(own, running, self._identity)
+        old, new = stored.own.addresses[0], own.addresses[0]
+        changed = f"the address of node {stored.own.name} has changed from {old} to {new}"
+        if len(stored.node_list.peers) > 1:
+            remedy = "start them, or, if they have new addresses too, run vsync move"
+            return Wait(f"{changed}, and only a majority of the other nodes can accept that; {remedy}")
+        # It may be a clone. But with these seeds, an empty disk would lead to a second cluster too.
+        is_alone = bool(seeds) and set(seeds) <= set(own.addresses) and own.autopilot.expect == 1
+        if is_alone and not running and len(own.addresses) == len(stored.own.addresses):
+            return Move(own.addresses)
         return Wait(
-            f"the address of node {stored.own.name} has changed from {stored.own.addresses[0]} to "
-            f"{own.addresses[0]}, and only a majority of the other nodes can accept that; start them, or, if they "
-            "have new addresses too, run vsync move"
+            f"{changed}, so this host may be a clone of the cluster's only node; if it is not, run vsync move"
         )
 
+    def _stay_out(self, stored: StoredNode) -> Wait:
+        if self.is_dismissed and not self._is_final:
+            return Wait(f"node {stored.own.name} was removed, and no member can admit it now; start the members")
+        return Wait(f"node {stored.own.name} was removed or replaced; to join as a new node, run vsync leave first")
+
     def _enter(self, own: Own, running: Mapping[str, Running], was: Identity | None) -> Step:
+        for address, each in running.items():
+            if each.terms != own.terms:
+                return Wait(_other_terms(address, each.terms, own))
         members = {address: each for address, each in running.items() if each.verdict is not Verdict.NO_QUORUM}
         if not members:
             return Wait(
-                f"the node at {min(running)} has no quorum, so it cannot admit this host; run vsync check there"
+                f"the node at {min(running)} has no quorum, so it cannot admit this host; run vsync check there, "
+                "which says how to regain the quorum, or to override it if most disks are lost"
             )
-        for address, each in members.items():
-            if each.terms != own.terms:
-                return Wait(_other_terms(address, each.terms, own))
         if not self.pledge.host or not self.pledge.former:  # a request can take effect even if its reply is lost
             return Store(Pledge(self.host, former=True))
         by_id = tuple(sorted(members, key=lambda address: members[address].who))
@@ -324,4 +402,18 @@ class Seeker:
 
 
 def _other_terms(address: str, terms: str, own: Own) -> str:
-    return f"the host at {address} has {terms}, but this host has {own.terms}; make them the same"
+    differs = f"the host at {address} has {terms}, but this host has {own.terms}"
+    if terms.partition(" and ")[0] == own.terms.partition(" and ")[0]:
+        return f"{differs}; give all hosts the same transport"
+    return f"{differs}; remove that host from the seeds, unless this host is meant to be in its cluster"
+
+
+def _without_aliases(own: Own, seeds: Answers) -> Answers:
+    """A node listens in one IP version. A silent address is no obstacle if a host that has answered has it too."""
+    newcomers = [each for each in seeds.values() if isinstance(each, Newcomer)]
+    aliases = {*own.aliases, *(alias for each in newcomers for alias in each.aliases)}
+    return {address: each for address, each in seeds.items() if not (isinstance(each, str) and address in aliases)}
+
+
+def _version(seed: Running) -> int:
+    return seed.node_list.version if seed.node_list else 0

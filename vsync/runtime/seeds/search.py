@@ -10,6 +10,7 @@ import ssl
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 from typing import Any, TypeVar
 
 from vsync.config.addresses import host_name
@@ -18,11 +19,12 @@ from vsync.errors import ConfigError, RequestFailed, TransportError
 from vsync.helpers.logs import get_logger
 from vsync.keystore.autopilot import Autopilot
 from vsync.keystore.folder import StoredNode
+from vsync.keystore.join_secret import TAKEN_LITERALLY
 from vsync.keystore.wishes import Wishes
 from vsync.management.adoption import first_store
 from vsync.management.autopilot import greetings
-from vsync.management.autopilot.greetings import Greeting, terms_of
-from vsync.management.autopilot.seeker import Enter, Found, Own, Run, Seeker, Step, Store, Wait
+from vsync.management.autopilot.greetings import Greeting, Running, terms_of
+from vsync.management.autopilot.seeker import Answers, Enter, Found, Move, Own, Run, Seeker, Step, Stop, Store, Wait
 from vsync.management.calls import PAUSE_PER_CALL_S, call
 from vsync.management.certificates import pin_of, seeker_context, seeker_secret
 from vsync.management.messages import Request
@@ -30,6 +32,8 @@ from vsync.management.port import JoinPort
 from vsync.node_list import parse_address
 from vsync.runtime.seeds import lookup
 from vsync.runtime.seeds.disk import Disk
+from vsync.runtime.state_directory import write_moves
+from vsync.status.node import ConflictKind
 from vsync.transport.address import is_local, is_loopback
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
@@ -80,6 +84,9 @@ class Search:
                     if self._stopped.is_set():  # the round was cut short
                         break
                     if isinstance(step, Run):
+                        known = self._seeker.stored and self._seeker.stored.store.autopilot
+                        if known and known.secret and known.secret == self._wishes.literal:
+                            _log.warning("join_secret_guessable", why=TAKEN_LITERALLY)
                         return True
                     if why := step.why if isinstance(step, Wait) else self._carry_out(step):
                         pause = min(2 * pause, LONGEST_PAUSE_S) if why == self.why else SHORTEST_PAUSE_S
@@ -92,23 +99,52 @@ class Search:
                 self._must_enter = False
                 self._disk.note_waiting("")
 
-    def must_enter_again(self) -> bool:
-        """For a running node without a quorum: true if a primary view would admit its host as a different node."""
-        self._seeker.stored = self._disk.read_node()
-        while isinstance(step := self._next_step(None), Store):
+    def must_stop(self, is_primary: bool, has_ended: Callable[[], bool]) -> bool:
+        """For a running node: true if the cluster has dismissed it, or would admit its host as a different node."""
+        seeker = self._seeker
+
+        def is_over() -> bool:
+            return self._stopped.is_set() or has_ended()
+
+        seeker.stored = self._disk.read_node()
+        while not isinstance(asked := self._round(None, is_over), Wait) and not is_over():
+            seeker.stored = self._disk.read_node()  # the node may have stored a later list during the round
+            if not isinstance(step := seeker.review(*asked, is_primary), Store):
+                self._must_enter = isinstance(step, Stop)
+                if isinstance(step, Stop) and step.is_final:
+                    _log.warning("stopped_by_seed", why="an operator has removed or replaced this node")
+                elif isinstance(step, Stop):
+                    _log.warning(
+                        "joining_again", why="the cluster has removed this node, or its address has changed"
+                    )
+                return self._must_enter
             self._carry_out(step)
-        self._must_enter = isinstance(step, Enter)
-        return self._must_enter
+        return False
+
+    @property
+    def conflicts(self) -> Mapping[str, ConflictKind]:
+        """By address: the seeds that can grant the same locks as the running node."""
+        return self._seeker.conflicts
+
+    @property
+    def is_suspicious(self) -> bool:
+        """True if the next round may confirm a conflict."""
+        return bool(self._seeker.suspected)
 
     # ------------------------------------------------------------ one round
 
-    def _next_step(self, port: JoinPort | None) -> Step:
-        """``port`` is ``None`` while a node runs."""
+    def _next_step(self, port: JoinPort) -> Step:
+        asked = self._round(port, self._stopped.is_set)
+        return asked if isinstance(asked, Wait) else self._seeker.decide(*asked)
+
+    def _round(self, port: JoinPort | None, is_over: Callable[[], bool]) -> tuple[Own, Answers, Answers] | Wait:
+        """Return the arguments of ``Seeker.decide``. ``port`` is ``None`` while a node runs."""
         seeker, listen = self._seeker, self._site.transport.listen
         self._wishes = wishes = self._read_wishes()
         is_restart = port is not None and seeker.stored is not None and self._has_address(seeker.stored)
-        seconds = RESTART_ROUND_S if is_restart and not self._must_enter else ROUND_S
-        resolved = dict(_in_parallel(lookup.resolve, wishes.seeds, seconds, self._stopped))
+        is_restart = is_restart and not self._must_enter and not seeker.is_dismissed
+        seconds = RESTART_ROUND_S if is_restart else ROUND_S
+        resolved = dict(_in_parallel(lookup.resolve, wishes.seeds, seconds, is_over))
         seeds: dict[str, Greeting | str] = {
             seed: f"the name of the seed {seed} cannot be resolved; check its spelling and its DNS records"
             for seed in wishes.seeds
@@ -119,13 +155,14 @@ class Search:
             addresses = lookup.own_addresses(wishes, listen, seeker.stored, found)
         except ConfigError as e:
             return Wait(str(next(iter(seeds.values()), e)))
-        transport = self._site.transport
+        transport, secret = self._site.transport, None if wishes.secret == wishes.literal else wishes.secret
         self._own = own = Own(
             self._site.cluster,
             terms_of(self._site.cluster, transport.kind, transport.mtu),
             wishes.name or host_name(),
             addresses,
-            Autopilot(wishes.secret, wishes.expect, wishes.remove_after_ms),
+            Autopilot(secret, wishes.expect, wishes.remove_after_ms, voters=wishes.voters),
+            lookup.aliases(addresses, resolved.values()),
         )
         if port is not None and seeker.stored is None and (trouble := port.listen(listen or addresses)):
             if all(map(is_local, listen or addresses)):
@@ -134,8 +171,12 @@ class Search:
         is_own = {address: _is_own(address, own, wishes) for address in found}
         seeds |= {address: seeker.greeting(own) for address in found if is_own[address]}
         asked = [address for address in found if not is_own[address]]
-        answers = self._ask([*asked, *seeker.also_ask()], seconds)
-        return seeker.decide(own, seeds | {address: answers[address] for address in asked}, answers)
+        answers = self._ask(own, [*asked, *seeker.also_ask()], seconds, is_over, may_end_early=port is not None)
+        members = [address for address in asked if isinstance(answers[address], Running)]
+        if members and seeker.stored is None:  # a joiner must use the IP version of the cluster
+            with contextlib.suppress(ConfigError):
+                own = own._replace(addresses=lookup.own_addresses(wishes, listen, None, [*members, *found]))
+        return own, seeds | {address: answers[address] for address in asked}, answers
 
     def _has_address(self, stored: StoredNode) -> bool:
         with contextlib.suppress(ConfigError):
@@ -144,18 +185,20 @@ class Search:
             )
         return False
 
-    def _ask(self, addresses: Iterable[str], seconds: float) -> dict[str, Greeting | str]:
+    def _ask(
+        self, own: Own, addresses: Iterable[str], seconds: float, is_over: Callable[[], bool], may_end_early: bool
+    ) -> dict[str, Greeting | str]:
         answers: dict[str, Greeting | str] = {address: f"{address} does not respond" for address in addresses}
-        for address, answer in _in_parallel(self._greet, list(answers), seconds, self._stopped):
+        for address, answer in _in_parallel(partial(self._greet, own), list(answers), seconds, is_over):
             answers[address] = answer
-            if self._own is not None and self._seeker.is_enough(self._own, answer):
+            if may_end_early and self._seeker.is_enough(own, answer):
                 break
         self.least_pause_s = PAUSE_PER_CALL_S * sum(not isinstance(answer, str) for answer in answers.values())
         return answers
 
-    def _greet(self, address: str) -> Greeting | str:
+    def _greet(self, own: Own, address: str) -> Greeting | str:
         try:
-            return greetings.decode(self._call(address, "hello", self._seeker.question, ROUND_S))
+            return greetings.decode(self._call(address, "hello", self._seeker.question(own, address), ROUND_S))
         except ValueError:
             return f"the answer of {address} cannot be decoded; install the same release on all hosts"
         except RequestFailed as e:
@@ -170,18 +213,23 @@ class Search:
             return f"{e}; {remedy}" if e.code == "unreachable" else str(e)
 
     def _call(self, address: str, verb: str, args: Mapping[str, Any], seconds: float) -> dict[str, Any]:
-        keys = self._seeker.trusted(self._wishes.secret)
+        keys = self._seeker.trusted(self._wishes.secret) + self._seeker.trusted(self._wishes.literal)
         return call(address, {pin_of(key): seeker_secret(key) for key in keys}, verb, args, seconds)
 
     # ------------------------------------------------------------ the steps
 
-    def _carry_out(self, step: Store | Found | Enter) -> str:
+    def _carry_out(self, step: Store | Found | Enter | Move) -> str:
         """Return why the step has failed, or nothing."""
         if isinstance(step, Store):
             self._disk.write_pledge(step.pledge)
             self._seeker.pledge = step.pledge
         elif isinstance(step, Found):
             self._become(step.node, is_founder=True)
+        elif isinstance(step, Move):
+            stored = self._seeker.stored
+            assert stored is not None
+            self._seeker.stored = write_moves(self._disk.path, stored, {stored.node: step.addresses}, locked=True)
+            _log.info("node_moved", id=stored.node, address=step.addresses[0])
         else:
             # Hosts that ask the same member wait for each other there. Changes of different members would collide.
             member = next((each for each in step.members if each not in self._failed), step.members[0])
@@ -230,9 +278,9 @@ def _is_own(address: str, own: Own, wishes: Wishes) -> bool:
 
 
 def _in_parallel(
-    work: Callable[[str], _T], items: Iterable[str], seconds: float, stopped: threading.Event
+    work: Callable[[str], _T], items: Iterable[str], seconds: float, is_over: Callable[[], bool]
 ) -> Iterator[tuple[str, _T]]:
-    """Yield the results as they come, until the time is over or the host is stopped.
+    """Yield the results as they come, until the time is over or they are no longer needed.
 
     A lookup cannot be cancelled, so it is abandoned.
     """
@@ -245,7 +293,7 @@ def _in_parallel(
     for item in distinct:
         threading.Thread(target=run, args=(item,), name="vsync-seed", daemon=True).start()
     missing = len(distinct)
-    while missing and not stopped.is_set():
+    while missing and not is_over():
         rest = max(deadline - time.monotonic(), 0)
         try:
             yield results.get(timeout=min(rest, STOP_POLL_S))

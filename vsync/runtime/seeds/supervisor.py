@@ -1,10 +1,12 @@
-"""Runs the node of a host that uses seeds, and replaces that node if the cluster has retired it."""
+"""Runs the node of a host that uses seeds, keeps asking them, and stops that node if the cluster has removed it."""
 
 from __future__ import annotations
 
 import contextlib
 import os
+import random
 import threading
+import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -26,6 +28,7 @@ if TYPE_CHECKING:
 __all__ = ["Supervisor"]
 
 LOOK_S = 2.0  #: between two looks whether the node has a quorum
+ASK_S = 30.0  #: at most between two rounds of a node that has one, unless a round has shown a conflict
 ANSWER_S = 5.0
 ABANDON_S = 3.0  #: for a search to end, which may be waiting for a lookup
 
@@ -147,9 +150,8 @@ class Supervisor:
                 self._launched.settle(None, None)
                 if self._stopping.is_set():  # ``stop`` may not have seen this node
                     node.stop(self._graceful)
-                if not self._is_retired(node):
+                if not self._must_stop(node):
                     break
-                _log.warning("joining_again", why="the cluster has removed this node, or its address has changed")
                 node.stop(graceful=True)
                 self._node = None
         except Exception as e:  # noqa: BLE001 - it becomes the failure of the node
@@ -158,12 +160,20 @@ class Supervisor:
         self._ended.settle(None, failure)
         self._launched.settle(None, None)
 
-    def _is_retired(self, node: NodeThread | NodeProcess) -> bool:
-        """Return false when the node has ended, and true as soon as the host has to join as a different node."""
-        while not node.wait(LOOK_S + self._search.least_pause_s):
+    def _must_stop(self, node: NodeThread | NodeProcess) -> bool:
+        """Return false when the node has ended, and true as soon as the host has to search again."""
+        search, due = self._search, 0.0  # the round before the start may have been too short for a verdict
+        while not node.wait(LOOK_S + search.least_pause_s):
             try:
-                if not _is_primary(node) and self._search.must_enter_again() and not self._stopping.is_set():
+                is_primary = _is_primary(node)
+                if is_primary and time.monotonic() < due and not search.is_suspicious:
+                    continue
+                due = time.monotonic() + ASK_S * random.uniform(0.7, 1)
+                if search.must_stop(is_primary, lambda: node.wait(0)) and not self._stopping.is_set():
                     return True
+                for address, kind in search.conflicts.items():
+                    with contextlib.closing(node.channel("seeds")) as channel:
+                        channel.call("node", "conflict", {"address": address, "kind": kind}, ANSWER_S)
             except (NotConnected, RequestFailed, TimeoutError):
                 continue  # the node is ending, or is busy
             except VsyncError as e:

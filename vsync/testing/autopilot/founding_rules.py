@@ -1,4 +1,4 @@
-"""AUTO-FOUND and AUTO-FORMER. These rules look at the disks, and never at what a host says or believes.
+"""AUTO-FOUND, AUTO-FORMER and AUTO-STOP. These rules look at the disks, and never at what a host believes.
 
 There can be two clusters only in the case that the guarantees state: the founders of the later one had no history,
 and their seeds named no member, no former member, and no host that is committed elsewhere. A host cannot know
@@ -16,7 +16,11 @@ from vsync.management.autopilot.seeker import Pledge
 from vsync.testing.autopilot.disk import SimDisk
 from vsync.testing.violation import Violation
 
-__all__ = ["FoundingRules", "Witnessed"]
+__all__ = ["FoundingRules", "StatedCase", "Witnessed"]
+
+
+class StatedCase(Exception):
+    """What the guarantees leave to the operator has happened, so nothing more can be judged."""
 
 
 class Witnessed(NamedTuple):
@@ -36,6 +40,7 @@ class FoundingRules:
         #: By the id of each proposed cluster: the address at which the founding has each disk that has committed.
         self.places: dict[bytes, dict[SimDisk, str]] = {}
         self.has_cloned_founder = False  #: a host was cloned between its commitment and its node
+        self.must_run: set[SimDisk] = set()  #: their nodes are listed in a branch that no other list follows
         self._founded: set[bytes] = set()
         self._commitments: dict[bytes, dict[SimDisk, _Round]] = {}  # by proposed cluster, with the deciding round
 
@@ -53,6 +58,16 @@ class FoundingRules:
     def greets(self, disk: SimDisk, greeting: Greeting) -> None:
         if isinstance(greeting, Newcomer) and disk.has_history:
             raise Violation("AUTO-FORMER", f"{greeting.founder.addresses[0]} has been a node, and denies that")
+
+    def stays_out(self, disk: SimDisk, is_listed: bool) -> None:
+        """A host stops its node, or does not start it."""
+        if is_listed or disk in self.must_run:
+            raise Violation("AUTO-STOP", f"node {disk.identity} is in the cluster, but its host does not run it")
+
+    def moves(self, seeds: _Round, expect: int) -> None:
+        """A host gives its node a new address without a primary view, because of this round."""
+        if seeds or expect != 1:
+            raise Violation("AUTO-MOVE", f"a node moves by itself, with the seeds {[*seeds]} and {expect} expected")
 
     def pledges(self, disk: SimDisk, pledge: Pledge, seeds: _Round) -> None:
         """This pledge is about to be written, because of this round."""

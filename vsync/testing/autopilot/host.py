@@ -15,15 +15,17 @@ from vsync.keystore.folder import StoredNode
 from vsync.management.autopilot import greetings
 from vsync.management.autopilot.duties import RESIGN_S
 from vsync.management.autopilot.greetings import Greeting
-from vsync.management.autopilot.seeker import Enter, Found, Own, Run, Seeker, Step, Store, Wait
+from vsync.management.autopilot.seeker import Answers, Enter, Found, Move, Own, Run, Seeker, Stop, Store, Wait
+from vsync.ring.state_record import StateRecord
 from vsync.runtime.seeds import search, supervisor
-from vsync.testing.autopilot.disk import NodeFiles, SimDisk
-from vsync.testing.autopilot.founding_rules import Witnessed
+from vsync.testing.autopilot.disk import NodeFiles, SimDisk, identities
+from vsync.testing.autopilot.founding_rules import StatedCase, Witnessed
 from vsync.testing.autopilot.member import SimMember
 from vsync.testing.autopilot.ring import CLUSTER, TERMS, Daemon, Ring
 from vsync.testing.autopilot.tasks import Process, Task
 from vsync.testing.autopilot.world import World
 from vsync.testing.simulator.options import SECOND
+from vsync.testing.violation import Violation
 from vsync.transport.cluster_key import ClusterKey
 
 __all__ = ["Host"]
@@ -45,6 +47,9 @@ class Host:
         self.last_ring: Ring | None = None  #: of that node, or of the last one
         self.is_stopping = False
         self.why = ""  #: its search is waiting
+        self.alarms: set[str] = set()  #: the addresses of all conflicts that its nodes have shown
+        self.has_other_key = False  #: its frames reach only hosts that have it too
+        self._aliases: tuple[str, ...] = ()
         self._world = world
         self._process: Process | None = None
         self._seeker: Seeker
@@ -68,7 +73,9 @@ class Host:
     def _own(self) -> Own:
         plan = self._world.plan
         autopilot = Autopilot(self._secret, plan.expect, plan.remove_after // 1000)
-        return Own(CLUSTER, TERMS, f"h{self.number % 5}", (self.address,), autopilot)  # names may be equal
+        return Own(
+            CLUSTER, TERMS, f"h{self.number % 5}", (self.address,), autopilot, self._aliases
+        )  # names may be equal
 
     # -- what the world does to it -----------------------------------------------------------
 
@@ -112,7 +119,9 @@ class Host:
     def hello(self, keys: Sequence[ClusterKey], question: Mapping[str, Any]) -> Greeting:
         """Answer a caller that has these join secrets. Raises ``RequestFailed``."""
         if self.member is not None:
-            return self.member.hello(keys, question)
+            greeting = self.member.hello(keys, question)
+            self.alarms.update(question.get("conflict", ())[:1])
+            return greeting
         if not self._listens or self._secret not in keys:
             raise RequestFailed("unreachable", "the connection was refused")
         return self._greeting()
@@ -130,14 +139,43 @@ class Host:
             yield from self._find_node()
             yield self._world.call_time()
             member = self._launch()
-            yield int(supervisor.LOOK_S * SECOND)
-            while member.standing.primary or not (yield from self._must_enter_again()) or self.is_stopping:
-                yield int(supervisor.LOOK_S * SECOND)
+            yield from self._watch(member)
+            self._world.rules.stays_out(self.disk, self._is_listed())
             self._world.note(self, "gives up its running node")
             self._is_changing_node = True
             member.daemon.leave()
             yield from self._process.wait_for(lambda: self.member is None, math.inf)
             self._is_changing_node = False
+
+    def _watch(self, member: SimMember) -> Task[None]:
+        """Return when the node has to stop."""
+        world, seeker, due = self._world, self._seeker, 0
+        while True:
+            yield int(supervisor.LOOK_S * SECOND)
+            is_primary = member.standing.primary
+            if is_primary and world.now < due and not seeker.suspected:
+                continue
+            due = world.now + int(world.plan.ask * world.rng.uniform(0.7, 1))
+            while True:
+                seeker.stored = self.disk.stored
+                asked = yield from self._round(may_end_early=False)
+                seeker.stored = self.disk.stored
+                if not isinstance(step := seeker.review(*asked, is_primary), Store):
+                    break
+                yield from self._carry_out(step)
+            if isinstance(step, Stop) and not self.is_stopping:
+                return
+            self.alarms.update(seeker.conflicts)
+            if seeker.conflicts and len(world.rings) == 1 and self._is_listed():
+                raise Violation("AUTO-ALARM", f"{self} reports {seeker.conflicts}, but there is only one cluster")
+
+    def _is_listed(self) -> bool:
+        """True if the one chain of primary views has this disk's node at this address."""
+        stored = self.disk.stored
+        if stored is None or stored.own.addresses != (self.address,) or not self._world.ring_of(stored).is_watched:
+            return False
+        node_list = self._world.ring_of(stored).checkers.quorum.node_list or stored.node_list
+        return self.disk.identity in identities(node_list)
 
     def _launch(self) -> SimMember:
         assert self.disk.stored is not None
@@ -166,10 +204,12 @@ class Host:
         pause = search.SHORTEST_PAUSE_S
         while True:
             self._listens |= self._seeker.stored is None
-            step = yield from self._next_step()
+            step = self._seeker.decide(*(yield from self._round(may_end_early=True)))
             if isinstance(step, Run):
                 self._listens = False
                 return
+            if isinstance(step, Wait | Enter):
+                self._world.rules.stays_out(self.disk, self._is_listed())
             if why := step.why if isinstance(step, Wait) else (yield from self._carry_out(step)):
                 pause = min(2 * pause, search.LONGEST_PAUSE_S) if why == self.why else search.SHORTEST_PAUSE_S
                 if why != self.why:
@@ -177,44 +217,45 @@ class Host:
                 self.why = why
                 yield int(pause * self._world.rng.uniform(0.7, 1.3) * SECOND)
 
-    def _must_enter_again(self) -> Task[bool]:
-        self._seeker.stored = self.disk.stored
-        while isinstance(step := (yield from self._next_step()), Store):
-            yield from self._carry_out(step)
-        return isinstance(step, Enter)
-
-    def _next_step(self) -> Task[Step]:
-        seeker, own = self._seeker, self._own
+    def _round(self, may_end_early: bool) -> Task[tuple[Own, Answers, Answers]]:
         found = self._world.draw_seeds(self) if self.seeds is None else self.seeds
+        if self.seeds is None and self._world.plan.dual_stack:  # a wrong lookup may have only one version of a host
+            both = [*found, *map(_alias, found)]
+            found = [address for address in both if not self._world.happens(self._world.plan.wrong_seeds / 4)]
+        self._aliases = (_alias(self.address),) if _alias(self.address) in found else ()
+        seeker, own = self._seeker, self._own
         seeds: dict[str, Greeting | str] = {} if found or self.seeds is not None else {"name": "no such name"}
         if self.address in found:
             seeds[self.address] = self._greeting()
         asked = [address for address in found if address != self.address]
         witnessed: dict[str, Witnessed | None] = {}
-        answers = yield from self._ask([*asked, *seeker.also_ask()], witnessed)
+        answers = yield from self._ask([*asked, *seeker.also_ask()], witnessed, may_end_early)
+        witnessed |= {_alias(address): seen for address, seen in witnessed.items()}
         self._witnessed = {address: witnessed.get(address) for address in (asked if found else ["name"])}
-        return seeker.decide(own, seeds | {address: answers[address] for address in asked}, answers)
+        self._witnessed.pop(_alias(self.address), None)
+        return own, seeds | {address: answers[address] for address in asked}, answers
 
     def _ask(
-        self, addresses: Iterable[str], witnessed: dict[str, Witnessed | None]
+        self, addresses: Iterable[str], witnessed: dict[str, Witnessed | None], may_end_early: bool
     ) -> Task[dict[str, Greeting | str]]:
         """Each host answers at a moment of its own, so the answers of a round are no snapshot."""
         world, seeker, began = self._world, self._seeker, self._world.now
         answers: dict[str, Greeting | str] = {address: f"{address} does not respond" for address in addresses}
-        question, keys = _sent(seeker.question), seeker.trusted(self._secret)
+        keys = seeker.trusted(self._secret)
         for delay, address in sorted((world.call_time(), address) for address in answers):
             yield began + delay - world.now
             if (host := world.reaches(self, address)) is None or world.happens(world.plan.lost_calls):
                 continue
+            question = _sent(seeker.question(self._own, address))
             with suppress(RequestFailed):
                 answers[address] = greetings.decode(_sent(greetings.encode(host.hello(keys, question))))
                 witnessed[address] = Witnessed(host.disk, host.disk.has_history)
-            if seeker.is_enough(self._own, answers[address]):
+            if may_end_early and seeker.is_enough(self._own, answers[address]):
                 break
         yield world.call_time()
         return answers
 
-    def _carry_out(self, step: Store | Found | Enter) -> Task[str]:
+    def _carry_out(self, step: Store | Found | Enter | Move) -> Task[str]:
         world = self._world
         if isinstance(step, Store):
             yield from self._durable_step("before a pledge")
@@ -226,6 +267,8 @@ class Host:
             self._seeker.pledge = step.pledge
         elif isinstance(step, Found):
             yield from self._become(step.node, is_founder=True)
+        elif isinstance(step, Move):
+            yield from self._move(step.addresses)
         elif isinstance(reply := (yield from self._enter(step)), bytes):
             yield from self._become(StoredNode.decode(reply), is_founder=False)
         else:
@@ -264,6 +307,21 @@ class Host:
         yield from self._durable_step("after a node")
         self._seeker.stored, disk.has_history = stored, True
 
+    def _move(self, addresses: tuple[str, ...]) -> Task[None]:
+        """The steps of ``write_moves``."""
+        disk, world, stored = self.disk, self._world, self.disk.stored
+        assert stored is not None
+        world.rules.moves(self._witnessed, world.plan.expect)
+        if disk.is_copy or any(host.disk.is_copy for host in world.hosts.values()):
+            raise StatedCase("a clone of the only node has only itself as a seed")
+        moves = {stored.node: addresses}
+        world.ring_of(stored).checkers.quorum.addresses_are_rewritten = True
+        if disk.files.record is not None:
+            disk.files.record = StateRecord.decode(disk.files.record).moved(moves).encode()
+        yield from self._durable_step("inside a move")
+        self._seeker.stored = disk.stored = stored._replace(node_list=stored.node_list.moved(moves))
+        world.note(self, "moves the only node")
+
     def _durable_step(self, place: str) -> Task[None]:
         """The process may crash here, and then its thread is never resumed."""
         if self._world.happens(self._world.plan.step_faults) and not self._world.is_gentle:
@@ -275,6 +333,12 @@ class Host:
 
     def _restart_soon(self) -> None:
         self._world.scheduler.sometime(self._world.rng, SECOND // 3, self.start)
+
+
+def _alias(address: str) -> str:
+    """Return the IPv6 address of the same host, at which nothing listens."""
+    host, _, port = address.rpartition(":")
+    return f"[fd00::{host}]:{port}"
 
 
 def _sent(message: Mapping[str, Any]) -> dict[str, Any]:

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from vsync.management.autopilot import rules
+from vsync.management.autopilot import conflicts, rules, seeker
 from vsync.management.autopilot.rules import Absences
 from vsync.management.autopilot.seeker import Seeker
 from vsync.testing.autopilot.plan import Plan, draw
@@ -40,13 +40,17 @@ class PlannedMutant(Mutant):
 
 def _founding(*faults: str, **more: Any) -> _Options:
     usual = {"expect": 3, "seeds": 3, "others": 0, "dns": True, "split_seeds": False, "reckless": False}
-    return {**usual, "founding_faults": faults, "scaling_faults": (), **more}
+    return {**usual, "founding_faults": faults, "scaling_faults": (), "ending": "", **more}
 
 
 def _scaling(*faults: str, **more: Any) -> _Options:
     calm = {"wrong_seeds": 0.0, "lost_calls": 0.0, "step_faults": 0.0, "slowest_call": 5_000}
     usual = {"seeds": 4, "remove_after": 5 * SECOND, "scaling_interval": 3 * SECOND, "leave_on_stop": 0.0}
     return {**_founding(), **calm, **usual, "scaling_faults": faults, **more}
+
+
+def _ending(name: str, **more: Any) -> _Options:
+    return _scaling(**{"seeds": 3, "remove_after": 0, "ending": name, **more})
 
 
 _STORM = _founding(*["kill", "partition"] * 3, seeds=4, wrong_seeds=0.6, lost_calls=0.05, slowest_call=50_000)
@@ -96,7 +100,7 @@ MUTANTS = (
     PlannedMutant("a clone waits for the place of its original", "AUTO-HEALS", _scaling("clone"),
         (Seeker._as_node, "each.who == self._identity", "False")),
     PlannedMutant("a retired node does not enter again", "AUTO-HEALS", _scaling("isolate"),
-        (Seeker._as_node, "Verdict.MAY_ENTER in verdicts", "False")),
+        (Seeker._as_node, "each.verdict is Verdict.MAY_ENTER", "False")),
     PlannedMutant("a renumbered host ignores the removal of its node", "AUTO-RETURN", _scaling("expel", "expel"),
         (Seeker._as_node, "if Verdict.REMOVED in verdicts:",
             "if Verdict.REMOVED in verdicts:\n        return self._enter(own, running, None)\n    if False:")),
@@ -107,7 +111,7 @@ MUTANTS = (
         (rules.verdict, "not was.node or is_retired", "True or is_retired")),
     PlannedMutant("a host that has missed the reply to its move is refused", "AUTO-HEALS",
         _scaling("renumber", "renumber", lost_calls=0.4),
-        (rules.verdict, " or has_entered", "")),
+        (rules.verdict, "is_retired or has_entered", "False")),
     PlannedMutant("a removed node is not retired", "AUTO-HEALS", _scaling("isolate"),
         (rules.next_duty, "_retiring(_with(store, stopping=rest), who)", "_with(store, stopping=rest)")),
     PlannedMutant("a node whose address was taken is not retired", "AUTO-HEALS",
@@ -141,6 +145,39 @@ MUTANTS = (
         (rules.next_duty, "if has_restarted:", "if False:")),
     PlannedMutant("a revoked secret stays in force", "AUTO-SECRET", _scaling("revoke"),
         (rules.configured, "secret=secret, revoked=(*before.revoked, *former)", "revoked=('',)")),
+    PlannedMutant("a silent IPv6 address counts as an alias", "AUTO-FOUND",
+        {**_STORM, "expect": 1, "seeds": 2, "wrong_seeds": 1.0, "dual_stack": True},
+        (seeker._without_aliases, "address in aliases", "address.startswith('[')")),
+    PlannedMutant("an alias of another host prevents the founding", "AUTO-FORMS", _founding(dual_stack=True),
+        (Seeker.greeting, "own.aliases", "()")),
+    PlannedMutant("a removed node starts in spite of the verdict", "AUTO-OUT", _ending("removed_hosts_return"),
+        (Seeker._as_node, "if self.is_dismissed else", "if False else")),
+    PlannedMutant("a host forgets the verdict when its seed falls silent", "AUTO-OUT",
+        _ending("removed_hosts_return"),
+        (Seeker._hear, "(self._newest, *seeds)", "seeds")),
+    PlannedMutant("a node with a quorum ignores the verdict", "AUTO-OUT", _ending("removed_hosts_return_unseen"),
+        (Seeker.review, "if self.is_dismissed or", "if False or")),
+    PlannedMutant("an older node list stops a node", "AUTO-STOP", _ending("override_beside_the_majority"),
+        (conflicts.is_newer, " or theirs.version <= ours.version", "")),
+    PlannedMutant("a node list of another branch stops a node", "AUTO-STOP",
+        _ending("both_sides_remove_each_other"),
+        (conflicts.is_newer, "return not any(", "return True or not any(")),
+    PlannedMutant("the node list of another cluster stops a node", "AUTO-STOP",
+        _ending("second_cluster", expect=1),
+        (conflicts.is_newer, " or seed.cluster != stored.store.cluster", "")),
+    PlannedMutant("another cluster among the seeds is not reported", "AUTO-ALARM", _ending("second_cluster"),
+        (conflicts.conflict, 'return "other_cluster"', "return None")),
+    PlannedMutant("a verdict that may not stop a node is not reported", "AUTO-ALARM",
+        _ending("override_beside_the_majority"),
+        (conflicts.conflict, "seed.verdict is not Verdict.LISTED or ", "")),
+    PlannedMutant("the other side is not told of a conflict", "AUTO-ALARM", _ending("second_cluster"),
+        (Seeker.question, "if kind else", "if False else")),
+    PlannedMutant("a clone of the only node moves although its seeds name another host", "AUTO-MOVE",
+        _ending("only_node_moves", expect=1, seeds=1),
+        (Seeker._as_node, " and set(seeds) <= set(own.addresses)", "")),
+    PlannedMutant("the only node never accepts a new address", "AUTO-HEALS",
+        _ending("only_node_moves", expect=1, seeds=1),
+        (Seeker._as_node, "if is_alone and", "if False and")),
 )  # fmt: skip
 
 

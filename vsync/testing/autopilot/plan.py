@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 
 from vsync.testing.simulator.options import SECOND
@@ -15,6 +15,10 @@ _PLANNED = ("add", "stop", "stop_several", "stop_all", "scale_down", "revoke")
 _UNPLANNED = (
     "kill", "replace", "replace", "wipe", "forget", "renumber", "renumber", "clone", "partition", "isolate",
     "expel",
+)  # fmt: skip
+_ENDINGS = (
+    "removed_hosts_return", "removed_hosts_return_unseen", "both_sides_remove_each_other",
+    "override_beside_the_majority", "second_cluster",
 )  # fmt: skip
 
 
@@ -41,6 +45,9 @@ class Plan:
     scaling_faults: tuple[str, ...] = ()
     founding_interval: int = SECOND // 3  #: the mean time between two faults; a calm founding takes about that
     scaling_interval: int = SECOND
+    ask: int = 5 * SECOND  #: see ``supervisor.ASK_S``
+    dual_stack: bool = False  #: the name also has an IPv6 address of each host
+    ending: str = ""  #: the name of a method of ``Endings``
 
     @property
     def is_gentle(self) -> bool:
@@ -56,7 +63,7 @@ def draw(seed: int) -> Plan:
     others = min(max(rng.choice((0, 0, 0, 1)), 3 - seeds), MOST_HOSTS - seeds)
     founding = rng.sample(_FOUNDING_FAULTS, rng.randint(1, 4))
     scaling = rng.sample(_PLANNED if rng.random() < 0.25 else _PLANNED + _UNPLANNED, rng.randint(1, 4))
-    return Plan(
+    plan = Plan(
         seed=seed,
         expect=expect,
         seeds=seeds,
@@ -77,3 +84,10 @@ def draw(seed: int) -> Plan:
         founding_interval=rng.choice((SECOND // 4, SECOND // 2, SECOND)),
         scaling_interval=rng.choice((SECOND // 4, SECOND, 3 * SECOND)),
     )
+    rng = Random(f"autopilot/plan/seeds/{seed}")
+    plan = replace(plan, ask=rng.choice((2, 5, 10)) * SECOND, dual_stack=plan.dns and rng.random() < 0.4)
+    if seed % 4 != 2:  # the seeds with locks must have no ending, because two primary views break their rules
+        return plan
+    if expect == 1 and rng.random() < 0.5:
+        return replace(plan, seeds=1, others=0, split_seeds=False, ending="only_node_moves")
+    return replace(plan, ending=rng.choice(_ENDINGS))

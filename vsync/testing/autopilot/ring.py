@@ -17,7 +17,7 @@ from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.simulator.options import Options
 from vsync.testing.simulator.plugin import Plugin
-from vsync.testing.trace import Viewed
+from vsync.testing.trace import Trace, Viewed
 from vsync.types import ClusterConfig, Member
 
 if TYPE_CHECKING:
@@ -50,6 +50,12 @@ class Ring(SimCluster):
         self.checkers.quorum.on_primary += [self.store_rules.in_force, self.member_rules.in_force]
         self.trace.attach(self.store_rules)
         self.trace.attach(self.member_rules)
+        self.trace.subscribe(Viewed, self._viewed)
+        self.is_watched, self._first = True, first
+
+    def unwatch(self) -> None:
+        """Switch the checkers off, because an operator is about to allow two primary views."""
+        self.is_watched, self.trace, self.member_rules = False, Trace(1), _NoRules(self, self._first)
         self.trace.subscribe(Viewed, self._viewed)
 
     def _new_core(self, config: ClusterConfig, *args: Any) -> Core:
@@ -111,6 +117,11 @@ class Daemon(SimNode):
     def _send_to(self, address: str, frame: bytes) -> None:
         if (host := self.ring.world.at.get(address)) is not None and host.member is not None:
             self.ring.network.send(self.host.number, host.number, frame)
+
+
+class _NoRules(MemberRules):
+    def proposed(self, *change: Any) -> None:
+        pass
 
 
 class _Shell(Plugin):

@@ -11,7 +11,9 @@ from functools import partial
 from typing import NamedTuple
 
 from vsync.helpers.option_types import SEED
+from vsync.testing.autopilot.endings import Endings
 from vsync.testing.autopilot.faults import Faults
+from vsync.testing.autopilot.founding_rules import StatedCase
 from vsync.testing.autopilot.outcome import await_outcome
 from vsync.testing.autopilot.plan import Plan, draw
 from vsync.testing.autopilot.world import World
@@ -43,7 +45,7 @@ class Workload:
 
 
 def play(world: World, workload: Workload) -> None:
-    """Run both phases of the world's plan. Raises ``Violation``."""
+    """Run the phases of the world's plan. Raises ``Violation``."""
     plan, faults = world.plan, Faults(world)
     world.is_troubled = bool(plan.founding_faults)
     faults.begin()
@@ -56,8 +58,11 @@ def play(world: World, workload: Workload) -> None:
         world.is_troubled, world.is_gentle = True, plan.is_gentle
         faults.run(plan.scaling_faults, plan.scaling_interval)
         faults.repair()
-        if await_outcome(world):
-            workload.await_progress()
+        if not await_outcome(world):
+            return
+        workload.await_progress()
+    if plan.ending:
+        Endings(world).run(plan.ending)
 
 
 def run_seed(
@@ -69,6 +74,8 @@ def run_seed(
     try:
         with seldom_collected():
             play(world, workload(world))
+    except StatedCase as case:
+        world.note("outcome", f"needs an operator: {case}")
     except Violation as violation:
         rule, text = violation.rule, str(violation)
     except Exception as error:  # noqa: BLE001 - a search of many seeds must name the seed

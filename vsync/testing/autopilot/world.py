@@ -126,7 +126,7 @@ class World:
         sender, host = self.hosts.get(src), self.hosts.get(dst)
         if sender is not None and host is not None and host.member is not None:
             daemon = host.member.daemon
-            if daemon.ring is sender.last_ring:
+            if daemon.ring is sender.last_ring and sender.has_other_key == host.has_other_key:
                 daemon.receive(src, frame)
 
     def _disturbed(self) -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from vsync.keystore.autopilot import Autopilot, Identity
 from vsync.keystore.contents import KeyStore
-from vsync.management.autopilot.greetings import Former, Newcomer, Running, Verdict
+from vsync.management.autopilot.greetings import Former, Newcomer, Running, Verdict, terms_of
 from vsync.management.autopilot.rules import entry_number
 from vsync.management.autopilot.seeker import Enter, Found, Own, Pledge, Run, Seeker, Store, Wait
 from vsync.settings import INIT_SETTINGS
@@ -147,6 +147,25 @@ def test_a_host_that_answers_at_two_addresses_counts_once():
     assert first.greeting.sees == ()
 
 
+def test_a_silent_address_is_no_obstacle_only_if_a_founder_has_it_too():
+    first, second = hosts = [Host(1, expect=2), Host(2, expect=2)]
+    silent = {"[fd00::1]:7410": "no response", "[fd00::2]:7410": "no response"}
+    first.own = first.own._replace(aliases=("[fd00::1]:7410",))
+    assert "no response" in first.step(*hosts, answers=silent).why
+    second.own = second.own._replace(aliases=("[fd00::2]:7410",))
+    second.step(*hosts, answers=silent)
+    assert isinstance(first.step(*hosts, answers=silent), Store)
+
+
+@pytest.mark.parametrize(("wishes", "voters"), [((3, 3), 3), ((3, 5), 5), ((3, 0), 0), ((0, 3), 0)])
+def test_founders_that_disagree_get_the_most_voters(wishes, voters):
+    hosts = [Host(1, expect=2), Host(2, expect=2)]
+    for host, wish in zip(hosts, wishes, strict=True):
+        host.own = host.own._replace(autopilot=replace(host.own.autopilot, voters=wish))
+    rounds(hosts, 2)
+    assert hosts[0].founding.first.store.autopilot.voters == voters
+
+
 def test_a_host_that_the_seeds_do_not_name_takes_no_part():
     outsider, hosts = Host(0), committed()
     assert isinstance(outsider.step(*hosts), Wait)
@@ -198,6 +217,14 @@ def test_a_host_stops_being_a_newcomer_before_it_asks_to_enter():
     assert (step.members, step.request["was"], step.request["cluster"]) == ((MEMBER,), (0, 0), b"cluster")
     assert host.seeker.pledge == Pledge(step.request["host"], former=True)
     assert host.greeting == Former()
+
+
+@pytest.mark.parametrize("verdict", [Verdict.MAY_ENTER, Verdict.NO_QUORUM])
+def test_a_host_is_not_advised_to_take_the_name_of_another_cluster(verdict):
+    host = Host(1)
+    host.own = host.own._replace(terms=terms_of("staging", "zmq", 0))
+    assert "; remove that host from the seeds" in host.hears(verdict, terms=terms_of("vsync", "zmq", 0)).why
+    assert "the same transport" in host.hears(verdict, terms=terms_of("staging", "udp", 0)).why
 
 
 def test_a_host_does_not_choose_between_two_clusters():

@@ -20,7 +20,7 @@ from vsync.transport.key_change import Keys
 OWN, MEMBER = "127.0.0.1:7410", "127.0.0.2:7410"
 
 
-@fails_with(reverted(search.Search._next_step, " and not self._must_enter", ""))
+@fails_with(reverted(search.Search._round, " and not self._must_enter", ""))
 def test_a_retired_node_joins_again_although_its_seeds_are_too_slow_for_a_restart(tmp_path, monkeypatch):
     (config := tmp_path / "vsyncd.toml").write_text('[cluster]\nname = "c"\n')
     site, disk = load_site(str(config)), Disk(tmp_path)
@@ -42,6 +42,6 @@ def test_a_retired_node_joins_again_although_its_seeds_are_too_slow_for_a_restar
     monkeypatch.setattr(search, "RESTART_ROUND_S", 0)
     wishes = Wishes((MEMBER,), ClusterKey.generate(), name="own")
     host = search.Search(disk, site, lambda: wishes, threading.Event())
-    assert host.must_enter_again()
+    assert host.must_stop(False, lambda: False)
     assert host.find_node()
     assert disk.read_node().node_list.added_in(2) == 9

@@ -132,7 +132,7 @@ def end_between_two_nodes(node, monkeypatch):
     """The cluster seems to have removed the node, and then admits no new one."""
     host, searching = node._running, threading.Event()
     monkeypatch.setattr(host._search, "find_node", lambda: searching.set() or not host._stopping.wait())
-    monkeypatch.setattr(host._search, "must_enter_again", lambda: True)
+    monkeypatch.setattr(host._search, "must_stop", lambda *_: True)
     monkeypatch.setattr(supervisor, "_is_primary", lambda _: False)
     assert searching.wait(PATIENCE_S)
     with pytest.raises(dlm.LockTimeout):

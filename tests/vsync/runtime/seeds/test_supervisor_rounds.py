@@ -1,0 +1,51 @@
+"""A running node keeps asking its seeds."""
+
+import threading
+
+import pytest
+
+from tests.vsync.runtime.seeds.loopback import new_address, seeded, votes
+from tests.waiting import until
+from vsync.health import Level, findings
+from vsync.runtime.seeds import lookup, search, supervisor
+
+pytestmark = [pytest.mark.live, pytest.mark.long]
+
+
+@pytest.fixture(autouse=True)
+def quick_rounds(monkeypatch):
+    monkeypatch.setattr(supervisor, "LOOK_S", 0.1)
+    monkeypatch.setattr(supervisor, "ASK_S", 0.3)
+
+
+def critical(node):
+    return {each.code for each in findings(node.status()) if each.level is Level.CRITICAL}
+
+
+@pytest.mark.parametrize("process", [False, True])
+def test_another_cluster_among_the_seeds_is_critical_on_both_sides(tmp_path, monkeypatch, caplog, process):
+    """Only one side has the other among its seeds."""
+    first, second = new_address(), new_address()
+    records = {first: [first], second: [second]}
+    monkeypatch.setattr(lookup, "resolve", records.get)
+    with seeded(tmp_path / "a", first, process=process) as a, seeded(tmp_path / "b", second) as b:
+        records[first] = [first, second]
+        until(lambda: all("second_cluster" in critical(node) for node in (a, b)), "both findings")
+        assert b.status()["key_store"]["conflicts"] == [{"address": first, "kind": "other_cluster"}]
+        assert (votes(a), votes(b)) == ({"a": 1}, {"b": 1})
+    assert process or sum("second_cluster" in record.getMessage() for record in caplog.records) == 2
+
+
+def test_a_resolver_that_hangs_delays_neither_the_start_nor_the_ring_nor_the_stop(tmp_path, monkeypatch):
+    address, lookups, released = new_address(), [], threading.Event()
+    with seeded(tmp_path / "a", address) as node:
+        until(lambda: node.status().get("key_store", {}).get("present"), "the founding")
+    monkeypatch.setattr(lookup, "resolve", lambda seed: lookups.append(seed) or released.wait())
+    monkeypatch.setattr(search, "ROUND_S", 3600)
+    try:
+        with seeded(tmp_path / "a", address) as node:
+            until(lambda: len(lookups) == 2, "a round of the running node")
+            until(lambda: (node.status()["view"] or {}).get("primary"), "the quorum")
+        assert node.wait(60)
+    finally:
+        released.set()
