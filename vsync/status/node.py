@@ -258,6 +258,7 @@ Sighting = Literal[
     "replaced",  # its node list is later, and has another machine in this node's place
     "foreign",  # a node of another cluster
     "other_key",  # it has another key, and is too old to say of which cluster it is
+    "waiting",  # a host without a node, which is waiting to join through its seeds
     "no_tls",  # something answers, but the TLS handshake fails
     "stalled",  # the host accepts the connection, but no process serves it
     "closed",  # the host refuses the connection
