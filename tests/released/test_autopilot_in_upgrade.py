@@ -29,3 +29,22 @@ def test_hosts_of_both_releases_join_a_mixed_ring_with_a_new_secret(old, today):
         use(old)
         hosts.up_together("d", seeds="a")
         hosts.settled("abcd")
+
+
+@pytest.mark.parametrize(
+    "text", ["/var/run/secrets/vsync/join.secret", "# Ours\nVSYNC_SECRET=5f0c9b1e7a3d48c2b6e19f04d7a8c35e\nA=1\n"],
+    ids=["path", "env file"],
+)  # fmt: skip
+def test_a_cluster_that_took_a_text_literally_still_admits_its_hosts(old, today, text):
+    with SeededHosts() as hosts:
+        hosts.env = old.env | {"VSYNC_SECRET": text}
+        hosts.found(names="a", expect=1)
+        hosts.env = today.env | {"VSYNC_SECRET": text}
+        hosts.up_together("b", seeds="a", expect=1)
+        assert "join_secret_guessable" in hosts.log("b")
+        assert "easy to guess" in hosts.attempt("b", "up", "--seeds", hosts.address("a")).stderr
+        assert (hosts.folder / "b/state/seeds").read_bytes().startswith(b"vsync-seeds-1")
+        assert not hosts.ask("b", "autopilot", "set", "--secret-variable")["changed"]
+        hosts.env = old.env | {"VSYNC_SECRET": text}
+        hosts.up_together("c", seeds="b", expect=1)
+        hosts.settled("abc")
