@@ -15,7 +15,7 @@ def test_a_slip_founds_no_cluster_and_revokes_no_secret():
     with SeededHosts() as hosts:
         real, file = hosts.env["VSYNC_SECRET"], hosts.folder / ".env"
         hosts.env["VSYNC_SECRET"] = PATH
-        hosts.up("a", seeds="a", expect=1)
+        assert hosts.up("a", seeds="a", expect=1, wait="1h")[0] == 3
         hosts.waits("a", "join secret is not one")
         file.write_text(f"# Do not commit this.\nVSYNC_SECRET={real}\n")
         hosts.found("--secret-file", str(file), names="a", expect=1)

@@ -113,8 +113,8 @@ class Daemon:
         if self._place.is_system:
             run(["systemctl", "disable", "vsyncd"])
 
-    def wait(self, lacks: Callable[[Status], str], seconds: float) -> Status:
-        """Return the status as soon as ``lacks`` finds nothing in it."""
+    def wait(self, lacks: Callable[[Status], str], seconds: float, futile: str = "") -> Status:
+        """Return the status as soon as ``lacks`` finds nothing in it. A reason that contains ``futile`` is final."""
         end = time.monotonic() + seconds
         while True:
             try:
@@ -127,7 +127,7 @@ class Daemon:
                 why = self._place.why_waiting()
                 why = why or f"vsyncd does not respond; read {self._place.log or 'journalctl -u vsyncd'}"
                 self._check_child()
-            if time.monotonic() >= end:
+            if time.monotonic() >= end or (futile and futile in why):
                 raise NotReady(why)
             time.sleep(LOOK_S)
 

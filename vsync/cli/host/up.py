@@ -126,7 +126,7 @@ def up(folder: str | None, foreground: bool, wait: float, as_json: bool, **optio
         daemon.start()
         daemon.wait_for_process()
     try:
-        status = daemon.wait(readiness.for_work, wait)
+        status = daemon.wait(readiness.for_work, wait, futile=secret.slip and "join secret is not one")
     except NotReady as e:
         if as_json:
             print_json(
