@@ -114,6 +114,14 @@ def test_what_ready_means(change, why):
     assert (why_not_live(seen), why_not_ready(seen)) == (None, why)
 
 
+def test_a_node_is_not_ready_until_the_votes_have_settled():
+    def why(**autopilot):
+        status = {"view": {"primary": True}, "services": {}, "key_store": {"autopilot": autopilot}}
+        return why_not_ready(Probe(status, None))
+
+    assert [why(awaits_votes=True), why(awaits_votes=False), why()] == ["the votes are still changing", None, None]
+
+
 @pytest.mark.parametrize("kind", ["denied", "refused", "no_descriptors", "runtime_full"])
 def test_a_daemon_that_does_not_admit_the_exporter_is_not_restarted(kind):
     seen = Probe(None, Trouble(kind, "", "", None))

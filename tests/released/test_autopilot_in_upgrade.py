@@ -1,9 +1,14 @@
 """Autopilot while a managed cluster of the last release is upgraded."""
 
+import time
+
 import pytest
 
+import dlm
 from tests.managed.seeded import SeededHosts
-from tests.released.cluster import last_release
+from tests.released.cluster import LIMIT_S, last_release
+from tests.waiting import until
+from vsync.management.autopilot.votes import HANDOVER_MS
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, last_release]
 
@@ -48,3 +53,46 @@ def test_a_cluster_that_took_a_text_literally_still_admits_its_hosts(old, today,
         hosts.env = old.env | {"VSYNC_SECRET": text}
         hosts.up_together("c", seeds="b", expect=1)
         hosts.settled("abc")
+
+
+def test_a_rolling_upgrade_loses_no_lock_and_takes_no_vote_away(old, today):
+    """A member is waiting for a vote while the last node of the old release is absent for its upgrade."""
+    with SeededHosts() as hosts:
+
+        def use(package):
+            hosts.env = package.env | {"VSYNC_SECRET": hosts.env["VSYNC_SECRET"]}
+
+        def refusal_of_voters():
+            return hosts.refusal("a", "autopilot", "set", "--voters", "3")
+
+        use(old)
+        hosts.found("--remove-after", "10m")
+        with dlm.connect(hosts.url("a")) as locks, locks.lock("x", timeout=LIMIT_S) as held:
+            fence = held.fence
+            use(today)
+            for name in "ab":
+                hosts.stop(name)
+                hosts.start(name)
+                hosts.settled("abc")
+                assert "upgrade" in refusal_of_voters()
+
+            hosts.stop("c")
+            hosts.up_together("d", seeds="ab")
+            end = time.monotonic() + 2 * HANDOVER_MS / 1000
+            before = {"a": 1, "b": 1, "c": 1, "d": 0}
+            until(lambda: time.monotonic() > end or hosts.votes("a") != before, "the time of a handover")
+            assert hosts.votes("a") == before
+            assert "upgrade c" in refusal_of_voters()
+            hosts.start("c")
+            hosts.settled("abcd")
+
+            assert hosts.ask("a", "autopilot", "set", "--voters", "3")["voters"] == 3
+            until(lambda: hosts.votes("a") == before, "the standby")
+            use(old)
+            hosts.up("e")
+            hosts.waits("e", "upgrade the host")
+            use(today)
+            hosts("a", "autopilot", "set", "--voters", "0")
+            hosts.settled("abcde")
+            until(lambda: held.valid, "the lock")
+            assert held.fence == fence

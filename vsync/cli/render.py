@@ -93,6 +93,9 @@ def _key_store(store: Mapping[str, Any], answer: Mapping[str, Any]) -> None:
         say(f"Keys    {store['trouble']}")
     if due := [row["name"] for row in answer["nodes"] if row["id"] in store["votes_due"]]:
         say(f"Votes   {', '.join(due)} will get a vote {when_votes_come(answer)}")
+    standbys = store.get("autopilot", {}).get("standbys", ())
+    if names := [row["name"] for row in answer["nodes"] if row["id"] in standbys and row["member"]]:
+        say(f"Standby {', '.join(names)}")
 
 
 def when_votes_come(answer: Mapping[str, Any]) -> str:

@@ -11,6 +11,7 @@ from vsync.cli.options import EXIT_NOT_PRIMARY, daemon_options, print_json, seco
 from vsync.client.probe import Probe, Trouble, probe
 from vsync.errors import NotConnected
 from vsync.helpers.text_table import say
+from vsync.metrics.probes import why_not_ready
 
 __all__ = ["status"]
 
@@ -24,8 +25,9 @@ AGAIN_S = 0.1
 @click.option(
     "--wait", type=seconds, help="Wait up to this long, such as 5s, for the daemon to respond and have quorum."
 )
+@click.option("--ready", is_flag=True, help="Succeed only if the node is ready, as /readyz does.")
 @click.option("-v", "--verbose", is_flag=True, help="Also show addresses, links, all past views and raw counters.")
-def status(url: str | None, as_json: bool, wait: float | None, verbose: bool) -> int:
+def status(url: str | None, as_json: bool, wait: float | None, ready: bool, verbose: bool) -> int:
     """Show the status of the cluster.
 
     The output shows the current view, the nodes, which nodes can reach each other, and which are absent and why.
@@ -33,20 +35,22 @@ def status(url: str | None, as_json: bool, wait: float | None, verbose: bool) ->
     if wait is None:
         found = probe(url, brief=not as_json, patience=BUSY_S, on_busy=_say_busy)
     else:
-        found = _wait(url, not as_json, time.monotonic() + wait)
+        found = _wait(url, not as_json, time.monotonic() + wait, ready)
     if found.status is None:
         raise NotConnected(str(found.trouble))
     if as_json:
         print_json(found.status)
     else:
         render.status(found.status, verbose)
-    return 0 if _primary(found) else EXIT_NOT_PRIMARY
+    if ready and (why := why_not_ready(found)):
+        say(f"vsync: the node is not ready: {why}", err=True)
+    return 0 if _succeeds(found, ready) else EXIT_NOT_PRIMARY
 
 
-def _wait(url: str | None, brief: bool, deadline: float) -> Probe:
+def _wait(url: str | None, brief: bool, deadline: float, ready: bool) -> Probe:
     while True:
         found = probe(url, brief=brief, patience=max(deadline - time.monotonic(), 0) + LAST_S)
-        if _primary(found) or time.monotonic() >= deadline:
+        if _succeeds(found, ready) or time.monotonic() >= deadline:
             return found
         time.sleep(AGAIN_S)
 
@@ -56,5 +60,7 @@ def _say_busy(trouble: Trouble) -> None:
     say(f"vsync: waiting up to {BUSY_S} s for it", err=True)
 
 
-def _primary(found: Probe) -> bool:
+def _succeeds(found: Probe, ready: bool) -> bool:
+    if ready:
+        return why_not_ready(found) is None
     return bool(found.status and found.status["view"] and found.status["view"]["primary"])

@@ -47,11 +47,10 @@ class Autopilot:
     retired: tuple[Identity, ...] = ()  #: removed without an operator, so their hosts may join again
     stopping: tuple[Stopping, ...] = ()
     voters: int = 0  #: further members stand by without a vote; 0: every joiner votes
-    #: With ``voters``: the nodes that have their votes from autopilot, and not from an operator. ``None``: all.
-    appointed: tuple[int, ...] | None = None
+    manual: tuple[int, ...] = ()  #: with ``voters``: the nodes whose votes an operator has set
 
     SHAPE = (either(is_key, None), COUNT, COUNT, [str], [PAIR], [(PAIR, COUNT, bool)])
-    SHAPE_WITH_VOTERS = (*SHAPE, VOTERS, either([COUNT], None))
+    SHAPE_WITH_VOTERS = (*SHAPE, VOTERS, [COUNT])
 
     @property
     def least_voters(self) -> int:
@@ -62,7 +61,7 @@ class Autopilot:
     def row(self) -> tuple[Any, ...]:
         """The form in which it is stored. It contains the secret."""
         secret = self.secret and self.secret.secret
-        more = (self.voters, self.appointed) if self.voters else ()
+        more = (self.voters, self.manual) if self.voters else ()
         return secret, self.expect, self.remove_after_ms, self.revoked, self.retired, self.stopping, *more
 
     @classmethod

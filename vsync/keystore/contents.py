@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import NamedTuple
 
@@ -11,12 +11,12 @@ import msgpack
 
 from vsync.helpers.shapes import COUNT, either, unpacked
 from vsync.keystore.autopilot import Autopilot, is_key
-from vsync.node_list import DIGEST_BYTES
-from vsync.quorum.due_votes import Due
+from vsync.node_list import DIGEST_BYTES, NodeList
+from vsync.quorum.due_votes import Due, still_due
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
 
-__all__ = ["MAX_BYTES", "Client", "Invited", "KeyStore"]
+__all__ = ["MAX_BYTES", "VERSION", "Client", "Invited", "KeyStore"]
 
 VERSION = 3  #: the newest; see ``KeyStore.version``
 MAX_BYTES = 2 << 20
@@ -93,6 +93,20 @@ class KeyStore:
     def changes_key(self) -> bool:
         """True while two cluster keys are accepted."""
         return len(self.keys.accepted) > 1
+
+    def updated(self, node_list: NodeList) -> KeyStore:
+        """Return it without the due votes that have lapsed, and with a note of the votes that operators have set.
+
+        Autopilot leaves each node with one vote, a due change or a resignation, and lets no due change lapse.
+        """
+        due, autopilot = still_due(node_list, self.due), self.autopilot
+        if autopilot is not None and autopilot.voters:
+            lapsed = {row.node for row in self.due if row not in due and row.added == node_list.added_in(row.node)}
+            explained = {row.node for row in due} | {row.who.node for row in autopilot.stopping if row.resigned}
+            unusual = {node for node, votes in node_list.votes.items() if votes != 1} - explained
+            manual = {*autopilot.manual, *lapsed, *unusual}.intersection(node_list.nodes)
+            autopilot = replace(autopilot, manual=tuple(sorted(manual)))
+        return replace(self, due=due, autopilot=autopilot)
 
     @classmethod
     def unpack(cls, packed: bytes) -> KeyStore:

@@ -17,11 +17,11 @@ from vsync.keystore.contents import Invited, KeyStore
 from vsync.management.changes import Draft
 from vsync.management.own_node import Standing
 from vsync.node_list import NodeList, Peer
-from vsync.quorum.due_votes import Due, still_due
+from vsync.quorum.due_votes import Due
 from vsync.quorum.node_changes import Change
 from vsync.status.lifecycle import Command, HostState, Names, refusal
 
-__all__ = ["NOT_VALID", "admit", "check_quorum_lasts", "invited", "time_text"]
+__all__ = ["NOT_VALID", "admit", "check_quorum_lasts", "check_readable", "invited", "time_text"]
 
 _NEW = "run vsync invite on a member to get a new invitation"
 NOT_VALID = f"the invitation is not valid: it has expired, or the cluster key has been changed; {_NEW}"
@@ -43,6 +43,7 @@ def admit(standing: Standing, store: KeyStore, cluster: str, host: Mapping[str, 
     ``host`` has the arguments of the request ``join``, whose secret is checked already.
     """
     node_list, proof = standing.node_list, hashlib.sha256(host["host"]).digest()
+    check_readable(store, host)
     row = _valid(invited(store, host["number"]), proof, now)
     if row.host:
         old = node_list.peer(row.node)
@@ -63,7 +64,8 @@ def admit(standing: Standing, store: KeyStore, cluster: str, host: Mapping[str, 
     # Only a single vote can be taken and given back by one change each, and not with the tie-breaker.
     breaks_ties = node_list.settings is not None and node_list.settings.quorum.auto_tie_breaker
     votes = old.votes if old and (old.votes > 1 or breaks_ties) else 0
-    due = still_due(node_list, store.due)
+    store = store.updated(node_list)
+    due = store.due
     gets = row.votes if old is None else next((each.gets for each in due if each.node == node), old.votes)
     added = node_list.version + 1
     bound = row._replace(host=proof, node=node, added=added)
@@ -73,6 +75,13 @@ def admit(standing: Standing, store: KeyStore, cluster: str, host: Mapping[str, 
         due=(*(each for each in due if each.node != node), *([Due(node, added, votes, gets)] * (votes != gets))),
     )
     return Draft(after, Change("replace" if old else "add", node, host["name"], tuple(host["addresses"]), votes))
+
+
+def check_readable(store: KeyStore, request: Mapping[str, Any]) -> None:
+    """Raise ``RequestFailed`` if the caller cannot read this key store. Release 0.4.0 sends no ``reads``."""
+    reads = request.get("reads")
+    if store.version > (reads if type(reads) is int else 2):
+        _refuse("the cluster limits its voters (--voters), which this host's release cannot do; upgrade the host")
 
 
 def check_quorum_lasts(standing: Standing, replaces: int) -> None:

@@ -12,7 +12,7 @@ from vsync.helpers.logs import get_logger
 from vsync.helpers.shapes import fits
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import StoredNode
-from vsync.management.admission import NOT_VALID, admit, invited
+from vsync.management.admission import NOT_VALID, admit, check_readable, invited
 from vsync.management.adoption import file_key_list
 from vsync.management.autopilot.duties import Duties
 from vsync.management.certificates import invitation_secret, member_secret
@@ -79,6 +79,7 @@ class Answers:
             return {}
         if (store := self._local.find(args["digest"])) is None:
             raise RequestFailed("busy", "it does not have the requested key store; start the absent nodes")
+        check_readable(store, args)
         return {"store": store.packed}
 
     def _state(self) -> dict[str, Any]:

@@ -14,6 +14,7 @@ from vsync.errors import RequestFailed
 from vsync.helpers.url import host_and_port
 from vsync.ipc.remote.key_exchange import ClientContexts
 from vsync.ipc.remote.tls import reason
+from vsync.keystore import contents
 from vsync.keystore.ports import join_address
 from vsync.management import messages
 from vsync.management.certificates import SEEKER_NAME, caller_context, pin_shown
@@ -47,6 +48,8 @@ def call(
         secret = secrets.get(pin_shown(connection.getpeercert(binary_form=True) or b""))
         if secret is None:
             raise RequestFailed("foreign", f"{join_address(address)} has a different cluster key")
+        if verb in messages.STORE_VERBS:
+            args = {"reads": contents.VERSION, **args}
         messages.send(connection, messages.Request(verb, secret, args).encode(), deadline)
         return messages.decode_reply(verb, messages.receive(connection, messages.MAX_REPLY, deadline))
 

@@ -18,7 +18,6 @@ from vsync.keystore.contents import MAX_BYTES, KeyStore
 from vsync.management.local_store import LocalStore
 from vsync.management.members import Members
 from vsync.management.own_node import OwnNode, Standing
-from vsync.quorum.due_votes import still_due
 from vsync.quorum.node_changes import Change
 
 __all__ = ["NOT_MANAGED", "PASSING", "PATIENCE_S", "Changes", "Draft", "persist"]
@@ -96,7 +95,7 @@ class Changes:
         """One attempt."""
         store, beside = draft
         if beside is None:
-            store = replace(store, due=still_due(standing.node_list, store.due))
+            store = store.updated(standing.node_list)
         if len(store.packed) > MAX_BYTES:
             raise RequestFailed("invalid", "the key store is full; revoke unused client keys")
         self._local.add_draft(store)

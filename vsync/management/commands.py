@@ -16,7 +16,7 @@ from vsync.helpers.shapes import either, fits
 from vsync.ipc.framing import MAX_IPC_FRAME
 from vsync.ipc.remote.key_changes import certificate_of, check_new_key
 from vsync.ipc.remote.key_list import MAX_ID, ClientKey
-from vsync.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS, is_key
+from vsync.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS, VOTERS, is_key
 from vsync.keystore.backup import Backup, FormerNode
 from vsync.keystore.contents import Client, Invited, KeyStore
 from vsync.keystore.invitation import MAX_VALID_S, NUMBER_BYTES, Invitation
@@ -54,7 +54,7 @@ _ARGUMENTS: dict[str, dict[str, Any]] = {
     "autopilot": {},
     "set_autopilot": {
         "secret": either(is_key, None), "revoke": bool, "expect": either(range(1, MOST_EXPECTED + 1), None),
-        "remove_after_ms": either(REMOVE_AFTER_MS, range(1), None),
+        "remove_after_ms": either(REMOVE_AFTER_MS, range(1), None), "voters": either(VOTERS, range(1), None),
     },
     "resign": {},
     "conflict": {"address": str, "kind": is_kind},
@@ -80,7 +80,7 @@ class Commands:
 
     def run(self, verb: str, args: Mapping[str, Any], uid: int) -> Mapping[str, Any]:
         """Return the reply to the user ``uid``. Raises ``VsyncError``."""
-        shape = _ARGUMENTS[verb]
+        shape, args = _ARGUMENTS[verb], {"voters": None, **args}  # release 0.4.0 does not send it
         if not fits(dict(args), shape):
             raise RequestFailed("invalid", f"{verb} needs these arguments: {', '.join(shape)}")
         result: Mapping[str, Any] = getattr(self, f"_{verb}")(**{name: args[name] for name in shape})

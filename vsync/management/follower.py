@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-from dataclasses import replace
 
 from vsync.errors import NotConnected, RequestFailed, StateDirectoryError, VsyncError
 from vsync.helpers.logs import get_logger
@@ -16,7 +15,6 @@ from vsync.management.lookout import Lookout
 from vsync.management.members import Members
 from vsync.management.own_node import OwnNode, Standing
 from vsync.management.port import JoinPort
-from vsync.quorum.due_votes import next_vote, still_due
 from vsync.status.problem import Problem
 
 __all__ = ["Follower"]
@@ -90,9 +88,9 @@ class Follower:
             return AGAIN_S
         standing, store = self._local.follow()
         pause = None
-        if store is not None and store.due and self._node.id == min(standing.present):
+        if store is not None and (store.due or store.autopilot) and self._node.id == min(standing.present):
             standing, store = self._changes.make(self._next_vote, 0)
-            pause = VOTE_S if next_vote(standing.node_list, store.due, standing.present, standing.present) else None
+            pause = VOTE_S if self._duties.next_vote(standing, store) else None
         # Votes come first: a dead node can be removed only when its successor has a vote.
         again = self._duties.act(standing, store)
         return pause or again
@@ -110,14 +108,10 @@ class Follower:
             raise VsyncError(Problem("missed_key", cause, REJOIN.format(node=names[self._node.id])))
 
     def _next_vote(self, standing: Standing, store: KeyStore) -> Draft | None:
-        node_list, present = standing.node_list, standing.present
-        if still_due(node_list, store.due) != store.due:
-            return Draft(store)  # each change drops what has lapsed
-        if next_vote(node_list, store.due, present, present) is None:
+        if store.updated(standing.node_list) != store:
+            return Draft(store)  # each change updates it
+        if (draft := self._duties.next_vote(standing, store)) is None:
             return None
         states = self._members.ask_all(standing.members, "state")
         ready = all(state["view"] == standing.view and state["has_state"] for state in states.values())
-        if not (ready and standing.has_state):
-            return None
-        step = next_vote(node_list, store.due, present, present)
-        return step and Draft(replace(store, due=step[1]), step[0])
+        return draft if ready and standing.has_state else None

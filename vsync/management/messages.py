@@ -14,8 +14,8 @@ from vsync.helpers.shapes import COUNT, PAIR, either, fits, unpacked
 from vsync.keystore import contents
 
 __all__ = [
-    "MAX_REPLY", "MAX_REQUEST", "SEEKER_VERBS", "Request", "decode_reply", "encode_reply", "receive", "send",
-    "time_left",
+    "MAX_REPLY", "MAX_REQUEST", "SEEKER_VERBS", "STORE_VERBS", "Request", "decode_reply", "encode_reply",
+    "receive", "send", "time_left",
 ]  # fmt: skip
 
 VERSION = 1
@@ -42,6 +42,7 @@ SHAPES: dict[str, tuple[Any, Any]] = {
     "fetch": ({"digest": bytes, "node": COUNT}, {}),
 }
 SEEKER_VERBS = ("hello", "enter")  #: their callers know the join secret
+STORE_VERBS = ("join", "enter", "get")  #: they return a key store, so ``reads`` has the caller's newest version
 
 
 class Request(NamedTuple):

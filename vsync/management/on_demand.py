@@ -15,7 +15,7 @@ from vsync.ipc.remote.stored_lists import StoredLists
 from vsync.keystore.folder import Folder
 from vsync.management.own_node import OwnNode
 from vsync.node_list import NodeList
-from vsync.quorum.due_votes import next_vote, still_due
+from vsync.quorum.due_votes import still_due
 from vsync.status.node import KeyStoreStatus
 from vsync.status.problem import Problem
 from vsync.transport.config import TransportConfig
@@ -114,11 +114,16 @@ class OnDemand:
             "problem": problem.row(managed=True) if problem else None,
             "join_ports": management.lookout.rows(str(self._seen[0].id)) if management and self._seen else [],
         }
-        if store is not None and self._seen is not None:
+        standbys: list[int] = []
+        awaits_votes = True
+        if management is not None and store is not None and self._seen is not None:
             view, node_list = self._seen
+            standing = self._node.standing_on_ring()._replace(node_list=node_list)
+            is_pending, awaits_votes, standbys = management.duties.report(standing, store)
+            due = [each.node for each in still_due(node_list, store.due) if each.gets > each.has]
             status["present"] = view.primary and node_list.key_store == store.digest
-            status["votes_due"] = [due.node for due in still_due(node_list, store.due) if due.gets > due.has]
-            status["votes_settled"] = next_vote(node_list, store.due, view.nodes, view.nodes) is None
+            status["votes_due"] = [node for node in due if node not in standbys]
+            status["votes_settled"] = not is_pending
         if management and (conflicts := management.board.rows()):
             status["conflicts"] = conflicts
         if autopilot := store and store.autopilot:
@@ -126,6 +131,9 @@ class OnDemand:
                 "admits": autopilot.secret is not None,
                 "expect": autopilot.expect,
                 "remove_after_ms": autopilot.remove_after_ms,
+                "voters": autopilot.voters,
+                "standbys": standbys,
+                "awaits_votes": awaits_votes,
             }
         return {"key_store": status}
 

@@ -40,6 +40,8 @@ class Standing(NamedTuple):
     overridden: bool = False  #: an operator has made the view primary, which lasts until its members change
     processes: tuple[tuple[int, int], ...] = ()  #: id and incarnation of each member
     added_since: tuple[Peer, ...] = ()  #: nodes of a newer list, which this node has heard of but not stored
+    outdated: tuple[int, ...] = ()  #: the nodes that ran release 0.4.0 when a member last saw them
+    stopping: tuple[int, ...] = ()  #: the members that have begun a graceful stop
 
     @property
     def members(self) -> list[Peer]:
@@ -71,6 +73,8 @@ def standing_of(core: Core) -> Standing:
         overridden,
         view.members,
         tuple(peer for peer in core.config.peers if core.node_list.peer(peer.node) is None),
+        core.nodes.outdated,
+        tuple(node for service in core.services for node in service.stopping_members()),
     )
 
 
@@ -117,7 +121,11 @@ class OwnNode:
             self._on_ring(lambda: self._links.change_keys(keys, force=True))
 
     def standing(self) -> Standing:
-        return self._on_ring(lambda: standing_of(self._core))
+        return self._on_ring(self.standing_on_ring)
+
+    def standing_on_ring(self) -> Standing:
+        """As ``standing``, for the ring's thread."""
+        return standing_of(self._core)
 
     def primary(self) -> Standing:
         """As ``standing``, but refuse unless the view is primary and its node list is in force."""

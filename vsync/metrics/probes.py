@@ -30,14 +30,18 @@ def why_not_live(seen: Probe) -> str | None:
 
 
 def why_not_ready(seen: Probe) -> str | None:
-    """Return why a new client would get no lock at this node, if that is so."""
+    """Return why a new client would get no lock at this node, or why a rollout must not stop the next one yet."""
     if seen.trouble:
         return TROUBLES.get(seen.trouble.kind, "vsyncd did not report its status")
     assert seen.status is not None
     view, locks = seen.status["view"], seen.status["services"].get("dlm")
     if not (view and view["primary"]):
         return "no quorum"
-    return _why_no_locks(locks) if locks else None
+    if locks and (why := _why_no_locks(locks)):
+        return why
+    store = seen.status.get("key_store")
+    autopilot = store.get("autopilot") if store else None
+    return "the votes are still changing" if autopilot and autopilot.get("awaits_votes") else None
 
 
 def _why_no_locks(locks: LockStatus) -> str | None:

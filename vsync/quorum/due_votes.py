@@ -20,7 +20,7 @@ from vsync.node_list import MAX_VOTES, NodeList
 from vsync.quorum.node_changes import Change, overlap
 from vsync.settings import QuorumConfig
 
-__all__ = ["Due", "extra_vote", "lasting_votes", "next_vote", "still_due"]
+__all__ = ["Due", "Step", "extra_vote", "is_harmless", "lasting_votes", "next_vote", "still_due"]
 
 
 class Due(NamedTuple):
@@ -30,6 +30,9 @@ class Due(NamedTuple):
     added: int  #: ``NodeList.added_in``
     has: int
     gets: int
+
+
+Step = tuple[Change, tuple[Due, ...]]  #: the change to make now, and what is due after it
 
 
 def still_due(node_list: NodeList, due: Iterable[Due]) -> tuple[Due, ...]:
@@ -45,21 +48,21 @@ def lasting_votes(node_list: NodeList, due: Iterable[Due], node: int) -> int:
 
 def next_vote(
     node_list: NodeList, due: Iterable[Due], present: Collection[int], ready: Collection[int]
-) -> tuple[Change, tuple[Due, ...]] | None:
-    """Return the change to make now, and what is due after it. ``ready``: the members that have all state."""
+) -> Step | None:
+    """Return the next step, if there is one. ``ready``: the members whose votes may change."""
     due = still_due(node_list, due)
     for each in sorted(due, key=lambda each: (each.gets < each.has, each.node)):
-        if each.node in ready and _is_harmless(node_list, each, present):
+        if each.node in ready and is_harmless(node_list, each, present):
             return Change("set", each.node, votes=each.gets), tuple(other for other in due if other != each)
     return extra_vote(node_list, due, present, ready, 2)
 
 
 def extra_vote(
     node_list: NodeList, due: Iterable[Due], present: Collection[int], ready: Collection[int], least_waiting: int
-) -> tuple[Change, tuple[Due, ...]] | None:
+) -> Step | None:
     """As ``next_vote``: give a member a temporary vote, if that lets a waiting node get its own.
 
-    The extra vote can be taken back only when a second waiting node has its vote, or an absent voter is removed.
+    The extra vote can be taken back only when a second waiting node has its vote, or an absent voter has none.
     A node can have only one change due.
     """
     due = still_due(node_list, due)
@@ -70,8 +73,8 @@ def extra_vote(
         return None
     first = min(voters)
     extra = Due(first, node_list.added_in(first) or 0, votes[first], votes[first] + 1)
-    helps = _is_harmless(_after(node_list, extra), min(waiting), present)
-    if not helps or not _is_harmless(node_list, extra, present):
+    helps = is_harmless(_after(node_list, extra), min(waiting), present)
+    if not helps or not is_harmless(node_list, extra, present):
         return None
     return Change("set", first, votes=extra.gets), (*due, extra._replace(has=extra.gets, gets=extra.has))
 
@@ -81,7 +84,8 @@ def _after(before: NodeList, due: Due) -> NodeList:
     return replace(before, peers=tuple(peers))
 
 
-def _is_harmless(before: NodeList, due: Due, present: Collection[int]) -> bool:
+def is_harmless(before: NodeList, due: Due, present: Collection[int]) -> bool:
+    """True if the members keep their quorum with this change, and survive each failure that they survive now."""
     quorum = before.settings.quorum if before.settings else QuorumConfig()
     after = _after(before, due)
     counted = present if quorum.policy == "last_man_standing" else before.nodes

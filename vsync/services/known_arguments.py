@@ -19,7 +19,7 @@ NODE = {
     "revoke_client": Arguments("name"),
     **dict.fromkeys(("backup", "autopilot", "resign"), Arguments()),
     "conflict": Arguments("address kind"),
-    "set_autopilot": Arguments("secret expect remove_after_ms", "revoke"),
+    "set_autopilot": Arguments("secret expect remove_after_ms voters", "revoke"),
 }
 
 NODES = {

@@ -7,7 +7,9 @@ from typing import Any
 
 from vsync.keystore import ports
 
-__all__ = ["for_a_primary_view", "for_work"]
+__all__ = ["for_a_primary_view", "for_first_votes", "for_work"]
+
+_UNSETTLED = "the votes have not been assigned yet; run vsync check on the first node"
 
 
 def for_a_primary_view(status: Mapping[str, Any]) -> str:
@@ -27,12 +29,14 @@ def for_a_primary_view(status: Mapping[str, Any]) -> str:
     )
 
 
+def for_first_votes(status: Mapping[str, Any]) -> str:
+    return _UNSETTLED if status.get("key_store", {}).get("autopilot", {}).get("awaits_votes") else ""
+
+
 def for_work(status: Mapping[str, Any]) -> str:
     if why := for_a_primary_view(status):
         return why
     store = status.get("key_store")
     if not store or not store["present"]:
         return "it has not received the current keys yet"
-    return (
-        "" if store["votes_settled"] else "the votes have not been assigned yet; run vsync check on the first node"
-    )
+    return "" if store["votes_settled"] else _UNSETTLED

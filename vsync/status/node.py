@@ -285,6 +285,9 @@ class AutopilotStatus(TypedDict):
     admits: bool  #: there is a join secret that is not revoked
     expect: int
     remove_after_ms: int  #: 0: never
+    voters: NotRequired[int]  #: 0: every joiner votes
+    standbys: NotRequired[list[int]]  #: nodes that have no vote because enough others have one
+    awaits_votes: NotRequired[bool]  #: the votes have not settled since this daemon started, so it is not ready
 
 
 class KeyStoreStatus(TypedDict):
@@ -294,7 +297,7 @@ class KeyStoreStatus(TypedDict):
     present: bool  #: the view is primary, and names that one
     changing_key: bool
     votes_due: list[int]  #: nodes that have joined and wait for their votes
-    votes_settled: bool  #: none of them can get its vote with the present members
+    votes_settled: bool  #: no vote is about to change
     trouble: str
     problem: NotRequired[ProblemRow | None]  #: the same, with its code
     join_ports: NotRequired[list[JoinPortRow]]

@@ -44,6 +44,13 @@ def test_only_autopilot_makes_it_version_2() -> None:
             KeyStore.unpack(damaged)
 
 
+def test_only_a_limit_on_the_voters_makes_it_version_3() -> None:
+    store = replace(WITH_AUTOPILOT, autopilot=replace(WITH_AUTOPILOT.autopilot, voters=3, manual=(5,)))
+    _, *rest, autopilot = msgpack.unpackb(WITH_AUTOPILOT.packed)
+    assert msgpack.unpackb(store.packed) == [3, *rest, [*autopilot, 3, [5]]]
+    assert KeyStore.unpack(store.packed) == store
+
+
 def test_a_part_of_it_is_refused_without_a_quote() -> None:
     for damaged in (*(FULL.packed[:end] for end in range(len(FULL.packed))), FULL.packed + b"\0"):
         with pytest.raises(ValueError, match=UNREADABLE):

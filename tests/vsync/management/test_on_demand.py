@@ -18,11 +18,11 @@ from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
 STORE = replace(WITH_AUTOPILOT, node_pem=first_store(WITH_AUTOPILOT.keys).node_pem)
 
 
-def management_of(path, store):
+def management_of(path, store, now=None):
     """The node has no cluster key, so no follower runs. It thus misses every view, as it does while it waits."""
     folder = Folder(path)
     folder.write(STORED._replace(store=store))
-    return OnDemand(SimpleNamespace(keys=SimpleNamespace(key=None)), folder)
+    return OnDemand(SimpleNamespace(keys=SimpleNamespace(key=None), standing_on_ring=lambda: now), folder)
 
 
 def view(nodes, primary=True):
@@ -54,7 +54,8 @@ def test_a_view_that_the_follower_misses_restarts_the_time_until_a_removal(tmp_p
 @pytest.mark.parametrize(
     ("votes", "present", "is_settled"),
     [
-        ((1, 1, 1, 0, 0), (1, 2, 4), True),
+        ((1, 1, 1, 0, 0), (1, 2, 4), False),
+        ((1, 1, 1, 0, 0), (1, 2), True),
         ((1, 1, 1, 0, 0), (1, 2, 4, 5), False),
         ((1, 1, 1, 0, 0), (1, 2, 3, 4, 5), False),
         ((1, 0, 0), (1, 2, 3), False),
@@ -63,6 +64,7 @@ def test_a_view_that_the_follower_misses_restarts_the_time_until_a_removal(tmp_p
 def test_the_votes_have_settled_when_none_can_change_in_this_view(tmp_path, votes, present, is_settled):
     """``vsync start``, ``join`` and ``leave`` wait until the votes have settled."""
     due = tuple(Due(node, 1, 0, 1) for node, count in enumerate(votes, 1) if not count)
-    on_demand = management_of(tmp_path, replace(STORE, due=due))
+    now = standing(managed_list(*votes))._replace(present=present)
+    on_demand = management_of(tmp_path, replace(STORE, due=due), now)
     on_demand.view(view(present), managed_list(*votes))
     assert on_demand.status()["key_store"]["votes_settled"] == is_settled

@@ -99,6 +99,8 @@ def report_node(place: Place, status: Mapping[str, Any], as_json: bool, **more: 
     tell(f"Node {own['name']} at {own['address']} is {others} of cluster {status['cluster']}.")
     if own["id"] in status["key_store"]["votes_due"]:
         tell(f"It already grants locks, and gets its vote {when_votes_come(status)}.")
+    if own["id"] in status["key_store"].get("autopilot", {}).get("standbys", ()):
+        tell("It grants locks, and stands by without a vote until a voter is absent.")
     kinds = "TCP and UDP" if status["transport"]["name"] == "udp" else "TCP"
     for first in dict.fromkeys(parse_address(address)[1] for address in own["address"].split(", ")):
         tell(f"Other hosts must be able to reach its {kinds} ports {first} to {first + ports.COUNT - 1}.")

@@ -56,17 +56,18 @@ def start(folder: str | None, wait: float | None, as_json: bool) -> int:
         host.decide(Command.UP if place.has_seeds else Command.START)  # with seeds, the daemon finds its way back
         daemon.start()
         daemon.first_status(START_S)
-    problem = ""
+    problem, is_primary, seconds = "", False, QUORUM_S if wait is None else wait
     try:
-        daemon.wait(readiness.for_a_primary_view, QUORUM_S if wait is None else wait)
+        daemon.wait(readiness.for_a_primary_view, seconds)
+        is_primary = True
+        take_votes_back(place, tell)
+        daemon.wait(readiness.for_first_votes, seconds)
     except NotReady as e:
         problem = e.why
-    else:
-        take_votes_back(place, tell)
     names = survey(place, ask=False).names if place.has_seeds else host.names  # it may have joined meanwhile
     node = names.node if names.cluster else None
     if as_json:
-        print_json({"node": node, "primary": not problem, "url": place.socket})
+        print_json({"node": node, "primary": is_primary, "url": place.socket})
     elif problem:
         tell(f"{f'Node {node}' if node else 'The daemon'} is running, but is not ready: {problem}")
     else:

@@ -22,6 +22,12 @@ __all__ = ["autopilot", "up"]
 _SECRET_FILE = "--secret-file"
 
 
+def _checked_voters(ctx: click.Context, param: click.Parameter, voters: int | None) -> int | None:
+    if voters and voters not in VOTERS:
+        raise click.BadParameter(f"fewer than {VOTERS.start} voters would survive no failure")
+    return voters
+
+
 def _cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
     options = (
         click.option(
@@ -29,6 +35,13 @@ def _cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
             type=click.IntRange(1, MOST_EXPECTED),
             metavar="N",
             help="The fewest hosts that may found the cluster, and the fewest voters that automatic changes leave.",
+        ),
+        click.option(
+            "--voters",
+            type=click.IntRange(0, MOST_EXPECTED),
+            callback=_checked_voters,
+            metavar="N",
+            help="How many nodes vote, at least 3. Further members stand by. With 0, the default, all nodes vote.",
         ),
         click.option(
             "--remove-after",
@@ -66,12 +79,6 @@ class _WithVariables(click.Command):
     help="The addresses of the hosts, or a DNS name that has them all. Repeat it, or separate them with commas.",
 )
 @_cluster_options
-@click.option(
-    "--voters",
-    type=click.IntRange(VOTERS.start, VOTERS[-1]),
-    metavar="N",
-    help="How many nodes have a vote; further members stand by. Default: every node votes.",
-)
 @click.option("--leave-on-stop", is_flag=True, help="Leave the cluster when the daemon stops, if N voters remain.")
 @click.option("--foreground", is_flag=True, help="Become the daemon, as in a container. This requires --dir.")
 @node_options
@@ -164,6 +171,7 @@ def set_(
     url: str | None,
     as_json: bool,
     expect: int | None,
+    voters: int | None,
     remove_after: float | None,
     secret_file: str | None,
     secret_variable: bool,
@@ -177,13 +185,14 @@ def set_(
     if never_remove and remove_after is not None:
         raise click.UsageError("--never-remove cannot be combined with --remove-after")
     remove_after = 0 if never_remove else remove_after
-    if not has_secret and expect is None and remove_after is None:
+    if not has_secret and expect is None and voters is None and remove_after is None:
         raise click.UsageError("specify at least one setting to change; --help lists them")
     secret = _secret_to_set(url, secret_file) if has_secret else None
     remove_after_ms = None if remove_after is None else round(1000 * remove_after)
-    return _ask(
-        url, as_json, "set_autopilot", secret=secret, revoke=False, expect=expect, remove_after_ms=remove_after_ms
-    )
+    news = {"secret": secret, "expect": expect, "remove_after_ms": remove_after_ms}
+    if voters is not None:  # a daemon of release 0.4.0 refuses the argument
+        news["voters"] = voters
+    return _ask(url, as_json, "set_autopilot", revoke=False, **news)
 
 
 @autopilot.command()
@@ -224,10 +233,13 @@ def _lines(answer: Mapping[str, Any]) -> list[str]:
     if not answer["enabled"]:
         return ["Autopilot is not enabled."]
     secret, seconds = answer["secret"], answer["remove_after_ms"] / 1000
+    voters = answer.get("voters", 0)
+    least = min(answer["expect"], voters or answer["expect"])
     return [
         f"Hosts join with the secret {secret}."
         if secret
         else "The join secret is revoked, so no host joins by itself, not even a node that has a new address.",
         f"Absent nodes are removed after {seconds:.10g} s." if seconds else "Absent nodes are not removed.",
-        f"Automatic changes leave at least {answer['expect']} {'voters' if answer['expect'] > 1 else 'voter'}.",
+        f"{voters} nodes vote, and further members stand by." if voters else "Every node that joins gets a vote.",
+        f"Automatic changes leave at least {least} {'voters' if least > 1 else 'voter'}.",
     ]

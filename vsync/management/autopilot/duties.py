@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from vsync.errors import RequestFailed
 from vsync.helpers.clock import boot_us
@@ -16,7 +16,7 @@ from vsync.keystore.autopilot import Autopilot, Identity
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import StoredNode
 from vsync.management.admission import invited
-from vsync.management.autopilot import greetings, rules
+from vsync.management.autopilot import greetings, rules, votes
 from vsync.management.autopilot.greetings import Running, Verdict, terms_of
 from vsync.management.certificates import seeker_secret
 from vsync.management.changes import PASSING, Changes, Draft, persist
@@ -40,12 +40,19 @@ RESIGN_S = 40.0  #: and after this time in any case; the stop of a service may t
 _log = get_logger("vsync.autopilot")
 
 
+class VotesReport(NamedTuple):
+    is_pending: bool  #: see ``votes.is_pending``
+    awaits_votes: bool  #: see ``votes.Readiness``
+    standbys: list[int]
+
+
 class Duties:
     """Thread-safe, but only one thread may call ``act``. The methods raise ``VsyncError``."""
 
     def __init__(self, node: OwnNode, local: LocalStore, changes: Changes) -> None:
         self._node, self._local, self._changes = node, local, changes
         self._absences = rules.Absences()
+        self._readiness = votes.Readiness()
 
     # ------------------------------------------------------------ without a request
 
@@ -53,15 +60,27 @@ class Duties:
         """Note a regular view. The ring's thread calls this, because others miss views while they wait."""
         self._absences.observe(node_list, view.nodes, view.primary, boot_us() // 1000)
 
+    def next_vote(self, standing: Standing, store: KeyStore) -> Draft | None:
+        """Return the change of a vote that is due now, with or without autopilot."""
+        return votes.next_change(standing, store, self._absences, boot_us() // 1000)
+
+    def report(self, standing: Standing, store: KeyStore) -> VotesReport:
+        """Return the state of the votes, for the node's status."""
+        self._readiness.observe(standing, store)
+        is_pending, standbys = votes.is_pending(standing, store), votes.standbys(standing, store)
+        return VotesReport(is_pending, self._readiness.awaits_votes, standbys)
+
     def act(self, standing: Standing, store: KeyStore | None) -> float | None:
         """Make the changes that are due. Return when to look again; ``None``: with the next view."""
         if store is None:
             self._complete_founding(standing)
             return None
+        self._readiness.observe(standing, store)
         if store.autopilot is None or self._node.id != min(standing.present):
             return None
         self._changes.make(self._next_duty, 0)
-        return LOOK_S if standing.absent and store.autopilot.remove_after_ms else None
+        is_waiting = (standing.absent and store.autopilot.remove_after_ms) or votes.is_pending(standing, store)
+        return LOOK_S if is_waiting else None
 
     def _next_duty(self, standing: Standing, store: KeyStore) -> Draft | None:
         draft = rules.next_duty(standing, store, self._absences, boot_us() // 1000)
@@ -146,7 +165,12 @@ class Duties:
                     raise
 
     def configure(
-        self, secret: bytes | None, revoke: bool, expect: int | None, remove_after_ms: int | None
+        self,
+        secret: bytes | None,
+        revoke: bool,
+        expect: int | None,
+        remove_after_ms: int | None,
+        voters: int | None,
     ) -> dict[str, Any]:
         """Change the values that are given, and return ``listing``. A new secret revokes the previous one."""
         key, changed = secret and ClusterKey(secret), False
@@ -154,7 +178,9 @@ class Duties:
         def next_draft(standing: Standing, store: KeyStore) -> Draft | None:
             nonlocal changed
             before = store.autopilot or _first_autopilot(key or None, expect)
-            after = rules.configured(before, key or None, revoke, expect, remove_after_ms)
+            after = rules.configured(before, key or None, revoke, expect, remove_after_ms, voters)
+            if after.voters and not before.voters:
+                rules.check_upgraded(standing)
             changed |= after != store.autopilot
             return None if after == store.autopilot else Draft(replace(store, autopilot=after))
 
@@ -171,6 +197,7 @@ def listing(store: KeyStore) -> dict[str, Any]:
         "revoked": list(autopilot.revoked),
         "expect": autopilot.expect,
         "remove_after_ms": autopilot.remove_after_ms,
+        "voters": autopilot.voters,
     }
 
 

@@ -21,13 +21,13 @@ from vsync.management.autopilot.greetings import Verdict
 from vsync.management.changes import Draft
 from vsync.management.own_node import Standing
 from vsync.node_list import NodeList, Peer
-from vsync.quorum.due_votes import Due, extra_vote, next_vote, still_due
+from vsync.quorum.due_votes import Due
 from vsync.quorum.node_changes import Change, overlap
 from vsync.transport.cluster_key import ClusterKey
 
 __all__ = [
-    "Absences", "Announcements", "announce_stop", "configured", "enter", "entry_number", "free_name",
-    "has_resigned", "next_duty", "resign", "stopping_members", "verdict",
+    "Absences", "Announcements", "announce_stop", "check_upgraded", "configured", "enter", "entry_number",
+    "free_name", "has_resigned", "next_duty", "resign", "stopping_members", "verdict",
 ]  # fmt: skip
 
 MOST_RETIRED = 1000  #: the hosts of earlier ones need an operator, like those that an operator has removed
@@ -77,7 +77,12 @@ def _without_resignation(store: KeyStore, who: Identity) -> KeyStore:
 
 
 def configured(
-    before: Autopilot, secret: ClusterKey | None, revoke: bool, expect: int | None, remove_after_ms: int | None
+    before: Autopilot,
+    secret: ClusterKey | None,
+    revoke: bool,
+    expect: int | None,
+    remove_after_ms: int | None,
+    voters: int | None = None,
 ) -> Autopilot:
     """Return the settings with these values. A new secret revokes the previous one. Raises ``RequestFailed``."""
     after = replace(
@@ -85,12 +90,24 @@ def configured(
         expect=before.expect if expect is None else expect,
         remove_after_ms=before.remove_after_ms if remove_after_ms is None else remove_after_ms,
     )
+    if voters is not None and voters != before.voters:
+        after = replace(after, voters=voters, manual=())
     if secret and secret.fingerprint in before.revoked:
         raise RequestFailed("invalid", "this join secret has been revoked; create a new one")
     if revoke or (secret and secret != before.secret):
         former = (before.secret.fingerprint,) if before.secret else ()
         after = replace(after, secret=secret, revoked=(*before.revoked, *former))
     return after
+
+
+def check_upgraded(standing: Standing) -> None:
+    """Raise ``RequestFailed`` unless each node is known to read a key store that limits the voters."""
+    if old := [peer.name for peer in standing.node_list.peers if peer.node in standing.outdated]:
+        raise RequestFailed("invalid", f"release 0.4.0 does not know --voters; first upgrade {', '.join(old)}")
+    if absent := ", ".join(peer.name for peer in standing.absent):
+        raise RequestFailed(
+            "invalid", f"--voters can be enabled only while all nodes are members; start or remove {absent}"
+        )
 
 
 # ---------------------------------------------------------------- admission
@@ -166,7 +183,7 @@ def announce_stop(standing: Standing, store: KeyStore, node: int) -> Draft | Non
     autopilot, node_list = store.autopilot, standing.node_list
     if autopilot is None or node_list.word is not None or node in stopping_members(standing, store):
         return None
-    is_smallest = len(node_list.peers) <= autopilot.expect
+    is_smallest = len(node_list.peers) <= autopilot.least_voters
     if is_smallest or any(row.who.node == node for row in autopilot.stopping if row.resigned):
         return None
     row = Stopping(_identity(node_list, node), dict(standing.processes)[node])
@@ -204,10 +221,11 @@ def resign(standing: Standing, store: KeyStore, node: int) -> Draft | None:
         return None
     staying = [peer for peer in standing.members if peer.votes and peer.node not in stopping]
     needs_several_changes = votes[node] > 1
-    if len(staying) < store.autopilot.expect or needs_several_changes:
+    if len(staying) < store.autopilot.least_voters or needs_several_changes:
         return None
     rows = tuple(row._replace(resigned=True) if row == stopping[node] else row for row in store.autopilot.stopping)
-    due = tuple(each for each in still_due(standing.node_list, store.due) if each.node != node)
+    store = store.updated(standing.node_list)
+    due = tuple(each for each in store.due if each.node != node)
     return Draft(
         replace(_with(store, stopping=rows), due=due), Change("set", node, votes=0) if votes[node] else None
     )
@@ -236,7 +254,7 @@ class Absences:
 
 
 def next_duty(standing: Standing, store: KeyStore, absences: Absences, now: int) -> Draft | None:
-    """Return the next change that autopilot makes by itself. The member with the lowest id proposes it."""
+    """Return the next removal, or the end of a resignation. The member with the lowest id proposes it."""
     autopilot, node_list = store.autopilot, standing.node_list
     if autopilot is None or node_list.word is not None:
         return None
@@ -247,28 +265,10 @@ def next_duty(standing: Standing, store: KeyStore, absences: Absences, now: int)
             return Draft(_without_resignation(store, row.who))
     dead = absences.longer_than(autopilot.remove_after_ms, now) if autopilot.remove_after_ms else []
     for who in (*(row.who for row in resigned), *dead):
-        if _may_remove(standing, who, autopilot.expect):
+        if _may_remove(standing, who, autopilot.least_voters):
             rest = tuple(row for row in autopilot.stopping if row.who != who and _is_listed(node_list, row.who))
             return Draft(_retiring(_with(store, stopping=rest), who), Change("remove", who.node))
-    for each in still_due(node_list, store.due):
-        died_with_extra_vote = each.gets < each.has and Identity(each.node, each.added) in dead
-        if died_with_extra_vote and not standing.overridden:  # ``next_vote`` changes only the votes of members
-            return Draft(store, Change("set", each.node, votes=each.gets))
-    lacks_one_voter = any(_may_remove(standing, who, autopilot.expect - 1) for who in dead)
-    return _help_successor(standing, store) if lacks_one_voter else None
-
-
-def _help_successor(standing: Standing, store: KeyStore) -> Draft | None:
-    """Break the cycle in which a dead node waits for its successor's vote, and that vote for the removal.
-
-    With one of three voters dead, a fourth would be needed for the quorum, so ``next_vote`` gives it no vote. An
-    extra vote avoids that. The votes go from 1 1 (1) 0 through 2 1 (1) 0, 2 1 (1) 1 and 2 1 1 to 1 1 1.
-    """
-    node_list, present = standing.node_list, standing.present
-    if next_vote(node_list, store.due, present, present) is not None:
-        return None
-    step = extra_vote(node_list, store.due, present, present, 1)
-    return step and Draft(replace(store, due=step[1]), step[0])
+    return None
 
 
 def _may_remove(standing: Standing, who: Identity, least_voters: int) -> bool:

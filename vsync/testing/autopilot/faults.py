@@ -104,6 +104,13 @@ class Faults:
             yield from self._process.wait_for(lambda: call.is_done or not member.is_alive, 30 * SECOND)
             yield from self.add()
 
+    def promote(self) -> Task[None]:
+        """An operator gives a vote to the youngest standby."""
+        if member := self._primary_member():
+            for peer in [peer for peer in member.standing.members if not peer.votes][-1:]:
+                member.spawn(member.command("set", {"node": peer.node, "votes": 1}))
+        yield self._duration()
+
     # -- accidents ---------------------------------------------------------------------------
 
     def kill(self) -> Task[None]:

@@ -43,6 +43,7 @@ class Host:
         self.secret: ClusterKey | None = None  #: ``None``: the operator keeps it up to date
         self.seeds: list[str] | None = None  #: its list; it gets one at its first start, unless it uses DNS
         self.leaves_on_stop = world.rng.random() < world.plan.leave_on_stop
+        self.is_outdated = bool(world.plan.outdated) and world.rng.random() < world.plan.outdated
         self.member: SimMember | None = None  #: while its node runs
         self.last_ring: Ring | None = None  #: of that node, or of the last one
         self.is_stopping = False
@@ -72,7 +73,7 @@ class Host:
     @property
     def _own(self) -> Own:
         plan = self._world.plan
-        autopilot = Autopilot(self._secret, plan.expect, plan.remove_after // 1000)
+        autopilot = Autopilot(self._secret, plan.expect, plan.remove_after // 1000, voters=plan.voters)
         return Own(
             CLUSTER, TERMS, f"h{self.number % 5}", (self.address,), autopilot, self._aliases
         )  # names may be equal

@@ -16,16 +16,15 @@ from typing import Any
 
 from vsync.errors import RequestFailed
 from vsync.keystore.autopilot import Identity
-from vsync.keystore.contents import KeyStore
+from vsync.keystore.contents import VERSION, KeyStore
 from vsync.keystore.folder import StoredNode
 from vsync.management import follower
 from vsync.management.admission import invited
-from vsync.management.autopilot import duties, rules
+from vsync.management.autopilot import duties, rules, votes
 from vsync.management.autopilot.greetings import Running, Verdict
 from vsync.management.changes import PASSING, PATIENCE_S, Draft
 from vsync.management.own_node import ANSWER_S, Standing, standing_of
 from vsync.node_list import NodeList
-from vsync.quorum.due_votes import next_vote, still_due
 from vsync.quorum.node_changes import Change
 from vsync.testing.autopilot.disk import SimDisk
 from vsync.testing.autopilot.member_rules import Entry
@@ -49,6 +48,7 @@ class SimMember(Process):
         super().__init__(daemon.ring.scheduler)
         self.daemon, self._ring, self._world, self._disk = daemon, daemon.ring, daemon.ring.world, daemon.host.disk
         self._absences = rules.Absences()
+        self._readiness = votes.Readiness()
         self._rids = count(1)
         self._is_woken = False
         self._is_changing = False  # the mutex of ``Changes``
@@ -62,6 +62,13 @@ class SimMember(Process):
     @property
     def standing(self) -> Standing:
         return standing_of(self.daemon.core)
+
+    @property
+    def is_ready(self) -> bool:
+        """What a probe finds."""
+        standing = self.standing
+        self._readiness.observe(standing, self._stored.store)
+        return standing.primary and standing.has_state and not self._readiness.awaits_votes
 
     @property
     def _stored(self) -> StoredNode:
@@ -94,7 +101,7 @@ class SimMember(Process):
 
         def next_draft(standing: Standing, store: KeyStore) -> Draft | None:
             _check_secret(store, keys)
-            return rules.enter(standing, store, CLUSTER, request, self._world.now / SECOND)
+            return rules.enter(standing, store, CLUSTER, {**request, "reads": VERSION}, self._world.now / SECOND)
 
         _check_secret(self._stored.store, keys)
         standing, store = yield from self._make(next_draft, duties.ENTER_S, entry)
@@ -155,25 +162,27 @@ class SimMember(Process):
                 yield from self._name_in_list(standing, self._stored.store.digest, None)
             return None
         standing, store = self._present()
-        if store.due and is_first:
+        if is_first:
             standing, store = yield from self._make(self._next_vote, 0, "vote")
-            if next_vote(standing.node_list, store.due, standing.present, standing.present):
+            if votes.next_change(standing, store, self._absences, self._clock_ms):
                 pause = follower.VOTE_S
+        self._readiness.observe(standing, store)
         if self.daemon.id != min(standing.present):
             return pause
         yield from self._make(self._next_duty, 0, "duty")
         assert store.autopilot is not None
-        return pause or (duties.LOOK_S if standing.absent and store.autopilot.remove_after_ms else None)
+        is_waiting = (standing.absent and store.autopilot.remove_after_ms) or votes.is_pending(standing, store)
+        return pause or (duties.LOOK_S if is_waiting else None)
 
     def _next_duty(self, standing: Standing, store: KeyStore) -> Draft | None:
         return rules.next_duty(standing, store, self._absences, self._clock_ms)
 
     def _next_vote(self, standing: Standing, store: KeyStore) -> Draft | None:
-        if still_due(standing.node_list, store.due) != store.due:
+        if store.updated(standing.node_list) != store:
             return Draft(store)
-        step = next_vote(standing.node_list, store.due, standing.present, standing.present)
-        if step and all(each.view == standing.view and each.has_state for each, _ in self._states(standing)):
-            return Draft(replace(store, due=step[1]), step[0])
+        draft = votes.next_change(standing, store, self._absences, self._clock_ms)
+        if draft and all(each.view == standing.view and each.has_state for each, _ in self._states(standing)):
+            return draft
         return None
 
     # -- changes of the key store ------------------------------------------------------------
@@ -244,7 +253,7 @@ class SimMember(Process):
     def _propose(self, standing: Standing, before: KeyStore, draft: Draft, cause: str | Entry) -> Task[None]:
         store = replace(draft.store, serial=before.serial + 1)
         if draft.beside is None:
-            store = replace(store, due=still_due(standing.node_list, store.due))
+            store = store.updated(standing.node_list)
         self._ring.stores[store.digest] = store
         self._ring.member_rules.proposed(self.daemon, Draft(store, draft.beside), cause)
         self._world.trace(self.daemon.host, f"proposes {cause}", draft.beside.text() if draft.beside else "")

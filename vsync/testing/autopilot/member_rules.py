@@ -13,6 +13,7 @@ from vsync.keystore.folder import StoredNode
 from vsync.management.changes import Draft
 from vsync.node_list import NodeList
 from vsync.testing.autopilot.disk import SimDisk, identities
+from vsync.testing.autopilot.vote_rules import VoteRules
 from vsync.testing.trace import Viewed
 from vsync.testing.violation import Violation
 from vsync.transport.cluster_key import ClusterKey
@@ -44,6 +45,7 @@ class MemberRules:
         self.last: View | None = None  #: the newest primary view in force
         self.node_list = first.node_list  #: of that view
         self.expelled: set[Identity] = set()  #: by an operator
+        self.votes = VoteRules(ring)
         self._ring, self._plan, self._first = ring, ring.world.plan, first
         self._causes: dict[bytes, tuple[Daemon, str | Entry]] = {}  # by the digest of a draft
         self._announced: set[Member] = set()
@@ -79,7 +81,10 @@ class MemberRules:
 
     def _changed(self, before: NodeList, after: NodeList) -> None:
         gone, world = identities(before) - identities(after), self._ring.world
+        self.votes.by_operator &= set(after.nodes)
         if before.key_store == after.key_store:
+            voters = identities(after) - self._resigned
+            self.votes.by_operator |= {n for n, _ in voters if after.votes[n] > before.votes.get(n, 1)}
             self.expelled |= gone
             world.met["in force: removal by an operator"] += len(gone)
         elif after.key_store in self._causes:
@@ -108,6 +113,10 @@ class MemberRules:
             self._check_resignation(daemon, view)
         elif change is not None and change.kind == "remove":
             self._check_removal(daemon, view, change.node)
+        elif change is not None and change.votes == 0:
+            absence = self._absence(daemon.me, Identity(change.node, self.node_list.added_in(change.node) or 0))
+            views = [each for _, each in self._views[daemon.me]]
+            self.votes.check_loss(daemon, change.node, self.node_list, views, absence, self._announced)
 
     def _check_entry(self, entry: Entry) -> None:
         if entry.had in self.expelled and not entry.disk.is_copy:
@@ -118,7 +127,7 @@ class MemberRules:
     def _check_resignation(self, daemon: Daemon, view: View) -> None:
         votes = self.node_list.votes
         staying = [each.node for each in view.members if votes.get(each.node) and each not in self._announced]
-        if daemon.me not in self._announced or len(staying) < self._plan.expect:
+        if daemon.me not in self._announced or len(staying) < self._plan.least_voters:
             raise Violation("AUTO-RESIGN", f"{daemon.host} resigns, and only the voters {staying} stay")
         assert daemon.identity is not None
         self._resigned.add(daemon.identity)
@@ -129,7 +138,7 @@ class MemberRules:
         others = [each for each in votes if votes[each] and each != node]
         if node in view.nodes:
             raise Violation("AUTO-REMOVE", f"{daemon.host} removes node {node}, which is a member")
-        if votes[node] and len(others) < plan.expect:
+        if votes[node] and len(others) < plan.least_voters:
             raise Violation("AUTO-FLOOR", f"{daemon.host} removes node {node}, and only the voters {others} stay")
         if who in self._resigned and not votes[node]:
             return

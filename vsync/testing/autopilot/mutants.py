@@ -13,9 +13,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from vsync.management.autopilot import conflicts, rules, seeker
+from vsync.keystore.contents import KeyStore
+from vsync.management.autopilot import conflicts, rules, seeker, votes
 from vsync.management.autopilot.rules import Absences
 from vsync.management.autopilot.seeker import Seeker
+from vsync.services import outdated_nodes
 from vsync.testing.autopilot.plan import Plan, draw
 from vsync.testing.autopilot.seeds import run_seed
 from vsync.testing.mutants import Change, Mutant
@@ -39,8 +41,9 @@ class PlannedMutant(Mutant):
 
 
 def _founding(*faults: str, **more: Any) -> _Options:
-    usual = {"expect": 3, "seeds": 3, "others": 0, "dns": True, "split_seeds": False, "reckless": False}
-    return {**usual, "founding_faults": faults, "scaling_faults": (), "ending": "", **more}
+    usual: _Options = {"expect": 3, "seeds": 3, "others": 0, "dns": True, "split_seeds": False, "reckless": False}
+    usual |= {"voters": 0, "outdated": 0.0, "routine": (), "ending": ""}
+    return {**usual, "founding_faults": faults, "scaling_faults": (), **more}
 
 
 def _scaling(*faults: str, **more: Any) -> _Options:
@@ -56,6 +59,9 @@ def _ending(name: str, **more: Any) -> _Options:
 _STORM = _founding(*["kill", "partition"] * 3, seeds=4, wrong_seeds=0.6, lost_calls=0.05, slowest_call=50_000)
 _LOST_REPLIES = _scaling(*["add"] * 4, expect=1, seeds=1, lost_calls=0.4, wrong_seeds=0.6, step_faults=0.2)
 _FORGOTTEN = _scaling(*["forget"] * 4, "add", expect=1, seeds=2, reckless=True, scaling_interval=SECOND // 4)
+_ROLLOUT = _scaling(seeds=3, remove_after=0, routine=("replace_hosts",))
+_STANDBYS = _scaling(seeds=3, remove_after=0, voters=3, routine=("add_standbys", "restart_hosts", "lose_standbys"))
+_MIXED = _scaling("replace", seeds=3, outdated=0.3)
 _LEAVING = {"leave_on_stop": 1.0, "settle": SECOND}
 
 MUTANTS = (
@@ -134,7 +140,34 @@ MUTANTS = (
     PlannedMutant("a removal leaves too few voters", "AUTO-FLOOR", _scaling("isolate", seeds=3),
         (rules._may_remove, "other_voters >= least_voters", "True")),
     PlannedMutant("a successor never gets the vote of a dead node", "AUTO-HEALS", _scaling("replace", seeds=3),
-        (rules.next_duty, "if lacks_one_voter", "if False")),
+        (votes._next_step, "if needs_successor", "if False")),
+    PlannedMutant("a vote is handed over only with the removal", "AUTO-HEALS", _ROLLOUT,
+        (votes._patience, "if standing.outdated else HANDOVER_MS", "")),
+    PlannedMutant("a vote is handed over immediately", "AUTO-VOTE", _ROLLOUT,
+        (votes._patience, "else HANDOVER_MS", "else 1")),
+    PlannedMutant("a newcomer is ready before the handover", "AUTO-QUORUM", _ROLLOUT,
+        (votes.is_pending, "if _may_hand_over(soon, store)", "if False")),
+    PlannedMutant("a voter that returns is ready before it has its vote", "AUTO-QUORUM", _STANDBYS,
+        (votes.is_pending, "return _next_step(", "return bool(standing.absent) and _next_step(")),
+    PlannedMutant("a voter that returns stays without a vote", "AUTO-HEALS", _STANDBYS,
+        (votes._next_step, "if not each.gets else", "if False else")),
+    PlannedMutant("every joiner votes despite the limit", "AUTO-HEALS", _scaling("add", seeds=3, voters=3),
+        (votes._target, "autopilot.voters or None", "None")),
+    PlannedMutant("the youngest nodes vote", "AUTO-HEALS", _scaling("add", voters=3),
+        (votes._target, "autopilot.manual, node)", "autopilot.manual, -node)")),
+    PlannedMutant("surplus voters keep their votes", "AUTO-HEALS", _founding(seeds=5, voters=3),
+        (votes._losses, "if has_surplus and all(", "if False and all(")),
+    PlannedMutant("an absent voter loses its vote without a successor", "AUTO-VOTE",
+        _scaling("isolate", seeds=3), (votes._losses, " if has_surplus or has_successor]", "]")),
+    PlannedMutant("a vote is handed over during a stop", "AUTO-VOTE",
+        _scaling("isolate", "stop", voters=3, scaling_interval=SECOND, leave_on_stop=1.0, settle=6 * SECOND),
+        (votes._may_take_votes, " and not _stopping(standing, store)", "")),
+    PlannedMutant("a vote is handed over beside the last release", "AUTO-VOTE", _MIXED,
+        (votes._may_hand_over, " and not standing.outdated", "")),
+    PlannedMutant("an absent node of the last release is forgotten", "AUTO-VOTE", _MIXED,
+        (outdated_nodes.outdated_nodes, "else reported)", "else ())")),
+    PlannedMutant("a vote that an operator has given is taken", "AUTO-VOTE", _scaling("promote", voters=3),
+        (KeyStore.updated, "*lapsed, ", "")),
     PlannedMutant("voters that are stopping count as staying", "AUTO-RESIGN", _scaling("stop_all", **_LEAVING),
         (rules.resign, "peer.node not in stopping]", "peer.node != node]")),
     PlannedMutant("absent voters count as staying", "AUTO-RESIGN",

@@ -11,7 +11,7 @@ from vsync.testing.autopilot.world import World
 from vsync.testing.simulator.options import SECOND
 from vsync.testing.violation import Violation
 
-__all__ = ["await_outcome", "can_vote"]
+__all__ = ["PATIENCE", "await_outcome", "can_vote"]
 
 PATIENCE = 60 * SECOND  #: a probation of the roll call and several removals fit into it
 _LOOK = SECOND // 4
@@ -65,7 +65,7 @@ def _missing(world: World) -> str:
 
 
 def _wrong_nodes(world: World, ring: Ring, members: set[int]) -> str:
-    """A member may lack its vote beside an absent voter, or as one of two, because it would then be needed."""
+    """A member may lack its vote as one of two, or beside an absent voter whose vote cannot be handed over."""
     node_list, plan = ring.member_rules.node_list, world.plan
     votes = node_list.votes
     absent = votes.keys() - members
@@ -75,10 +75,14 @@ def _wrong_nodes(world: World, ring: Ring, members: set[int]) -> str:
         return f"the nodes {sorted(resigned)} have resigned, and are still listed"
     for node in absent if plan.remove_after else ():
         other_voters = sum(1 for each in votes if votes[each] and each != node)
-        if not votes[node] or other_voters >= plan.expect or len(members) >= max(plan.expect, 3):
+        if not votes[node] or other_voters >= plan.least_voters or len(members) >= max(plan.least_voters, 3):
             return f"node {node} is dead and is not removed; the votes are {votes}"
-    has_absent_voter = any(votes[node] for node in absent)
-    if len(members) >= 3 and not has_absent_voter and any(votes[node] != 1 for node in members):
+    chosen = ring.member_rules.votes.by_operator & members
+    voters = chosen.union(sorted(members, key=lambda node: (node not in chosen, node))[: plan.voters or None])
+    is_right = all(votes[node] == (node in voters) for node in members)
+    is_mixed = any(daemon.is_outdated for daemon in ring.daemons.values())
+    may_lack_votes = any(votes[node] for node in absent) and (is_mixed or len(members) < plan.least_voters)
+    if len(members) >= 3 and not is_right and not may_lack_votes:
         return f"the votes of the members {sorted(members)} stay {votes}"
     return ""
 

@@ -20,11 +20,20 @@ _ENDINGS = (
     "removed_hosts_return", "removed_hosts_return_unseen", "both_sides_remove_each_other",
     "override_beside_the_majority", "second_cluster",
 )  # fmt: skip
+_ROUTINES = (
+    ("replace_hosts",),
+    ("replace_hosts", "restart_hosts"),
+    ("add_standbys", "replace_hosts", "lose_standbys"),
+    ("add_standbys", "restart_hosts", "lose_standbys"),
+)
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """A run founds a cluster, and then scales it. After each of these phases, everything is repaired."""
+    """A run founds a cluster, scales it, and may end with routine operations.
+
+    After each of these phases, everything is repaired.
+    """
 
     seed: int
     expect: int = 3
@@ -43,11 +52,18 @@ class Plan:
     reckless: bool = False  #: faults may destroy a majority, or the disk of a committed host
     founding_faults: tuple[str, ...] = ()  #: names of methods of ``Faults``, in the order in which they happen
     scaling_faults: tuple[str, ...] = ()
+    routine: tuple[str, ...] = ()  #: names of methods of ``Routine``, for a last phase
+    voters: int = 0
+    outdated: float = 0.0  #: the share of hosts that run the last release
     founding_interval: int = SECOND // 3  #: the mean time between two faults; a calm founding takes about that
     scaling_interval: int = SECOND
     ask: int = 5 * SECOND  #: see ``supervisor.ASK_S``
     dual_stack: bool = False  #: the name also has an IPv6 address of each host
     ending: str = ""  #: the name of a method of ``Endings``
+
+    @property
+    def least_voters(self) -> int:
+        return min(self.expect, self.voters or self.expect)
 
     @property
     def is_gentle(self) -> bool:
@@ -87,7 +103,18 @@ def draw(seed: int) -> Plan:
     rng = Random(f"autopilot/plan/seeds/{seed}")
     plan = replace(plan, ask=rng.choice((2, 5, 10)) * SECOND, dual_stack=plan.dns and rng.random() < 0.4)
     if seed % 4 != 2:  # the seeds with locks must have no ending, because two primary views break their rules
-        return plan
+        return _with_votes(plan, Random(f"autopilot/plan/votes/{seed}"))
     if expect == 1 and rng.random() < 0.5:
         return replace(plan, seeds=1, others=0, split_seeds=False, ending="only_node_moves")
     return replace(plan, ending=rng.choice(_ENDINGS))
+
+
+def _with_votes(plan: Plan, rng: Random) -> Plan:
+    plan = replace(plan, voters=rng.choice((0, 0, 0, 3, 3, 3, 4, 5)))
+    if not plan.scaling_faults:
+        return plan
+    if rng.random() < 0.4:
+        return replace(plan, scaling_faults=plan.scaling_faults[:1], routine=rng.choice(_ROUTINES))
+    if plan.voters:
+        return replace(plan, scaling_faults=("promote",) * rng.randint(0, 1) + plan.scaling_faults)
+    return replace(plan, outdated=rng.choice((0.0, 0.0, 0.5)))

@@ -14,6 +14,7 @@ from vsync.testing.autopilot.member_rules import MemberRules
 from vsync.testing.faults.key_store_rules import KeyStoreRules
 from vsync.testing.frame_faults import check_sent
 from vsync.testing.simulator.cluster import SimCluster
+from vsync.testing.simulator.former_release import FormerCore
 from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.simulator.options import Options
 from vsync.testing.simulator.plugin import Plugin
@@ -50,6 +51,7 @@ class Ring(SimCluster):
         self.checkers.quorum.on_primary += [self.store_rules.in_force, self.member_rules.in_force]
         self.trace.attach(self.store_rules)
         self.trace.attach(self.member_rules)
+        self.trace.attach(self.member_rules.votes)
         self.trace.subscribe(Viewed, self._viewed)
         self.is_watched, self._first = True, first
 
@@ -59,7 +61,8 @@ class Ring(SimCluster):
         self.trace.subscribe(Viewed, self._viewed)
 
     def _new_core(self, config: ClusterConfig, *args: Any) -> Core:
-        core, member = Core(config, *args), self.daemons[self[config.node].me].host.member
+        daemon = self.daemons[self[config.node].me]
+        core, member = (FormerCore if daemon.is_outdated else Core)(config, *args), daemon.host.member
         assert member is not None
         core.nodes.on_view = member.observe
         return core
@@ -80,7 +83,7 @@ class Daemon(SimNode):
         assert stored.node_list.files is not None
         super().__init__(ring, config.with_settings(stored.node_list.files))
         self.ring, self.host, self.address, self.identity = ring, host, host.address, host.disk.identity
-        self.files = host.disk.files
+        self.files, self.is_outdated = host.disk.files, host.is_outdated
         self.disk, self.leases, self.keep = self.files.record, self.files.leases, self.files.keep
         self.replies: dict[int, tuple[bool, Any]] = {}  #: by request id
         self._addresses = {peer.node: peer.addresses[0] for peer in config.peers}

@@ -16,6 +16,7 @@ from vsync.testing.autopilot.faults import Faults
 from vsync.testing.autopilot.founding_rules import StatedCase
 from vsync.testing.autopilot.outcome import await_outcome
 from vsync.testing.autopilot.plan import Plan, draw
+from vsync.testing.autopilot.routine import Routine
 from vsync.testing.autopilot.world import World
 from vsync.testing.simulator.run import seldom_collected
 from vsync.testing.tools.spread import add_seed_options, spread
@@ -61,6 +62,11 @@ def play(world: World, workload: Workload) -> None:
         if not await_outcome(world):
             return
         workload.await_progress()
+    if plan.routine:
+        Routine(world).run(plan.routine)
+        faults.repair()
+        if await_outcome(world):
+            workload.await_progress()
     if plan.ending:
         Endings(world).run(plan.ending)
 

@@ -47,6 +47,7 @@ class World:
         self.met: Counter[str] = Counter()  #: how often which case has occurred
         self.is_troubled = False  #: calls are lost, steps crash, and seeds are wrong
         self.is_gentle = False  #: only planned operations happen
+        self.is_routine = False  #: only routine operations happen, one at a time
         self.on_step: Callable[[], None] = lambda: None  #: called around each durable step of a host
         self.numbers = count(1)  #: for hosts and addresses
         self._tell = tell

@@ -14,6 +14,7 @@ from dlm.table.messages import TAG, Kind, decode
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 from vsync.core import departure
+from vsync.management.own_node import standing_of
 
 NO_PAUSE = reverted(FullStop._review_pause, "not evaluate_without(view, *nodes).primary", "False")
 
@@ -45,6 +46,17 @@ def test_locks_survive_a_stop_of_all_nodes_at_once(nodes, remote):
     stage.start(*everybody)
     survive(stage, handles)
     assert "saved" in map(stage.origin, everybody)
+
+
+@fails_with(reverted(DlmService.stopping_members, "self.full_stop.stopping", "()"))
+def test_autopilot_learns_which_members_are_stopping():
+    stage = KeepStage(3)
+    stage.cluster[3].core.prepare_to_leave(stage.cluster[3].clock())
+    stage.cluster.advance(1)
+    assert standing_of(stage.cluster[1].core).stopping == (3,)
+    stage.stop(3)
+    stage.cluster.settle()
+    assert standing_of(stage.cluster[1].core).stopping == ()
 
 
 @pytest.mark.parametrize("order", list(permutations((1, 2, 3))), ids=str)

@@ -3,12 +3,10 @@
 from dataclasses import replace
 
 from vsync.keystore.autopilot import Autopilot, Identity
-from vsync.keystore.contents import KeyStore
-from vsync.management.autopilot import rules
-from vsync.management.changes import Draft
+from vsync.keystore.contents import VERSION, KeyStore
+from vsync.management.autopilot import rules, votes
 from vsync.management.own_node import Standing
 from vsync.node_list import NodeList, Peer
-from vsync.quorum.due_votes import next_vote
 from vsync.quorum.node_changes import Change, Situation, changed
 from vsync.settings import INIT_SETTINGS
 from vsync.transport.cluster_key import ClusterKey
@@ -26,19 +24,21 @@ def address(number):
 class Cluster:
     """A node list and its key store. A draft takes effect immediately, if ``node_changes`` allows it."""
 
-    def __init__(self, nodes=3, expect=3, remove_after_ms=AFTER_MS):
+    def __init__(self, nodes=3, expect=3, remove_after_ms=AFTER_MS, voters=0):
         peers = [Peer(node, f"n{node}", (address(node),)) for node in range(1, nodes + 1)]
         self.node_list = replace(NodeList.of_file(peers).agreed(), settings=INIT_SETTINGS)
-        autopilot = Autopilot(SECRET, expect, remove_after_ms)
+        autopilot = Autopilot(SECRET, expect, remove_after_ms, voters=voters)
         self.store = KeyStore(1, b"cluster", Keys(ClusterKey.generate()), "", autopilot=autopilot)
         self.processes = dict.fromkeys(self.node_list.nodes, 1)
         self.absences = rules.Absences()
         self.primary, self.overridden, self.now = True, False, 0
+        self.outdated = self.stopping = ()
 
     @property
     def standing(self):
         present, processes = tuple(self.processes), tuple(self.processes.items())
-        return Standing("1", self.primary, "", present, self.node_list, True, False, 1, self.overridden, processes)
+        more = 1, self.overridden, processes, (), self.outdated, self.stopping
+        return Standing("1", self.primary, "", present, self.node_list, True, False, *more)
 
     @property
     def votes(self):
@@ -65,7 +65,14 @@ class Cluster:
 
     def enter(self, at, was=NO_NODE, host=b"host", name="new", **other):
         request = {"host": host, "was": was, "name": name, "addresses": (address(at),), "cluster": b"cluster"}
-        return self.apply(rules.enter(self.standing, self.store, "c", request | other, self.now / 1000))
+        return self.apply(
+            rules.enter(self.standing, self.store, "c", {"reads": VERSION} | request | other, self.now / 1000)
+        )
+
+    def join(self, node):
+        """A new host becomes a member, with the next id."""
+        self.enter(at=node, host=bytes([node]))
+        self.processes[node] = 1
 
     def identity(self, node):
         return Identity(node, self.node_list.added_in(node))
@@ -86,8 +93,6 @@ class Cluster:
         return history
 
     def step(self):
-        return self.apply(self._vote() or rules.next_duty(self.standing, self.store, self.absences, self.now))
-
-    def _vote(self):
-        step = next_vote(self.node_list, self.store.due, self.processes, self.processes)
-        return step and Draft(replace(self.store, due=step[1]), step[0])
+        self.store = self.store.updated(self.node_list)
+        vote = votes.next_change(self.standing, self.store, self.absences, self.now)
+        return self.apply(vote or rules.next_duty(self.standing, self.store, self.absences, self.now))

@@ -61,4 +61,5 @@ def test_the_listing_shows_only_the_fingerprint_of_the_join_secret():
         "revoked": [],
         "expect": 3,
         "remove_after_ms": AFTER_MS,
+        "voters": 0,
     }

@@ -9,7 +9,7 @@ from tests.mutation import fails_with, reverted
 from tests.vsync.management.autopilot.cluster import AFTER_MS, NO_NODE, OTHER_SECRET, SECRET, Cluster, address
 from vsync.errors import RequestFailed
 from vsync.keystore.autopilot import Autopilot, Identity
-from vsync.management.autopilot import rules
+from vsync.management.autopilot import rules, votes
 from vsync.management.autopilot.greetings import Verdict
 from vsync.management.changes import Draft
 from vsync.node_list import Peer
@@ -166,8 +166,8 @@ def test_a_node_that_no_single_change_can_remove_does_not_hold_up_the_others(rea
     if reason == "tie-breaker":
         cluster.apply(Draft(cluster.store, Change("configure", 0, settings={"quorum.auto_tie_breaker": True})))
     else:
-        for votes in (2, 3):
-            cluster.apply(Draft(cluster.store, Change("set", 1, votes=votes)))
+        for count in (2, 3):
+            cluster.apply(Draft(cluster.store, Change("set", 1, votes=count)))
     for node in (1, 7):
         cluster.lose(node)
         cluster.wait(AFTER_MS)
@@ -186,24 +186,7 @@ def test_nothing_is_removed(obstacle):
     assert cluster.settle() == []
 
 
-@fails_with(reverted(rules.next_duty, "if lacks_one_voter", "if False"))
-def test_a_successor_at_a_new_address_takes_the_place_of_one_of_three_voters():
-    cluster = Cluster()
-    cluster.lose(3)
-    cluster.enter(at=4)
-    cluster.processes[4] = 1
-    cluster.wait(AFTER_MS - 1)
-    assert cluster.settle() == []
-    cluster.wait(1)
-    assert cluster.settle() == [
-        {1: 2, 2: 1, 3: 1, 4: 0},
-        {1: 2, 2: 1, 3: 1, 4: 1},
-        {1: 2, 2: 1, 4: 1},
-        {1: 1, 2: 1, 4: 1},
-    ]
-
-
-@fails_with(reverted(rules.next_duty, "if died_with_extra_vote", "if False"))
+@fails_with(reverted(votes._losses, "if each.node in gone]", "if False]"))
 def test_a_node_that_dies_with_an_extra_vote_loses_that_and_is_removed():
     cluster = Cluster(4)
     cluster.apply(Draft(replace(cluster.store, due=(Due(1, 0, 2, 1),)), Change("set", 1, votes=2)))
@@ -218,7 +201,7 @@ def test_the_extra_vote_is_taken_back_if_the_successor_fails():
     cluster.enter(at=4)
     cluster.processes[4] = 1
     cluster.wait(AFTER_MS)
-    cluster.apply(rules.next_duty(cluster.standing, cluster.store, cluster.absences, cluster.now))
+    cluster.step()
     cluster.lose(4)
     assert cluster.settle() == [{1: 1, 2: 1, 3: 1, 4: 0}]
 
@@ -245,14 +228,14 @@ def state_of(cluster):
     return tuple((has, gets.get(node, has)) for node, has in cluster.votes.items())
 
 
-def has_majority(votes, nodes):
-    return 2 * sum(votes[node] for node in nodes) > sum(votes.values())
+def has_majority(counts, nodes):
+    return 2 * sum(counts[node] for node in nodes) > sum(counts.values())
 
 
 def primary_views(state):
-    votes = {node: has for node, (has, _) in enumerate(state, 1)}
-    views = (some for size in votes for some in combinations(votes, size))
-    return [(present, set(votes) - set(present)) for present in views if has_majority(votes, present)]
+    counts = {node: has for node, (has, _) in enumerate(state, 1)}
+    views = (some for size in counts for some in combinations(counts, size))
+    return [(present, set(counts) - set(present)) for present in views if has_majority(counts, present)]
 
 
 def is_known_dead_end(members, dead):

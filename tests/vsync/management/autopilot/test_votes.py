@@ -1,0 +1,227 @@
+"""Which nodes vote as hosts come and go, on real node lists."""
+
+from dataclasses import replace
+
+import pytest
+
+from tests.mutation import fails_with, reverted
+from tests.vsync.management.autopilot.cluster import AFTER_MS, Cluster
+from vsync.errors import RequestFailed
+from vsync.keystore.contents import KeyStore
+from vsync.management.autopilot import rules, votes
+from vsync.management.autopilot.votes import HANDOVER_MS
+from vsync.management.changes import Draft
+from vsync.quorum.node_changes import Change
+
+
+def with_newcomer(**options):
+    """Node 3 has just gone, and node 4 has joined."""
+    cluster = Cluster(**options)
+    cluster.lose(3)
+    cluster.join(4)
+    return cluster
+
+
+def with_standbys(**options):
+    cluster = Cluster(voters=3, **options)
+    for node in (4, 5, 6):
+        cluster.join(node)
+    assert cluster.settle() == []
+    return cluster
+
+
+def voters_after(cluster, ms=HANDOVER_MS):
+    cluster.wait(ms)
+    cluster.settle()
+    assert max(cluster.votes.values()) == 1
+    assert not votes.is_pending(cluster.standing, cluster.store)
+    return [node for node, count in cluster.votes.items() if count]
+
+
+def set_votes(cluster, node, count):
+    cluster.apply(Draft(cluster.store, Change("set", node, votes=count)))
+
+
+# ---------------------------------------------------------------- handover
+
+
+@fails_with(reverted(votes._patience, "if standing.outdated else HANDOVER_MS", ""))
+@pytest.mark.parametrize("remove_after_ms", [0, 600_000])
+def test_a_waiting_member_gets_the_vote_of_an_absent_node_within_seconds(remove_after_ms):
+    cluster = with_newcomer(remove_after_ms=remove_after_ms)
+    cluster.wait(HANDOVER_MS - 1)
+    assert cluster.settle() == []
+    cluster.wait(1)
+    assert [list(each.values()) for each in cluster.settle()] == [
+        [2, 1, 1, 0],
+        [2, 1, 1, 1],
+        [2, 1, 0, 1],
+        [1, 1, 0, 1],
+    ]
+    assert cluster.store.version == 2
+
+
+def test_a_voter_that_returns_regains_its_vote_and_its_successor_keeps_its_own():
+    cluster = with_newcomer()
+    assert voters_after(cluster) == [1, 2, 4]
+    cluster.processes[3] = 2
+    assert voters_after(cluster, 0) == [1, 2, 3, 4]
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_an_absent_voter_keeps_its_vote_while_no_member_is_waiting(nodes):
+    cluster = Cluster(nodes, expect=1, remove_after_ms=0)
+    cluster.lose(nodes)
+    assert voters_after(cluster) == list(range(1, nodes + 1))
+
+
+@fails_with(reverted(votes._next_step, "if needs_successor", "if True"))
+@pytest.mark.parametrize("obstacle", ["override", "stop", "announced stop", "last release", "manual"])
+def test_no_vote_is_handed_over(obstacle):
+    cluster = with_newcomer()
+    cluster.overridden = obstacle == "override"
+    cluster.stopping = (2,) if obstacle == "stop" else ()
+    cluster.outdated = (3,) if obstacle == "last release" else ()
+    cluster.node_list = cluster.node_list.under_policy(manual=obstacle == "manual")
+    if obstacle == "announced stop":
+        cluster.announce(2)
+    assert voters_after(cluster) == [1, 2, 3]
+
+
+def test_beside_the_last_release_a_successor_gets_its_vote_with_the_removal():
+    cluster = with_newcomer()
+    cluster.outdated = (2,)
+    cluster.wait(AFTER_MS)
+    assert cluster.settle() == [
+        {1: 2, 2: 1, 3: 1, 4: 0},
+        {1: 2, 2: 1, 3: 1, 4: 1},
+        {1: 2, 2: 1, 4: 1},
+        {1: 1, 2: 1, 4: 1},
+    ]
+
+
+# ---------------------------------------------------------------- readiness
+
+
+@fails_with(reverted(votes.is_pending, "if _may_hand_over(soon, store)", "if False"))
+def test_only_the_first_readiness_waits_for_a_handover():
+    cluster, readiness = with_newcomer(), votes.Readiness()
+
+    def is_ready():
+        named = replace(cluster.node_list, key_store=cluster.store.digest)
+        readiness.observe(cluster.standing._replace(node_list=named), cluster.store)
+        return not readiness.awaits_votes
+
+    assert not is_ready()
+    cluster.wait(HANDOVER_MS)
+    assert [is_ready() for _ in iter(cluster.step, None)] == [False, False, False, True]
+    cluster.lose(2)
+    cluster.join(5)
+    assert votes.is_pending(cluster.standing, cluster.store)
+    assert is_ready()
+
+
+def test_a_handover_is_pending_while_a_voter_is_still_stopping():
+    cluster = with_standbys()
+    cluster.stopping = (1,)
+    assert votes.is_pending(cluster.standing, cluster.store)
+
+
+# ---------------------------------------------------------------- standbys
+
+
+@fails_with(reverted(votes._target, "autopilot.voters or None", "None"))
+def test_the_loss_of_all_standbys_costs_no_vote():
+    cluster = with_standbys()
+    assert votes.standbys(cluster.standing, cluster.store) == [4, 5, 6]
+    cluster.lose(4, 5, 6)
+    assert voters_after(cluster) == [1, 2, 3]
+    cluster.wait(AFTER_MS)
+    assert cluster.settle()[-1] == {1: 1, 2: 1, 3: 1}
+
+
+@pytest.mark.parametrize("how", ["returns", "is replaced at its address"])
+def test_a_standby_votes_only_while_the_voter_is_away(how):
+    cluster = with_standbys()
+    cluster.lose(1)
+    assert voters_after(cluster) == [2, 3, 4]
+    if how != "returns":
+        cluster.enter(at=1)
+    cluster.processes[1] = 2
+    assert voters_after(cluster, 0) == [1, 2, 3]
+    assert votes.standbys(cluster.standing, cluster.store) == [4, 5, 6]
+
+
+@pytest.mark.parametrize("expect", [3, 5])
+def test_surplus_founders_stand_by(expect):
+    cluster = Cluster(5, expect, voters=3)
+    assert voters_after(cluster, 0) == [1, 2, 3]
+    cluster.store = replace(
+        cluster.store, autopilot=rules.configured(cluster.store.autopilot, None, False, None, None, 0)
+    )
+    assert voters_after(cluster, 0) == [1, 2, 3, 4, 5]
+    assert cluster.store.version == 2
+
+
+def test_a_standby_leaves_with_its_stop_and_a_voter_stays():
+    cluster = with_standbys()
+    for node in (1, 6):
+        cluster.announce(node)
+    assert not cluster.resign(1)
+    cluster.processes[1] = 2
+    assert cluster.resign(6)
+    cluster.lose(6)
+    assert cluster.settle() == [{1: 1, 2: 1, 3: 1, 4: 0, 5: 0}]
+    assert cluster.store.updated(cluster.node_list).autopilot.manual == ()
+
+
+# ---------------------------------------------------------------- operators
+
+
+@fails_with(reverted(KeyStore.updated, "*lapsed, ", ""))
+@pytest.mark.parametrize("overtaken", [False, True], ids=["", "overtaken by a join"])
+def test_a_node_to_which_an_operator_has_given_a_vote_is_preferred(overtaken):
+    cluster = with_standbys()
+    set_votes(cluster, 6, 1)
+    if overtaken:
+        cluster.join(7)
+    assert voters_after(cluster, 0) == [1, 2, 6]
+    cluster.lose(6)
+    assert voters_after(cluster) == [1, 2, 3]
+    cluster.processes[6] = 2
+    assert voters_after(cluster, 0) == [1, 2, 6]
+
+
+@fails_with(reverted(KeyStore.updated, ", *unusual", ""))
+def test_a_node_whose_vote_an_operator_has_taken_gets_none_until_the_operator_gives_it_back():
+    cluster = with_standbys()
+    for node in (3, 4):
+        set_votes(cluster, node, 0)
+        cluster.settle()
+    cluster.lose(5)
+    assert voters_after(cluster) == [1, 2, 6]
+    set_votes(cluster, 3, 1)
+    cluster.settle()
+    set_votes(cluster, 4, 1)
+    assert voters_after(cluster) == [1, 3, 4]
+
+
+# ---------------------------------------------------------------- the last release
+
+
+@pytest.mark.parametrize("obstacle", ["outdated", "absent"])
+def test_the_voters_are_limited_only_while_all_nodes_are_upgraded_members(obstacle):
+    cluster = Cluster()
+    rules.check_upgraded(cluster.standing)
+    if obstacle == "absent":
+        cluster.lose(2)
+    else:
+        cluster.outdated = (2,)
+    with pytest.raises(RequestFailed, match="n2"):
+        rules.check_upgraded(cluster.standing)
+
+
+def test_a_host_of_the_last_release_enters_only_if_it_can_read_the_key_store():
+    assert Cluster().enter(at=4, reads=None)
+    with pytest.raises(RequestFailed, match="upgrade the host"):
+        Cluster(voters=3).enter(at=4, reads=None)

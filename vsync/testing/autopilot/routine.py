@@ -1,0 +1,103 @@
+"""Routine operations, which an orchestrator does one after another. It looks only at the readiness of each host."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from random import Random
+
+from vsync.management.autopilot.votes import HANDOVER_MS
+from vsync.testing.autopilot.host import Host
+from vsync.testing.autopilot.outcome import PATIENCE
+from vsync.testing.autopilot.plan import MOST_HOSTS
+from vsync.testing.autopilot.tasks import Process, Task
+from vsync.testing.autopilot.world import World
+from vsync.testing.simulator.options import SECOND
+from vsync.testing.violation import Violation
+
+__all__ = ["Routine"]
+
+_ROLLED = 3  #: hosts in one rollout
+
+
+class Routine:
+    """A plan names the public methods. Nothing else goes wrong meanwhile, so the quorum must last."""
+
+    def __init__(self, world: World) -> None:
+        self._world, self._plan = world, world.plan
+        self._rng = Random(f"autopilot/routine/{world.plan.seed}")
+        self._process = Process(world.scheduler)
+        self._spare: list[Host] = []  # the hosts that stood by at the beginning
+
+    def run(self, names: Sequence[str]) -> None:
+        """Do nothing unless the cluster is at its full strength. Raises ``Violation``."""
+        world = self._world
+        (ring,) = world.rings.values()
+        votes = ring.member_rules.node_list.votes
+        running = {host: votes[host.member.daemon.id] for host in world.hosts.values() if host.member}
+        is_sound = len(running) == len(world.hosts) and sum(running.values()) == sum(votes.values())
+        if not is_sound or max(votes.values()) > 1 or sum(votes.values()) < max(self._plan.least_voters, 3):
+            return
+        world.is_routine = True
+        thread = self._process.spawn(self._in_turn(names))
+        while not thread.is_done:
+            world.advance(SECOND // 4)
+        world.is_routine = False
+
+    def replace_hosts(self) -> Task[None]:
+        """Each host stops before its successor starts, which may get the same address."""
+        for old in self._some_hosts():
+            yield from self._take_down(old)
+            del self._world.hosts[old.number], self._world.at[old.address]
+            yield from self._bring_up(self._new_host(old.address if self._rng.random() < 0.3 else None))
+        self._spare = []
+
+    def restart_hosts(self) -> Task[None]:
+        for host in self._some_hosts():
+            yield from self._take_down(host)
+            yield from self._bring_up(host)
+
+    def add_standbys(self) -> Task[None]:
+        while self._plan.voters and len(self._world.hosts) < min(self._plan.voters + 3, MOST_HOSTS):
+            yield from self._bring_up(self._new_host(None))
+        self._spare = self._standbys()
+
+    def lose_standbys(self) -> Task[None]:
+        """Those that have stood in for a restarted voter must have given their votes back."""
+        voters_may_leave = self._plan.leave_on_stop and self._plan.least_voters < self._plan.voters
+        for host in self._spare if self._spare and not voters_may_leave else self._standbys():
+            host.kill()
+            self._world.note(host, "standby is lost")
+            del self._world.hosts[host.number], self._world.at[host.address]
+        self._spare = []
+        yield 2 * SECOND
+
+    def _in_turn(self, names: Sequence[str]) -> Task[None]:
+        for name in names:
+            self._world.note("routine", name)
+            yield from getattr(self, name)()
+
+    def _some_hosts(self) -> list[Host]:
+        """The oldest hosts are usually the voters."""
+        hosts = list(self._world.hosts.values())[:_ROLLED]
+        return self._rng.sample(hosts, len(hosts))
+
+    def _standbys(self) -> list[Host]:
+        members = {host: host.member for host in self._world.hosts.values() if host.member}
+        return [host for host, each in members.items() if not each.standing.node_list.votes.get(each.daemon.id)]
+
+    def _new_host(self, address: str | None) -> Host:
+        host = Host(self._world, address or f"10.0.0.{next(self._world.numbers)}:7410", is_seed=True)
+        host.is_outdated = False
+        return host
+
+    def _take_down(self, host: Host) -> Task[None]:
+        """The host is often away for just as long as it takes until a handover begins."""
+        self._rng.choice((host.stop, host.kill))()
+        yield from self._process.wait_for(lambda: not host.is_on, PATIENCE)
+        yield self._rng.randint(0, SECOND) + self._rng.choice((0, 1000 * HANDOVER_MS, 1000 * HANDOVER_MS + SECOND))
+
+    def _bring_up(self, host: Host) -> Task[None]:
+        host.start()
+        if not (yield from self._process.wait_for(lambda: bool(host.member and host.member.is_ready), PATIENCE)):
+            raise Violation("AUTO-HEALS", f"{host} does not become ready")
+        self._world.note(host, "is ready")
