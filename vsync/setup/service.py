@@ -114,7 +114,7 @@ class Daemon:
             run(["systemctl", "disable", "vsyncd"])
 
     def wait(self, lacks: Callable[[Status], str], seconds: float, futile: str = "") -> Status:
-        """Return the status as soon as ``lacks`` finds nothing in it. A reason that contains ``futile`` is final."""
+        """Return the status as soon as ``lacks`` finds nothing in it. A reason with ``futile`` in it is final."""
         end = time.monotonic() + seconds
         while True:
             try:
