@@ -226,9 +226,10 @@ class _Host:
     def _launch(self, settings: Settings, systemd: Systemd) -> NodeThread:
         daemon, cluster = settings.daemon, settings.cluster
         paths = daemon.socket, daemon.runtime_dir
-        node = NodeThread(
-            LaunchSettings(cluster, settings.transport, daemon.state_dir, None, *paths, daemon.recorder_mb << 20)
+        launch = LaunchSettings(
+            cluster, settings.transport, daemon.state_dir, None, *paths, daemon.recorder_mb << 20
         )
+        node = NodeThread(replace(launch, watches_memory=True))
         self._started, name = settings, cluster.name(cluster.node)
         _log.info("ready", version=vsync.__version__, node=name, socket=str(daemon.socket), pid=os.getpid())
         systemd.notify("READY=1", f"STATUS=node {name} of cluster {cluster.cluster}")

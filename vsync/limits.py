@@ -12,8 +12,8 @@ from vsync.errors import RequestFailed
 
 __all__ = [
     "CONNECTIONS", "FREE_REQUESTS", "GREETING_S", "GROUPS", "KEPT_CONNECTIONS", "LOCKS", "LOCK_MEMORY", "MEMORY",
-    "MESSAGES", "MESSAGE_BYTES", "POSTPONED", "REQUESTS", "SLOW_S", "WATCHES", "Limit", "Shares",
-    "account_of", "user_of",
+    "MEMORY_PERCENTS", "MEMORY_RELIEF", "MESSAGES", "MESSAGE_BYTES", "POSTPONED", "REQUESTS", "SLOW_S", "WATCHES",
+    "Limit", "MemoryUse", "Shares", "account_of", "notable_percent", "user_of",
 ]  # fmt: skip
 
 
@@ -41,6 +41,25 @@ KEPT_CONNECTIONS = 1000  #: beyond ``CONNECTIONS.node``, for operators
 FREE_REQUESTS = 16  #: waiting requests that each session may have beside its user's share
 GREETING_S = 5  #: a connection that has not sent its greeting by then is closed
 SLOW_S = 2  #: a connection is slow if its buffers have not been empty for so long
+#: Of a daemon's memory limit. From the first on the largest user gets no new locks, from the second no large user.
+#: The rest is for what is never refused: kept locks, value blocks, transfers and the saved table.
+MEMORY_PERCENTS = 70, 80
+MEMORY_RELIEF = 5  #: a threshold applies until the use is so many percentage points below it
+
+
+@dataclass(frozen=True, slots=True)
+class MemoryUse:
+    """The measured memory of the member that is nearest to its limit. Every member stores every lock name."""
+
+    node: int
+    percent: int  #: of its limit
+    limit: int  #: in bytes
+
+
+def notable_percent(used: int, limit: int) -> int:
+    """Return how much of a memory limit is used; 0 if there is no limit, or no threshold is near."""
+    percent = min(100 * used // limit, 100) if limit else 0
+    return percent if percent >= MEMORY_PERCENTS[0] - MEMORY_RELIEF else 0
 
 
 def account_of(uid: int, operator_key: bool | None, owner: int) -> int:
@@ -66,6 +85,10 @@ class Shares:
         self.used: dict[int, int] = {}  #: by account; no entry is 0
         self.total = 0
         self._operators = (0, owner)
+
+    def counts(self, account: int) -> bool:
+        """False for an operator."""
+        return account not in self._operators
 
     def refusal(self, account: int, count: int = 1) -> str:
         """Return why this user may not have ``count`` more; nothing if there is room."""

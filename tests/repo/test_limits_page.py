@@ -47,6 +47,10 @@ def test_the_table_has_every_limit():
     assert not shares
 
 
+def test_the_page_has_the_thresholds_of_a_memory_limit():
+    assert tuple(map(int, re.findall(r"(?m)^\| (\d+) % ", PAGE))) == limits.MEMORY_PERCENTS
+
+
 def test_a_daemon_has_descriptors_for_all_connections():
     assert f"{DESCRIPTORS:,}" in PAGE
     assert 2 * (limits.CONNECTIONS.node + limits.KEPT_CONNECTIONS) + OWN_DESCRIPTORS < DESCRIPTORS

@@ -26,6 +26,7 @@ from vsync.keystore.folder import Folder
 from vsync.management.on_demand import OnDemand, attach
 from vsync.ring.state_record import stored_lease
 from vsync.runtime.loop import Loop
+from vsync.runtime.loop.memory_watch import MemoryWatch
 from vsync.runtime.recordings import Recordings
 from vsync.runtime.ring_note import RingNote
 from vsync.runtime.state_directory import MemoryStorage, StateDirectory, Storage
@@ -70,6 +71,7 @@ class LaunchSettings:
     runtime_dir: Path | None
     recorder_bytes: int
     autopilot: dict[str, int] | None = None  #: ``Wishes.autopilot`` of an embedded node with seeds
+    watches_memory: bool = False  #: only a daemon does, as the memory of an embedded node is its program's
 
 
 class NodeThread:
@@ -111,7 +113,10 @@ class NodeThread:
             core.ring_clock = first_ring_seq
             core.reload_keys = partial(_reload_keys, settings.transport, transport)
             self._core = core
-            self._loop = Loop(core, transport, storage, recordings, self._vitals(core, transport))
+            vitals = self._vitals(core, transport)
+            self._loop = Loop(core, transport, storage, recordings, vitals)
+            report = partial(vitals.memory_measured, self._loop.post)
+            self._memory_watch = MemoryWatch(report) if settings.watches_memory else None
             opened.callback(self._loop.discard)
             self._management: OnDemand | None = None
             if isinstance(settings.transport, TransportConfig) and isinstance(transport, RedundantLinks):
@@ -178,9 +183,13 @@ class NodeThread:
         return await connect_local(self._loop, name)
 
     def _run(self) -> None:
+        if self._memory_watch is not None:
+            self._memory_watch.start()
         try:
             self._loop.run()
         finally:
+            if self._memory_watch is not None:
+                self._memory_watch.close()
             if self._management is not None:
                 self._management.close()
             self._ended.settle(None, None)

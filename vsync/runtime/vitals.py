@@ -5,13 +5,16 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import vsync
 from vsync.core.core import Core
+from vsync.errors import NotConnected
 from vsync.helpers.clock import boot_us, wall_us
 from vsync.helpers.text import one_line
+from vsync.limits import MemoryUse, notable_percent
 from vsync.node_list import NodeList
 from vsync.ring.outputs import LogEvent
 from vsync.runtime.disk_watch import DiskWatch
@@ -57,6 +60,8 @@ class Vitals:
         self._paused_at: int | None = None
         self._ended: str | None = None
         self._view = core.view
+        self._own_memory: tuple[int, int] | None = None  # percentage and limit, while a threshold is near
+        self._fullest: MemoryUse | None = None
 
     def start(self, socket: Path | None, pages: Path | None, *looks: Callable[[], None]) -> None:
         """Begin to watch and to tell. ``looks`` are called each second.
@@ -94,6 +99,25 @@ class Vitals:
             self._view = view
             self._exchange.members = {member.node: member.incarnation for member in view.members}
             self._tell_soon()
+
+    def memory_measured(self, post: Callable[[Callable[[], None]], None], used: int, limit: int) -> None:
+        """Called by the thread of the ``MemoryWatch``. It wakes the node's thread only if something has changed."""
+        percent, me = notable_percent(used, limit), self._core.me.node
+        own = (percent, limit) if percent else None
+        uses = [MemoryUse(me, *own)] if own else []
+        for node, incarnation in self._exchange.members.items() if limit else ():
+            facts = said.facts if node != me and (said := self._exchange.said.get(node)) else {}
+            if "memory" in facts and facts["incarnation"] == incarnation:
+                uses.append(MemoryUse(node, *facts["memory"]))
+        use = max(uses, key=lambda each: each.percent, default=None)
+        if (own, use) != (self._own_memory, self._fullest):
+            self._own_memory, self._fullest = own, use
+            with contextlib.suppress(NotConnected):
+                post(partial(self._memory_changed, use))
+
+    def _memory_changed(self, use: MemoryUse | None) -> None:
+        self._core.memory_measured(use, boot_us())
+        self._tell_soon()
 
     def status(self, transport: Mapping[str, Any]) -> dict[str, Any]:
         """Return the part of the status that is about all nodes. ``transport`` is the transport's part."""
@@ -135,6 +159,7 @@ class Vitals:
             **({"no_inodes": True} if self._gauges.lacks_inodes else {}),
             **({"unwritable": True} if self._gauges.unwritable else {}),
             **({"runtime_full": True} if self._gauges.runtime_full else {}),
+            **({"memory": memory} if (memory := self._own_memory) else {}),
             "descriptors": self._gauges.descriptors,
             "file": self._file.encode() if self._file else b"",
             "ended": self._ended,

@@ -1,7 +1,8 @@
 """The facts that nodes tell each other for ``vsync status``, and who hears whom. Pure: time is an argument, in µs.
 
 Notices travel beside the ring, so nodes outside it take part. A node passes on what it knows of those that the
-receiver does not hear. Only the status depends on notices. A node ignores keys that it does not know.
+receiver does not hear. Only the status and the refusal of locks for lack of memory depend on notices. A node
+ignores keys that it does not know.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ _SHAPE = {
 }  # fmt: skip
 _OPTIONAL = {
     KEY_LIST: str, "start_fails": bool, "not_applied": [(str, str)], "drains": bool,
-    "no_inodes": bool, "runtime_full": bool, "unwritable": bool,
+    "no_inodes": bool, "runtime_full": bool, "unwritable": bool, "memory": (range(101), _NUMBER),
     "loss": [(_NODE, _NODE, range(1001))], "small_only": [(_NODE, _NODE, bool)], "dropped": [(_NODE, _NUMBER, str)],
 }  # fmt: skip
 

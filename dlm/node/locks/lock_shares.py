@@ -45,13 +45,17 @@ class LockShares:
                 raise BadArgument(why, code="too_many")
         self._shares.add(uid, count)
 
-    def check_memory(self, uid: int, size: int) -> None:
-        """Raise ``BadArgument`` if this user has no room for new locks of this size."""
+    def sizes(self) -> Shares:
+        """Return the bytes that each user's locks are charged with."""
         shares = Shares(limits.LOCK_MEMORY, self._owner)
         for counted in self._sessions.counts, self._sessions.orphans:
             for user, used in counted.size_by_user.items():
                 shares.add(user, used)
-        if why := shares.refusal(uid, size):
+        return shares
+
+    def check_memory(self, uid: int, size: int) -> None:
+        """Raise ``BadArgument`` if this user has no room for new locks of this size."""
+        if why := self.sizes().refusal(uid, size):
             advice = "release or purge locks, or use a lockspace with a smaller value_limit"
             raise BadArgument(f"{why}; this request needs {size}: {advice}", code="too_many")
 

@@ -54,7 +54,7 @@ def _lock(service: LockNode, session: int, rid: int, args: Mapping[str, Any]) ->
     size, counts, orphans = lock_size(space, key), sessions.counts, sessions.orphans
     if counts.total + orphans.total >= limits.LOCKS.user:
         return False
-    if counts.size + orphans.size + size > limits.LOCK_MEMORY.user:
+    if counts.size + orphans.size + size > limits.LOCK_MEMORY.user or service.memory.ceilings:
         return False
     deadline = service.replica.now + timeout if timeout else 0
     handle = Handle(session, h, key, Request(LOCK, rid, mode, VALBLK * valblk, None, False, deadline), xid, owner)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from dlm.testing.swarm import rare_states
-from dlm.testing.swarm.plan import Plan, draw_full_stop, draw_outages, draw_plan
+from dlm.testing.swarm.plan import Plan, draw_full_stop, draw_outages, draw_plan, draw_short_memory
 from dlm.testing.swarm.run import Outcome, run_plan
 from vsync.helpers.option_types import SEED
 from vsync.testing.tools.seeds import counts
@@ -28,12 +28,18 @@ def main(argv: Sequence[str] | None = None) -> int:
     kind.add_argument("--kept", action="store_true", help="give each seed a keep time")
     kind.add_argument("--full-stops", action="store_true", help="restart all nodes, or a majority, in each seed")
     kind.add_argument("--outages", action="store_true", help="let outages outlast the keep time in each seed")
+    kind.add_argument("--memory", action="store_true", help="give the daemons a tiny memory limit in each seed")
     parser.add_argument("--health", action="store_true", help="count sick hosts and healthy time")
     args = parser.parse_args(argv)
     seeds = args.seeds if args.seed is None else [args.seed]
-    draw = (
-        draw_full_stop if args.full_stops else draw_outages if args.outages else partial(draw_plan, kept=args.kept)
-    )
+    kinds: dict[str, Callable[[int], Plan]] = {
+        "kept": partial(draw_plan, kept=True),
+        "full_stops": draw_full_stop,
+        "outages": draw_outages,
+        "memory": draw_short_memory,
+    }
+    chosen = next((name for name in kinds if getattr(args, name)), "")
+    draw = kinds.get(chosen, draw_plan)
     if args.seed is not None:
         print("\n".join(draw(args.seed).lines()))
     failed, cpu, events, granted, met = [], 0.0, 0, 0, Counter[str]()
@@ -50,7 +56,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     gaps = rare_states.gaps(met)
     if lines := rare_states.report(met):
         print("\n".join(lines + gaps))
-    again = f"{PROG}{' --kept' * args.kept}{' --full-stops' * args.full_stops}{' --outages' * args.outages} --seed"
+    again = f"{PROG} --{chosen.replace('_', '-')} --seed" if chosen else f"{PROG} --seed"
     verdict = f"{len(failed)} with a violation; repeat one: {again} {failed[0]}" if failed else "no violation"
     work = f"{events} events, {granted} grants, {cpu / len(seeds):.3f} s CPU per seed"
     print(f"{len(seeds)} seeds, {work}, {verdict}")

@@ -23,6 +23,7 @@ from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.access import LockspaceAccess
 from dlm.node.operators.drain import Drain
+from dlm.node.requests import keep_requests
 from dlm.node.restarts.full_stop import FullStop
 from dlm.node.restarts.graceful_stop import GracefulStop
 from dlm.node.restarts.pause import Pause
@@ -44,7 +45,8 @@ from dlm.table.failures import Failures
 from dlm.table.state import TableState
 from dlm.table.table import Table
 from dlm.testing.swarm.outage_mutants import OF_OUTAGES
-from dlm.testing.swarm.run import run_full_stop, run_outages, run_seed
+from dlm.testing.swarm.plan import draw_short_memory
+from dlm.testing.swarm.run import run_full_stop, run_outages, run_plan, run_seed
 from vsync.config import new_cluster
 from vsync.core import saved_state
 from vsync.core.departure import Departure
@@ -54,6 +56,13 @@ from vsync.testing.mutants import FIRST, Mutant
 from vsync.testing.tools.mutant_rates import print_rates
 
 __all__ = ["MUTANTS", "broken_rule", "main", "run_for"]
+
+_CHECK_MEMORY = "service.memory.check(service.sessions[session].account, 2000)"
+#: Their seeds run as with ``--memory``.
+_OF_MEMORY = (
+    Mutant("memory: a RESUME is refused", "MEMORY", (keep_requests._resume, FIRST, _CHECK_MEMORY)),
+    Mutant("memory: a KEEP is refused", "MEMORY", (keep_requests._keep, FIRST, _CHECK_MEMORY)),
+)
 
 #: Their seeds run as with ``--kept``.
 _OF_KEPT_LOCKS = (
@@ -191,6 +200,7 @@ MUTANTS = (
     *_OF_KEPT_LOCKS,
     *_OF_FULL_STOPS,
     *OF_OUTAGES,
+    *_OF_MEMORY,
 )  # fmt: skip
 
 
@@ -198,6 +208,8 @@ def run_for(mutant: Mutant, seed: int) -> str:
     """Run a seed of the kind that this mutant needs, on the code as it is. Return the broken rule, if any."""
     if mutant in OF_OUTAGES:
         return run_outages(seed).rule
+    if mutant in _OF_MEMORY:
+        return run_plan(draw_short_memory(seed)).rule
     if mutant in _OF_FULL_STOPS:
         return run_full_stop(seed).rule
     return run_seed(seed, kept=mutant in _OF_KEPT_LOCKS).rule

@@ -14,7 +14,10 @@ from vsync.testing.faults.health import LEAST_LEASE, ROTATIONS
 from vsync.testing.simulator.options import LinkOptions, Options, scaled
 from vsync.types import QuorumConfig
 
-__all__ = ["ACTS", "KEEP_TIMES", "LEASE", "TIMING", "TOKEN", "Plan", "draw_full_stop", "draw_outages", "draw_plan"]
+__all__ = [
+    "ACTS", "KEEP_TIMES", "LEASE", "TIMING", "TOKEN", "Plan", "draw_full_stop", "draw_outages", "draw_plan",
+    "draw_short_memory",
+]  # fmt: skip
 
 #: Few rotations of an idle token and a short lease: a run spends its time on requests, not on waiting.
 TIMING = replace(scaled(0.1), hold=22_000, lease=150_000)
@@ -42,6 +45,7 @@ _SICK = 0.08  #: the share of seeds without episodes that have sick hosts
 _STALLS = 0.1  #: the share of seeds with a keep time in which a majority stalls, and nothing else fails
 _FULL_STOPS = 0.03  #: the share of all seeds in which all nodes, or a majority, are stopped
 _WITH_OUTAGES = 0.04  #: the share of all seeds in which outages outlast the keep time
+_SHORT_MEMORY, _PINNED = 0.03, 4_000  #: the share of seeds with a memory limit, above those that tests name
 _RANDOM_FAULTS, _PLANNED = 0.2, 0.35  #: shares of those seeds; the others have disasters
 _TAKE_OVER = 0.6  #: the share of seeds with the focus "force" that get the act "take_over" instead
 #: The share of seeds that have an act, if it is not the usual one.
@@ -92,6 +96,7 @@ class Plan:
     mixed: bool = False  #: the last node runs the last release
     full_stop: Script | None = None  #: it replaces the random faults and acts
     outages: tuple[str, ...] = ()  #: likewise
+    memory_limit: int = 0  #: of each daemon, in the bytes of ``MemoryLimit``
 
     @property
     def names(self) -> int:
@@ -109,7 +114,19 @@ def draw_plan(seed: int, kept: bool = False) -> Plan:
         return draw_full_stop(seed)
     if Random(f"swarm/outages113/{seed}").random() < _WITH_OUTAGES:
         return draw_outages(seed)
+    if seed > _PINNED and Random(f"swarm/memory/{seed}").random() < _SHORT_MEMORY:
+        return draw_short_memory(seed)
     return _with_hold_limits(_draw_plan(seed, kept))
+
+
+def draw_short_memory(seed: int) -> Plan:
+    """Return a run with kept locks, in which the programs of ordinary users fill the daemons' memory."""
+    rng = Random(f"swarm/memory/plan/{seed}")
+    plan = draw_outages(seed) if rng.random() < 0.25 else _draw_plan(seed, kept=True)
+    assert plan.locks.programs is not None
+    locks = replace(plan.locks, programs=replace(plan.locks.programs, other_users=0.9))
+    budgets = {name: value for name, value in plan.budgets.items() if name not in SMALL_CAPS}
+    return replace(plan, locks=locks, budgets=budgets, memory_limit=rng.choice([85_000, 100_000, 120_000]))
 
 
 def _with_hold_limits(plan: Plan) -> Plan:

@@ -30,6 +30,7 @@ from dlm.testing.swarm.full_stops.goodbyes import WAIT_KEEP_TIMES, GoodbyeRule
 from dlm.testing.swarm.full_stops.operator import FullStop
 from dlm.testing.swarm.full_stops.pauses import PauseRule
 from dlm.testing.swarm.full_stops.rules import FullStopRules
+from dlm.testing.swarm.memory import MemoryLimit
 from dlm.testing.swarm.operators import Operators
 from dlm.testing.swarm.outages import Outages
 from dlm.testing.swarm.plan import Plan
@@ -97,6 +98,8 @@ class SwarmPlugin(LockPlugin):
         if self.programs.habits.limited:
             cluster.add(LimitRule(self.programs, incidents))
         cluster.add(PauseRule(self.programs))
+        if self.plan.memory_limit:
+            cluster.add(MemoryLimit(self.lockers, self.plan.memory_limit))
         if self.episodes.running:
             cluster.add(self.episodes)
         kind = OUTAGE_SEED if self.plan.outages else KEPT_SEED if self.plan.full_stop is None else FULL_STOP_SEED
@@ -324,4 +327,4 @@ class SwarmPlugin(LockPlugin):
         """False for a refusal that nothing in this run explains."""
         if code == "draining":
             return "drain" in self.sent
-        return code != "too_many" or bool(self.plan.budgets)
+        return code != "too_many" or bool(self.plan.budgets or self.plan.memory_limit)

@@ -1,0 +1,130 @@
+"""Near a memory limit, a node refuses new locks of its largest user, and nothing else."""
+
+from __future__ import annotations
+
+from itertools import count
+
+import pytest
+
+from dlm.modes import NL
+from tests.dlm.bus import Bus
+from tests.dlm.sharing_users import ANN, ANN_TOO, BOB, ROOT, taken
+from vsync.limits import MemoryUse, notable_percent
+from vsync.service import Credentials
+
+CAROL = 15
+LIMIT = 1_000_000  #: so a user with five locks is small
+
+
+class Users(Bus):
+    """Node 1 has sessions of several users."""
+
+    def __init__(self):
+        super().__init__(2)
+        self.numbers = count()
+        for session, uid in ((ANN, 1001), (ANN_TOO, 1001), (BOB, 1002), (CAROL, 1003), (ROOT, 0)):
+            self[1].service.open(session, Credentials(session, uid, uid), self.now)
+
+    def take(self, session, locks, **flags):
+        return taken(self, session, [f"n{next(self.numbers):04}" for _ in range(locks)], **flags)
+
+    def measure(self, percent, node=1):
+        use = MemoryUse(node, percent, LIMIT) if notable_percent(percent, 100) else None
+        self[1].service.memory_measured(use, self.now)
+
+    def leave(self, session):
+        self[1].service.close(session, self.now)
+        self.run()
+
+    def ask(self, verb, session=ANN, **args):
+        rid = self.call(1, verb, session, **args)
+        self.run()
+        return self.result(rid)
+
+    def causes(self):
+        return [row["cause"] for row in self[1].service.status()["findings"] if row["code"] == "memory_short"]
+
+
+@pytest.fixture
+def bus():
+    """Ann has filled the memory."""
+    bus = Users()
+    assert [bus.take(ANN, 100), bus.take(BOB, 10)] == [100, 10]
+    bus.measure(70)
+    return bus
+
+
+def test_only_the_largest_user_is_refused_in_all_its_sessions(bus):
+    assert [bus.take(each, 3) for each in (ANN, ANN_TOO, BOB, CAROL, ROOT)] == [0, 0, 3, 3, 3]
+    assert bus.take(ANN, 1, noqueue=True) == 0
+    assert bus.ask("lock_all", h=500, locks=[[b"x", NL], [b"y", NL]]) == "too_many"
+
+
+def test_it_may_convert_release_and_replace_its_locks(bus):
+    assert "fence" in bus.ask("convert", h=1, mode=NL, valblk=True, value=bytes(1024))
+    assert [bus.ask("unlock", h=h) for h in range(1, 11)] == [{}] * 10
+    assert 5 <= bus.take(ANN, 20) <= 10
+
+
+def test_nothing_is_refused_below_the_threshold():
+    bus = Users()
+    bus.take(ANN, 100)
+    bus.measure(69)
+    assert (bus.take(ANN, 10), bus.causes()) == (10, [])
+
+
+def test_a_higher_limit_ends_the_refusals_but_a_small_fluctuation_does_not(bus):
+    bus.measure(68)
+    assert bus.take(ANN, 1) == 0
+    bus.measure(35)
+    assert (bus.take(ANN, 50), bus.causes()) == (50, [])
+
+
+def test_the_second_threshold_stops_all_large_users_but_no_small_one_and_no_operator(bus):
+    assert bus.take(BOB, 30) == 30
+    bus.measure(80)
+    assert [bus.take(each, 8) for each in (ANN, BOB, CAROL, ROOT)] == [0, 0, 5, 8]
+
+
+@pytest.mark.parametrize("later", [(), (72, 81)], ids=["constant", "growing"])
+def test_the_refusals_end_with_the_leak_although_the_memory_is_not_returned(bus, later):
+    bus.leave(ANN)
+    for percent in later:
+        bus.measure(percent)
+    assert bus.causes() == []
+    assert [bus.take(BOB, 20), bus.take(ANN_TOO, 10)] == [20, 10]
+
+
+def test_a_leaker_that_reconnects_gets_no_more_than_before(bus):
+    bus.leave(ANN)
+    assert 20 < bus.take(ANN_TOO, 150) <= 100
+
+
+def test_the_ceiling_is_lowered_if_fewer_locks_need_more_memory(bus):
+    bus.leave(ANN)
+    for percent in 71, 72:
+        assert bus.take(ANN_TOO, 10) == 10
+        bus.measure(percent)
+    assert bus.take(ANN_TOO, 1) == 0
+
+
+def test_a_user_is_not_blamed_for_the_locks_of_another_node():
+    bus = Users()
+    for number in range(200):
+        bus.lock(2, b"other%d" % number)
+    assert bus.take(BOB, 10) == 10
+    bus.measure(75)
+    assert bus.take(BOB, 5) == 5
+    assert bus.take(ANN, 100) < 30  # the leaker has come here
+
+
+def test_a_daemon_that_is_nearly_full_without_locks_serves_small_users():
+    bus = Users()
+    bus.measure(90)
+    assert (bus.take(BOB, 10), len(bus.causes())) == (5, 1)
+
+
+def test_the_finding_names_the_node_and_the_user(bus):
+    bus.measure(71, node=2)
+    name = bus[1].service.host.config.name(2)
+    assert bus.causes() == [f"node {name} uses 71 % of its memory limit, so new locks of user 1001 are refused"]

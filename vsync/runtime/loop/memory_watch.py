@@ -1,0 +1,104 @@
+"""Measures a daemon's memory, and finds the limit of its container or unit (cgroup versions 1 and 2).
+
+Only the memory of this process counts. The usage of its cgroup would include the page cache, which the kernel
+reclaims, and under the limit of an ancestor also unrelated programs.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import threading
+from collections.abc import Callable, Iterator
+from pathlib import Path, PurePosixPath
+
+from vsync.helpers.clock import boot_us
+
+__all__ = ["MemoryWatch", "limit_of", "used_by"]
+
+LONGEST_S, SHORTEST_S = 1.0, 0.05  #: between two measurements
+#: The next measurement is due when the free memory would last for so many bytes a second. That is far more than
+#: clients can fill, so they get only a small part of it in between.
+BYTES_PER_S = 512 << 20
+_UNLIMITED = 1 << 60  #: version 1 has a huge number instead of ``max``
+_SELF = Path("/proc/self")
+
+
+class MemoryWatch:
+    """Calls ``report`` on its own thread, with the bytes in use and their limit. Both are 0 without a limit."""
+
+    def __init__(self, report: Callable[[int, int], None], process: Path = _SELF) -> None:
+        self._report, self._process = report, process
+        self._limit = self._limit_due = 0
+        self._closed = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="vsync-memory", daemon=True)
+
+    def start(self) -> None:
+        self._thread.start()
+
+    def close(self) -> None:
+        self._closed.set()
+        self._thread.join(LONGEST_S)
+
+    def measure(self, now: int) -> float:
+        """Report once, and return the seconds until the next time."""
+        try:
+            if now >= self._limit_due:  # limits can be changed, and a process can be moved
+                self._limit, self._limit_due = limit_of(self._process), now + int(LONGEST_S * 1e6)
+            used = used_by(self._process) if self._limit else 0
+        except OSError:  # for example, no descriptor is free: the last report remains valid
+            return LONGEST_S
+        self._report(used, self._limit)
+        return min(max((self._limit - used) / BYTES_PER_S, SHORTEST_S), LONGEST_S) if self._limit else LONGEST_S
+
+    def _run(self) -> None:
+        while not self._closed.wait(self.measure(boot_us())):
+            pass
+
+
+def used_by(process: Path) -> int:
+    """Return the bytes of a process that no file backs. Swapped ones count, or they would hide its growth."""
+    sizes = dict(re.findall(r"(?m)^(\w+):\s+(\d+) kB$", _read(process / "status")))
+    return 1024 * (int(sizes.get("RssAnon", sizes.get("VmRSS", 0))) + int(sizes.get("VmSwap", 0)))
+
+
+def limit_of(process: Path) -> int:
+    """Return the lowest limit of a process's cgroup and its ancestors, in bytes; 0 if none can be read."""
+    found: list[str] = []
+    for version, folders in _cgroups(process):
+        if version == 1:  # this includes the ancestors that a container does not see
+            found += re.findall(r"(?m)^hierarchical_memory_limit (\d+)$", _read(folders[0] / "memory.stat"))
+        # Above ``memory.high`` the kernel throttles the daemon, which then drops out of the ring.
+        names = ("memory.limit_in_bytes",) if version == 1 else ("memory.max", "memory.high")
+        found += [_read(folder / name).strip() for folder in folders for name in names]
+    return min((int(text) for text in found if text.isdecimal() and 0 < int(text) < _UNLIMITED), default=0)
+
+
+def _cgroups(process: Path) -> Iterator[tuple[int, list[Path]]]:
+    """Yield the version of each mounted hierarchy, and the folders of the process's cgroup and its ancestors."""
+    groups = _read(process / "cgroup")
+    own = {
+        1: re.search(r"(?m)^\d+:(?:[^:\n]*,)?memory(?:,[^:\n]*)?:(/.*)$", groups),
+        2: re.search(r"(?m)^0::(/.*)$", groups),
+    }
+    mounts = (line for line in _read(process / "mountinfo").splitlines() if " - cgroup" in line)
+    for fields in map(str.split, mounts):
+        version = 2 if "cgroup2" in fields[-3:-1] else 1
+        group = own[version]
+        if group is not None and (version == 2 or "memory" in fields[-1].split(",")):
+            with contextlib.suppress(ValueError):  # this mount shows another part of the hierarchy
+                path = PurePosixPath(group[1]).relative_to(_unescaped(fields[3]))
+                if ".." not in path.parts:
+                    yield version, [Path(_unescaped(fields[4]), each) for each in (path, *path.parents)]
+
+
+def _unescaped(field: str) -> str:
+    return re.sub(r"\\([0-7]{3})", lambda digits: chr(int(digits[1], 8)), field)
+
+
+def _read(path: Path) -> str:
+    try:
+        return os.fsdecode(path.read_bytes())
+    except (FileNotFoundError, NotADirectoryError, PermissionError):
+        return ""
