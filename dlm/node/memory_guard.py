@@ -10,14 +10,12 @@ Only the node of a client refuses, before it sends anything, so the replicated t
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from dlm.arguments import BadArgument
 from dlm.node.locks.handles import Sessions
 from dlm.node.locks.lock_shares import LockShares
+from dlm.replication.replica import Replica
 from vsync import limits
 from vsync.limits import MemoryUse, user_of
-from vsync.service import Host
 from vsync.status.locks import ServiceFinding
 
 __all__ = ["SHORT", "MemoryGuard"]
@@ -31,22 +29,25 @@ _REMEDY = "release locks, or raise the memory limit of that daemon's container o
 
 
 class MemoryGuard:
-    """``names`` returns the number of names in the table."""
+    """The ceilings of one node."""
 
-    def __init__(self, host: Host, sessions: Sessions, shares: LockShares, names: Callable[[], int]) -> None:
-        self._host, self._sessions, self._shares, self._names = host, sessions, shares, names
+    def __init__(self, replica: Replica, sessions: Sessions, shares: LockShares) -> None:
+        self._replica, self._host, self._sessions, self._shares = replica, replica.host, sessions, shares
         self.ceilings: dict[int, int] = {}  #: by threshold that was reached, in percent
         self._use = MemoryUse(0, 0, 0)
         self._peak = self._load_at_peak = 0  # the highest percentage, and the load at that moment
         self._fitting = 0  # the last load that needed more memory
         self._logged: set[int] = set()  # the accounts whose refusal is in the log
+        self._lacked_table = False  # at a measurement, whose load therefore was too low
 
     def measured(self, use: MemoryUse | None) -> None:
         """Take a measurement. ``None``: no member is near its limit."""
         if use is None:
             self.ceilings, self._logged = {}, set()
             self._peak = self._load_at_peak = self._fitting = 0
+            self._lacked_table = False
             return
+        self._lacked_table |= not self._replica.complete
         self._use, load = use, self._load()
         # Memory also grows for other reasons, even during releases. That says nothing about how many locks fit.
         if use.percent > self._peak and load > self._load_at_peak + use.limit // NOISE:
@@ -59,6 +60,16 @@ class MemoryGuard:
             elif use.percent < threshold - limits.MEMORY_RELIEF:
                 self.ceilings.pop(threshold, None)
 
+    def table_arrived(self) -> None:
+        """Replace ceilings that were fixed while the table was still being loaded."""
+        if self._lacked_table:
+            self.measured(None)
+            self.measured(self._use)
+
+    def is_short(self) -> bool:
+        """True while the load is at a ceiling, or just below it."""
+        return bool(self.ceilings) and 10 * self._load() >= 9 * min(self.ceilings.values())
+
     def check(self, account: int, size: int) -> None:
         """Raise ``BadArgument`` if this user gets no new locks of this size."""
         if self._refuses(account, size):
@@ -69,8 +80,8 @@ class MemoryGuard:
             raise BadArgument(f"{cause}; {_REMEDY}", code="too_many")
 
     def findings(self) -> list[ServiceFinding]:
-        """Return a warning while the load is at a ceiling, or just below it."""
-        if not self.ceilings or 10 * self._load() < 9 * min(self.ceilings.values()):
+        """Return a warning for ``vsync check``."""
+        if not self.is_short():
             return []
         cause = self._cause()
         if users := sorted(user_of(each) for each in self._shares.sizes().used if self._refuses(each, NAME_BYTES)):
@@ -90,7 +101,9 @@ class MemoryGuard:
         return is_largest or limits.MEMORY_PERCENTS[-1] in exceeded
 
     def _load(self) -> int:
-        return self._sessions.counts.size + self._sessions.orphans.size + NAME_BYTES * self._names()
+        return (
+            self._sessions.counts.size + self._sessions.orphans.size + NAME_BYTES * len(self._replica.table.names)
+        )
 
     def _cause(self) -> str:
         return f"node {self._host.config.name(self._use.node)} uses {self._use.percent} % of its memory limit"

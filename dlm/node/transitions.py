@@ -149,6 +149,7 @@ class Transitions:
     def _run(self) -> None:
         """This node is a member, and its table is complete: send the requests that wait."""
         node = self._node
+        node.memory.table_arrived()
         node.replica.state = State.RUNNING
         node.lockspaces.ask_again()
         node.replica.backlog.start(node.operations.ask_again())

@@ -159,7 +159,7 @@ class Vitals:
             **({"no_inodes": True} if self._gauges.lacks_inodes else {}),
             **({"unwritable": True} if self._gauges.unwritable else {}),
             **({"runtime_full": True} if self._gauges.runtime_full else {}),
-            **({"memory": memory} if (memory := self._own_memory) else {}),
+            **self._memory_facts(),
             "descriptors": self._gauges.descriptors,
             "file": self._file.encode() if self._file else b"",
             "ended": self._ended,
@@ -169,6 +169,10 @@ class Vitals:
             **(links.quality.facts if links else {}),
             **({} if all(service.wants_clients() for service in core.by_name.values()) else {"drains": True}),
         }
+
+    def _memory_facts(self) -> Facts:
+        memory = self._own_memory
+        return {"memory": memory} if memory and any(each.fills_memory() for each in self._core.services) else {}
 
     def _remote_facts(self) -> Facts:
         """Where others serve remote clients, a node shows that its release waits for them."""

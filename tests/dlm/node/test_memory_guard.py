@@ -7,7 +7,7 @@ from itertools import count
 import pytest
 
 from dlm.modes import NL
-from tests.dlm.bus import Bus
+from tests.dlm.bus import LEASE, Bus
 from tests.dlm.sharing_users import ANN, ANN_TOO, BOB, ROOT, taken
 from vsync.limits import MemoryUse, notable_percent
 from vsync.service import Credentials
@@ -20,8 +20,11 @@ class Users(Bus):
     """Node 1 has sessions of several users."""
 
     def __init__(self):
-        super().__init__(2)
+        super().__init__(3)
         self.numbers = count()
+        self.connect()
+
+    def connect(self):
         for session, uid in ((ANN, 1001), (ANN_TOO, 1001), (BOB, 1002), (CAROL, 1003), (ROOT, 0)):
             self[1].service.open(session, Credentials(session, uid, uid), self.now)
 
@@ -92,6 +95,7 @@ def test_the_refusals_end_with_the_leak_although_the_memory_is_not_returned(bus,
     for percent in later:
         bus.measure(percent)
     assert bus.causes() == []
+    assert not bus[1].service.fills_memory()
     assert [bus.take(BOB, 20), bus.take(ANN_TOO, 10)] == [20, 10]
 
 
@@ -116,6 +120,25 @@ def test_a_user_is_not_blamed_for_the_locks_of_another_node():
     bus.measure(75)
     assert bus.take(BOB, 5) == 5
     assert bus.take(ANN, 100) < 30  # the leaker has come here
+
+
+def test_a_node_that_was_filled_by_a_transfer_serves_large_users_after_the_leak():
+    bus = Users()
+    for number in range(200):
+        bus.lock(2, b"other%d" % number)
+    bus.run()
+    bus.kill(1)
+    bus.view([2, 3])
+    bus.boot(1)
+    bus.measure(72)
+    bus.view([1, 2, 3])
+    bus.advance(2 * LEASE)
+    assert bus[1].service.fills_memory()
+    bus.kill(2)
+    bus.view([1, 3])
+    bus.advance(2 * LEASE)
+    bus.connect()
+    assert bus.take(BOB, 30) == 30
 
 
 def test_a_daemon_that_is_nearly_full_without_locks_serves_small_users():
