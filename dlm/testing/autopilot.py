@@ -31,8 +31,8 @@ from vsync.types import ClusterConfig, View
 __all__ = ["Locks", "has_locks"]
 
 _SHARED = b"shared"
-_FIRST_WAIT = INIT_SETTINGS.timing.lease + INIT_SETTINGS.timing.keep
-_PROGRESS_S = 40.0  #: a table that starts empty may have to wait twice
+_USUAL = INIT_SETTINGS.timing.lease, INIT_SETTINGS.timing.keep
+_PROGRESS_S = 48.0  #: a table that starts empty may have to wait twice
 
 
 def has_locks(seed: int) -> bool:
@@ -65,6 +65,8 @@ class _Clients(ClientRequests, Plugin):
         super().__init__(Random(f"autopilot/locks/{ring.options.seed}"))
         self.cluster, self._world = ring, ring.world
         self._founded_at = ring.scheduler.now
+        leases, keeps = zip(_USUAL, *ring.world.plan.declared[: ring.options.nodes], strict=True)
+        self._first_wait = max(leases) + max(keeps)  # the founders may disagree
         self._client_of: dict[SimNode, Client] = {}
         self._undisturbed: set[SimNode] = set()  # in every primary view since their last grant, and in no other
         self._shared_grants = 0
@@ -137,7 +139,7 @@ class _Clients(ClientRequests, Plugin):
 
     def _granted(self, handle: Handle, data: dict[str, Any]) -> None:
         waited = self._world.now - self._founded_at
-        if waited < _FIRST_WAIT:
+        if waited < self._first_wait:
             raise Violation("AUTO-WAIT", f"{handle} is granted {waited / SECOND:.1f} s after the founding")
         handle.operation, handle.fence, handle.generation = None, data["fence"], data["generation"]
         handle.mode = handle.granted = data["mode"]

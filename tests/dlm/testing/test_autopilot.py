@@ -1,15 +1,18 @@
 """Seeds of founding and scaling, some of them with locks."""
 
 from collections import Counter
+from dataclasses import replace
 
 import pytest
 
 from dlm.replication.keep_time import KeepTime
+from dlm.replication.lease import Lease
 from dlm.testing.autopilot import Locks, has_locks
 from tests.effort import FRESH_SEED, effort
 from tests.mutation import fails_with, reverted
 from tests.seeds import SEEDS
-from vsync.testing.autopilot.plan import Plan
+from vsync.config.new_cluster import keep_at_start
+from vsync.testing.autopilot.plan import Plan, draw
 from vsync.testing.autopilot.seeds import run_seed
 
 
@@ -56,3 +59,32 @@ def test_a_new_cluster_waits_before_its_first_grant(hosts):
     assert outcome.rule != "AUTO-WAIT"
     if outcome.rule or not outcome.met["locks granted"]:
         pytest.fail(outcome.text)
+
+
+def check_declared_wait(hosts, *declared):
+    """The seeds draw everything but the size and the declared times, which are in seconds."""
+    times = tuple((lease * 1_000_000, keep * 1_000_000) for lease, keep in declared)
+    for seed in 8, 16:
+        plan = replace(draw(seed), expect=hosts, seeds=hosts, others=0, reckless=False, split_seeds=False)
+        outcome = run_seed(replace(plan, declared=times, founding_faults=("kill", "partition")), Locks)
+        assert outcome.rule != "AUTO-WAIT"
+        if outcome.rule or not outcome.met["locks granted"]:
+            pytest.fail(outcome.text)
+
+
+@pytest.mark.long
+@fails_with(reverted(keep_at_start, " and not stored_keep", ""))
+def test_a_single_founder_waits_for_its_declared_keep_time():
+    check_declared_wait(1, (2, 14))
+
+
+@pytest.mark.long
+@fails_with(reverted(keep_at_start, "max(stored_keep, config.timing.keep)", "stored_keep"))
+def test_founders_that_disagree_wait_for_the_longest_keep_time():
+    check_declared_wait(3, (2, 10), (2, 10), (3, 14))
+
+
+@pytest.mark.long
+@fails_with(reverted(Lease.installed, "= leases.known, now + stretched(leases.known)", "= 0, now"))
+def test_founders_that_disagree_wait_for_the_longest_lease():
+    check_declared_wait(3, (2, 10), (5, 10), (2, 10))

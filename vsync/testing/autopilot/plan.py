@@ -10,6 +10,8 @@ from vsync.testing.simulator.options import SECOND
 __all__ = ["MOST_HOSTS", "Plan", "draw"]
 
 MOST_HOSTS = 8
+_LONG_LEASE, _LONG_KEEP = (3 * SECOND, 10 * SECOND), (2 * SECOND, 13 * SECOND)
+_DECLARED = (*[()] * 8, (_LONG_LEASE,), (_LONG_KEEP,), (_LONG_LEASE, _LONG_KEEP), (_LONG_KEEP, _LONG_LEASE))
 _FOUNDING_FAULTS = ("kill", "kill", "partition", "partition", "add", "wipe", "renumber", "clone", "stop")
 _PLANNED = ("add", "stop", "stop_several", "stop_all", "scale_down", "revoke")
 _UNPLANNED = (
@@ -41,6 +43,7 @@ class Plan:
     others: int = 0  #: hosts that they do not name
     dns: bool = False  #: the seeds are one name instead of a list of addresses
     start_spread: int = 0
+    declared: tuple[tuple[int, int], ...] = ()  #: lease and keep time in the files; the nodes use them in turn
     remove_after: int = 0
     settle: int = SECOND  #: see ``duties.SETTLE_S``
     leave_on_stop: float = 0.0  #: the share of hosts that have this option
@@ -81,6 +84,7 @@ def draw(seed: int) -> Plan:
     scaling = rng.sample(_PLANNED if rng.random() < 0.25 else _PLANNED + _UNPLANNED, rng.randint(1, 4))
     plan = Plan(
         seed=seed,
+        declared=Random(f"autopilot/plan/declared/{seed}").choice(_DECLARED),
         expect=expect,
         seeds=seeds,
         others=others,

@@ -38,6 +38,7 @@ class Ring(SimCluster):
     def __init__(self, world: World, first: StoredNode) -> None:
         assert first.node_list.settings is not None
         timing, size = first.node_list.settings.timing, len(first.node_list.peers)
+        timing = replace(timing, lease=max([timing.lease, *(lease for lease, _ in world.plan.declared)]))
         options = Options(world.plan.seed, size, timing=timing, drift_ppm=_DRIFT_PPM)
         super().__init__(options=options, plugins=(_Shell(),), keep_events=1)
         self.nodes.clear()
@@ -81,7 +82,11 @@ class Daemon(SimNode):
         config = replace(ring._config, node=stored.node, peers=stored.node_list.peers, stored_peers=True)
         config = replace(config, admitted_in=stored.node_list.added_in(stored.node) or 0)
         assert stored.node_list.files is not None
-        super().__init__(ring, config.with_settings(stored.node_list.files))
+        config = config.with_settings(stored.node_list.files)
+        if declared := ring.world.plan.declared:
+            lease, keep = declared[(stored.node - 1) % len(declared)]
+            config = replace(config, timing=replace(config.timing, lease=lease, keep=keep))
+        super().__init__(ring, config)
         self.ring, self.host, self.address, self.identity = ring, host, host.address, host.disk.identity
         self.files, self.is_outdated = host.disk.files, host.is_outdated
         self.disk, self.leases, self.keep = self.files.record, self.files.leases, self.files.keep
