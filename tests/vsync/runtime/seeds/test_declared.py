@@ -9,10 +9,12 @@ import pytest
 
 import dlm
 import vsync
+from tests.vsync.key_stores import KEY
 from tests.vsync.runtime.seeds.loopback import new_address, seeded
 from tests.waiting import until
 from vsync.cli import run
 from vsync.health import Level, findings
+from vsync.keystore.wishes import Wishes
 
 pytestmark = pytest.mark.live
 
@@ -71,6 +73,8 @@ def test_a_node_without_seeds_is_told_that_it_would_not_return(tmp_path):
         assert found(node) == {}
     with vsync.Node(config=declare(tmp_path), state_dir=tmp_path / "a") as node:
         assert "vsync up" in found(node)["seeds_missing"].remedy
+        Wishes(("a:7410",), KEY, expect=2).write(tmp_path / "a")  # as that command does beside a running daemon
+        until(lambda: list(found(node)) == ["declaration_differs"], "the new options")
 
 
 def test_client_keys_in_the_file_are_not_ignored_silently(tmp_path, caplog):
