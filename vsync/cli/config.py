@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from argparse import ArgumentTypeError
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, cast
 
 import click
 
@@ -19,6 +19,7 @@ from vsync.helpers.text import setting
 from vsync.helpers.text_table import say, show
 from vsync.ipc.framing import encode
 from vsync.presets import Preset
+from vsync.status.node import Status
 
 __all__ = ["config"]
 
@@ -95,7 +96,7 @@ def set_(url: str | None, as_json: bool, timers: Preset | None, settings: tuple[
             )
             return EXIT_ERROR
         with contextlib.suppress(VsyncError, TimeoutError):  # the change has succeeded
-            for found in short_wait(client.status()):
+            for found in short_wait(cast(Status, client.status())):
                 say(f"vsync: warning: {found.cause}; {found.details['hint']}", err=True)
     _show(answer, as_json)
     return 0

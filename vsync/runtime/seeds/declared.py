@@ -57,7 +57,7 @@ class Declarations:
         with contextlib.suppress(VsyncError, OSError):
             if self._given is None:
                 stored = wishes.Wishes.read(state_dir)
-                self._autopilot = stored and stored.autopilot
+                self._autopilot = stored.autopilot if stored else None
             if self._autopilot is not None:
                 self._settings = declared_settings(self._file) if seen[0] else self._settings
                 self._log_differences(state_dir)
