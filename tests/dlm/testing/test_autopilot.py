@@ -72,19 +72,16 @@ def check_declared_wait(hosts, *declared):
             pytest.fail(outcome.text)
 
 
-@pytest.mark.long
 @fails_with(reverted(keep_at_start, " and not stored_keep", ""))
 def test_a_single_founder_waits_for_its_declared_keep_time():
     check_declared_wait(1, (2, 14))
 
 
-@pytest.mark.long
 @fails_with(reverted(keep_at_start, "max(stored_keep, config.timing.keep)", "stored_keep"))
 def test_founders_that_disagree_wait_for_the_longest_keep_time():
     check_declared_wait(3, (2, 10), (2, 10), (3, 14))
 
 
-@pytest.mark.long
 @fails_with(reverted(Lease.installed, "= leases.known, now + stretched(leases.known)", "= 0, now"))
 def test_founders_that_disagree_wait_for_the_longest_lease():
     check_declared_wait(3, (2, 10), (5, 10), (2, 10))
