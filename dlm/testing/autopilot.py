@@ -32,7 +32,7 @@ __all__ = ["Locks", "has_locks"]
 
 _SHARED = b"shared"
 _USUAL = INIT_SETTINGS.timing.lease, INIT_SETTINGS.timing.keep
-_PROGRESS_S = 48.0  #: a table that starts empty may have to wait twice
+_PROGRESS_S = 40.0  #: a table that starts empty may have to wait twice
 
 
 def has_locks(seed: int) -> bool:
@@ -81,7 +81,8 @@ class _Clients(ClientRequests, Plugin):
             own = [[each for each in client.handles.values() if each.name != _SHARED] for client in members]
             return self._shared_grants > before and all(any(map(Handle.valid, handles)) for handles in own)
 
-        self.cluster.run_until(is_served, _PROGRESS_S, "a grant for every member")
+        longer_s = 2 * (self._first_wait - sum(_USUAL)) / SECOND
+        self.cluster.run_until(is_served, _PROGRESS_S + longer_s, "a grant for every member")
 
     def services(self, config: ClusterConfig) -> Sequence[Service]:
         locker = make_service(config)
