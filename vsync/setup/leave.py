@@ -70,7 +70,8 @@ def leave(
         if place.has_only_waited():  # the daemon could have become a node until it stopped
             outcome = Outcome.GAVE_UP
         with writing(_votes_file(place)):
-            _votes_file(place).unlink(missing_ok=True)
+            if _votes_file(place).exists():  # a read-only directory refuses even to delete a missing file
+                _votes_file(place).unlink()
         place.clear()
         if outcome in (Outcome.ENDED, Outcome.GAVE_UP):
             place.note_no_cluster()

@@ -291,7 +291,8 @@ class Place:
             with contextlib.suppress(OSError):
                 directory.rmdir()
         with writing(self.config):
-            self.config.with_name(_SECRET_FILE).unlink(missing_ok=True)
+            if os.path.lexists(secret := self.config.with_name(_SECRET_FILE)):  # the directory may be read-only
+                secret.unlink()
         if self.config.exists():
             self.set_config_aside()
         for marker in self._markers:  # the renamed file is the history now

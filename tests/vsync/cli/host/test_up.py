@@ -1,5 +1,6 @@
 """What ``vsync up`` stores for the daemon. No daemon starts."""
 
+import errno
 import os
 import secrets
 import shutil
@@ -103,6 +104,26 @@ def test_a_declared_host_can_start_over_by_the_printed_steps(play, folder):
     shutil.rmtree(folder / "state")
     assert CliRunner().invoke(cli, ["leave", "--yes", "--dir", str(folder)]).exit_code == 0
     (folder / "vsyncd.toml.old").unlink()
+    play()
+    assert may_found(folder)
+
+
+def test_leaving_with_a_read_only_file_names_the_marker(play, folder, monkeypatch):
+    def read_only(change):
+        def refuse(path, *rest, **more):
+            if Path(path).parent == folder:
+                raise OSError(errno.EROFS, "Read-only file system")
+            return change(path, *rest, **more)
+
+        return refuse
+
+    play()
+    with monkeypatch.context() as patch:
+        for name in "unlink", "replace":
+            patch.setattr(Path, name, read_only(getattr(Path, name)))
+        error = CliRunner().invoke(cli, ["leave", "--yes", "--dir", str(folder)]).exception
+    assert f"delete {folder}/vsyncd.toml.used" in str(error)
+    (folder / "vsyncd.toml.used").unlink()
     play()
     assert may_found(folder)
 
