@@ -5,6 +5,8 @@
 #   vsync_secret    The join secret. Required. Keep it in Ansible Vault.
 #   vsync_address   For each host: where the other hosts reach it. Default: ansible_host, or the inventory name.
 #   vsync_expect    The fewest hosts that may found the cluster. Default: 3.
+#   vsync_voters    How many nodes have a vote; further hosts stand by. 0: all. Default: vsync_expect, at least 3.
+#   vsync_config    A template for /etc/vsync/vsyncd.toml that declares timers and lockspaces. Default: none.
 #   vsync_options   A list of further arguments for "vsync up", such as [--remove-after, 1h].
 #   vsync_wait      How long to wait for the cluster at the end. Default: 2m.
 #   vsync_serial    How many hosts to set up at a time. Default: all. Set it with --extra-vars.
@@ -14,6 +16,10 @@
   become: true
   gather_facts: false
   serial: "{{ vsync_serial | default('100%') }}"
+  environment: &environment
+    PATH: /usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin  # sudo may omit /usr/local/bin
+    # Not an option, because hosts that still have release 0.4.0 would refuse it.
+    VSYNC_VOTERS: "{{ vsync_voters | default([vsync_expect | default(3) | int, 3] | max) }}"
   vars: &variables
     # The seeds are the whole group, even with --limit, so that some of its hosts cannot found a second cluster.
     vsync_seeds: >-
@@ -44,6 +50,22 @@
       no_log: true
       diff: false
 
+    # Release 0.4.0 left no marker, so its file is the only sign that a host with an empty disk has been a node.
+    - name: Keep the history of a configuration that vsync has written
+      ansible.builtin.shell:
+        cmd: "! grep -qs '^# The cluster manages its nodes' /etc/vsync/vsyncd.toml || touch /etc/vsync/vsyncd.toml.used"
+      changed_when: false
+      when: vsync_config is defined
+
+    - name: Declare the cluster
+      ansible.builtin.template:
+        src: "{{ vsync_config }}"
+        dest: /etc/vsync/vsyncd.toml
+        owner: root
+        group: vsync
+        mode: "0640"
+      when: vsync_config is defined
+
     # A new cluster needs all its hosts, and Ansible may not have reached the others yet. So this task does not wait.
     - name: Start the node
       ansible.builtin.command:
@@ -60,6 +82,7 @@
   hosts: vsync
   become: true
   gather_facts: false
+  environment: *environment
   vars: *variables
   tasks:
     - name: Wait until the node is ready

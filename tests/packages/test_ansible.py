@@ -15,6 +15,15 @@ from vsync.testing.network_namespaces import missing
 
 pytestmark = [pytest.mark.long, pytest.mark.timing, pytest.mark.live, pytest.mark.timeout(600)]
 
+DECLARED = """
+[cluster]
+name = "shop"
+[daemon]
+state_dir = "/var/lib/vsync/node"
+[timing]
+keep_ms = 11000
+"""
+
 
 class Site:
     """The operator's directory, and the hosts in its inventory."""
@@ -22,6 +31,7 @@ class Site:
     def __init__(self, folder, new_host):
         self.folder, self.hosts, self._new_host = folder, {}, new_host
         shutil.copytree(ROOT / "configs/ansible", folder / "configs/ansible")
+        (folder / "vsyncd.toml").write_text(DECLARED)
         *setup, self._command = commands_of("autopilot.md", "Ansible").splitlines()
         run("sh", "-ec", "\n".join(setup), cwd=folder, env={"PATH": TOOLS})
         (self.secret,) = re.findall(r"[0-9a-f]{64}", (folder / "secret.yml").read_text())
@@ -32,7 +42,8 @@ class Site:
             f"{name} ansible_host=10.0.0.{number} nsenter_pid={host.pid}\n"
             for number, (name, host) in enumerate(self.hosts.items(), 1)
         ]
-        (self.folder / "inventory.ini").write_text("".join(["[vsync]\n", *rows]))
+        variables = f"[vsync:vars]\nvsync_config={self.folder}/vsyncd.toml\n"
+        (self.folder / "inventory.ini").write_text("".join(["[vsync]\n", *rows, variables]))
 
     def attempt(self, options):
         env = PLAIN | {
@@ -63,7 +74,7 @@ class Site:
         statuses = [json.loads(host("vsync status --json")) for host in self.hosts.values()]
         assert len({status["view"]["id"] for status in statuses}) == 1
         found = sorted((row["name"], row["member"], row["votes"]) for row in statuses[-1]["nodes"])
-        assert found == [(name, True, 1) for name in sorted(self.hosts)]
+        assert found == [(name, True, int(name != "delta")) for name in sorted(self.hosts)]
 
 
 @pytest.fixture(scope="module")
@@ -77,13 +88,14 @@ def site(tool, tmp_path_factory):
         site = Site(tmp_path_factory.mktemp("site"), new_host)
         for name in ("alpha", "beta", "gamma"):
             site.add(name)
-        assert site.play("--forks=1 -e vsync_serial=1") == dict.fromkeys(site.hosts, 2)
+        assert site.play("--forks=1 -e vsync_serial=1") == dict.fromkeys(site.hosts, 3)
         yield site
 
 
 def test_the_first_run_forms_one_cluster(site):
     site.assert_one_cluster()
     for host in site.hosts.values():
+        assert json.loads(host("vsync config show --json"))["settings"]["timing.keep_ms"] == 11000
         assert host("systemctl is-enabled vsyncd; stat -c '%U %a' /etc/vsync/join.secret") == "enabled\nroot 600"
         assert host("find /var/lib/vsync ! -user vsync") == ""
         assert site.secret not in host("journalctl")
@@ -95,9 +107,9 @@ def test_the_second_run_changes_nothing(site):
     assert site.processes() == before
 
 
-def test_a_fourth_host_joins_and_no_node_restarts(site):
+def test_a_fourth_host_joins_without_a_vote_and_no_node_restarts(site):
     before = site.processes()
     site.add("delta")
-    assert site.play() == dict.fromkeys(before, 1) | {"delta": 2}  # the others have a new seed
+    assert site.play() == dict.fromkeys(before, 1) | {"delta": 3}  # the others have a new seed
     site.assert_one_cluster()
     assert site.processes().items() > before.items()

@@ -20,7 +20,8 @@ options:
     required: true
     vars: [{name: nsenter_pid}]
 """
-ENV = {"PATH": "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8"}
+#: Like the ``secure_path`` of sudo on Red Hat, it lacks the folder into which ``vsync install`` links the command.
+ENV = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8"}
 
 
 class Connection(ConnectionBase):
