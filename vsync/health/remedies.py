@@ -18,6 +18,8 @@ from vsync.presets import CALM
 __all__ = ["CODES", "with_remedy"]
 
 _REPAIR_PATH = "repair the network fault that the finding about paths reports"
+#: Parts of the reasons for which a host waits for its cluster.
+_SECRET_REFUSED, _FORMER_NODE = "does not accept this join secret", "has been a node"
 
 #: Remedies of one step by hand: its action and its words. They may name ``nodes``, ``log`` and the details.
 _BY_HAND = {
@@ -254,11 +256,11 @@ def _waiting(found: Diagnosis, site: Site) -> list[Step]:
     if found.details.get("stopped"):
         return [site.daemon("start", "")]
     steps = [Step("wait", found.details.get("hint") or "wait, or start the missing hosts; the daemon keeps trying")]
-    if "does not accept this join secret" in found.cause and "stopped" in found.details:
+    if _SECRET_REFUSED in found.cause and "stopped" in found.details:
         without = "if the cluster does not use autopilot"
         steps += only_if("invited", f"{without}, and lists this host", _join(site, "", "", replaces=True))
         steps += only_if("new", f"{without}, and has no node for this host", _join(site, "", "", replaces=False))
-    if "has been a node" in found.cause and (former := found.details.get("former_config")):
+    if _FORMER_NODE in found.cause and (former := found.details.get("former_config")):
         admit = site.at_daemon(
             "", "vsync autopilot set --expect 3 --secret-file PATH", "with the options of vsync up"
         )
