@@ -56,7 +56,7 @@ class _ThreadRuntime(ProcessRuntime):
         self.thread.start()
 
     def is_own_thread(self) -> bool:
-        return threading.get_ident() == self.thread.ident
+        return threading.get_ident() == self.thread.ident and self.thread.is_alive()  # later threads reuse the id
 
     async def wait(
         self, ready: Callable[[], object], timeout: float | None, signal: Signal,
