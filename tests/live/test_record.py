@@ -59,7 +59,7 @@ def test_record_and_replay(tmp_path: Path) -> None:
     with LiveCluster(3) as cluster:
         url_a, url_b = cluster["a"].url, cluster["b"].url
         with dlm.connect(url_a) as at_a, dlm.connect(url_b) as at_b:
-            held = at_a.acquire("nightly")
+            held = at_a.acquire("nightly", keep=False)  # a ticket would make the name shared before the recording
             with recording(url_a, file):
                 waiter = threading.Thread(target=lambda: at_b.acquire("nightly", timeout=LONG_S).release(wait=True))
                 waiter.start()

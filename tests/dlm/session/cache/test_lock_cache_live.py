@@ -79,7 +79,9 @@ def test_a_try_gets_the_idle_lock_of_a_stopped_process(cluster: LiveCluster, nod
             assert held.fence > fence
 
 
-def test_threads_cache_by_default_and_exclude_each_other(cluster: LiveCluster) -> None:
+def test_threads_cache_by_default_and_exclude_each_other(cluster: LiveCluster, monkeypatch) -> None:
+    # On a busy machine a block could last long enough for a ticket, which ends the caching of its name.
+    monkeypatch.setattr("dlm.session.keeping.keeps.TICKET_AFTER_US", LONG_S * 1_000_000)
     fences = []
 
     def work(number: int) -> None:
