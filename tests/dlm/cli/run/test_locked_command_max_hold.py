@@ -62,8 +62,9 @@ def assert_exited_at_the_next_grant(rival, name, pids):
 
 
 def ending(run):
-    said = run.communicate(timeout=LONG_S)[1]
-    return run.returncode, said
+    """Return the exit code and the messages, except the one that a slow daemon causes before the command starts."""
+    lines = run.communicate(timeout=LONG_S)[1].splitlines(keepends=True)
+    return run.returncode, "".join(line for line in lines if not line.startswith("dlm run: waiting for "))
 
 
 @pytest.mark.parametrize(
