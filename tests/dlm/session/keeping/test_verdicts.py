@@ -674,3 +674,20 @@ def test_a_lock_that_the_node_keeps_before_its_caller_has_read_the_grant_has_the
     held._fence = 0
     assert held._kept.is_proof({"watermark": 0})
     assert not held._kept.is_proof({"watermark": 1})
+
+
+@fails_with(reverted(Kept._expects_proof, FIRST, "return self.is_proof(result)"))
+def test_such_a_lock_outlasts_a_suspension_in_a_lockspace_that_was_not_always_stable():
+    stage = KeepStage()
+    first, before = stage.holder(remote=False, keep=False, node=2)
+    stage.call(first, lambda: first.client.set_space("default", answer="stable"))
+    program = stage.program(1, remote=True)
+    call = stage.begin(program, lambda: program.client.acquire("r"))
+    stage.cluster.advance(LEASE_S / 10)
+    program.stop(int(LEASE_S * 1e6))
+    stage.call(first, before.release)
+    held = stage.result(call)
+    stage.cluster.advance(TICKET_S)
+    program.stop(int(2 * LONG_S * 1e6))
+    stage.cluster.advance(2 * LONG_S)
+    assert stage.call(program, held.wait_valid) is True
