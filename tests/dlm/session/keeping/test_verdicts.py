@@ -691,3 +691,15 @@ def test_such_a_lock_outlasts_a_suspension_in_a_lockspace_that_was_not_always_st
     program.stop(int(2 * LONG_S * 1e6))
     stage.cluster.advance(2 * LONG_S)
     assert stage.call(program, held.wait_valid) is True
+
+
+@pytest.mark.parametrize(
+    ("changes", "continues"), [([{"lock_delay": 0.1}], True), ([{"recovery": True}, {"recovery": False}], False)]
+)
+def test_only_a_change_of_options_that_rules_out_tickets_costs_the_guarantee(changes, continues):
+    stage, program, held = holding()
+    for change in changes:
+        stage.call(program, lambda change=change: program.client.set_space("default", **change))
+    stage.cluster.advance(TICKET_S)
+    stall(stage)()
+    assert (stage.call(program, held.wait_valid) is True) == continues
