@@ -15,6 +15,7 @@ from dlm.session.deadline import GRACE_S, Deadline
 from dlm.types.names import name_text
 
 if TYPE_CHECKING:
+    from dlm.session.handle import LockHandle
     from dlm.session.keeping.keeper import Keeper
     from dlm.session.session import Registration, Session
 
@@ -44,13 +45,13 @@ class Verdicts:
         if notes is not None and notes.pop(note.serial, None) is not None and not notes:
             self.doubted.pop((note.space, note.name), None)
 
-    def make_way(self, session: Session, name: bytes) -> None:
+    def make_way(self, new: LockHandle) -> None:
         """The program is about to request a name. Give up the locks on it that this caller believes to be lost."""
-        for note in self.doubted.get((session.space, name), {}).copy().values():
+        for note in self.doubted.get((new.space, new.name), {}).copy().values():
             held = note()
             if held is None or held.released or not note.told:
                 self.forget(note)
-            elif not held._is_awaited and note.belongs_to(*session.identity(None)):
+            elif not held._is_awaited and note.belongs_to(*new._session.identity(None)):
                 if held.loss_now():
                     held._end_at_suspension()
                 self.give_up(note)

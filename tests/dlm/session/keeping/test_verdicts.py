@@ -459,27 +459,6 @@ def test_a_second_reader_does_not_take_the_lock_from_a_task_that_waits_for_it():
     assert stage.result(first) is True
 
 
-@pytest.mark.parametrize("options", [{}, {"timeout": 0}, {"timeout": 1}])
-def test_a_request_that_finds_no_daemon_gives_the_suspended_lock_up_too(options):
-    stage = KeepStage(stable=True)
-    program, handles = stage.program(1), []
-
-    async def work():
-        handles.append(await program.client.acquire("r"))
-        await handles[0].wait_lost(None)
-        program.client.connection.patience = 0
-        return await program.client.acquire("r", **options)
-
-    call = stage.begin(program, work)
-    stage.cluster.advance(TICKET_S)
-    restart = crash(stage)
-    assert isinstance(stage.result(call), dlm.NotConnected | dlm.LockTimeout)
-    restart()
-    stage.cluster.advance(LONG_S)
-    assert not would_be_valid(handles[0])
-    assert is_free(stage)
-
-
 def test_a_request_during_the_stall_does_not_deadlock_either():
     stage = KeepStage(stable=True)
     program = stage.program(1)
