@@ -40,6 +40,14 @@ def command_lines() -> dict[str, object]:
     return {"vsync": cli, "vsync demo": command_line()}
 
 
+def _without_secrets(error: click.ClickException, arguments: Sequence[str]) -> click.ClickException:
+    """An unexpected argument may be a join secret. The value of an option is still quoted."""
+    if not isinstance(error, click.UsageError) or isinstance(error, click.BadParameter):
+        return error
+    text = without_secrets(error.format_message(), arguments)
+    return error if text == error.format_message() else click.UsageError(text, error.ctx)
+
+
 def run(argv: Sequence[str] | None = None) -> int:
     """Run the command line ``argv`` (default: that of the process). Return its exit code."""
     arguments = list(sys.argv[1:] if argv is None else argv)
@@ -51,9 +59,7 @@ def run(argv: Sequence[str] | None = None) -> int:
         if quotes_secret(e.format_message(), arguments):
             say(_SECRET_ARGUMENT, err=True)
         else:
-            if isinstance(e, click.UsageError) and not isinstance(e, click.BadParameter):  # an unexpected argument
-                e.message = without_secrets(e.message, arguments)
-            e.show()
+            _without_secrets(e, arguments).show()
         return e.exit_code
     except (click.Abort, KeyboardInterrupt):
         return 130
