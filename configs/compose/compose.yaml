@@ -19,9 +19,12 @@ x-node: &node
   stop_grace_period: 60s  # as in the systemd unit
   environment:
     VSYNC_SECRET: ${VSYNC_SECRET:?create the file .env, as the top of compose.yaml shows}
+    VSYNC_SEEDS: node1,node2,node3
+    VSYNC_EXPECT: 3
+    VSYNC_VOTERS: 3  # further nodes serve locks, but have no vote
     VSYNC_URL: /var/lib/vsync/vsyncd.sock  # for the health check, and for "docker compose exec node1 vsync check"
   healthcheck:
-    test: [CMD, vsync, status]  # succeeds if the node has quorum
+    test: [CMD, vsync, status, --ready]
     interval: 5s
     timeout: 10s
     retries: 3
@@ -32,22 +35,19 @@ services:
     <<: *node
     build: {context: ../.., dockerfile: configs/container/Containerfile}
     hostname: node1
-    command: >-
-      vsync up --foreground --dir /var/lib/vsync --seeds node1,node2,node3 --expect 3 --listen 0.0.0.0 --address node1
+    command: vsync up --foreground --dir /var/lib/vsync --listen 0.0.0.0 --address node1
     volumes: ["node1:/var/lib/vsync"]
 
   node2:
     <<: *node
     hostname: node2
-    command: >-
-      vsync up --foreground --dir /var/lib/vsync --seeds node1,node2,node3 --expect 3 --listen 0.0.0.0 --address node2
+    command: vsync up --foreground --dir /var/lib/vsync --listen 0.0.0.0 --address node2
     volumes: ["node2:/var/lib/vsync"]
 
   node3:
     <<: *node
     hostname: node3
-    command: >-
-      vsync up --foreground --dir /var/lib/vsync --seeds node1,node2,node3 --expect 3 --listen 0.0.0.0 --address node3
+    command: vsync up --foreground --dir /var/lib/vsync --listen 0.0.0.0 --address node3
     volumes: ["node3:/var/lib/vsync"]
 
   # Creates the application's client key through the socket of node1, unless the key is already valid, and exits.
