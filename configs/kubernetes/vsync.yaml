@@ -2,16 +2,15 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: vsync
+  name: vsync-config
 data:
   vsyncd.toml: |
     [cluster]
     name = "kubernetes"
-    key = "/etc/vsync-keys/cluster.key"
 
-    # Each node is named after its pod. The name may still resolve to a previous address, so listen on all addresses.
+    # IPv4 and IPv6. The pod's name may still resolve to a previous address, so listen on all addresses.
     [node]
-    listen = "0.0.0.0:7410"
+    listen = "[::]:7410"
 
     # How long locks stay valid while their programs move to another node.
     [timing]
@@ -19,26 +18,6 @@ data:
 
     [locks]
     answer = "stable"
-
-    # For programs in other pods.
-    [remote]
-    listen = "0.0.0.0:7412"
-    keys = "/etc/vsync-keys/clients.keys"
-
-    [[nodes]]
-    id = 1
-    name = "vsync-0"
-    address = "vsync-0.vsync:7410"
-
-    [[nodes]]
-    id = 2
-    name = "vsync-1"
-    address = "vsync-1.vsync:7410"
-
-    [[nodes]]
-    id = 3
-    name = "vsync-2"
-    address = "vsync-2.vsync:7410"
 ---
 apiVersion: v1
 kind: Service
@@ -52,6 +31,7 @@ spec:
     - {name: ring, port: 7410, targetPort: ring}
     - {name: ring-direct, port: 7410, protocol: UDP, targetPort: ring-direct}
     - {name: clients, port: 7412, targetPort: clients}
+    - {name: join, port: 7413, targetPort: join}
     - {name: metrics, port: 9405}
 ---
 apiVersion: policy/v1
@@ -70,12 +50,9 @@ metadata:
   name: vsync
 spec:
   serviceName: vsync
-  replicas: 3  # must match the number of [[nodes]]
+  replicas: 3
   podManagementPolicy: Parallel  # the first pod alone would never be ready
-  updateStrategy:  # a rolling update would delete a pod while another is not ready: use rollout.sh
-    type: OnDelete
-    rollingUpdate: null  # removes the default value from an existing StatefulSet
-  minReadySeconds: 10
+  updateStrategy: {type: RollingUpdate}
   selector:
     matchLabels: {app.kubernetes.io/name: vsync}
   template:
@@ -89,7 +66,7 @@ spec:
         runAsNonRoot: true
         runAsUser: 7410
         runAsGroup: 7410
-        fsGroup: 7410  # this group lets the daemon read its key and write to its volume
+        fsGroup: 7410  # this group lets the daemon write to its volume
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       affinity:
@@ -102,7 +79,7 @@ spec:
         - name: metrics
           restartPolicy: Always  # a sidecar: it starts before the daemon and stops after it
           image: vsync:0.5.0.dev0
-          command: [vsync, metrics, --listen, "0.0.0.0:9405"]
+          command: [vsync, metrics, --listen, "[::]:9405"]
           ports:
             - {name: metrics, containerPort: 9405}
           resources:
@@ -118,21 +95,39 @@ spec:
       containers:
         - name: vsyncd
           image: vsync:0.5.0.dev0
+          command:
+            - vsync
+            - up
+            - --foreground
+            - --dir=/etc/vsync
+            - --address=$(POD_NAME).vsync  # unlike the pod's IP address, this never changes
+            # The service omits pods that have no address. With their names as seeds, a founding waits for them.
+            - --seeds=vsync,vsync-0.vsync,vsync-1.vsync,vsync-2.vsync
+            - --expect=3
+            - --voters=3
+            - --remove-after=10m  # for scaling down; three voters always remain
+          env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: VSYNC_SECRET
+              valueFrom: {secretKeyRef: {name: vsync-join, key: secret}}
           ports:
             - {name: ring, containerPort: 7410}
             - {name: ring-direct, containerPort: 7410, protocol: UDP}
             - {name: clients, containerPort: 7412}
+            - {name: join, containerPort: 7413}
           lifecycle:
             preStop:  # waits only for locks that cannot be kept
               exec:
                 command: [vsync, drain, --timeout, "60"]
-          livenessProbe:  # lenient, because a restart loses the locks that are not kept
+          livenessProbe:  # passes without a quorum; lenient, because a restart loses the locks that are not kept
             httpGet: {path: /livez, port: 9405}
             timeoutSeconds: 3
             periodSeconds: 10
             failureThreshold: 6
-          readinessProbe:
+          readinessProbe:  # a rolling update stops the next pod as soon as this one is ready
             httpGet: {path: /readyz, port: 9405}
+            initialDelaySeconds: 35  # until then, DNS caches may give nodes and programs the previous address
             timeoutSeconds: 3
             periodSeconds: 2
             failureThreshold: 3
@@ -145,16 +140,11 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: config, mountPath: /etc/vsync, readOnly: true}
-            - {name: keys, mountPath: /etc/vsync-keys, readOnly: true}
             - {name: run, mountPath: /run/vsync}
             - {name: state, mountPath: /var/lib/vsync}
       volumes:
         - name: config
-          configMap: {name: vsync}
-        - name: keys
-          secret:
-            secretName: vsync
-            defaultMode: 288  # 0440; vsyncd refuses a key with the default, 0644
+          configMap: {name: vsync-config}
         - name: run
           emptyDir: {medium: Memory}
   volumeClaimTemplates:

@@ -23,7 +23,7 @@ spec:
           image: vsync:0.5.0.dev0
           command: [dlm, run, worker, --, sh, -c, 'echo "working with fence $DLM_FENCE"; exec sleep infinity']
           env:
-            - {name: VSYNC_URL, value: "vsync://vsync-0.vsync,vsync-1.vsync,vsync-2.vsync"}
+            - {name: VSYNC_URL, value: "vsync://vsync"}  # the service, whose name has the addresses of all nodes
             - {name: VSYNC_CLIENT_KEY, value: /etc/vsync/worker.key}
           resources:
             requests: {cpu: 50m, memory: 128Mi}

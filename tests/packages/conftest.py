@@ -57,7 +57,7 @@ def tool():
 @pytest.fixture(scope="module")
 def image(made_once, tool, source, offline, tmp_path_factory):
     """Each module gets its own directories, because containers add their mount points to them."""
-    buildah = tool("buildah")
+    buildah, *_ = map(tool, ("buildah", "bwrap", "dnsmasq", "pgrep"))  # the others run its containers
     if why := missing():
         pytest.skip(why)
     umask = os.umask(0o022)

@@ -1,19 +1,17 @@
 """Runs the pods of a manifest as a kubelet would, in namespaces.
 
-Commands, users, mounts, file modes, probes and hooks come from the manifest. A container is process 1 of its own
-namespace. A pod has the address of one of the ``PLACES``. dnsmasq serves the names, and changes them when the test
-says so. Limits and seccomp are left out.
+Commands, variables, users, mounts, file modes, probes and hooks come from the manifest. A container is process 1 of
+its own namespace. A pod has the addresses of a place in the network. Limits, seccomp and the delays of probes are
+left out.
 """
 
 import contextlib
 import os
+import re
 import signal
 
-from tests.packages.containers import Container, Mount, NameServer, User
-from tests.packages.support import attempt
-from tests.waiting import until
+from tests.packages.containers import Container, Mount, User
 
-PLACES = "abcdef"
 DOMAIN = "default.svc.cluster.local"
 
 
@@ -41,10 +39,12 @@ def give_to_group(folder, group):
 class PodContainer(Container):
     def __init__(self, pod, spec):
         self.pod, self.spec, cluster = pod, spec, pod.cluster
+        self._is_terminating = False
         rights = pod.spec["securityContext"] | spec["securityContext"]
         assert rights["readOnlyRootFilesystem"]
+        env = {each["name"]: pod.variable(each) for each in spec.get("env", ())}
         super().__init__(
-            cluster.image,
+            cluster.images[spec["image"]],
             pod.stack,
             log=pod.folder / f"{pod.name}.{spec['name']}.log",
             network=cluster.network.inside(pod.place),
@@ -54,33 +54,40 @@ class PodContainer(Container):
                 Mount(pod.volumes[each["name"]], each["mountPath"], each.get("readOnly", False))
                 for each in spec["volumeMounts"]
             ],
-            env={each["name"]: each["value"] for each in spec.get("env", ())},
-            command=spec.get("command"),
+            env=env,
+            command=[re.sub(r"\$\((\w+)\)", lambda name: env[name[1]], word) for word in spec.get("command", ())],
         )
+
+    def terminate(self):
+        """Send SIGTERM, but only once: a second signal would cut the graceful stop short."""
+        if not self._is_terminating:
+            os.kill(self.pid, signal.SIGTERM)
+        self._is_terminating = True
 
     def probe(self, kind):
         """True if it succeeds."""
         assert self.process.poll() is None, self.log.read_text()
-        probe, network = self.spec[f"{kind}Probe"], self.pod.cluster.network
-        url = f"http://{self.pod.address}:{probe['httpGet']['port']}{probe['httpGet']['path']}"
-        return attempt(*network.inside("dns"), "curl", "-q", "-fsm", probe["timeoutSeconds"], url).returncode == 0
+        probe = self.spec[f"{kind}Probe"]
+        return self.pod.cluster.network.get(self.pod.address, probe["httpGet"], probe["timeoutSeconds"]) == 200
 
 
 class Pod:
     def __init__(self, cluster, owner, name, place):
-        self.cluster, self.name, self.place = cluster, name, place
-        self.address = cluster.network.address(place)
+        self.cluster, self.name, self.place, self.is_gone = cluster, name, place, False
+        self.addresses = cluster.network.addresses(place)
+        self.address = self.addresses[0]
         self.spec = owner["spec"]["template"]["spec"]
         self.group = self.spec["securityContext"].get("fsGroup", 0)
         self.stack = cluster.stack.enter_context(contextlib.ExitStack())
-        self.folder = cluster.folder / f"pod{len(os.listdir(cluster.folder))}"
+        self.folder = cluster.folder / f"pod{len(list(cluster.folder.glob('pod*')))}"
         self.folder.mkdir()
         service = owner["spec"].get("serviceName")
-        self.record = f"{self.address} {name}.{service}.{DOMAIN}" if service else self.address
-        (self.folder / "hosts").write_text(f"127.0.0.1 localhost\n{self.record} {name}\n")
+        self.full_name = f"{name}.{service}.{DOMAIN}" if service else ""
+        own = "".join(f"{address} {self.full_name} {name}\n" for address in self.addresses)
+        (self.folder / "hosts").write_text(f"127.0.0.1 localhost\n::1 localhost\n{own}")
         (self.folder / "resolv.conf").write_text(
             f"search {DOMAIN} svc.cluster.local cluster.local\n"
-            f"nameserver {cluster.network.address('dns')}\noptions ndots:5\n"
+            f"nameserver {cluster.network.addresses('dns')[0]}\noptions ndots:5\n"
         )
         self.volumes = {each["name"]: self.volume(each) for each in self.spec["volumes"]}
         for claim in (each["metadata"]["name"] for each in owner["spec"].get("volumeClaimTemplates", ())):
@@ -102,16 +109,20 @@ class Pod:
             give_to_group(folder, self.group)
         return folder
 
-    def update_secrets(self):
-        for spec in self.spec["volumes"]:
-            if "secret" in spec:
-                self.volume(spec)
+    def variable(self, spec):
+        if secret := spec.get("valueFrom", {}).get("secretKeyRef"):
+            return self.cluster.objects["Secret", secret["name"]]["data"][secret["key"]]
+        if "value" in spec:
+            return spec["value"]
+        return {"metadata.name": self.name}[spec["valueFrom"]["fieldRef"]["fieldPath"]]
 
     def pre_stop(self):
         return self.main.spawn("pre-stop.log", *self.main.spec["lifecycle"]["preStop"]["exec"]["command"])
 
     def terminate(self):
-        assert not any(each.stop() for each in (self.main, *self.sidecars))
+        for each in (self.main, *self.sidecars):
+            each.terminate()
+            assert each.process.wait(self.spec.get("terminationGracePeriodSeconds", 30)) == 0
         self.vanish()
 
     def vanish(self):
@@ -120,25 +131,4 @@ class Pod:
         for each in (self.main, *self.sidecars):
             each.stop(signal.SIGKILL)
         self.stack.close()
-
-
-class Cluster:
-    def __init__(self, objects, image, network, folder, stack):
-        """``objects``: by kind and name. ``network`` has the ``PLACES`` and ``dns``."""
-        self.objects, self.image, self.network, self.folder, self.stack = objects, image, network, folder, stack
-        self.pods = {}
-        self.dns = NameServer(network.inside("dns"), folder, stack)
-
-    def start(self, ordinal, place):
-        self.pods[ordinal] = Pod(self, self.objects["StatefulSet", "vsync"], f"vsync-{ordinal}", place)
-        return self.pods[ordinal]
-
-    def publish(self):
-        """From now on the names lead to the present addresses."""
-        always = self.objects["Service", "vsync"]["spec"].get("publishNotReadyAddresses")
-        named = [pod for pod in self.pods.values() if always or pod.main.probe("readiness")]
-        self.dns.publish(pod.record for pod in named)
-
-    def wait(self, kind):
-        for pod in self.pods.values():
-            until(lambda pod=pod: pod.main.probe(kind), f"{kind} of {pod.name}")
+        self.is_gone = True

@@ -3,15 +3,24 @@
 import contextlib
 import json
 import os
-import re
 import shutil
-from datetime import UTC, datetime
 from functools import partial
 
 import pytest
 
 from tests.frameworks.pages import ROOT
-from tests.packages.support import COMPOSE_FILE, CONTAINERFILE, MANIFEST, TOOLS, attempt, commands_of, run, running
+from tests.packages.support import (
+    COMPOSE_FILE,
+    CONTAINERFILE,
+    MANIFEST,
+    TOOLS,
+    VERSION,
+    attempt,
+    commands_of,
+    run,
+    running,
+)
+from tests.released.cluster import FIFTH
 from tests.waiting import until
 from vsync.testing.network_namespaces import Network, missing
 
@@ -82,17 +91,22 @@ def shell(tool, tmp_path):
         yield shell
 
 
+def manual(heading):
+    """Return its commands, without those that need a kubelet."""
+    stand_in = 'kubectl() { case $1 in exec) echo key ;; rollout) ;; *) command kubectl "$@" ;; esac; }\n'
+    return stand_in + commands_of("kubernetes.md", heading)
+
+
 def test_kubernetes_makes_restricted_pods_and_evicts_one_at_a_time(shell, tmp_path):
     shutil.copytree(ROOT / "configs", tmp_path / "configs")
     shell("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
-    shell(commands_of("kubernetes.md", "Start"))
+    shell(manual("Start") + manual("Programs"))
     names = [f"vsync-{n}" for n in range(3)]
     selector = json.loads(shell("kubectl get service vsync -o jsonpath={.spec.selector}"))
     pods = f"kubectl get pods -l {','.join(map('='.join, selector.items()))} -o jsonpath={{..spec.hostname}}"
     until(lambda: shell(pods).split() == names, "all pods, though none is ready")
     until(lambda: shell("kubectl get pods -o name").count("worker") == 2, "the workers")
-    shell(commands_of("kubernetes.md", "Programs"))
-    shell("kubectl get secret $(kubectl get pods -o jsonpath={..secretName})")
+    shell("kubectl get secret $(kubectl get pods -o 'jsonpath={..secretName} {..secretKeyRef.name}')")
 
     ready = json.dumps({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}})
     shell(f"kubectl patch pod {' '.join(names)} --subresource=status -p '{ready}'")
@@ -108,42 +122,35 @@ def test_kubernetes_makes_restricted_pods_and_evicts_one_at_a_time(shell, tmp_pa
     assert "disruption budget" in evict("vsync-1").stderr
 
 
-def test_a_rollout_stops_no_pod_while_another_is_not_ready(shell, tmp_path):
-    """It begins with the manifest of 0.2.0, which had a rolling update."""
+def test_a_rolling_update_from_the_static_manifest_waits_for_each_new_pod(shell, tmp_path):
+    """The API server refuses a change of most fields of a StatefulSet."""
     shutil.copytree(ROOT / "configs", tmp_path / "configs")
-    manifest, text = tmp_path / "configs/kubernetes/vsync.yaml", MANIFEST.read_text()
-    text = text.replace("minReadySeconds: 10", "minReadySeconds: 1")
-    manifest.write_text(re.sub(r"  updateStrategy:.*\n(    .*\n)+", "", text))
-    shell(commands_of("kubernetes.md", "Start"))
+    shell(f"kubectl create secret generic vsync; kubectl apply -f {FIFTH}/shipped/vsync.yaml")
 
     def images():
         pods = json.loads(shell("kubectl get pods -l app.kubernetes.io/name=vsync -o json"))["items"]
-        return [pod["spec"]["containers"][0]["image"].endswith(":next") for pod in pods]
+        return [pod["spec"]["containers"][0]["image"] == f"vsync:{VERSION}" for pod in pods]
 
-    def report(pod, ready):
-        status = {"phase": "Running", "conditions": [{"type": "Ready", "status": str(ready)}]}
-        status["conditions"][0]["lastTransitionTime"] = datetime.now(UTC).isoformat()
-        shell(f"kubectl patch pod vsync-{pod} --subresource=status -p '{json.dumps({'status': status})}'")
+    def report_ready(pod):
+        condition = {"type": "Ready", "status": "True", "lastTransitionTime": "2020-01-01T00:00:00Z"}
+        status = json.dumps({"status": {"phase": "Running", "conditions": [condition]}})
+        shell(f"kubectl patch pod vsync-{pod} --subresource=status -p '{status}'")
+
+    def has_settled(updated, ready):
+        """The controller writes its status after it has decided what to delete."""
+        status = json.loads(shell("kubectl get statefulset vsync -o jsonpath={.status}"))
+        return (status["replicas"], status.get("updatedReplicas"), status.get("readyReplicas")) == (
+            3,
+            updated,
+            ready,
+        )
 
     until(lambda: images() == [False] * 3, "the pods")
     for pod in range(3):
-        report(pod, pod != 1)
-    shell("kubectl wait pdb/vsync --for=jsonpath={.status.currentHealthy}=2 --timeout=60s")
-    manifest.write_text(re.sub(r"image: vsync:\S+", "image: vsync:next", text))
-    log = tmp_path / "rollout.log"
-    script = commands_of("kubernetes.md", "Rollout").replace("\nconfigs", "\nexec configs")  # it can be ended
-    with shell(script, partial(running, log)) as rollout:
-        until(lambda: "pods are ready" in log.read_text() or rollout.poll() is not None, "the script")
-        assert rollout.poll() is None
-        until(lambda: images() == [False, True, False], "the pod that was not ready, and no other")
-        until(lambda: "vsync-2 waits" in log.read_text(), "the wait of the others")
-        assert images() == [False, True, False]
-        report(1, True)
-        until(lambda: images() == [True, True, False], "the second pod")
-        until(lambda: "outdated: vsync-2; vsync-2 waits" in log.read_text(), "the wait of the third")
-        assert images() == [True, True, False]
-        report(0, True)
-        until(lambda: images() == [True] * 3, "the third pod")
-        assert rollout.poll() is None
-        report(2, True)
-        assert rollout.wait(60) == 0
+        report_ready(pod)
+    shell(manual("Upgrading from 0.4.0"))
+    for pod in (2, 1, 0):
+        until(partial(has_settled, 3 - pod, 2), f"the replacement of vsync-{pod}")
+        assert images() == [each >= pod for each in range(3)]
+        report_ready(pod)
+    shell("kubectl rollout status statefulset/vsync --timeout=60s")

@@ -1,61 +1,30 @@
 """The image of the Containerfile, in the pods of the Kubernetes example. The tests share one cluster."""
 
 import contextlib
-import os
 import re
 import signal
 from pathlib import Path
 
 import pytest
 
-from tests.packages.pods import PLACES, Cluster, Pod
-from tests.packages.support import IMPORT_EVERY_MODULE, MANIFEST, PACKAGES, TOOLS, commands_of, run
+from tests.packages.kubernetes import Cluster
+from tests.packages.support import IMPORT_EVERY_MODULE, MANIFEST, PACKAGES, commands_of
 from tests.waiting import until
-from vsync.testing.network_namespaces import Network, missing
 
 pytestmark = [pytest.mark.long, pytest.mark.timing, pytest.mark.live, pytest.mark.timeout(600)]
 
 
 @pytest.fixture(scope="module")
-def objects(tool):
-    yaml = pytest.importorskip("yaml", reason="PyYAML is not installed: pip install -e '.[packages]'")
-    for program in ("buildah", "bwrap", "curl", "dnsmasq", "pgrep"):
-        tool(program)
-    if why := missing():
-        pytest.skip(why)
-    found = [each for path in MANIFEST.parent.glob("*.yaml") for each in yaml.safe_load_all(path.read_text())]
-    return {(each["kind"], each["metadata"]["name"]): each for each in found}
-
-
-@pytest.fixture(scope="module")
-def desk(tmp_path_factory):
-    """The folder in which the operator has run the commands of the documentation."""
-    folder = tmp_path_factory.mktemp("desk")
-    script = 'kubectl() { echo "$@" >> kubectl.log; }\n' + commands_of("kubernetes.md", "Start")
-    run("sh", "-ec", script, cwd=folder, env={"PATH": TOOLS})
-    return folder
-
-
-def secrets(desk):
-    return {
-        ("Secret", name): {"data": {Path(at).name: (desk / at).read_text() for at in re.findall(r"=(\S+)", files)}}
-        for name, files in re.findall(r"create secret generic (\S+)(.*)", (desk / "kubectl.log").read_text())
-    }
-
-
-@pytest.fixture(scope="module")
-def cluster(objects, desk, image, tmp_path_factory):
+def cluster(image, tmp_path_factory):
     """It begins as every new one: the pods run before any name is known."""
-    network = Network(f"vk{os.getpid()}", "10.244", ["dns", *PLACES])
     with contextlib.ExitStack() as stack:
-        stack.callback(os.umask, os.umask(0o022))
-        stack.callback(network.remove)
-        network.make()
-        cluster = Cluster(objects | secrets(desk), image, network, tmp_path_factory.mktemp("pods"), stack)
-        pods = [cluster.start(n, PLACES[n]) for n in range(objects["StatefulSet", "vsync"]["spec"]["replicas"])]
+        cluster = Cluster(image, [4], tmp_path_factory.mktemp("pods"), stack)
+        cluster.shell(commands_of("kubernetes.md", "Start").splitlines()[0])
+        cluster.apply(MANIFEST)
+        pods = [cluster.start(ordinal) for ordinal in range(3)]
+        until(lambda: all("cannot be resolved" in pod.main.log.read_text() for pod in pods), "the warnings")
         cluster.wait("liveness")
         assert not any(pod.main.probe("readiness") for pod in pods)
-        until(lambda: "host_unknown" in pods[0].main.log.read_text(), "the warning")
         cluster.publish()
         cluster.wait("readiness")
         yield cluster
@@ -66,10 +35,6 @@ def fence(pod):
     done = pod.main.exec("dlm", "run", "--wait=60", "--on-lost=ignore", "job", "--", "printenv", "DLM_FENCE")
     assert done.stdout, done.stderr
     return int(done.stdout)
-
-
-def free_place(cluster):
-    return min(set(PLACES) - {pod.place for pod in cluster.pods.values()})
 
 
 def test_every_module_imports_in_the_image(cluster):
@@ -98,11 +63,12 @@ def test_init_and_join_work_in_the_image(cluster):
     assert "one of 2 members" in done.stderr
 
 
-def test_the_exporter_has_neither_the_key_nor_the_rights_of_the_daemon(cluster):
+def test_the_exporter_has_neither_the_key_nor_the_rights_of_the_daemon(cluster, image):
     pod = cluster.pods[0]
-    assert cluster.image.config["User"] == "{runAsUser}:{runAsGroup}".format(**pod.spec["securityContext"])
-    assert pod.main.exec("stat", "-Lc%U:%G %a", "/etc/vsync-keys/cluster.key").stdout == "root:vsync 440\n"
-    assert pod.sidecars[0].exec("test", "-e", "/etc/vsync-keys/cluster.key").returncode == 1
+    assert image.config["User"] == "{runAsUser}:{runAsGroup}".format(**pod.spec["securityContext"])
+    has_secrets = "sh", "-c", "printenv VSYNC_SECRET; ls /var/lib/vsync"
+    assert "vsync-0" in pod.main.exec(*has_secrets).stdout
+    assert not pod.sidecars[0].exec(*has_secrets).stdout
     assert "root" in pod.sidecars[0].exec("vsync", "drain").stderr
 
 
@@ -119,7 +85,7 @@ def test_a_pod_drains_before_it_stops_and_returns_at_another_address(cluster):
     (pod.volumes["run"] / "busy").unlink()
     assert hook.wait(60) == 0
     pod.terminate()
-    pod = cluster.start(2, free_place(cluster))
+    pod = cluster.start(2)
     cluster.wait("liveness")
     meanwhile = fence(cluster.pods[0])  # the name still leads to the former address
     assert not pod.main.probe("readiness")
@@ -131,7 +97,7 @@ def test_a_pod_drains_before_it_stops_and_returns_at_another_address(cluster):
 def test_a_pod_vanishes_with_its_machine(cluster):
     before = fence(cluster.pods[0])
     cluster.pods[0].vanish()
-    cluster.start(0, free_place(cluster))
+    cluster.start(0)
     cluster.publish()
     cluster.wait("readiness")
     assert fence(cluster.pods[0]) > before
@@ -159,25 +125,31 @@ def test_a_killed_container_starts_again_in_its_pod(cluster):
     assert fence(pod) > before
 
 
-def test_workers_take_turns_until_their_key_is_revoked(cluster, desk, tool):
-    def worker(place):
-        return Pod(cluster, cluster.objects["Deployment", "worker"], f"worker-{place}", place).main
+def test_further_pods_have_no_vote_and_can_be_scaled_down_together(cluster):
+    for ordinal in (3, 4):
+        cluster.start(ordinal)
+    cluster.publish()
+    cluster.wait("readiness")
+    before = fence(cluster.pods[4])
+    assert cluster.voters() == ["vsync-0", "vsync-1", "vsync-2"]
+    cluster.delete(3, 4)
+    del cluster.pods[3], cluster.pods[4]
+    assert fence(cluster.pods[0]) > before
 
+
+def test_workers_take_turns_until_their_key_is_revoked(cluster):
     def working(container):
         if container.process.poll() is not None:  # a kubelet starts it again
             container.start()
         return [int(each) for each in re.findall(r"working with fence (\d+)\n", container.log.read_text())]
 
-    places = sorted(set(PLACES) - {pod.place for pod in cluster.pods.values()})
-    first = worker(places[0])
+    cluster.follow("Programs")
+    first = cluster.start_worker()
     before = until(lambda: working(first), "the first worker")
-    second = worker(places[1])
+    second = cluster.start_worker()
     node = cluster.pods[0].main
     until(lambda: working(second) or second.pod.address in node.exec("dlm", "show", "worker").stdout, "its request")
     first.stop()
     assert until(lambda: working(second), "the second worker") > before
-    run(tool("vsync"), "clients", "revoke", "worker", "-c", desk / "keys/empty.toml")
-    cluster.objects |= secrets(desk)
-    for pod in cluster.pods.values():
-        pod.update_secrets()
+    cluster.shell("kubectl exec vsync-0 -- vsync clients revoke worker")
     assert second.process.wait(60) != 0

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.cluster import LAST, LIMIT_S, last_release
+from tests.released.cluster import FIFTH, LAST, LIMIT_S, last_release
 
 pytestmark = [pytest.mark.long, last_release]
 
@@ -50,8 +50,18 @@ def configurations(*directories):
     return found
 
 
+def with_node_list(text):
+    """The manifest leaves its nodes and keys to ``vsync up``. Here it gets those of the last static manifest."""
+    if "[[nodes]]" in text:
+        return text
+    static = configurations(FIFTH / "shipped")["vsync.yaml"]
+    return text.replace("[cluster]\n", '[cluster]\nkey = "cluster.key"\n') + static[static.index("[[nodes]]") :]
+
+
 CURRENT = configurations(ROOT / "configs", ROOT / "vsync/install/files")
 RELEASED = configurations(LAST / "shipped")
+for files in (CURRENT, RELEASED):
+    files["vsync.yaml"] = with_node_list(files["vsync.yaml"])
 
 
 @pytest.fixture
