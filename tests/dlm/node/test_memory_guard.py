@@ -151,3 +151,21 @@ def test_the_finding_names_the_node_and_the_user(bus):
     bus.measure(71, node=2)
     name = bus[1].service.host.config.name(2)
     assert bus.causes() == [f"node {name} uses 71 % of its memory limit, so new locks of user 1001 are refused"]
+
+
+@pytest.mark.parametrize("is_short_first", [True, False], ids=["short_before", "short_by_the_releases"])
+def test_released_names_are_not_kept_near_the_limit(monkeypatch, is_short_first):
+    """They take more memory than held ones, which are packed. So the end of a leaker could kill the daemon."""
+    monkeypatch.setattr("dlm.node.locks.unused_names.UNUSED_KEPT", 1000)
+    bus = Users()
+    assert bus.take(ANN, 100) == 100
+    bus.measure(70 if is_short_first else 0)
+    bus.leave(ANN)
+    bus.measure(70)
+    bus.run()
+    assert len(bus[1].service.table.names) <= 10
+
+    bus.measure(0)
+    assert bus.take(BOB, 50) == 50
+    bus.leave(BOB)
+    assert len(bus[1].service.table.names) >= 50
