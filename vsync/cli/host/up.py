@@ -56,16 +56,24 @@ def _cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 class _WithVariables(click.Command):
-    """Takes the default of an option from the environment, where values often have quotes or a line end."""
+    """Takes the default of an option from the environment, where values often have quotes or a line end.
+
+    Release 0.4.0 required ``--seeds`` and read no such variable, so its scripts may use these names otherwise.
+    Beside ``--seeds``, only the variables of later options count.
+    """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         from vsync.keystore.wishes import split_seeds
 
         defaults: dict[str, Any] = {}
+        given = {word.partition("=")[0] for word in args}
         for option in self.params:
             variable = "VSYNC_" + option.opts[-1].removeprefix("--").replace("-", "_").upper()
             if option.name and option.expose_value and (text := bare(os.environ.get(variable, ""))):
-                defaults[option.name] = split_seeds([text]) if option.multiple else text
+                if "--seeds" not in given or option.name in ("voters", "timers"):
+                    defaults[option.name] = split_seeds([text]) if option.multiple else text
+                elif option.opts[-1] not in given:
+                    tell(f"{variable} is ignored beside --seeds. Use {option.opts[-1]}, or VSYNC_SEEDS.")
         ctx.default_map = defaults
         return super().parse_args(ctx, args)
 
@@ -94,7 +102,7 @@ def up(folder: str | None, foreground: bool, wait: float, as_json: bool, **optio
 
     All hosts need the same join secret, from --secret-file or $VSYNC_SECRET. Create it with "openssl rand -hex 32".
 
-    Each option can also be a variable, such as $VSYNC_SEEDS or $VSYNC_REMOVE_AFTER.
+    With $VSYNC_SEEDS instead of --seeds, each option can be a variable, such as $VSYNC_REMOVE_AFTER.
 
     If the node is not ready after --wait, the exit code is 3, and the daemon keeps trying. With --wait 0, the
     command returns at once with exit code 0.
