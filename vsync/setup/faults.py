@@ -68,7 +68,10 @@ def of_stopped_node(place: Place) -> tuple[Diagnosis, Site]:
     site = replace(site, admits=bool(autopilot and autopilot.secret))
     if found := _waiting(place, host, site):
         return found, site
-    return _state_fault(host, stopped=True) or _start_fault(place, host) or _shut_out(host) or _ended(place), site
+    found = _state_fault(host, stopped=True) or _start_fault(place, host) or _shut_out(host) or _ended(place)
+    if host.state is HostState.WIPED and place.is_unused():  # a node of an adopted cluster has no marker either
+        found = replace(found, cause=f"vsync up has not run on this host yet, or {found.cause}")
+    return found, site
 
 
 def of_running_node(place: Place, status: Status) -> Diagnosis | None:

@@ -14,6 +14,8 @@ from vsync.cli.commands import cli
 from vsync.errors import ConfigError
 from vsync.keystore.wishes import Wishes
 from vsync.runtime.seeds.disk import Disk
+from vsync.setup.faults import of_stopped_node
+from vsync.setup.place import Place
 
 SECRET = secrets.token_hex(32)
 
@@ -45,6 +47,17 @@ def test_options_come_from_variables_as_env_files_deliver_them(up, folder):
     assert stored == Wishes(("a:7410", "b:7410"), stored.secret, 2, 600_000, False, "n", (), 5)
     assert up(VSYNC_LEAVE_ON_STOP="true").exit_code == 0
     assert Wishes.read(folder / "state").leave_on_stop
+
+
+def test_a_command_line_of_release_0_4_0_means_the_same_beside_the_variables_of_its_script(up, folder):
+    """Such a script may omit ``--expect`` on purpose, so that the host founds no second cluster."""
+    variables = {"EXPECT": "3", "NAME": "/app/vsync", "ADDRESS": "vsync://lb", "LEAVE_ON_STOP": "1", "VOTERS": "3"}
+    done = up("--seeds", "b", **{f"VSYNC_{name}": value for name, value in variables.items()})
+    assert done.exit_code == 0, done.output
+    stored = Wishes.read(folder / "state")
+    assert stored == Wishes(("b:7410",), stored.secret, voters=3)
+    assert "VSYNC_EXPECT is ignored" in done.output
+    assert "VSYNC_SEEDS is" not in done.output
 
 
 # -- a declared configuration
@@ -163,3 +176,11 @@ def test_a_wrong_declaration_is_refused_and_leaves_the_host_new(play, folder, mo
     assert isinstance(error, ConfigError)
     assert named in str(error)
     assert [path.name for path in folder.iterdir()] == ["vsyncd.toml"]
+
+
+def test_check_does_not_claim_that_a_declared_new_host_has_lost_its_disk(play, folder):
+    (folder / "vsyncd.toml").write_text(DECLARED.format(folder))
+    assert "vsync up has not run" in of_stopped_node(Place.of(str(folder)))[0].cause
+    play()
+    shutil.rmtree(folder / "state")
+    assert "vsync up has not run" not in of_stopped_node(Place.of(str(folder)))[0].cause
