@@ -290,9 +290,11 @@ def _in_parallel(
     def run(item: str) -> None:
         results.put((item, work(item)))
 
+    missing = 0
     for item in distinct:
-        threading.Thread(target=run, args=(item,), name="vsync-seed", daemon=True).start()
-    missing = len(distinct)
+        with contextlib.suppress(RuntimeError):  # at the limit of tasks a seed is silent; the node keeps running
+            threading.Thread(target=run, args=(item,), name="vsync-seed", daemon=True).start()
+            missing += 1
     while missing and not is_over():
         rest = max(deadline - time.monotonic(), 0)
         try:

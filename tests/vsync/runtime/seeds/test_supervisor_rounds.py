@@ -49,3 +49,21 @@ def test_a_resolver_that_hangs_delays_neither_the_start_nor_the_ring_nor_the_sto
         assert node.wait(60)
     finally:
         released.set()
+
+
+def test_a_round_for_which_there_are_no_threads_does_not_end_the_node(tmp_path, monkeypatch):
+    """The process has reached its limit of tasks, and each seed needs one."""
+    start, refused = threading.Thread.start, []
+
+    def start_unless_seed(thread):
+        if thread.name == "vsync-seed":
+            refused.append(thread)
+            raise RuntimeError("can't start new thread")
+        start(thread)
+
+    with seeded(tmp_path / "a", new_address()) as node:
+        until(lambda: node.status().get("key_store", {}).get("present"), "the founding")
+        monkeypatch.setattr(threading.Thread, "start", start_unless_seed)
+        until(lambda: len(refused) > 4 or node.wait(0), "several rounds")
+        assert not node.wait(0)
+        assert node.status()["view"]["primary"]
