@@ -80,3 +80,13 @@ def test_the_voters_restart_in_turn_and_then_all_standbys_are_killed():
         rig.together(voters)
         assert rollout.voters() == dict.fromkeys("abc", 1)
         rollout.judge()
+
+
+def test_scaling_down_by_two_voters_at_once_costs_no_lock():
+    with Rig() as rig:
+        rollout = Rollout(rig, "--voters 3")
+        rollout.start(*(rig.add(name) for name in "de"))
+        rollout.judge()
+        rollout.end("stop", *rollout.hosts[:2])
+        assert eventually(lambda: rollout.voters() == dict.fromkeys("cde", 1), PATIENCE_S)
+        rollout.judge()

@@ -215,20 +215,41 @@ class Announcements:
 
 
 def resign(standing: Standing, store: KeyStore, node: int) -> Draft | None:
-    """Take the vote of a member that has announced its stop, if enough voters are members and are not stopping."""
+    """Take the vote of a member that has announced its stop, if enough voters are members and are not stopping.
+
+    If they are too few, and would have no quorum, standbys get votes first.
+    """
     stopping, votes = stopping_members(standing, store), standing.node_list.votes
     if store.autopilot is None or node not in stopping or stopping[node].resigned:
         return None
     staying = [peer for peer in standing.members if peer.votes and peer.node not in stopping]
     needs_several_changes = votes[node] > 1
     if len(staying) < store.autopilot.least_voters or needs_several_changes:
-        return None
+        return _vote_for_standby(standing, store, stopping) if votes[node] else None
     rows = tuple(row._replace(resigned=True) if row == stopping[node] else row for row in store.autopilot.stopping)
     store = store.updated(standing.node_list)
     due = tuple(each for each in store.due if each.node != node)
     return Draft(
         replace(_with(store, stopping=rows), due=due), Change("set", node, votes=0) if votes[node] else None
     )
+
+
+def _vote_for_standby(standing: Standing, store: KeyStore, stopping: Collection[int]) -> Draft | None:
+    """A handover would come too late. The standby may become necessary, but the stops would be fatal otherwise.
+
+    A stop that leaves a quorum behind moves no vote, so a restart does not pass it to a short-lived host.
+    """
+    store, votes = store.updated(standing.node_list), standing.node_list.votes
+    staying = {node: votes.get(node, 0) for node in standing.present if node not in (*stopping, *standing.stopping)}
+    waiting = [each for each in store.due if each.node in staying and (each.has, each.gets) == (0, 1)]
+    if store.autopilot is None or not store.autopilot.voters or not waiting or standing.overridden:
+        return None
+    are_enough = sum(map(bool, staying.values())) + len(waiting) >= store.autopilot.least_voters
+    if not are_enough or 2 * sum(staying.values()) > sum(votes.values()):
+        return None
+    first = min(waiting)
+    due = tuple(each for each in store.due if each != first)
+    return Draft(replace(store, due=due), Change("set", first.node, votes=1))
 
 
 # ---------------------------------------------------------------- removal

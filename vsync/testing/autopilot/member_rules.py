@@ -109,7 +109,7 @@ class MemberRules:
         self._causes[draft.store.digest] = daemon, cause
         if isinstance(cause, Entry):
             self._check_entry(cause)
-        elif cause == "resignation":
+        elif cause == "resignation" and not (change and change.votes):  # a standby may get a vote first
             self._check_resignation(daemon, view)
         elif change is not None and change.kind == "remove":
             self._check_removal(daemon, view, change.node)

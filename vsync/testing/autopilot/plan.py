@@ -118,7 +118,10 @@ def _with_votes(plan: Plan, rng: Random) -> Plan:
     if not plan.scaling_faults:
         return plan
     if rng.random() < 0.4:
-        return replace(plan, scaling_faults=plan.scaling_faults[:1], routine=rng.choice(_ROUTINES))
+        routine: tuple[str, ...] = rng.choice(_ROUTINES)
+        if plan.voters and plan.leave_on_stop == 1 and plan.settle == SECOND:
+            routine += ("add_standbys", "stop_voters")
+        return replace(plan, scaling_faults=plan.scaling_faults[:1], routine=routine)
     if plan.voters:
         return replace(plan, scaling_faults=("promote",) * rng.randint(0, 1) + plan.scaling_faults)
     return replace(plan, outdated=rng.choice((0.0, 0.0, 0.5)))

@@ -71,6 +71,19 @@ class Routine:
         self._spare = []
         yield 2 * SECOND
 
+    def stop_voters(self) -> Task[None]:
+        """The cluster is scaled down in one step, and the orchestrator happens to choose voters."""
+        standbys = self._standbys()
+        voters = [host for host in self._world.hosts.values() if host not in standbys]
+        leaving = self._rng.sample(voters, min(self._rng.randint(2, 3), len(standbys)))
+        for host in leaving:
+            host.stop()
+        yield from self._process.wait_for(lambda: not any(host.is_on for host in leaving), PATIENCE)
+        for host in leaving:
+            del self._world.hosts[host.number], self._world.at[host.address]
+        self._spare = []
+        yield 2 * SECOND
+
     def _in_turn(self, names: Sequence[str]) -> Task[None]:
         for name in names:
             self._world.note("routine", name)

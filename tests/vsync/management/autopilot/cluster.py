@@ -81,7 +81,8 @@ class Cluster:
         return self.apply(rules.announce_stop(self.standing, self.store, node))
 
     def resign(self, node):
-        self.apply(rules.resign(self.standing, self.store, node))
+        while self.apply(rules.resign(self.standing, self.store, node)):
+            pass
         return rules.has_resigned(self.standing, self.store, node)
 
     def settle(self):

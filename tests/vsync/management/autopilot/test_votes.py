@@ -175,6 +175,34 @@ def test_a_standby_leaves_with_its_stop_and_a_voter_stays():
     assert cluster.store.updated(cluster.node_list).autopilot.manual == ()
 
 
+@fails_with(reverted(rules.resign, "if votes[node] else None\n    rows", "if False else None\n    rows"))
+@pytest.mark.parametrize(
+    ("gone", "leaving", "voters"),
+    [((), (1, 2), [3, 4, 5]), ((), (1, 2, 3), [4, 5, 6]), ((), (1, 2, 4), [3, 5, 6]), ((1,), (2,), [3, 4, 5])],
+    ids=["two voters", "all voters", "two voters and a standby", "just after another voter"],
+)
+def test_scaling_down_by_several_voters_keeps_the_quorum(gone, leaving, voters):
+    cluster = with_standbys()
+    cluster.lose(*gone)
+    for node in leaving:
+        cluster.announce(node)
+    assert [cluster.resign(node) for node in leaving] == [True] * len(leaving)
+    cluster.lose(*leaving)
+    assert 2 * sum(cluster.votes[node] for node in cluster.processes) > sum(cluster.votes.values())
+    assert voters_after(cluster) == voters
+
+
+@pytest.mark.parametrize("standbys_announce", [True, False])
+def test_a_stop_of_all_nodes_gives_no_standby_a_vote(standbys_announce):
+    cluster = with_standbys()
+    before, leaving = cluster.votes, range(1, 7 if standbys_announce else 4)
+    cluster.stopping = () if standbys_announce else (4, 5, 6)
+    for node in leaving:
+        cluster.announce(node)
+    assert not any(map(cluster.resign, leaving))
+    assert cluster.votes == before
+
+
 # ---------------------------------------------------------------- operators
 
 
