@@ -31,6 +31,12 @@ def test_two_groups_whose_seeds_never_name_each_other_are_the_stated_case():
     assert outcome.met["needs an operator: two clusters, in the stated case"]
 
 
+def test_no_routine_begins_while_a_removed_node_is_still_running():
+    plan = Plan(445, reckless=True, scaling_faults=("expel",), scaling_interval=250_000, routine=("replace_hosts",))
+    outcome = run_seed(plan)
+    assert (outcome.text, outcome.met["replace_hosts"]) == ("", 0)
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("index", range(len(MUTANTS)), ids=[case_id(mutant) for mutant in MUTANTS])
 def test_a_mutant_is_found(index):

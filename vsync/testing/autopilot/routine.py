@@ -33,8 +33,9 @@ class Routine:
         world = self._world
         (ring,) = world.rings.values()
         votes = ring.member_rules.node_list.votes
-        running = {host: votes[host.member.daemon.id] for host in world.hosts.values() if host.member}
-        is_sound = len(running) == len(world.hosts) and sum(running.values()) == sum(votes.values())
+        nodes = [host.member.daemon.id for host in world.hosts.values() if host.member]
+        running = [votes[node] for node in nodes if node in votes]  # a removed node runs until a seed tells it
+        is_sound = len(running) == len(world.hosts) and sum(running) == sum(votes.values())
         if not is_sound or max(votes.values()) > 1 or sum(votes.values()) < max(self._plan.least_voters, 3):
             return
         world.is_routine = True
