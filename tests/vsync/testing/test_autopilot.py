@@ -37,6 +37,11 @@ def test_no_routine_begins_while_a_removed_node_is_still_running():
     assert (outcome.text, outcome.met["replace_hosts"]) == ("", 0)
 
 
+def test_a_replaced_host_does_not_stay_on_because_of_an_earlier_order_to_start():
+    (rollout,) = (each for each in MUTANTS if each.name == "a newcomer is ready before the handover")
+    assert run_seed(rollout.plan(26)).text == ""
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("index", range(len(MUTANTS)), ids=[case_id(mutant) for mutant in MUTANTS])
 def test_a_mutant_is_found(index):

@@ -48,6 +48,7 @@ class Routine:
         """Each host stops before its successor starts, which may get the same address."""
         for old in self._some_hosts():
             yield from self._take_down(old)
+            old.kill()  # a start that was scheduled before the routine may have come meanwhile
             del self._world.hosts[old.number], self._world.at[old.address]
             yield from self._bring_up(self._new_host(old.address if self._rng.random() < 0.3 else None))
         self._spare = []
