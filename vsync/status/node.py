@@ -287,7 +287,7 @@ class AutopilotStatus(TypedDict):
     remove_after_ms: int  #: 0: never
     voters: NotRequired[int]  #: 0: every joiner votes
     standbys: NotRequired[list[int]]  #: nodes that have no vote because enough others have one
-    awaits_votes: NotRequired[bool]  #: the votes have not settled since this daemon started, so it is not ready
+    awaits_votes: NotRequired[bool]  #: since its start, this daemon has been waiting for votes, so it is not ready
 
 
 class KeyStoreStatus(TypedDict):

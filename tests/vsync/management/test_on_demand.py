@@ -22,7 +22,7 @@ def management_of(path, store, now=None):
     """The node has no cluster key, so no follower runs. It thus misses every view, as it does while it waits."""
     folder = Folder(path)
     folder.write(STORED._replace(store=store))
-    return OnDemand(SimpleNamespace(keys=SimpleNamespace(key=None), standing_on_ring=lambda: now), folder)
+    return OnDemand(SimpleNamespace(id=1, keys=SimpleNamespace(key=None), standing_on_ring=lambda: now), folder)
 
 
 def view(nodes, primary=True):

@@ -52,7 +52,7 @@ class Duties:
     def __init__(self, node: OwnNode, local: LocalStore, changes: Changes) -> None:
         self._node, self._local, self._changes = node, local, changes
         self._absences = rules.Absences()
-        self._readiness = votes.Readiness()
+        self._readiness = votes.Readiness(node.id)
 
     # ------------------------------------------------------------ without a request
 

@@ -49,17 +49,24 @@ def is_pending(standing: Standing, store: KeyStore) -> bool:
 class Readiness:
     """A process is not ready until no change of votes is pending, because a rollout then stops the next host.
 
-    That includes a node that has only restarted: it may return while another member has an extra vote.
+    A voter that has only restarted waits only while a member has an extra vote: the rollout may stop that member.
+    Other changes must not keep it unready, as they may be stuck, and release 0.4.0 did not wait for them.
+    With ``voters`` it waits for all of them, so that a standby that has stood in for it can be lost again.
     """
 
-    def __init__(self) -> None:
-        self.awaits_votes = True
+    def __init__(self, node: int) -> None:
+        self._node, self.awaits_votes = node, True
 
     def observe(self, standing: Standing, store: KeyStore) -> None:
         """Once the votes have settled, later changes do not matter. ``store`` may lag behind the view."""
         is_current = standing.primary and not standing.changing and standing.node_list.key_store == store.digest
-        if self.awaits_votes and is_current and not is_pending(standing, store):
-            self.awaits_votes = False
+        if self.awaits_votes and is_current:
+            self.awaits_votes = self._is_concerned(standing, store) and is_pending(standing, store)
+
+    def _is_concerned(self, standing: Standing, store: KeyStore) -> bool:
+        store = store.updated(standing.node_list)
+        has_limit = store.autopilot is not None and store.autopilot.voters > 0
+        return has_limit or any(each.node == self._node or each.gets < each.has for each in store.due)
 
 
 def standbys(standing: Standing, store: KeyStore) -> list[int]:

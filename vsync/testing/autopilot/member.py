@@ -48,7 +48,7 @@ class SimMember(Process):
         super().__init__(daemon.ring.scheduler)
         self.daemon, self._ring, self._world, self._disk = daemon, daemon.ring, daemon.ring.world, daemon.host.disk
         self._absences = rules.Absences()
-        self._readiness = votes.Readiness()
+        self._readiness = votes.Readiness(daemon.id)
         self._rids = count(1)
         self._is_woken = False
         self._is_changing = False  # the mutex of ``Changes``

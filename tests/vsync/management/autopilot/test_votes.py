@@ -105,7 +105,7 @@ def test_beside_the_last_release_a_successor_gets_its_vote_with_the_removal():
 
 @fails_with(reverted(votes.is_pending, "if _may_hand_over(soon, store)", "if False"))
 def test_only_the_first_readiness_waits_for_a_handover():
-    cluster, readiness = with_newcomer(), votes.Readiness()
+    cluster, readiness = with_newcomer(), votes.Readiness(4)
 
     def is_ready():
         named = replace(cluster.node_list, key_store=cluster.store.digest)
@@ -119,6 +119,43 @@ def test_only_the_first_readiness_waits_for_a_handover():
     cluster.join(5)
     assert votes.is_pending(cluster.standing, cluster.store)
     assert is_ready()
+
+
+def is_ready_after_start(cluster, node):
+    readiness, named = votes.Readiness(node), replace(cluster.node_list, key_store=cluster.store.digest)
+    readiness.observe(cluster.standing._replace(node_list=named), cluster.store)
+    return not readiness.awaits_votes
+
+
+@pytest.mark.parametrize("gone", [(), (3,)], ids=["a join", "a handover"])
+def test_a_restarted_voter_is_ready_although_a_change_is_stuck(gone):
+    """As in release 0.4.0. One blocked join port, or one member without the table, holds up every change."""
+    cluster = Cluster()
+    cluster.lose(*gone)
+    cluster.join(4)
+    assert [is_ready_after_start(cluster, node) for node in (1, 2, 4)] == [True, True, False]
+
+
+@fails_with(reverted(votes.Readiness._is_concerned, " or each.gets < each.has", ""))
+def test_a_restarted_voter_is_not_ready_while_a_member_has_an_extra_vote():
+    cluster = with_newcomer()
+    cluster.wait(HANDOVER_MS)
+    cluster.step()
+    cluster.processes[3] = 2
+    cluster.wait(0)
+    assert not is_ready_after_start(cluster, 3)
+    cluster.settle()
+    assert is_ready_after_start(cluster, 3)
+
+
+@fails_with(reverted(votes.Readiness._is_concerned, "has_limit or ", ""))
+def test_a_restarted_voter_is_not_ready_while_a_standby_still_votes_for_it():
+    cluster = with_standbys()
+    cluster.lose(1)
+    assert voters_after(cluster) == [2, 3, 4]
+    cluster.processes[1] = 2
+    cluster.wait(0)
+    assert [is_ready_after_start(cluster, 1) for _ in iter(cluster.step, None)] == [False, True]
 
 
 def test_a_handover_is_pending_while_a_voter_is_still_stopping():
