@@ -101,9 +101,8 @@ class MemoryGuard:
         return is_largest or limits.MEMORY_PERCENTS[-1] in exceeded
 
     def _load(self) -> int:
-        return (
-            self._sessions.counts.size + self._sessions.orphans.size + NAME_BYTES * len(self._replica.table.names)
-        )
+        table = self._replica.table
+        return self._sessions.counts.size + self._sessions.orphans.size + NAME_BYTES * len(table.names)
 
     def _cause(self) -> str:
         return f"node {self._host.config.name(self._use.node)} uses {self._use.percent} % of its memory limit"
