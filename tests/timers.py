@@ -5,12 +5,14 @@ that is not about failures, restarts or timing must not fail for that reason.
 """
 
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
 from vsync.presets import CALM
 from vsync.settings import INIT_SETTINGS
 from vsync.testing.local_cluster import KEEP_LEASES, LocalCluster
+from tests.waiting import until
 
 CALM_MS = {"token_ms": CALM.token_ms, "lease_ms": CALM.lease_ms}
 
@@ -37,6 +39,12 @@ class LiveCluster(LocalCluster):
         if timing.keys().isdisjoint(CALM_MS):
             timing |= timers_ms()
         super().__init__(nodes, timing=timing, **options)
+
+    def stop(self, name):
+        """Return only when the daemon stands still. On a busy machine it runs for a while after the signal."""
+        super().stop(name)
+        stat = Path(f"/proc/{self[name].pid}/stat")
+        until(lambda: stat.read_text().rpartition(")")[2].split()[0] in "TZ", f"the pause of node {name}")
 
 
 def is_about_timing(item):
