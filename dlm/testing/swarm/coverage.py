@@ -19,7 +19,8 @@ from types import CodeType, FunctionType
 from typing import Any
 
 import dlm
-from dlm.testing.swarm.run import run_seed
+from dlm.testing.swarm.plan import draw_outages, draw_plan, draw_short_memory
+from dlm.testing.swarm.run import run_plan
 from vsync.testing.tools.spread import add_seed_options, spread
 
 __all__ = ["GOAL", "Place", "main", "statements", "unreached"]
@@ -100,11 +101,14 @@ def _add_probes() -> dict[str, set[int]]:
 
 
 def _reached_by(seed: int) -> set[Place]:
-    """Run a seed, and return the statements that it reaches."""
+    """Run a seed, and return the statements that it reaches. Every tenth also runs as each special kind."""
     reached = _add_probes()
     for lines in reached.values():
         lines.clear()
-    run_seed(seed)
+    run_plan(draw_plan(seed))
+    if seed % 10 == 0:
+        run_plan(draw_outages(seed))
+        run_plan(draw_short_memory(seed))
     return {(file, line) for file, lines in reached.items() for line in lines}
 
 

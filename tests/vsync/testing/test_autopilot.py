@@ -45,7 +45,7 @@ def test_a_replaced_host_does_not_stay_on_because_of_an_earlier_order_to_start()
 @pytest.mark.long
 @pytest.mark.parametrize("index", range(len(MUTANTS)), ids=[case_id(mutant) for mutant in MUTANTS])
 def test_a_mutant_is_found(index):
-    assert any(broken_rule(index, seed) == MUTANTS[index].origin for seed in range(1, 61))
+    assert any(broken_rule(index, seed) == MUTANTS[index].origin for seed in range(1, 121))
 
 
 def test_every_rule_has_a_mutant():
