@@ -8,6 +8,7 @@ import pytest
 import dlm
 from dlm.node.locks.losses import Losses
 from dlm.restart_limits import MAX_TICKETS_PER_SESSION, OVERDUE_US
+from dlm.session.any_handle import AnyHandle
 from dlm.session.handle import LockHandle
 from dlm.session.keeping import keeps, kept
 from dlm.session.keeping.keeper import Keeper
@@ -703,3 +704,21 @@ def test_only_a_change_of_options_that_rules_out_tickets_costs_the_guarantee(cha
     stage.cluster.advance(TICKET_S)
     stall(stage)()
     assert (stage.call(program, held.wait_valid) is True) == continues
+
+
+@fails_with(reverted(AnyHandle._released_by, "lost.reason == MAX_HOLD", "False"))
+def test_the_release_of_an_expired_lock_returns_without_a_quorum():
+    stage = KeepStage(stable=True)
+    program = stage.program(1)
+    stage.holder(mode="NL", node=2)  # the name is shared
+    held = stage.call(program, lambda: program.client.acquire("r", "PW", keep=False, max_hold=LEASE_S / 4))
+    stage.crash(2, 3)
+
+    async def work():
+        await held.wait_lost(None)  # the node counts for a little longer
+        await held.release(wait=True)
+
+    call = stage.begin(program, work)
+    stage.cluster.advance(LEASE_S + KEEP_S)
+    assert call.ended()
+    assert stage.result(call).reason == "max_hold"
