@@ -47,6 +47,7 @@ _FULL_STOPS = 0.03  #: the share of all seeds in which all nodes, or a majority,
 _WITH_OUTAGES = 0.04  #: the share of all seeds in which outages outlast the keep time
 _SHORT_MEMORY, _PINNED = 0.03, 4_000  #: the share of seeds with a memory limit, above those that tests name
 _RANDOM_FAULTS, _PLANNED = 0.2, 0.35  #: shares of those seeds; the others have disasters
+_RESTARTED_FIRST = 0.6  #: with ``kept``, the share of seeds with disasters whose locks have all been resumed before
 _TAKE_OVER = 0.6  #: the share of seeds with the focus "force" that get the act "take_over" instead
 #: The share of seeds that have an act, if it is not the usual one.
 _SHARES = {"damage": 0.1, "restart": 0.05, "stop": 0.2, "crash": 0.2, "look": 0.5, "odd": 0.5}
@@ -116,7 +117,11 @@ def draw_plan(seed: int, kept: bool = False) -> Plan:
         return draw_outages(seed)
     if seed > _PINNED and Random(f"swarm/memory/{seed}").random() < _SHORT_MEMORY:
         return draw_short_memory(seed)
-    return _with_hold_limits(_draw_plan(seed, kept))
+    plan = _draw_plan(seed, kept)
+    has_disasters = plan.episodes and not plan.planned
+    if kept and has_disasters and Random(f"swarm/moves1124/{seed}").random() < _RESTARTED_FIRST:
+        plan = replace(plan, episodes=("rolling_restart", *plan.episodes))
+    return _with_hold_limits(plan)
 
 
 def draw_short_memory(seed: int) -> Plan:
