@@ -146,7 +146,7 @@ def test_the_leader_survives_an_upgrade_and_not_its_own_end():
 @pytest.mark.long
 @pytest.mark.timing
 def test_the_programs_of_the_rules_outlast_a_crash_of_their_daemon(tmp_path):
-    update, lead, job = (f"rules-for-locking-{number}" for number in (1, 2, 3))
+    update, lead, job = (f"rules-for-locking-{number}" for number in (1, 3, 4))
     day = time.time() // DAY_S
     with kept_demo() as (nodes, env), python(lead, env) as leader:
         first_term = int(leader.line().split()[-1])
