@@ -167,7 +167,7 @@ def test_a_new_host_that_fails_at_any_instant_costs_no_quorum(new: int, fault: s
 
 @pytest.mark.long
 def test_a_vote_that_comes_too_early_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("vsync.quorum.due_votes._is_harmless", lambda *args: True)
+    monkeypatch.setattr("vsync.quorum.due_votes.is_harmless", lambda *args: True)
     with pytest.raises(Violation, match="a primary view after a crash"):
         joiner_fails(2, "majority", "crash", 1000)
 
