@@ -146,6 +146,7 @@ class _Terms:
     def __init__(self, election: AsyncElection) -> None:
         self._loop = Loop(election)
         self._entry = Entry()
+        self._entry.value = None  # until the first term
 
     def __aiter__(self) -> Self:
         return self

@@ -42,7 +42,8 @@ class Lock(NamedLock[Held], BlockingLock[Held]):
         return self._take_in_thread(claims, timeout)
 
     def _exit_entry(self, entry: Entry, error: BaseException | None) -> None:
-        entry.value._exit(entry.value, error)
+        held = entry.value
+        held._exit(held, error)
 
 
 class LockAllBase(LockObject[G]):

@@ -35,8 +35,10 @@ _LOOKUP_HELPERS = frozenset({"_descriptor_get", "_lookup_special"} if sys.versio
 class Entry(Claims):
     """One pass through a block: its claims, and what it has entered."""
 
+    __slots__ = ("value",)  # most entries then need no dictionary
+
     in_block = True
-    value: Any = None
+    value: Any  #: set when the block has been entered
     caller: Caller  #: who has entered; not set by a synchronous ``with``, which knows its entry
 
     def __eq__(self, other: object) -> bool:
