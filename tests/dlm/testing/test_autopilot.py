@@ -12,6 +12,7 @@ from tests.effort import FRESH_SEED, effort
 from tests.mutation import fails_with, reverted
 from tests.seeds import SEEDS
 from vsync.config.new_cluster import keep_at_start
+from vsync.testing.autopilot.mutants import MUTANTS
 from vsync.testing.autopilot.plan import Plan, draw
 from vsync.testing.autopilot.seeds import run_seed
 
@@ -40,6 +41,7 @@ def test_the_first_seeds_break_no_rule_and_meet_all_that_matters():
         "in force: resignation",
         "in force: new secret",
         "locks granted",
+        "ending: override_beside_a_standby",
     )
     assert all(met[name] for name in wanted), met
 
@@ -49,6 +51,18 @@ def test_fresh_seeds_break_no_rule(record_property):
     seeds = range(first := 1_000 + FRESH_SEED, first + effort(16, 200))
     record_property(SEEDS, f"dlm.testing.autopilot: seeds {seeds[0]} to {seeds[-1]}")
     run_all(seeds)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("when", "seed"), [("in an overridden view", 20), ("during a stop", 61), ("beside the last release", 2263)]
+)
+def test_a_known_seed_finds_a_forbidden_handover(when, seed):
+    """These are the plans that the command draws, without the options of the mutant."""
+    (mutant,) = (each for each in MUTANTS if each.name == f"a vote is handed over {when}")
+    run_all([seed])
+    with mutant.alive():
+        assert run_seed(seed, Locks).rule == "AUTO-VOTE"
 
 
 @fails_with(reverted(KeepTime.__init__, "host.config.former_keep", "0"))

@@ -1,7 +1,7 @@
-"""AUTO-OUT, AUTO-STOP and AUTO-ALARM: a mistake or a disaster ends a run that had one healthy cluster.
+"""AUTO-OUT, AUTO-STOP, AUTO-ALARM and AUTO-VOTE: a mistake or a disaster ends a run that had one healthy cluster.
 
 Most endings lead to two primary views, as the guarantees admit. So they switch the ring's checkers off, and judge
-only who runs and who reports a conflict. A plan names a public method of ``Endings``.
+only who runs, who votes and who reports a conflict. A plan names a public method of ``Endings``.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any
 
+from vsync.management.autopilot.votes import HANDOVER_MS
 from vsync.testing.autopilot.host import Host
 from vsync.testing.autopilot.world import World
 from vsync.testing.simulator.host import SESSION
@@ -90,6 +91,29 @@ class Endings:
         outdated.has_other_key = True
         newcomer.start()
         self._require(lambda: bool(newcomer.alarms and outdated.alarms), "AUTO-ALARM", "a verdict is ignored")
+
+    def override_beside_a_standby(self) -> None:
+        """Half of the voters are cut off. One more vote would give the rest a quorum that outlasts the override."""
+        world, hosts = self._world, list(self._members)
+        while len(hosts) <= world.plan.voters:
+            hosts.append(self._new_host([host.address for host in self._members]))
+            hosts[-1].start()
+            self._stage(lambda: all(host.member and host.member.is_ready for host in hosts))
+        self._stage(lambda: all(map(_is_primary, hosts)))
+        before = _votes(hosts[0])
+        voters = [host for host in hosts if host.member and before.get(host.member.daemon.id)]
+        if not len(voters) == sum(before.values()) == world.plan.voters:
+            raise _NotStaged
+        lost = self._rng.sample(voters, len(voters) // 2)
+        rest = [host for host in hosts if host not in lost]
+        self._cut(lost)
+        self._stage(lambda: not any(map(_is_primary, hosts)))
+        world.advance(2 * SECOND)  # a later change of the members would cancel the override
+        self._ring.unwatch()
+        self._bootstrap(desk := self._rng.choice(rest))
+        if self._becomes(lambda: _votes(desk) != before, 2 * 1000 * HANDOVER_MS + world.plan.remove_after):
+            raise Violation("AUTO-VOTE", f"an overridden view changes the votes {before} to {_votes(desk)}")
+        self._stage(lambda: all(map(_is_primary, rest)))
 
     def second_cluster(self) -> None:
         """New hosts see only each other. Later the seeds of one side, or of both, name the other."""
@@ -213,6 +237,10 @@ class Endings:
 
 def _is_primary(host: Host) -> bool:
     return host.member is not None and host.member.standing.primary and not host.member.standing.changing
+
+
+def _votes(host: Host) -> dict[int, int]:
+    return dict(host.member.standing.node_list.votes) if host.member else {}
 
 
 def _version(host: Host) -> int:

@@ -107,7 +107,10 @@ def draw(seed: int) -> Plan:
     rng = Random(f"autopilot/plan/seeds/{seed}")
     plan = replace(plan, ask=rng.choice((2, 5, 10)) * SECOND, dual_stack=plan.dns and rng.random() < 0.4)
     if seed % 4 != 2:  # the seeds with locks must have no ending, because two primary views break their rules
-        return _with_votes(plan, Random(f"autopilot/plan/votes/{seed}"))
+        plan = _with_votes(plan, Random(f"autopilot/plan/votes/{seed}"))
+        # Only a view with exactly half of the votes both needs an override and can gain a majority by one vote.
+        may_split = plan.voters == 4 and not plan.routine and seed % 8 >= 2
+        return replace(plan, ending="override_beside_a_standby") if may_split else plan
     if expect == 1 and rng.random() < 0.5:
         return replace(plan, seeds=1, others=0, split_seeds=False, ending="only_node_moves")
     return replace(plan, ending=rng.choice(_ENDINGS))
