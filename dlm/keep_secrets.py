@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dlm.arguments import BadArgument
-from vsync.helpers.digests import sha256
+from vsync.helpers.cpython import sha256
 
 __all__ = ["SECRET_BYTES", "checked_secret", "secret_from", "ticket_of"]
 

@@ -19,6 +19,7 @@ from dlm.session.deadline import Deadline
 from dlm.session.flows import Driver
 from dlm.session.keeping.keeper import SETTLE_S
 from dlm.session.session import Registration, Session
+from vsync.helpers.cpython import loop_or_none
 from vsync.helpers.forked import close_in_child
 
 __all__ = ["Connections", "LoopConnection"]
@@ -117,7 +118,7 @@ class Connections:
 
     def current(self) -> LoopConnection:
         """Return the connection of the running loop; outside a loop, preferably one that has a session."""
-        loop: asyncio.AbstractEventLoop | None = asyncio._get_running_loop()
+        loop: asyncio.AbstractEventLoop | None = loop_or_none()
         if loop is None:
             connections = self._by_loop.copy().values()
             return next((each for each in connections if each.session and not each.session.closed), self._latest)

@@ -15,7 +15,8 @@ from dlm.recipes.summary import Summary, summary_of
 from dlm.session.deadline import Deadline
 from dlm.session.flows import Claims
 from dlm.session.session import Session
-from vsync.ipc.reply import Reply, Signal, from_c
+from vsync.helpers.cpython import from_c
+from vsync.ipc.reply import Reply, Signal
 
 __all__ = ["GateWatch"]
 

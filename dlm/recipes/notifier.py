@@ -16,7 +16,7 @@ from dlm.session.deadline import Deadline
 from dlm.session.flows import Claims
 from dlm.session.session import Session
 from dlm.types.names import name_text
-from vsync.helpers.digests import sha256
+from vsync.helpers.cpython import sha256
 from vsync.ipc.reply import Reply
 
 __all__ = ["Notifier", "group_of"]

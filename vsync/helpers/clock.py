@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable
 
 from vsync.errors import ConfigError
-from vsync.helpers.digests import sha256
+from vsync.helpers.cpython import sha256
 
 __all__ = ["EPOCH_2024_S", "boot_us", "clock_id", "first_ring_seq", "wall_us"]
 

@@ -16,6 +16,7 @@ from typing import Any
 
 from vsync.errors import ProtocolError
 from vsync.helpers.clock import boot_us
+from vsync.helpers.cpython import loop_or_none
 from vsync.helpers.late_import import check_release
 from vsync.helpers.url import parse
 from vsync.ipc import socket_channel as ipc
@@ -155,7 +156,7 @@ class SocketLoopChannel(ipc.SocketBase, LoopChannel):
 
     def _transmit(self, rid: int, service: str, verb: str, args: Mapping[str, Any]) -> None:
         frame = encode([rid, service, verb, args])
-        if asyncio._get_running_loop() is not self.loop and self.loop.is_running():
+        if loop_or_none() is not self.loop and self.loop.is_running():
             # A finalizer, or an object that several loops share, gives something back from another thread.
             with contextlib.suppress(RuntimeError):  # the loop has just been closed
                 self.loop.call_soon_threadsafe(self._send, frame)

@@ -8,7 +8,7 @@ from typing import Any
 import msgpack
 
 from vsync.errors import ProtocolError
-from vsync.ipc.reply import from_c
+from vsync.helpers.cpython import from_c
 
 __all__ = ["MAX_IPC_FRAME", "PROTOCOL_VERSION", "Decoder", "encode"]
 

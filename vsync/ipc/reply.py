@@ -12,7 +12,9 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, TypeVar
 
-__all__ = ["SIGNAL_S", "Reply", "Signal", "from_c", "longest_block_s", "ring", "run_blocking", "wait_until"]
+from vsync.helpers.cpython import from_c
+
+__all__ = ["SIGNAL_S", "Reply", "Signal", "longest_block_s", "ring", "run_blocking", "wait_until"]
 
 R = TypeVar("R")
 
@@ -108,8 +110,3 @@ def ring(bell: threading.Lock) -> None:
     except RuntimeError as error:  # it was woken before and has not looked yet
         if not from_c(error) and type(bell).__module__ == "_thread":  # those of gevent and eventlet have frames
             raise
-
-
-def from_c(error: BaseException) -> bool:
-    """True if a built-in that the catching function called has raised ``error``, and not a signal handler."""
-    return error.__traceback__ is not None and error.__traceback__.tb_next is None

@@ -25,7 +25,8 @@ from typing import Any
 
 from msgpack import unpackb
 
-from vsync.ipc.reply import SIGNAL_S, Reply, from_c
+from vsync.helpers.cpython import from_c
+from vsync.ipc.reply import SIGNAL_S, Reply
 from vsync.ipc.socket_writer import hang_up
 
 __all__ = ["FIRST_DIRECT_RID", "MAX_DIRECT_REPLY", "RIDS_PER_SOCKET", "ReplySocket", "has_native_threads"]

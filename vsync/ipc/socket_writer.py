@@ -13,8 +13,9 @@ import threading
 import time
 from collections import deque
 
+from vsync.helpers.cpython import from_c
 from vsync.ipc.portability import IS_LINUX, NO_SIGPIPE
-from vsync.ipc.reply import Reply, from_c, ring, wait_until
+from vsync.ipc.reply import Reply, ring, wait_until
 from vsync.ipc.thread_start import start_thread
 
 __all__ = ["SocketWriter", "hang_up"]

@@ -9,12 +9,12 @@ The program's handler still runs immediately. Only its exception waits for the n
 
 from __future__ import annotations
 
-import asyncio
 import signal
 from collections.abc import Callable
 from contextlib import suppress
 from types import FrameType
 
+from vsync.helpers.cpython import loop_or_none
 from vsync.ipc.aio import LoopChannel
 from vsync.replication.driver.flows import Driver
 
@@ -32,7 +32,7 @@ class _DeferringHandler:
         try:
             self._handler(number, frame)
         except (SystemExit, KeyboardInterrupt) as error:  # an event loop would only log any other exception
-            loop = asyncio._get_running_loop()
+            loop = loop_or_none()
             is_last_turn = getattr(loop, "_stopping", False)
             if loop is None or is_last_turn or self._is_pending or not _is_in_library(frame):
                 self._is_pending = False

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from vsync.errors import NotConnected
+from vsync.helpers.cpython import has_tls_state
 from vsync.helpers.files import as_text, read_file
 from vsync.ipc.remote.key_text import KEY_VARIABLE, KeyText
 
@@ -31,7 +32,7 @@ class TlsSocket(ssl.SSLSocket):
             raise BlockingIOError from None
         except ConnectionError:
             # ``wrap_socket`` reads from a connection that was reset. Some versions of Python then leave it open.
-            if getattr(self, "_sslobj", None) is None:
+            if not has_tls_state(self):
                 self.close()
             raise
 
