@@ -42,14 +42,13 @@ async def next_recovery(self: LockClient[Any], timeout: Timeout = None) -> recor
         The failure, or ``None`` if the timeout expired.
     """
     deadline = Deadline(timeout)
-    from_row = records.Recovery.from_row  # import it now, because the wait may outlast the installed release
 
     async def watch(session: Session) -> records.Recovery | None:
         await session.call("recover_watch", {"space": session.space})
         pushed = session.recoveries[session.space]
         while await session.driver.wait(lambda: pushed or session.closed, deadline.rest(), session.changed):
             with contextlib.suppress(IndexError):  # another thread was first
-                return from_row(pushed.pop(0))
+                return records.Recovery.from_row(pushed.pop(0))
             session.check_open()
         return None
 

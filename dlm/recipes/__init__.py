@@ -6,41 +6,27 @@ Some use process groups to wake those who wait.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
+from typing import Any, ParamSpec, TypeVar, overload
 
-import dlm.recipes
 from dlm.recipes import once
+from dlm.recipes.barrier import Barrier, Passage
+from dlm.recipes.counter import Counter
+from dlm.recipes.election import Election, Leader, Term
 from dlm.recipes.lock_object import check_plain_number
 from dlm.recipes.reentrant import ReentrantLock
+from dlm.recipes.semaphore import Permit, Semaphore
 from dlm.recipes.synchronized import synchronized
 from dlm.session import inspection
 from dlm.session.deadline import Timeout
 from dlm.session.flows import blocking, blocking_call
 from dlm.session.keeping.kept import Keep
 from dlm.types.locks import Mode
-from vsync.helpers.late_import import late_attributes
-
-if TYPE_CHECKING:
-    from dlm.recipes.barrier import Barrier, Passage
-    from dlm.recipes.counter import Counter
-    from dlm.recipes.election import Election, Leader, Term
-    from dlm.recipes.semaphore import Permit, Semaphore
 
 __all__ = [
     "Barrier", "Counter", "Election", "Leader", "Passage", "Permit", "Recipes", "ReentrantLock", "Semaphore",
     "Term", "synchronized",
 ]  # fmt: skip
 
-#: Imported on first use. Python does not look up global names this way, so the methods write ``dlm.recipes.Name``.
-_LATER = {
-    **dict.fromkeys(["Barrier", "Passage"], "dlm.recipes.barrier"),
-    "Counter": "dlm.recipes.counter",
-    **dict.fromkeys(["Election", "Leader", "Term"], "dlm.recipes.election"),
-    **dict.fromkeys(["Permit", "Semaphore"], "dlm.recipes.semaphore"),
-}
-
-if not TYPE_CHECKING:
-    __getattr__ = late_attributes(globals(), _LATER)
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -58,7 +44,7 @@ class Recipes:
         keep: Keep = None,
         resizable: bool = False,
         max_hold: Timeout = None,
-    ) -> dlm.recipes.Semaphore:
+    ) -> Semaphore:
         """Return a cluster-wide semaphore, whose waiters are served in FIFO order.
 
         Args:
@@ -75,11 +61,9 @@ class Recipes:
             InvalidRequest: ``name`` or ``permits`` is invalid.
             ValueError: ``timeout`` or ``max_hold`` is out of range.
         """
-        return dlm.recipes.Semaphore(self, name, permits, timeout, keep, resizable, max_hold)
+        return Semaphore(self, name, permits, timeout, keep, resizable, max_hold)
 
-    def election(
-        self: Any, name: str | bytes, identity: str | None = None, *, keep: Keep = None
-    ) -> dlm.recipes.Election:
+    def election(self: Any, name: str | bytes, identity: str | None = None, *, keep: Keep = None) -> Election:
         """Return a candidate for a leader election. You can also use it just to observe who leads.
 
         Args:
@@ -91,9 +75,9 @@ class Recipes:
         Raises:
             InvalidRequest: ``name`` is invalid, or ``identity`` is too long.
         """
-        return dlm.recipes.Election(self, name, identity, keep)
+        return Election(self, name, identity, keep)
 
-    def barrier(self: Any, name: str | bytes, parties: int, timeout: Timeout = None) -> dlm.recipes.Barrier:
+    def barrier(self: Any, name: str | bytes, parties: int, timeout: Timeout = None) -> Barrier:
         """Return a barrier at which a fixed number of parties wait for each other.
 
         Args:
@@ -105,9 +89,9 @@ class Recipes:
             InvalidRequest: ``name`` or ``parties`` is invalid.
             ValueError: ``timeout`` is out of range.
         """
-        return dlm.recipes.Barrier(self, name, parties, timeout)
+        return Barrier(self, name, parties, timeout)
 
-    def counter(self: Any, name: str | bytes, start: int = 0) -> dlm.recipes.Counter:
+    def counter(self: Any, name: str | bytes, start: int = 0) -> Counter:
         """Return a cluster-wide counter, which keeps its value for as long as any program has it open.
 
         Args:
@@ -118,7 +102,7 @@ class Recipes:
             InvalidRequest: ``name`` is too long.
             TypeError: ``start`` is not a whole number.
         """
-        return dlm.recipes.Counter(self, name, start)
+        return Counter(self, name, start)
 
     @overload
     def synchronized(

@@ -100,7 +100,7 @@ def may_run_later(result: object) -> bool:
 
 
 def is_future(result: object) -> bool:
-    """True for a task or a future, of asyncio or of a pool. ``dlm run`` must not pay for importing them."""
+    """True for a task or a future, of asyncio or of a pool. ``dlm run`` must not pay for importing asyncio."""
     modules = [sys.modules.get(name) for name in ("concurrent.futures", "asyncio")]
     return issubclass(type(result), tuple(getattr(module, "Future", ()) for module in modules))
 

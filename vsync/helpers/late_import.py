@@ -1,8 +1,7 @@
 """Imports on first use, without mixing two releases in a program that ran during an upgrade.
 
 A program may also lose access to its packages after it has started: through ``chroot`` or ``setuid``, or because it
-has no free descriptor. ``read_ahead`` keeps a module importable in all these cases. Reading a file takes far less
-time than running it.
+has no free descriptor. So only costly parts that few programs need are imported late, such as those for asyncio.
 """
 
 from __future__ import annotations
@@ -11,71 +10,17 @@ import os
 import sys
 import time
 from _thread import get_ident
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Mapping
 from importlib import import_module
-from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
-from types import CodeType, ModuleType
+from types import ModuleType
 from typing import Any
 
-__all__ = ["check_release", "late_attributes", "late_import", "read_ahead"]
+__all__ = ["check_release", "late_attributes", "late_import"]
 
 FORK_WAIT_S = 2.0
 POLL_S = 0.001
 
 _importing: dict[object, int] = {}  #: for each call of ``late_import`` that is in progress, its thread
-_read: dict[str, ModuleSpec] = {}  #: the modules that were read ahead, by name
-
-
-class _StoredSourceLoader(SourceFileLoader):
-    """Loads a module as it was when this loader was created."""
-
-    def __init__(self, name: str, path: str) -> None:
-        super().__init__(name, path)
-        self._source = self.get_data(path)
-
-    def get_code(self, fullname: str) -> CodeType | None:
-        with suppress(OSError):
-            if self.get_data(self.path) == self._source:
-                return super().get_code(fullname)  # uses the cached bytecode
-        return self.source_to_code(self._source, self.path)
-
-
-class _ReadAheadFinder:
-    """Comes first in ``sys.meta_path``, because the other finders would find the files of a newer release."""
-
-    @staticmethod
-    def find_spec(name: str, path: object = None, target: ModuleType | None = None) -> ModuleSpec | None:
-        is_reload = target is not None
-        return None if is_reload else _read.get(name)
-
-
-def read_ahead(modules: Iterable[str]) -> None:
-    """Store the source of these modules, so that their import needs no file.
-
-    A package must be imported already, or be listed before its modules. A module that this Python lacks is skipped.
-    One without a source file, such as an extension or a member of a zip archive, is imported now.
-    """
-    if _ReadAheadFinder not in sys.meta_path:
-        sys.meta_path.insert(0, _ReadAheadFinder)
-    for name in modules:
-        if name in sys.modules or name in sys.builtin_module_names:
-            continue
-        if (spec := PathFinder.find_spec(name, _search_path(name.rpartition(".")[0]))) is None:
-            continue
-        if type(spec.loader) is SourceFileLoader:
-            spec.loader = _StoredSourceLoader(name, spec.loader.path)
-            _read[name] = spec
-        else:
-            import_module(name)
-
-
-def _search_path(package: str) -> list[str] | None:
-    if not package:
-        return None
-    if package in _read:
-        return _read[package].submodule_search_locations
-    return list(import_module(package).__path__)
 
 
 def late_import(module: str) -> ModuleType:
@@ -117,8 +62,8 @@ def _await_imports() -> None:
 
 
 def check_release(module: str) -> None:
-    """Raise ``ImportError`` if the module is not read yet, and another release has been installed meanwhile."""
-    if module in sys.modules or module in _read:
+    """Raise ``ImportError`` if the module is not imported yet, and another release has been installed meanwhile."""
+    if module in sys.modules:
         return
     running = sys.modules["vsync"].__version__
     if (installed := _installed_version()) not in ("", running):

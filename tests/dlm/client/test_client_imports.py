@@ -13,9 +13,7 @@ from tests.timers import LiveCluster
 #: Each of these takes a millisecond or more, and a program that only takes a lock needs none of them.
 COSTLY = {
     "asyncio", "click", "cryptography", "difflib", "hashlib", "pathlib", "rich", "shutil", "ssl", "structlog",
-    "zmq", "dlm.aio", "dlm.libdlm", "dlm.node", "dlm.table", "dlm.recipes.barrier", "dlm.recipes.counter",
-    "dlm.recipes.election", "dlm.recipes.semaphore", "dlm.types.failures", "dlm.types.history",
-    "dlm.types.lockspaces", "dlm.types.why", "vsync.node_list", "vsync.service", "vsync.settings", "vsync.types",
+    "zmq", "dlm.aio", "dlm.node", "dlm.table", "vsync.node_list", "vsync.service", "vsync.settings", "vsync.types",
 }  # fmt: skip
 FIRST_LOCK = "import dlm\nwith dlm.connect(sys.argv[1]) as locks, locks.lock('name', timeout=60): pass"
 RUN = "from dlm.cli import main\nassert main(['--url', sys.argv[1], 'run', '--once-per', '1h', 'x', 'true']) == 0"
@@ -32,7 +30,7 @@ def imported_by(program, *arguments):
 
 
 def test_import_dlm_loads_no_costly_module():
-    assert not imported_by("import dlm") & (COSTLY | {"concurrent.futures", "random"})
+    assert not imported_by("import dlm") & COSTLY
 
 
 @pytest.mark.live
@@ -50,10 +48,24 @@ def test_names_that_are_imported_late_behave_like_the_others():
 
         assert set(dlm.__all__) <= set(dir(dlm))
         assert not hasattr(dlm, "Wherefore") and not hasattr(dlm.recipes, "Wherefore")
-        assert pickle.loads(bytes.fromhex(sys.argv[1])) is dlm.SpaceInfo
+        assert pickle.loads(bytes.fromhex(sys.argv[1])) is dlm.AsyncLock
         assert typing.get_type_hints(dlm.Client.counter)["return"] is dlm.Counter
         from dlm import *
         from dlm.recipes import *
         from dlm.records import *
     """
-    output_of(program, pickle.dumps(dlm.SpaceInfo).hex())
+    output_of(program, pickle.dumps(dlm.AsyncLock).hex())
+
+
+def test_import_dlm_leaves_the_import_system_alone():
+    program = """if True:
+        import builtins, sys
+
+        def import_system():
+            return [*sys.meta_path, *sys.path_hooks, *sys.path, builtins.__import__]
+
+        before = import_system()
+        from dlm import *
+        assert import_system() == before
+    """
+    output_of(program)

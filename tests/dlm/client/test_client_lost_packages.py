@@ -80,6 +80,18 @@ def test_the_names_of_dlm_need_no_free_descriptor():
     subprocess.run(command(no_descriptors + USE_ALL_NAMES), check=True)
 
 
+def test_the_first_semaphore_needs_no_descriptor_after_a_directory_has_changed():
+    """Python lists a changed directory again for any import, unless this build has the module built in."""
+    program = """if True:
+        import importlib, resource, dlm
+        locks, loaded = dlm.Client("unix:///nonexistent"), set(sys.modules)
+        importlib.invalidate_caches()
+        resource.setrlimit(resource.RLIMIT_NOFILE, (0, 0))
+        locks.semaphore("s", 2)
+    """
+    subprocess.run(command(program + USE_ALL_NAMES + "assert set(sys.modules) == loaded"), check=True)
+
+
 def test_a_program_keeps_its_own_release_during_an_upgrade(tmp_path):
     for package in (dlm, vsync):
         unused = shutil.ignore_patterns("testing", "bench", "web")

@@ -74,7 +74,6 @@ class TestNextRecovery:
         def refuse(module):
             raise ImportError(f"another release of {module} has been installed")
 
-        monkeypatch.delitem(vars(dlm.records), "Recovery", raising=False)  # as in a program that has just started
         thread = in_thread(locks.next_recovery)
         channel.wait_sent("recover_watch")
         monkeypatch.setattr("vsync.helpers.late_import.check_release", refuse)
