@@ -10,7 +10,6 @@ from dlm.client import pickling
 from dlm.client.lock import G, LockAllBase
 from dlm.recipes.copying import Copyable
 from dlm.recipes.lock_object import none_if_taken
-from dlm.recipes.mistakes import refuse_none_in_with
 from dlm.session.deadline import Timeout
 from dlm.session.flows import Claims
 from dlm.session.handle import H
@@ -80,10 +79,9 @@ class ClientBase(LockClient[H], Copyable, Generic[H, G]):
                     with held:
                         print("cleaning up")
         """
-        held = await none_if_taken(
+        return await none_if_taken(
             self._acquire(claims, name, mode, 0, on_lost=on_lost, keep=keep, max_hold=max_hold)
         )
-        return refuse_none_in_with(held, "try_lock")
 
     async def _acquire_all(
         self,
@@ -126,7 +124,6 @@ class ClientBase(LockClient[H], Copyable, Generic[H, G]):
         Returns:
             A sequence of the lock handles, or ``None`` if any lock is not free. In that case no lock is acquired.
         """
-        held = await none_if_taken(
+        return await none_if_taken(
             self._acquire_all(claims, *names, mode=mode, timeout=0, on_lost=on_lost, keep=keep, max_hold=max_hold)
         )
-        return refuse_none_in_with(held, "try_all")

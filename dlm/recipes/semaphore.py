@@ -28,7 +28,7 @@ from dlm.errors import InvalidRequest, LockCancelled, LockLost, LockTimeout, Not
 from dlm.recipes.copying import Portable
 from dlm.recipes.gate_watch import GateWatch
 from dlm.recipes.lock_object import none_if_taken
-from dlm.recipes.mistakes import ExplainsMissing, NoDecorator, needs_client, refuse_none_in_with, warn
+from dlm.recipes.mistakes import ExplainsMissing, NoDecorator, needs_client, warn
 from dlm.session import inspection
 from dlm.session.any_handle import AnyHandle, Released
 from dlm.session.blocks import Block
@@ -160,7 +160,7 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
 
         Apart from :exc:`~dlm.LockTimeout`, it raises the same exceptions as :meth:`~dlm.Semaphore.acquire`.
         """
-        return refuse_none_in_with(await none_if_taken(self._acquire(claims, 0)), "try_acquire")
+        return await none_if_taken(self._acquire(claims, 0))
 
     async def _holders(self, *, fresh: bool = False) -> list[LockInfo]:
         """Return a :class:`~dlm.LockInfo` for each permit in use. Its name ends with the number of the permit.

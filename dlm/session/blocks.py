@@ -23,13 +23,11 @@ from dlm.session.flows import Claims, Owner
 from dlm.session.janitor import Note, janitor
 from dlm.session.owners.callers import Caller, only_acquisition, own_acquisition
 from vsync.client.attributes import ForThreads
+from vsync.helpers.cpython import LOOKUP_HELPERS
 
 __all__ = ["Block", "Entry", "enclosing_owners", "expect_entry", "pop_entry", "sweep_blocks", "take_expectation"]
 
 T = TypeVar("T")
-
-#: Since Python 3.15, the exit stacks look methods up through these functions.
-_LOOKUP_HELPERS = frozenset({"_descriptor_get", "_lookup_special"} if sys.version_info >= (3, 15) else ())
 
 
 class Entry(Claims):
@@ -47,7 +45,7 @@ class Entry(Claims):
 
 def expect_entry(frame: FrameType) -> list[Entry]:
     """Note that ``frame`` has looked an exit method up. Return a list that gets its next entry."""
-    while frame.f_code.co_name in _LOOKUP_HELPERS and frame.f_back is not None:
+    while frame.f_code.co_name in LOOKUP_HELPERS and frame.f_back is not None:
         frame = frame.f_back
     expected: list[Entry] = []
     _thread.expectation = (id(frame), frame.f_code), expected  # the frame itself would keep its variables alive
@@ -121,7 +119,7 @@ class _Exit:
 
     def __get__(self, block: Block[Any] | None, owner: Any = None) -> Any:
         frame = sys._getframe(1)
-        if block is None or (_LOOKUP_HELPERS and frame.f_code.co_name in _LOOKUP_HELPERS):
+        if block is None or (LOOKUP_HELPERS and frame.f_code.co_name in LOOKUP_HELPERS):
             return _exit_for_stack(expect_entry(frame)).__get__(block, owner)
         notes: list[_ExitNote] = []
         sentinel = partial(block._exit_noted, notes)

@@ -6,10 +6,16 @@ because a wrapper would add a call to each lock, and a point at which a signal h
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-__all__ = ["from_c", "has_tls_state", "loop_or_none", "sha256"]
+__all__ = ["LOOKUP_HELPERS", "from_c", "has_tls_state", "loop_or_none", "sha256"]
+
+# Why: since Python 3.15, the exit stacks look ``__exit__`` up through these functions, as ``with`` does.
+# If it breaks: an exit stack no longer knows its own entry into a shared lock object, and releases by caller, like
+# a direct call of ``__exit__``. A stack that is dropped without being closed ends its transaction.
+LOOKUP_HELPERS = frozenset({"_descriptor_get", "_lookup_special"} if sys.version_info >= (3, 15) else ())
 
 # Why: asyncio code asks on each request whether it runs in its own event loop. The public function raises if no
 # loop is running. The name is resolved when a module imports it, because threaded programs never load asyncio.

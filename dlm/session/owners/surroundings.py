@@ -16,7 +16,7 @@ from types import FrameType
 from typing import Any
 
 __all__ = [
-    "calling_frame", "context_of", "entered_contexts", "in_child_greenlet", "in_event_loop", "in_plain_pool",
+    "context_of", "entered_contexts", "in_child_greenlet", "in_event_loop", "in_plain_pool",
     "is_initial_context", "is_of_asgiref", "is_of_dlm", "running_generator", "running_job", "running_loop",
     "running_task", "spawned_greenlet", "warn",
 ]  # fmt: skip
@@ -92,17 +92,12 @@ def is_of_dlm(frame: FrameType | None) -> bool:
     return frame is not None and (frame.f_globals.get("__name__") or "").startswith("dlm.")
 
 
-def calling_frame() -> tuple[FrameType, int]:
-    """Return the frame that has called the library, and its ``stacklevel`` for the caller of this function."""
-    frame, level = sys._getframe(1), 1
-    while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith("dlm."):
-        frame, level = frame.f_back, level + 1
-    return frame, level
-
-
 def warn(text: str, category: type[Warning] = FutureWarning) -> None:
     """Issue a warning that names the program's line, however many frames of the library lie between."""
-    warnings.warn(text, category, stacklevel=calling_frame()[1])
+    frame, level = sys._getframe(), 1
+    while frame.f_back is not None and is_of_dlm(frame):
+        frame, level = frame.f_back, level + 1
+    warnings.warn(text, category, stacklevel=level)
 
 
 def running_generator() -> FrameType | None:

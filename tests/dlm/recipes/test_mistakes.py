@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import functools
 import warnings
 
 import pytest
@@ -114,34 +113,26 @@ def test_an_event_loop_other_than_asyncio_is_told_the_alternative(tmp_path):
             call().send(None)
 
 
-def test_a_failed_try_in_a_with_statement_is_explained(three, client, name):
+def test_a_failed_try_in_a_with_statement_raises_a_type_error(three, client, name):
     rival, semaphore = three.client("b"), client.semaphore(name, 1)
-    explained = functools.partial(pytest.raises, TypeError, match="test it first")
 
     async def with_asyncio():
         async with dlm.AsyncClient(three.nodes["a"]) as locks:
             assert await locks.try_lock(name) is None
-            with explained():
+            with pytest.raises(TypeError):
                 async with await locks.try_lock(name):
                     pass
 
     with rival.lock(name), rival.semaphore(name, 1):
-        with explained(), client.try_lock(name):
+        with pytest.raises(TypeError), client.try_lock(name):
             pass
-        with explained(), client.try_all(name, "other"):
+        with pytest.raises(TypeError), client.try_all(name, "other"):
             pass
-        with explained(), client.lock(name).acquire(blocking=False):
+        with pytest.raises(TypeError), client.lock(name).acquire(blocking=False):
             pass
-        with explained(), semaphore.try_acquire():
+        with pytest.raises(TypeError), semaphore.try_acquire():
             pass
         asyncio.run(with_asyncio())
-        for _ in range(50):  # the interpreter specializes instructions that it runs often
-            with client.try_lock(name) or contextlib.nullcontext() as held:
-                assert held is None
-            with contextlib.nullcontext(client.try_lock(name)) as held:
-                assert held is None
-            with explained(), client.try_lock(name):
-                pass
 
 
 def test_a_boolean_timeout_of_a_semaphore_warns_and_still_works(client, name):
@@ -177,12 +168,6 @@ def test_a_subclass_of_an_election_may_use_the_names_that_later_releases_added(c
     candidate = Candidate()
     assert (candidate.is_leader, candidate.stopped) == (False, "its own meaning")
     assert next(term.valid for term in candidate)
-
-
-def test_a_failed_try_that_a_builtin_skips_is_no_mistake(three, name):
-    locks, names = three.client("a"), [f"{name}/taken", f"{name}/free"]
-    with three.client("b").lock(names[0]), next(filter(None, map(locks.try_lock, names))) as held:
-        assert held.name == names[1].encode()
 
 
 def test_acquire_warns_that_the_timeout_of_its_semaphore_does_not_apply(three, client, name):

@@ -156,6 +156,13 @@ def test_a_dropped_reference_to_the_exit_method_does_not_end_a_transaction(chann
         assert channel.last("lock")["xid"] == 77
 
 
+def test_a_dropped_exit_stack_does_not_end_a_transaction(channel, locks):
+    transaction = contextlib.ExitStack().enter_context(locks.transaction(77))
+    locks.acquire("x").release()
+    transaction.__exit__(None, None, None)
+    assert channel.last("lock")["xid"] == 77
+
+
 def test_an_open_transaction_can_carry_its_id_to_another_process(locks):
     with locks.transaction(77) as transaction:
         assert pickle.loads(pickle.dumps(transaction)).xid == 77
