@@ -14,9 +14,11 @@ import functools
 import inspect
 import sys
 from collections.abc import Callable
-from contextlib import _GeneratorContextManagerBase, suppress
+from contextlib import suppress
 from types import AsyncGeneratorType, CodeType, CoroutineType, FunctionType, GeneratorType, MethodType
 from typing import Any, NamedTuple
+
+from vsync.helpers.cpython import GeneratorManager
 
 __all__ = ["Body", "body_in", "discard", "inner_code", "is_future", "is_lazy", "may_run_later", "wrapped_code"]
 
@@ -81,7 +83,7 @@ def body_in(result: Any) -> Body | None:
 
     A generator expression does not count, because it is the usual way to return an iterator over a finished result.
     """
-    body = result.gen if issubclass(type(result), _GeneratorContextManagerBase) else result
+    body = result.gen if issubclass(type(result), GeneratorManager) else result
     prefix = _PREFIXES.get(type(body))
     if prefix is None or (frame := getattr(body, f"{prefix}_frame")) is None or frame.f_code.co_name == "<genexpr>":
         return None

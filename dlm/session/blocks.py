@@ -10,7 +10,6 @@ function that knows its entry (``expect_entry``), so they release the right lock
 
 from __future__ import annotations
 
-import sys
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
@@ -23,7 +22,7 @@ from dlm.session.flows import Claims, Owner
 from dlm.session.janitor import Note, janitor
 from dlm.session.owners.callers import Caller, only_acquisition, own_acquisition
 from vsync.client.attributes import ForThreads
-from vsync.helpers.cpython import LOOKUP_HELPERS
+from vsync.helpers.cpython import LOOKUP_HELPERS, get_frame
 
 __all__ = ["Block", "Entry", "enclosing_owners", "expect_entry", "pop_entry", "sweep_blocks", "take_expectation"]
 
@@ -106,7 +105,7 @@ def sweep_blocks() -> None:
 def enclosing_owners() -> list[Owner | None]:
     """Return the owners of the ``with`` blocks on the caller's stack. A suspended generator is not on it."""
     notes = [note for note in _thread.open.copy() if note() is not None]
-    frame, stack = sys._getframe(1) if notes else None, set()
+    frame, stack = get_frame(1) if notes else None, set()
     while frame is not None:
         stack.add(id(frame))
         frame = frame.f_back
@@ -118,7 +117,7 @@ class _Exit:
     """The ``__exit__`` of a block. ``ExitStack`` gets no sentinel, because a dropped stack releases nothing."""
 
     def __get__(self, block: Block[Any] | None, owner: Any = None) -> Any:
-        frame = sys._getframe(1)
+        frame = get_frame(1)
         if block is None or (LOOKUP_HELPERS and frame.f_code.co_name in LOOKUP_HELPERS):
             return _exit_for_stack(expect_entry(frame)).__get__(block, owner)
         notes: list[_ExitNote] = []
@@ -156,13 +155,13 @@ class Block(ForThreads, ABC, Generic[T]):
         entry, note = Entry(), _thread.fresh
         _thread.fresh = None
         try:
-            if note is not None and note.place == (id(self), id(sys._getframe(1))) and note() is not None:
+            if note is not None and note.place == (id(self), id(get_frame(1))) and note() is not None:
                 note.open = _thread.open
                 note.entry = entry
                 note.open.add(note)
                 value = entry.value = self._enter(entry)
             else:  # the program, or ``ExitStack``, calls the two methods itself
-                take_expectation(sys._getframe(1)).append(entry)
+                take_expectation(get_frame(1)).append(entry)
                 value = entry.value = self._enter(entry)
                 entry.caller = Caller()
                 vars(self).setdefault("_entries", []).append(entry)

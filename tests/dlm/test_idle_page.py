@@ -138,7 +138,7 @@ def outcomes(buffers: bool) -> set[str]:
 @pytest.fixture(autouse=True)
 def x86(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shared_memory, "_X86", True)
-    monkeypatch.setattr(shared_memory, "RLock", lambda: Replay.running)
+    monkeypatch.setattr(shared_memory, "NativeRLock", lambda: Replay.running)
 
 
 def test_each_lock_is_released_and_none_while_it_is_in_use() -> None:

@@ -2,20 +2,70 @@
 
 Read this file when a new Python is released. Builtins are exported under another name instead of being wrapped,
 because a wrapper would add a call to each lock, and a point at which a signal handler can raise.
+
+Frames and code objects have documented attributes, so the files that read them keep that logic. They are listed at
+``get_frame``. ``tests/repo/test_cpython_internals.py`` checks the list, and allows private names only here.
 """
 
 from __future__ import annotations
 
+import _thread
+import contextlib
+import gc
 import sys
+import threading
+from collections.abc import Callable, Sized
+from contextvars import Context
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-__all__ = ["LOOKUP_HELPERS", "from_c", "has_tls_state", "loop_or_none", "sha256"]
+if TYPE_CHECKING:
+    from argparse import Action, ArgumentParser
+
+__all__ = [
+    "LOOKUP_HELPERS", "LOOP_GETTER", "THREAD_CONTEXT", "GeneratorManager", "NativeRLock", "actions_of",
+    "call_after_joining_threads", "from_c", "get_frame", "has_gil", "has_tls_state", "is_last_turn",
+    "loop_or_none", "referenced_context", "sha256", "starting_threads",
+]  # fmt: skip
+
+# Why: only the stack tells which statement, generator or job is calling. ``inspect.currentframe`` costs a call.
+# If it breaks: importing the client fails. If frames, code objects or reference counts only behave differently:
+#
+# - dlm/session/blocks.py and dlm/aio/lock.py pair ``__exit__`` with the ``__enter__`` of the same frame. Otherwise
+#   they release by caller, and a signal handler that raises at the start of ``__exit__`` leaves the lock held. In
+#   dlm/session/transaction.py, it leaves the transaction open.
+# - dlm/session/owners/surroundings.py and dlm/recipes/lock_object.py find the generator, job or task that owns a
+#   lock. Otherwise reentrant locks and releases confuse callers in one process, and warnings name the wrong line.
+# - dlm/recipes/deferred_bodies.py finds a body that would run after its lock is released, which
+#   dlm/recipes/synchronized.py and dlm/recipes/once.py report. Otherwise that mistake goes unnoticed.
+# - dlm/session/callbacks.py counts a callback's parameters cheaply. Otherwise it uses ``inspect.signature``.
+# - vsync/replication/deferred_exit.py wraps the SIGTERM handler, and tests whether it has interrupted a replica.
+#   Otherwise the handler's ``sys.exit()`` can leave a copy that is neither handed over nor saved.
+# - vsync/replication/driver/succession.py recognizes a callback that was made again from the same code. Otherwise
+#   it counts as a different callback.
+get_frame = sys._getframe
 
 # Why: since Python 3.15, the exit stacks look ``__exit__`` up through these functions, as ``with`` does.
 # If it breaks: an exit stack no longer knows its own entry into a shared lock object, and releases by caller, like
 # a direct call of ``__exit__``. A stack that is dropped without being closed ends its transaction.
 LOOKUP_HELPERS = frozenset({"_descriptor_get", "_lookup_special"} if sys.version_info >= (3, 15) else ())
+
+# Why: it identifies the result of a ``contextmanager`` function, whose attribute ``gen`` is the unfinished body.
+# If it breaks: importing the client fails.
+GeneratorManager = contextlib._GeneratorContextManagerBase
+
+# Why: cached locks need a memory barrier. Python has none, but a mutex that is written in C contains one.
+# If it breaks: a mutex in Python turns the cache off. One in C without a barrier would not be noticed, and a client
+# could use a cached lock while its node takes it back. Check ``MappedMemory.write_then_read`` for each new Python.
+NativeRLock = _thread.RLock
+
+# Why: since Python 3.14, a ``Thread`` enters its initial context itself, and has it in this attribute.
+# If it breaks: that context counts as one that the program has entered, such as that of a pool's job.
+THREAD_CONTEXT = "_context"
+
+# Why: a blocking call finds its event loop through this function of ``asyncio``, if that is imported at all.
+# If it breaks: the tasks of one thread count as one caller, and leave a transaction when its block ends.
+LOOP_GETTER = "_get_running_loop"
 
 # Why: asyncio code asks on each request whether it runs in its own event loop. The public function raises if no
 # loop is running. The name is resolved when a module imports it, because threaded programs never load asyncio.
@@ -27,7 +77,71 @@ else:
     def __getattr__(name):
         if name != "loop_or_none":
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return import_module("asyncio")._get_running_loop
+        return getattr(import_module("asyncio"), LOOP_GETTER)
+
+
+def is_last_turn(loop: object) -> bool:
+    """True if this event loop stops before it would run a new callback.
+
+    Why: the exception of a SIGTERM handler is deferred to the next turn, so there must be one.
+    If it breaks: an exit that is requested in the last turn waits until the loop runs again, or is lost.
+    """
+    return getattr(loop, "_stopping", False)
+
+
+def referenced_context(referrer: object) -> Context | None:
+    """Return the context in which a token was created, or from which a context was entered.
+
+    Why: locks belong to contexts, but no function returns the current one. The garbage collector knows it.
+    If it breaks: nothing is found, which makes callers wait for each other.
+    """
+    found = [each for each in gc.get_referents(referrer) if isinstance(each, Context)]
+    return found[0] if found else None
+
+
+def has_gil() -> bool:
+    """False if threads run in parallel.
+
+    Why: handles rely on statements that the GIL makes atomic (``docs/design/handles.md``).
+    If it breaks: a program without the GIL gets no warning.
+    """
+    return getattr(sys, "_is_gil_enabled", lambda: True)()
+
+
+def call_after_joining_threads(function: Callable[[], object]) -> bool:
+    """Wrap ``threading._shutdown``, so that it finally calls ``function``. Return false if that is impossible.
+
+    Why: in older Pythons, a child of ``multiprocessing`` has no hook between joining its threads and ``os._exit``.
+    If it breaks: locks are no longer kept once the child's target has returned. If the wrapper is never called, the
+    last releases may be lost, and those locks stay blocked for their keep time.
+    """
+    if (join_threads := getattr(threading, "_shutdown", None)) is None:
+        return False
+
+    def join_threads_and_call() -> None:
+        join_threads()
+        function()
+
+    vars(threading)["_shutdown"] = join_threads_and_call
+    return True
+
+
+def starting_threads() -> Sized:
+    """Return a live collection of the threads that have been started, but are not running yet.
+
+    Why: up to Python 3.11.5, and in 3.12.0, they can crash an exiting process. ``thread_start`` waits for them.
+    If it breaks: nothing happens, because later versions do not need it.
+    """
+    return getattr(threading, "_limbo", ())
+
+
+def actions_of(parser: ArgumentParser) -> list[Action]:
+    """Return the arguments that a parser accepts.
+
+    Why: manual pages and shell completions are generated from the parsers, which have no public list.
+    If it breaks: generating them fails. The commands still work.
+    """
+    return parser._actions
 
 
 def from_c(error: BaseException) -> bool:

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 import click
 
 from vsync.config.plugins import program_modules
+from vsync.helpers.cpython import actions_of
 
 __all__ = ["Command", "Option", "all_commands"]
 
@@ -80,7 +81,7 @@ def _of_click(words: str, command: click.Command, parent: click.Context | None) 
 
 def _of_argparse(words: str, parser: argparse.ArgumentParser) -> Command:
     options = []
-    for each in parser._actions:
+    for each in actions_of(parser):
         if each.option_strings and each.help != argparse.SUPPRESS:
             choices = tuple(map(str, each.choices or ()))
             value = "" if each.nargs == 0 else str(each.metavar or "|".join(choices) or each.dest.upper())

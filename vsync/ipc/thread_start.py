@@ -13,11 +13,11 @@ from __future__ import annotations
 import _thread
 import atexit
 import sys
-import threading
 import time
 from collections.abc import Callable
 from types import BuiltinFunctionType
 
+from vsync.helpers.cpython import starting_threads
 from vsync.helpers.forked import call_in_child
 
 __all__ = ["start_thread"]
@@ -59,7 +59,7 @@ class _ExitWait:
         threads_are_greenlets = not isinstance(_thread.start_new_thread, BuiltinFunctionType)
         if threads_are_greenlets:
             return
-        new_threads = getattr(threading, "_limbo", ())
+        new_threads = starting_threads()
         deadline = time.monotonic() + EXIT_WAIT_S
         # No call may follow the last check. This thread then keeps the GIL until the finalization has begun, so no
         # other thread can start one in between.

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from types import FrameType
 
-from vsync.helpers.cpython import loop_or_none
+from vsync.helpers.cpython import is_last_turn, loop_or_none
 from vsync.ipc.aio import LoopChannel
 from vsync.replication.driver.flows import Driver
 
@@ -33,8 +33,7 @@ class _DeferringHandler:
             self._handler(number, frame)
         except (SystemExit, KeyboardInterrupt) as error:  # an event loop would only log any other exception
             loop = loop_or_none()
-            is_last_turn = getattr(loop, "_stopping", False)
-            if loop is None or is_last_turn or self._is_pending or not _is_in_library(frame):
+            if loop is None or is_last_turn(loop) or self._is_pending or not _is_in_library(frame):
                 self._is_pending = False
                 raise
             self._is_pending = True

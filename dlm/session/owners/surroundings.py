@@ -6,7 +6,6 @@ running under them, and importing them is slow.
 
 from __future__ import annotations
 
-import gc
 import sys
 import threading
 import warnings
@@ -14,6 +13,8 @@ from contextvars import Context, Token
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from types import FrameType
 from typing import Any
+
+from vsync.helpers.cpython import LOOP_GETTER, THREAD_CONTEXT, get_frame, referenced_context
 
 __all__ = [
     "context_of", "entered_contexts", "in_child_greenlet", "in_event_loop", "in_plain_pool",
@@ -43,7 +44,7 @@ def in_child_greenlet() -> bool:
 
 def running_loop() -> Any:
     """Return the asyncio event loop that is running in this thread, or ``None``."""
-    find = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)
+    find = getattr(sys.modules.get("asyncio"), LOOP_GETTER, None)
     return find() if find else None
 
 
@@ -54,7 +55,7 @@ def in_event_loop() -> bool:
 
 def running_task() -> Any:
     """Return the running task of asyncio or Trio, if any. In a callback of asyncio, return the event loop."""
-    find_loop = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)
+    find_loop = getattr(sys.modules.get("asyncio"), LOOP_GETTER, None)
     if find_loop and (loop := find_loop()) is not None:
         return sys.modules["asyncio"].current_task(loop) or loop
     trio = sys.modules.get("trio.lowlevel")
@@ -67,7 +68,7 @@ def running_task() -> Any:
 def running_job(pools: frozenset[str] = _POOLS) -> FrameType | None:
     """Return the frame of the function that a thread pool has called, if any. This searches the whole stack."""
     job = inner = None
-    frame = spawned_greenlet().parent.gr_frame if in_child_greenlet() else sys._getframe()
+    frame = spawned_greenlet().parent.gr_frame if in_child_greenlet() else get_frame()
     while frame is not None:
         if frame.f_globals.get("__name__") in pools:
             job, inner = inner or job, None
@@ -94,7 +95,7 @@ def is_of_dlm(frame: FrameType | None) -> bool:
 
 def warn(text: str, category: type[Warning] = FutureWarning) -> None:
     """Issue a warning that names the program's line, however many frames of the library lie between."""
-    frame, level = sys._getframe(), 1
+    frame, level = get_frame(), 1
     while frame.f_back is not None and is_of_dlm(frame):
         frame, level = frame.f_back, level + 1
     warnings.warn(text, category, stacklevel=level)
@@ -106,7 +107,7 @@ def running_generator() -> FrameType | None:
     Each step of a generator may have another thread, task and context; only its frame stays the same. The search
     stops at the first frame of a task, because a generator below it runs the event loop for all tasks.
     """
-    frame: FrameType | None = sys._getframe(1)
+    frame: FrameType | None = get_frame(1)
     # This is ``is_of_dlm`` without a call for each frame.
     while frame is not None and (frame.f_globals.get("__name__") or "")[:4] == "dlm.":
         if frame.f_code.co_flags & CO_GENERATOR:
@@ -131,14 +132,9 @@ def _module_of(frame: FrameType) -> str:
     return frame.f_globals.get("__name__") or ""
 
 
-# Python has no function that returns the current context, or the contexts from which it was entered. But a token
-# refers to its context, and an entered context to the previous one. If an interpreter hides these references, the
-# functions below find nothing, which makes callers wait for each other.
-
-
 def context_of(token: Token[None]) -> Context | None:
     """Return the context in which ``token`` was created."""
-    return _referenced_context(token)
+    return referenced_context(token)
 
 
 def entered_contexts(current: Context | None) -> list[Context]:
@@ -146,7 +142,7 @@ def entered_contexts(current: Context | None) -> list[Context]:
     chain = []
     while current is not None:
         chain.append(current)
-        current = _referenced_context(current)
+        current = referenced_context(current)
     return chain
 
 
@@ -155,9 +151,4 @@ def is_initial_context(current: Context | None) -> bool:
     try:
         return current is not None and current.run(bool, True)
     except RuntimeError:  # it has been entered; since Python 3.14, Thread enters the initial one itself
-        return current is getattr(threading.current_thread(), "_context", None)
-
-
-def _referenced_context(referrer: object) -> Context | None:
-    found = [each for each in gc.get_referents(referrer) if isinstance(each, Context)]
-    return found[0] if found else None
+        return current is getattr(threading.current_thread(), THREAD_CONTEXT, None)
