@@ -83,9 +83,9 @@ def test_the_names_of_dlm_need_no_free_descriptor():
 def test_the_first_semaphore_needs_no_descriptor_after_a_directory_has_changed():
     """Python lists a changed directory again for any import, unless this build has the module built in."""
     program = """if True:
-        import importlib, resource, dlm
+        import resource, dlm
         locks, loaded = dlm.Client("unix:///nonexistent"), set(sys.modules)
-        importlib.invalidate_caches()
+        sys.path_importer_cache.clear()
         resource.setrlimit(resource.RLIMIT_NOFILE, (0, 0))
         locks.semaphore("s", 2)
     """
