@@ -38,7 +38,7 @@ def test_a_node_reconnects_immediately_when_it_hears_a_peer():
     with closing(node, peer):
         until(lambda: connected(node) and connected(peer), node, peer)
         connection = lose_connection(node)
-        peer._ask(1, 0)
+        peer.ask(1, 0)
         peer.send((1,), b"VS-behind the ping")
         until(lambda: b"VS-behind the ping" in node.receive())
         assert connection.deadline <= boot_us() + ATTEMPT_US

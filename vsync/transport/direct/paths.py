@@ -26,6 +26,7 @@ from vsync.transport.bundles import BUNDLE_MAGIC, decode_bundle, encode_bundle
 from vsync.transport.direct import messages
 from vsync.transport.direct.ports import LEAST_MTU, Ports
 from vsync.transport.direct.proof import PathProof
+from vsync.transport.direct.race import ping_number
 from vsync.transport.direct.sessions import SENDER_AT, SESSION_AT, Sessions
 from vsync.transport.redundant import BATCH, LINK_MAGIC
 from vsync.transport.remote_peer import RemotePeer
@@ -49,6 +50,9 @@ class Tcp(Protocol):
 
     def send_control(self, node: int, frame: bytes) -> None:
         """Send a frame over TCP that is not one of the ring."""
+
+    def ask(self, node: int, link: int, number: int) -> None:
+        """Send an extra ping, whose reply is passed to ``take_pong``."""
 
     def wake(self, remote: RemotePeer) -> None:
         """Ping the links of this peer as often as those of a busy one."""
@@ -177,11 +181,18 @@ class DirectPaths:
             self._counters["link_frames_bad"] += 1
             return
         if isinstance(message, messages.Answer):
+            was_slow = path.proof.races.is_slow
             if path.proof.answered(message.probed_at, message.datagrams, message.lost, now):
                 _log.info("direct_path_lossy", node=message.sender)
+            elif path.proof.races.is_slow and not was_slow:
+                _log.info("direct_path_slow", node=message.sender, rtt_us=now - message.probed_at)
         elif message.session != path.session:
             path.session, path.encryptor = message.session, self._sessions.accept(message)
             self._prove_again(path, now)
+
+    def take_pong(self, node: int, number: int) -> None:
+        """Take a peer's reply to any ping over TCP."""
+        self._paths[node].proof.ponged(number, boot_us())
 
     def fire(self, now: int) -> None:
         """Probe the paths that are closed or unused. It needs no deadline, because the link pings have one."""
@@ -269,6 +280,8 @@ class DirectPaths:
             self._put(path, messages.encode_knock(self._tag, self._me))
         else:
             self._put(path, path.encryptor.seal(messages.encode_probe(now, self.room), _CHANNEL))
+            if path.proof.races.wants_ping:  # after the probe, so that a stall between the two favours the probe
+                self._tcp.ask(path.remote.node, link, ping_number(now))
 
     def _offer(self, node: int) -> None:
         """Send a session to the configured address of a peer, never to the source of the datagram."""

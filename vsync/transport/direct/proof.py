@@ -6,10 +6,13 @@ timer, and an idle node never wakes up for it.
 
 A late answer costs no penalty, because the peer may only have been busy. Lost datagrams do: each answer reports
 them, and a path that loses about 1 % is suspended. TCP then carries the frames and measures the loss.
+
+A path that is much slower than TCP (see ``race``) is suspended, too. Its probes continue until it recovers.
 """
 
 from __future__ import annotations
 
+from vsync.transport.direct.race import Races, ping_number
 from vsync.transport.link_monitor import NEVER
 
 __all__ = ["PathProof"]
@@ -31,6 +34,7 @@ class PathProof:
         self.open_until = 0  #: frames may take the path before this time
         self.probe_at = 0  #: from this time on, a frame other than a token is accompanied by a probe
         self.token_probe_at = 0  #: the same for a token, which the ring itself repeats if it is lost
+        self.races = Races()
         self._probed_at: int | None = None  # identifies the last probe
         self._answer_due = NEVER  # of the oldest probe without an answer
         self._interval = 0
@@ -68,8 +72,13 @@ class PathProof:
         self.probe_at, self.token_probe_at = now + self._interval, now + SLOW_PROBE_US
         self.open_until = min(self.open_until, self._answer_due)
 
+    def ponged(self, number: int, now: int) -> None:
+        """Take the reply to a ping over TCP. Only the ping that races the last probe counts."""
+        if self._probed_at is not None and number == ping_number(self._probed_at):
+            self.races.ponged(self._probed_at, now)
+
     def answered(self, probed_at: int, datagrams: int, lost: int, now: int) -> bool:
-        """Take the answer to the probe of that time. Return true if the path is suspended because of it.
+        """Take the answer to the probe of that time. Return true if the path is suspended because of its losses.
 
         ``datagrams`` were sent since the previous answer. In ``lost``, a series of lost datagrams counts as one, so
         a single outage does not make a path lossy.
@@ -82,8 +91,14 @@ class PathProof:
             self._suspend(now)
             return True
         if probed_at == self._probed_at:
-            self._answer_due, self.open_until = NEVER, probed_at + PROOF_US
+            races = self.races
+            races.answered(probed_at, now)
+            self._answer_due, self.open_until = NEVER, 0 if races.is_slow else probed_at + PROOF_US
             self.probe_at = min(self.probe_at, now + BUSY_PROBE_US)
+            if races.streak:  # reach a verdict soon, even if the path carries only tokens
+                self.token_probe_at = self.probe_at
+            elif races.is_slow:
+                self.probe_at = self.token_probe_at
         return False
 
     def _suspend(self, now: int) -> None:

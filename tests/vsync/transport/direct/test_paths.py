@@ -188,6 +188,30 @@ def test_a_lossy_path_is_suspended(pair, caplog):
     assert not takes_direct_path(a, frame_of())
 
 
+def test_a_path_whose_probes_lose_against_real_pings_is_suspended(pair, monkeypatch):
+    def suspended():
+        proof.doubt()
+        a.send((2,), frame_of())
+        if held and pongs:
+            pongs.clear()
+            tap._put(a._direct._paths[2], held.pop())
+        return proof.races.is_slow
+
+    monkeypatch.setattr("vsync.transport.direct.race.LAG_US", 1)
+    monkeypatch.setattr("vsync.transport.direct.race.FACTOR", 1)
+    monkeypatch.setattr("vsync.transport.direct.proof.LOSS_COST", 0)
+    a, b = pair
+    tap, proof, held, pongs = Tap(a), a._direct._paths[2].proof, [], []
+    proof.races.wants_ping, ponged = True, proof.races.ponged
+    proof.races.ponged = lambda *times: pongs.append(ponged(*times))
+    tap.drops = lambda datagram: len(datagram) > 1000 and not held.append(datagram)  # until its ping is answered
+    until(suspended, a, b)
+    assert path_of(a) == "tcp"
+    frame = frame_of()
+    assert not takes_direct_path(a, frame)
+    arrives(b, frame)
+
+
 def test_a_knock_that_comes_before_the_connection_back_is_answered_later(ports, monkeypatch):
     monkeypatch.setattr(DirectPaths, "fire", lambda self, now: None)  # no second knock
     with closing(b := opened(2, ports)):
