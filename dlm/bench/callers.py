@@ -73,13 +73,13 @@ def callers_text(what: str, count: int) -> str:
 
 def of_daemons(daemons: Daemons, prefix: str, count: int) -> Callers:
     """Return so many callers, each a client of the next node."""
-    urls = [node.url for node in daemons.nodes]
+    urls = daemons.urls
     return Callers((at_daemon, urls[n % len(urls)], f"{prefix}/{count}/{n}") for n in range(count))
 
 
 def of_peer(server: Server, count: int) -> Callers:
     """Return so many clients of another lock service."""
-    return Callers((at_peer, server.peer, server.ports, f"b{count}-{n}") for n in range(count))
+    return Callers((at_peer, server.peer, server.ports, f"b{count}-{n}", server.tls) for n in range(count))
 
 
 def at_daemons(stack: contextlib.ExitStack, daemons: Daemons, prefix: str) -> dict[int, Callers]:

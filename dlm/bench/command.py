@@ -23,9 +23,9 @@ from dlm.bench.locking import Locking
 from dlm.bench.matrix import matrix
 from dlm.bench.measuring import Bench
 from dlm.bench.memory import memory
-from dlm.bench.peers.services import ETCD, PEERS, absent_peers
+from dlm.bench.peers.services import ETCD, PEERS, TLS_PEERS, absent_peers
 from dlm.bench.pingpong import pingpong
-from dlm.bench.remote import remote
+from dlm.bench.remote import CLIENTS, clients, remote
 from dlm.bench.scale import recovery
 from dlm.bench.simulated.command import SIMULATED_WHATS, simulated
 from vsync.bench.command import report
@@ -49,13 +49,19 @@ OTHERS = (
     (growth, ("growth",)),
     (memory, ("memory",)),
     (remote, ("remote",)),
+    (clients, (CLIENTS,)),
     (recovery, ("recovery",)),
     (outages, ("kill-to-grant", "join-pause")),
 )
 LOSSES = (LOSS, HEAVY_LOSS)  #: rows that need network namespaces
 ALL = "all"
 #: Rows, and the other lock services that they are compared with.
-COMPARED = (((*PAIRS, *overview.WITH_PEERS), PEERS), ((CONTENDED,), RIVALS), ((BYSTANDER, LOSS), (ETCD,)))
+COMPARED = (
+    ((*PAIRS, *overview.WITH_PEERS), PEERS),
+    ((CONTENDED,), RIVALS),
+    ((BYSTANDER, LOSS), (ETCD,)),
+    ((CLIENTS,), TLS_PEERS),
+)
 WHATS = (*PAIRS, *overview.WHATS, *(what for _, whats in OTHERS for what in whats), *LOSSES, *SIMULATED_WHATS, ALL)
 
 

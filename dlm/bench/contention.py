@@ -18,7 +18,8 @@ from typing import Any, NamedTuple
 import dlm
 from dlm.bench.measuring import Bench, Daemons, Spent
 from dlm.bench.pairs import with_timeout
-from dlm.bench.peers.services import ALL_PEERS, ETCD, Acquire, Server, present_peers
+from dlm.bench.peers.certificate import Tls
+from dlm.bench.peers.services import ETCD, Acquire, Server, client_of, present_peers
 from vsync.bench.report.rows import Row, Sample, sample
 from vsync.bench.worker_processes import Handler, Workers
 
@@ -66,10 +67,11 @@ class Waiters(Workers):
     def __init__(self, servers: Daemons | Server) -> None:
         self._daemons = servers if isinstance(servers, Daemons) else None
         if isinstance(servers, Daemons):
-            urls = [node.url for node in servers.nodes]
-            super().__init__((_waiters, (index, OURS, urls)) for index in range(PROCESSES))
+            super().__init__((_waiters, (index, OURS, servers.urls)) for index in range(PROCESSES))
         else:
-            super().__init__((_waiters, (index, servers.peer, servers.ports)) for index in range(PROCESSES))
+            super().__init__(
+                (_waiters, (index, servers.peer, servers.ports, servers.tls)) for index in range(PROCESSES)
+            )
 
     def measure(self, count: int, seconds: float) -> Sample:
         """Return the hand-overs per second between ``count`` waiters, and the daemons' work for each grant."""
@@ -91,7 +93,7 @@ def hand_overs(grants: Sequence[Grant], began: float) -> Sample:
 
 
 @contextlib.contextmanager
-def _waiters(index: int, system: str, addresses: list[Any]) -> Iterator[Handler]:
+def _waiters(index: int, system: str, addresses: list[Any], tls: Tls | None = None) -> Iterator[Handler]:
     """The body of a process. ``addresses`` has the URL of each of our nodes, or the port of each of a peer's."""
     clients: list[Acquire] = []
 
@@ -99,7 +101,7 @@ def _waiters(index: int, system: str, addresses: list[Any]) -> Iterator[Handler]
         if system == OURS:
             return with_timeout(stack.enter_context(dlm.connect(addresses[index], name="bench")))
         first = index if system != "redlock" else 0  # its clients agree sooner if they ask in the same order
-        return ALL_PEERS[system].client(addresses[first:] + addresses[:first])
+        return client_of(system, addresses[first:] + addresses[:first], tls)
 
     def wait(until: float, thread: int) -> list[Grant]:
         grants: list[Grant] = []

@@ -48,6 +48,12 @@ class Daemons(NamedTuple):
 
     nodes: Sequence[LocalNode]
     clients: Sequence[dlm.Client]
+    remote_urls: Sequence[str] = ()  #: one for each node, if the callers are remote clients
+
+    @property
+    def urls(self) -> list[str]:
+        """Where the callers connect to each node."""
+        return list(self.remote_urls) or [node.url for node in self.nodes]
 
     def statuses(self) -> list[dict[str, Any]]:
         """Return what ``vsync status`` would show of each node."""

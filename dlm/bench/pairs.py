@@ -17,7 +17,8 @@ from typing import Any, NamedTuple
 
 import dlm
 from dlm import Mode
-from dlm.bench.peers.services import ALL_PEERS, Acquire
+from dlm.bench.peers.certificate import Tls
+from dlm.bench.peers.services import Acquire, client_of
 from vsync.bench.ordering.embedded_ring import configs, joined
 from vsync.errors import VsyncError
 from vsync.transport.config import TransportConfig
@@ -262,8 +263,8 @@ def embedded(
 
 
 @contextlib.contextmanager
-def at_peer(peer: str, ports: Sequence[int], name: str) -> Iterator[Caller]:
+def at_peer(peer: str, ports: Sequence[int], name: str, tls: Tls | None = None) -> Iterator[Caller]:
     """A client of another lock service. It has only one way to lock the same name again."""
-    acquire = ALL_PEERS[peer].client(ports)
+    acquire = client_of(peer, ports, tls)
     ways: dict[str, Callable[[Acquire, str], Pair]] = {ENTITY: entity, NEW_NAME: new_name, SPARSE: Sparse}
     yield Caller(lambda way: ways.get(way, same_name)(acquire, name))

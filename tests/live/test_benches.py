@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 
 from dlm.bench import growth, matrix, memory, overview
+from dlm.bench.contention import Waiters
 from dlm.bench.failover import FIGURES
 from dlm.bench.faults import lossy_host, waits
-from dlm.bench.peers.services import ETCD, present_peers
+from dlm.bench.peers.services import ETCD, TLS_PEERS, present_peers
 from dlm.cli import main as dlm_main
 from vsync.bench.ordering.bare_hop import ONE_BY_ONE
 from vsync.bench.report.rows import Row
@@ -94,6 +95,27 @@ def test_stable_beside_delivery(capsys: pytest.CaptureFixture[str], monkeypatch:
     found = rows(capsys, dlm_main, "--only", "answer")
     assert [(row["callers"], row["peer"]) for row in found] == [(4, "delivery"), (16, "delivery")]
     assert all(row["ratio"] > 0 for row in found)
+
+
+@pytest.mark.timeout(400)
+def test_both_kinds_of_client_beside_peers_with_tls(capsys, monkeypatch) -> None:
+    def measure(waiters, *arguments):
+        found = real(waiters, *arguments)
+        schemes.append(waiters._daemons and waiters._daemons.urls[0].partition(":")[0])
+        return found
+
+    real, schemes = Waiters.measure, []
+    monkeypatch.setattr(Waiters, "measure", measure)
+    monkeypatch.setattr(overview, "WARM_S", 0.0)
+    monkeypatch.setattr("dlm.bench.remote.MANY", 3)
+    found = rows(capsys, dlm_main, "--only", "clients", "--peers")
+    loads = [(3, "1/s"), (1, "1/s"), (3, "us"), (12, "1/s")]
+    assert {(row["via"], row["callers"], row["unit"]) for row in found} == {
+        (via, *load) for via in ("vsyncd", "TLS") for load in loads
+    }
+    assert {row["peer"] for row in found if row["peer"]} == {f"{p}, TLS" for p in present_peers(True, TLS_PEERS)}
+    assert all(row["value"] > 0 and row["messages_per_op"] > 0 for row in found)
+    assert schemes[:2] == ["unix", "vsync"]
 
 
 def test_ping_pong(capsys: pytest.CaptureFixture[str]) -> None:

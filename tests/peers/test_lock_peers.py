@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import socket
+import ssl
 import subprocess
 import sys
 import time
@@ -10,11 +12,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from dlm.bench.callers import Callers
+from dlm.bench.callers import Callers, of_peer
 from dlm.bench.pairs import at_peer
 from dlm.bench.peers.postgres import AdvisoryLocks, Postgres
 from dlm.bench.peers.redlock import Redlock
-from dlm.bench.peers.services import ALL_PEERS, Server, missing
+from dlm.bench.peers.services import ALL_PEERS, TLS_PEERS, Server, missing
 
 
 @pytest.mark.long
@@ -29,6 +31,24 @@ def test_its_servers_start_and_a_pair_works(peer: str) -> None:
     assert found.value > 0
     assert found.p50_us
     assert found.messages == 0  # of ours
+
+
+@pytest.mark.long
+@pytest.mark.live
+@pytest.mark.parametrize("peer", TLS_PEERS)
+def test_with_tls_a_pair_works_and_every_server_requires_a_certificate(peer: str) -> None:
+    if why := missing(peer):
+        pytest.skip(f"{peer}: {why}")
+    with Server(peer, encrypted=True) as server, of_peer(server, 1) as callers:
+        assert callers.measure("", 0.1).value > 0
+        anonymous = ssl.create_default_context(cafile=server.tls.certificate)
+        for port in server.ports:
+            with (
+                socket.create_connection(("127.0.0.1", port), timeout=30) as tcp,
+                pytest.raises(ssl.SSLError, match=r"ALERT.*CERTIFICATE"),
+                anonymous.wrap_socket(tcp, server_hostname="127.0.0.1") as connection,
+            ):
+                connection.recv(1)
 
 
 @pytest.mark.parametrize("peer", sorted(ALL_PEERS))

@@ -5,11 +5,13 @@ from __future__ import annotations
 import base64
 import http.client
 import json
+import ssl
 import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from dlm.bench.peers.certificate import Tls
 from vsync.errors import VsyncError
 
 __all__ = ["Address", "Etcd", "commands"]
@@ -21,15 +23,22 @@ PATIENCE_S = 60.0
 RETRY_S = 0.01
 
 
-def commands(folder: Path, for_clients: Sequence[Address], for_members: Sequence[Address]) -> list[list[str]]:
+def commands(
+    folder: Path, for_clients: Sequence[Address], for_members: Sequence[Address], tls: Tls | None = None
+) -> list[list[str]]:
     """Return the command of each member of a cluster that has its data in this folder."""
-    clients, members = ([f"http://{host}:{port}" for host, port in each] for each in (for_clients, for_members))
+    scheme, options = "http", []
+    if tls:
+        scheme = "https"
+        options = [f"cert-file={tls.certificate}", f"key-file={tls.key}", f"trusted-ca-file={tls.certificate}"]
+    clients, members = ([f"{scheme}://{host}:{port}" for host, port in each] for each in (for_clients, for_members))
     cluster = ",".join(f"n{n}={url}" for n, url in enumerate(members))
     return [
         [
             "etcd", "--name", f"n{n}", "--data-dir", str(folder / f"n{n}"), "--initial-cluster", cluster,
             *(f"--{key}={client}" for key in ("listen-client-urls", "advertise-client-urls")),
             *(f"--{key}={member}" for key in ("listen-peer-urls", "initial-advertise-peer-urls")),
+            *(f"--{side}{option}" for side in ("", "peer-") for option in options),
         ]
         for n, (client, member) in enumerate(zip(clients, members, strict=True))
     ]  # fmt: skip
@@ -42,8 +51,12 @@ class Etcd:
     requests with it. That is harmless, because the key of a lock is made of its name and the lease.
     """
 
-    def __init__(self, address: Address, timeout_s: float = PATIENCE_S) -> None:
+    def __init__(self, address: Address, timeout_s: float = PATIENCE_S, tls: Tls | None = None) -> None:
         self._connection = http.client.HTTPConnection(*address, timeout=timeout_s)
+        if tls:
+            context = ssl.create_default_context(cafile=tls.certificate)
+            context.load_cert_chain(*tls)
+            self._connection = http.client.HTTPSConnection(*address, timeout=timeout_s, context=context)
         self._lease = self._call("lease/grant", TTL=LEASE_S)["ID"]
 
     def acquire(self, name: str) -> Held:

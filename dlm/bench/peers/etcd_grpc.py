@@ -10,8 +10,10 @@ import secrets
 import time
 from collections.abc import Sequence
 from contextlib import closing
+from pathlib import Path
 from typing import NamedTuple
 
+from dlm.bench.peers.certificate import Tls
 from dlm.bench.peers.etcd import LEASE_S, PATIENCE_S, Etcd
 from vsync.errors import VsyncError
 
@@ -23,11 +25,17 @@ _CREATE = 1  # Compare.target: the revision that created the key, which is 0 if 
 class EtcdGrpc:
     """A client of the members at these ports of the loopback. It polls a busy lock every ``retry_s`` seconds."""
 
-    def __init__(self, ports: Sequence[int], retry_s: float) -> None:
+    def __init__(self, ports: Sequence[int], retry_s: float, tls: Tls | None = None) -> None:
         import grpc
 
         self._retry_s = retry_s
-        self._channel = grpc.insecure_channel(f"127.0.0.1:{_leader(ports)}", [("grpc.enable_http_proxy", 0)])
+        address, options = f"127.0.0.1:{_leader(ports, tls)}", [("grpc.enable_http_proxy", 0)]
+        if tls:
+            certificate, key = (Path(file).read_bytes() for file in tls)
+            credentials = grpc.ssl_channel_credentials(certificate, key, certificate)
+            self._channel = grpc.secure_channel(address, credentials, options)
+        else:
+            self._channel = grpc.insecure_channel(address, options)
         self._transaction = self._channel.unary_unary("/etcdserverpb.KV/Txn")
         self._delete = self._channel.unary_unary("/etcdserverpb.KV/DeleteRange")
         self._lease = 1 + secrets.randbits(62)
@@ -59,9 +67,9 @@ class Held(NamedTuple):
         self.client.release(self.key)
 
 
-def _leader(ports: Sequence[int]) -> int:
+def _leader(ports: Sequence[int], tls: Tls | None) -> int:
     for port in ports:
-        with closing(Etcd(("127.0.0.1", port))) as member:
+        with closing(Etcd(("127.0.0.1", port), tls=tls)) as member:
             if member.leads():
                 return port
     raise VsyncError("etcd has no leader")

@@ -10,7 +10,10 @@ import os
 import random
 import time
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, NamedTuple
+
+from dlm.bench.peers.certificate import Tls
 
 __all__ = ["Redlock"]
 
@@ -22,10 +25,15 @@ RELEASE = 'if redis.call("get", KEYS[1]) == ARGV[1] then return redis.call("del"
 class Redlock:
     """A client of the servers at these ports of the loopback. It asks again after ``retry_s``, on average."""
 
-    def __init__(self, ports: Sequence[int], ttl_s: float, retry_s: float) -> None:
+    def __init__(self, ports: Sequence[int], ttl_s: float, retry_s: float, tls: Tls | None = None) -> None:
         import redis
 
         connect: Any = redis.Connection  # it has no annotations
+        if tls:
+            certificate, key = tls
+            connect = partial(
+                redis.SSLConnection, ssl_certfile=certificate, ssl_keyfile=key, ssl_ca_certs=certificate
+            )
         self._connections = [connect(host="127.0.0.1", port=port) for port in ports]
         self._majority = len(ports) // 2 + 1
         self._ttl_s = ttl_s

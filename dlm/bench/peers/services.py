@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import glob
 import importlib.util
+import json
 import shutil
 import subprocess
 import sys
@@ -21,18 +22,31 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from dlm.bench.peers import etcd, postgres
+from dlm.bench.peers.certificate import Tls, new_identity
 from dlm.bench.peers.etcd_grpc import EtcdGrpc
 from dlm.bench.peers.redlock import Redlock
 from vsync.bench.opened import Opened
 from vsync.errors import VsyncError
 from vsync.testing.local_cluster import die_with_parent, free_ports
 
-__all__ = ["ALL_PEERS", "ETCD", "PEERS", "Acquire", "Server", "absent_peers", "missing", "present_peers"]
+__all__ = [
+    "ALL_PEERS",
+    "ETCD",
+    "PEERS",
+    "TLS_PEERS",
+    "Acquire",
+    "Server",
+    "absent_peers",
+    "client_of",
+    "missing",
+    "present_peers",
+]
 
 Acquire = Callable[[str], Any]  #: waits for the lock of a name, and returns something with ``release()``
 Started = tuple[list[int], Sequence[Sequence[str]]]  #: the port of each server for clients, and their commands
 
 ETCD = "etcd"  #: with its own lock
+TLS_PEERS = ("redlock", "etcd-grpc", ETCD)  #: their ``client`` and ``servers`` also take a ``Tls``
 TTL_S = 10
 RETRY_S = 0.001  #: clients of Redis and etcd ask again and again for a lock that another one has
 START_S = 40.0
@@ -49,8 +63,8 @@ class Peer(NamedTuple):
     program: str  #: or its path
     package: str  #: Debian's
     module: str  #: of Python
-    client: Callable[[Sequence[int]], Acquire]
-    servers: Callable[[Path], Started] | None
+    client: Callable[..., Acquire]
+    servers: Callable[..., Started] | None
 
 
 def missing(peer: str) -> str:
@@ -78,12 +92,20 @@ def present_peers(wanted: bool, peers: Iterable[str]) -> list[str]:
     return [peer for peer in peers if wanted and not missing(peer)]
 
 
+def client_of(peer: str, ports: Sequence[int], tls: Tls | None) -> Acquire:
+    """Connect to the ``Server`` with these attributes."""
+    client = ALL_PEERS[peer].client
+    return client(ports, tls) if tls else client(ports)
+
+
 class Server(Opened):
     """The servers of one peer. ``with`` starts and ends them; ``ports`` are those that clients use."""
 
-    def __init__(self, peer: str) -> None:
+    def __init__(self, peer: str, encrypted: bool = False) -> None:
         self.peer = peer
         self.ports: list[int] = []
+        self.tls: Tls | None = None
+        self._encrypted = encrypted
 
     def _open(self, stack: contextlib.ExitStack) -> None:
         servers = ALL_PEERS[self.peer].servers
@@ -92,7 +114,8 @@ class Server(Opened):
             return
         folder = Path(tempfile.mkdtemp(prefix="vsync-peer-"))
         stack.callback(shutil.rmtree, folder, True)
-        self.ports, commands = servers(folder)
+        self.tls = new_identity(folder) if self._encrypted else None
+        self.ports, commands = servers(folder, self.tls) if self.tls else servers(folder)
         log = folder / "log"
         with open(log, "ab") as out:
             for command in commands:
@@ -105,10 +128,10 @@ class Server(Opened):
 
     def _wait_ready(self, log: Path) -> None:
         """Wait until a client can lock and unlock. Raises ``VsyncError``."""
-        limit = time.monotonic() + START_S
+        limit, files = time.monotonic() + START_S, self.tls or ()
         while True:
             done = subprocess.run(
-                [sys.executable, "-P", "-m", "dlm.bench.peers.services", self.peer, *map(str, self.ports)],
+                [sys.executable, "-P", "-m", "dlm.bench.peers.services", self.peer, json.dumps(self.ports), *files],
                 stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, check=False, timeout=START_S,
             )  # fmt: skip
             if done.returncode == 0:
@@ -131,14 +154,18 @@ def _redis_client(ports: Sequence[int]) -> Acquire:
     return lambda name: _acquired(client.lock(name, timeout=TTL_S, sleep=RETRY_S))
 
 
-def _redlock_client(ports: Sequence[int]) -> Acquire:
-    return Redlock(ports, TTL_S, RETRY_S).acquire
+def _redlock_client(ports: Sequence[int], tls: Tls | None = None) -> Acquire:
+    return Redlock(ports, TTL_S, RETRY_S, tls).acquire
 
 
-def _redis(count: int, folder: Path) -> Started:
+def _redis(count: int, folder: Path, tls: Tls | None = None) -> Started:
     ports = free_ports(count)
     options = "--bind", "127.0.0.1", "--save", "", "--appendonly", "no", "--dir", str(folder)
-    return ports, [["redis-server", *options, "--port", str(port)] for port in ports]
+    listen = ["--port"]
+    if tls:
+        files = "--tls-cert-file", tls.certificate, "--tls-key-file", tls.key, "--tls-ca-cert-file", tls.certificate
+        listen = [*files, "--port", "0", "--tls-port"]
+    return ports, [["redis-server", *options, *listen, str(port)] for port in ports]
 
 
 def _etcd_client(ports: Sequence[int]) -> Acquire:
@@ -148,18 +175,18 @@ def _etcd_client(ports: Sequence[int]) -> Acquire:
     return lambda name: _acquired(client.lock(id=name, ttl=TTL_S))
 
 
-def _etcd_queue_client(ports: Sequence[int]) -> Acquire:
-    return etcd.Etcd(("127.0.0.1", ports[0])).acquire
+def _etcd_queue_client(ports: Sequence[int], tls: Tls | None = None) -> Acquire:
+    return etcd.Etcd(("127.0.0.1", ports[0]), tls=tls).acquire
 
 
-def _etcd_grpc_client(ports: Sequence[int]) -> Acquire:
-    return EtcdGrpc(ports, RETRY_S).acquire
+def _etcd_grpc_client(ports: Sequence[int], tls: Tls | None = None) -> Acquire:
+    return EtcdGrpc(ports, RETRY_S, tls).acquire
 
 
-def _etcd(folder: Path) -> Started:
+def _etcd(folder: Path, tls: Tls | None = None) -> Started:
     ports = free_ports(6)
     addresses = [("127.0.0.1", port) for port in ports]
-    return ports[:3], etcd.commands(folder, addresses[:3], addresses[3:])
+    return ports[:3], etcd.commands(folder, addresses[:3], addresses[3:], tls)
 
 
 def _zookeeper_client(ports: Sequence[int]) -> Acquire:
@@ -206,4 +233,4 @@ ALL_PEERS = PEERS | {ETCD: Peer("etcd", "etcd-server", "http.client", _etcd_queu
 
 
 if __name__ == "__main__":  # one pair, to see whether the servers are there
-    ALL_PEERS[sys.argv[1]].client([*map(int, sys.argv[2:])])("try").release()
+    client_of(sys.argv[1], json.loads(sys.argv[2]), Tls(*sys.argv[3:]) if sys.argv[3:] else None)("try").release()
