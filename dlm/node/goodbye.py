@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from functools import partial
 
 from dlm.node.node import LockNode
+from dlm.replication.schedule import NEXT_TURN, Stage
 from dlm.table.messages import Kind
 
 __all__ = ["Goodbye"]
@@ -26,6 +27,8 @@ class Goodbye:
         self._node = node
         self.due = False  #: the handles have ended, the goodbye is still to be sent
         self.holders_until = 0  #: the leases of this node's clients would have run until then
+        node.schedule.add(Stage.BACKGROUND, self, "due", self._next_deadline, lambda now: self.send_if_ready())
+        node.schedule.forbid_quiet(node, "leaving_now")
 
     def begin(self) -> None:
         """Stop the lease, refuse new locks, and start to end all handles."""
@@ -50,6 +53,11 @@ class Goodbye:
     def holders_know(self) -> bool:
         """True if every holder has confirmed the loss of its locks, or its lease has expired."""
         return self._node.replica.now >= self.holders_until or self._node.taken.all_confirmed()
+
+    def _next_deadline(self) -> int | None:
+        if not self._node.replica.open:
+            return None
+        return NEXT_TURN if self.holders_know() else self.holders_until
 
     def send_if_ready(self) -> None:
         """Send the goodbye that is ``due``, unless it has to wait for holders or for a primary view."""

@@ -16,6 +16,7 @@ from dlm.node.locks.request_timeouts import Entry, Timeouts
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.replication.lease import DRIFT, GRANULARITY_US, stretched
 from dlm.replication.replica import Replica
+from dlm.replication.schedule import Stage
 from dlm.table.grants.lock import NOBODY, Lock
 from dlm.table.messages import RESUME, Kind
 
@@ -38,6 +39,7 @@ class HoldLimits(Timeouts):
         self._operations = operations
         self._taken = taken
         self._paused_until = 0
+        replica.schedule.add(Stage.LOCKS, self, "watching", self.next_deadline, self.run, quiet=True)
 
     def end_of(self, hold_us: int) -> int:
         """Return when ``hold_us`` from now have certainly passed. Even a local client may have its own clock."""
@@ -53,7 +55,7 @@ class HoldLimits(Timeouts):
             handle.hold_until = self.end_of(request.hold_us)
         delay = 1000 * self._replica.table.spaces.options(handle.key).lock_delay_ms  # its work may still be running
         self.add_at(handle.hold_until + delay, handle, request)
-        self._replica.quiet_until = 0
+        self._replica.schedule.invalidate()
 
     def next_deadline(self) -> int | None:
         """Return when ``run`` has something to do, or earlier."""
@@ -67,7 +69,7 @@ class HoldLimits(Timeouts):
             if now < self._paused_until:
                 return
             most, self._paused_until = 1, now + PAUSE_US
-        for _, _, handle, request in self.due_entries(now, most):
+        for _, _, handle, request in self.due(now, most):
             if self._is_in_session(handle):
                 self._free(handle)
             elif (lock := self._kept_lock(handle)) is not None and lock.kept is not None:

@@ -239,7 +239,8 @@ class RandomClients:
         """Release all locks, also those with a conversion that may wait for ever."""
         requests, timing = self._clients, self._clients.cluster.options.timing
         for locker in requests.lockers.values():
-            locker.cached.cached_for = locker.replica.quiet_until = 0  # the stored deadline is too late now
+            locker.cached.cached_for = 0
+            locker.schedule.invalidate()  # the stored deadline is too late now
         for client in list(requests.clients):
             client.lag, client.stopped = 0, False
             while client.inbox:

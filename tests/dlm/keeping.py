@@ -187,7 +187,7 @@ class KeepStage(Stage):
         """Start daemons, and return while they load their saved tables. That takes them a lease."""
 
         def slow_down(locker: DlmService) -> None:
-            saved, first_deadline = locker.saving.table, locker.first_deadline
+            saved, refresh = locker.saving.table, locker.schedule.refresh
             load = saved.load
 
             def slow_load(table: Table) -> Iterator[int]:
@@ -199,7 +199,7 @@ class KeepStage(Stage):
 
             # A turn takes no virtual time, so the clock would never reach the end of the load.
             saved.load = slow_load
-            locker.first_deadline = lambda: (due := first_deadline()) and max(due, locker.replica.now + 1000)
+            locker.schedule.refresh = lambda: (due := refresh()) and max(due, locker.replica.now + 1000)
 
         for node in nodes:
             self.cluster.restart(node)

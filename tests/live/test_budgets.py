@@ -226,7 +226,7 @@ def test_work_of_each_core_for_a_name_that_is_given_back_among_many() -> None:
     assert isinstance(other, DlmService)
     caller.wait(10_000)
     master.private.unused.give_back_after = 1
-    master.replica.quiet_until = 0  # the stored deadline is too late now
+    master.schedule.invalidate()  # the stored deadline is too late now
     with Work(caller).counting() as work:
         caller.wait(1500)
     assert len(other.table.names) == 1

@@ -12,6 +12,7 @@ from dlm.node.failures.node_fencing import STARTUP_US
 from dlm.replication.replica import Replica
 from dlm.replication.saved_goodbyes import Wait, all_know_goodbyes, reported_wait
 from dlm.replication.saved_table import saved_summaries
+from dlm.replication.schedule import Stage
 from dlm.replication.surviving_state import decide_view
 from dlm.table.failures import Failure
 from dlm.table.lockspace_options import RECOVERY
@@ -31,6 +32,7 @@ class GoodbyeWait:
         self._entered: Wait | None = None  #: of the last primary view that the table has reached
         self._until = 0
         self._is_reforming = False
+        replica.schedule.add(Stage.LOCKS, replica, "table.failures.all", self.next_deadline)  # see LockNode.retry
 
     def report(self, attempts: Sequence[View]) -> Wait | None:
         """Return the wait for the commit token, as if this node had also installed these pending views."""

@@ -22,6 +22,7 @@ from typing import Any
 from dlm.node.failures.fence_agent_config import Agent, gist, unfenced_peers
 from dlm.node.locks.replies import Replies
 from dlm.replication.replica import Replica
+from dlm.replication.schedule import Stage
 from dlm.replication.surviving_state import ViewDecision
 from dlm.table import bodies
 from dlm.table.failures import EVERYWHERE
@@ -78,6 +79,7 @@ class Fencing:
         self._fenced: dict[Member, bool] = {}  #: by agents here, and not cleared yet; whether that was said
         self._asked: list[tuple[int, int, Member]] = []  #: (session, request, whom) of operators who said so
         self._checks: dict[int, tuple[int, int, int]] = {}  #: by ticket: (session, request, node)
+        replica.schedule.add(Stage.LOCKS, replica, "table.failures.all", self.next_deadline)  # see LockNode.retry
 
     # -- what the service tells
 

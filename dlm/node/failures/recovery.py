@@ -16,6 +16,7 @@ from dlm.node.failures.goodbye_wait import GoodbyeWait
 from dlm.node.locks.replies import Replies
 from dlm.replication.lease import stretched
 from dlm.replication.replica import Replica
+from dlm.replication.schedule import Stage
 from dlm.table import bodies
 from dlm.table.effects import FailureEvent, FailureStarted
 from dlm.table.failures import Failure
@@ -45,6 +46,7 @@ class FailureRecovery:
         self._asked: list[Asked] = []
         #: Who wants to hear of recoveries: by session and lockspace, what it has heard of.
         self._watches: dict[int, dict[str, set[tuple[str, int, int, int]]]] = {}
+        replica.schedule.add(Stage.LOCKS, replica, "table.failures.all", self.next_deadline)  # see LockNode.retry
 
     # -- what the service tells
 

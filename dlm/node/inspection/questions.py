@@ -24,6 +24,7 @@ from dlm.node.inspection.selection import EVERYTHING, Selection
 from dlm.node.locks.cached_locks import Uses
 from dlm.node.lockspaces.access import LockspaceAccess
 from dlm.replication.replica import Replica, State
+from dlm.replication.schedule import Stage
 from dlm.table import bodies
 from dlm.table.messages import Kind, Message, deflated, encode
 from dlm.table.names.directory import Placement
@@ -80,6 +81,7 @@ class Questions:
         self._ticket = 0
         self.others: set[int] = set()  #: members
         self._offsets: dict[int, int] = {}  #: this node's clock minus that of another node
+        replica.schedule.add(Stage.LAST, self, "waiting", self.next_deadline, self.run)
 
     # -- requests
 
@@ -253,10 +255,10 @@ class Questions:
             following = self.waiting[question.ticket] = queued.popleft()
             following.ticket, following.due = question.ticket, self._replica.now
 
-    def run(self) -> None:
+    def run(self, now: int) -> None:
         """Go on with the question that is due first. Only one, as the token waits meanwhile."""
         question = min(self.waiting.values(), key=lambda each: each.due)
-        if question.due <= self._replica.now:
+        if question.due <= now:
             self._step(question)
 
     def next_deadline(self) -> int | None:

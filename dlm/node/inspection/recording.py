@@ -67,6 +67,7 @@ class Recorders:
         self._sessions = sessions
         self.open: dict[int, Tape] = {}  #: by session
         self._ends: dict[int, _End] = {}  #: by session
+        replica.schedule.forbid_quiet(self, "open")
 
     def begin(self, session: int) -> dict[str, Any]:
         """Record for this session from now on. Returns the head; the table is read with ``piece``."""

@@ -22,6 +22,7 @@ from dlm.node.locks.operations import Operations
 from dlm.node.locks.private_names import PrivateNames
 from dlm.node.locks.replies import Replies
 from dlm.replication.replica import Replica
+from dlm.replication.schedule import Stage
 from dlm.table.budget import ITEM_COST
 from dlm.table.grants.lock import Key
 from vsync.service import SharedMemory
@@ -67,6 +68,8 @@ class CachedLocks:
         self.marks: dict[int, dict[int, int]] = {}  #: by session and slot: broken locks whose marks must stay
         self.in_the_way = replies.callbacks.cached
         self.cached_for = CACHED_FOR_US  #: µs; the simulator draws others
+        replica.schedule.add(Stage.LOCKS, self, "in_the_way", lambda: replica.now, self._take_back_blocking)
+        replica.schedule.add(Stage.LOCKS, self, "_offers", self._next_expiry, self._take_back_old, quiet=True)
 
     # -- requests
 
@@ -199,19 +202,17 @@ class CachedLocks:
 
     # -- time
 
-    def run(self, now: int) -> None:
-        """Take back some of those that block a request, or are old."""
+    def _take_back_blocking(self, now: int) -> None:
         for which in list(islice(self.in_the_way, AT_ONCE)):
             del self.in_the_way[which]
             self.take_back(which)
+
+    def _take_back_old(self, now: int) -> None:
         for _ in range(min(len(self._offers), AT_ONCE)):
             which, offer = next(iter(self._offers.items()))
             if offer.since + self.cached_for > now:
                 break
             self.take_back(which)
 
-    def next_deadline(self) -> int | None:
-        """When ``run`` has something to do."""
-        if self.in_the_way:
-            return self._replica.now
-        return next(iter(self._offers.values())).since + self.cached_for if self._offers else None
+    def _next_expiry(self) -> int:
+        return next(iter(self._offers.values())).since + self.cached_for

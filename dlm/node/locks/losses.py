@@ -19,6 +19,7 @@ from itertools import islice
 from dlm.modes import NONE
 from dlm.node.locks.handles import Handle, Session, Sessions
 from dlm.replication.replica import Replica
+from dlm.replication.schedule import Stage
 from dlm.restart_limits import OVERDUE_US
 from dlm.table.effects import Expired
 from dlm.table.messages import split_key
@@ -110,6 +111,7 @@ class Losses:
         self._lines: dict[tuple[str, str], dict[Program | None, _Line]] = {}  # by cause and explanation
         self._ends: dict[Program, tuple[str, int]] = {}  # why its locks were parked, and until when they may be
         self._lost_with_table: set[tuple[int, int]] = set()  # pid and number of counted locks with only a ticket
+        replica.schedule.add(Stage.EVENT, self, "log_at", lambda: self.log_at, self._write_if_due, quiet=True)
 
     # -- clients of this node
 
@@ -232,6 +234,10 @@ class Losses:
         line.keys += keys[: NAMES_PER_LINE - len(line.keys)]
         due = max(self._replica.now + COLLECT_US, self._quiet_until)
         self.log_at = min(self.log_at or due, due)
+
+    def _write_if_due(self, now: int) -> None:
+        if self.log_at <= now:
+            self.write_log()
 
     def write_log(self) -> None:
         """Write the lines that wait."""

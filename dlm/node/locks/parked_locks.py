@@ -20,6 +20,7 @@ from dlm.node.jobs import WINDOW, PacedJobs
 from dlm.replication.lease import stretched
 from dlm.replication.present_rules import all_know_tickets
 from dlm.replication.replica import Replica
+from dlm.replication.schedule import Stage
 from dlm.restart_limits import MAX_OVERDUE, OVERDUE_US
 from dlm.table.budget import ITEM_COST
 from dlm.table.deadlocks.waits import WaitIndex
@@ -63,6 +64,10 @@ class ParkedLocks:
         self._due: dict[Lock, int] = {}  #: the earliest time of each lock in ``timers``
         self._to_expire: OrderedDict[Lock, None] = OrderedDict()
         self.timers: list[tuple[int, int, Lock]] = []  #: a heap; it also has locks that are not parked any more
+        replica.schedule.add(
+            Stage.LOCKS, replica, "table.waits.parked", self.next_deadline, self.run, quiet=self._are_all_overdue
+        )
+        replica.schedule.add(Stage.LOCKS, self, "timers", run=self._drop_stale_timers, quiet=True)
 
     @property
     def _index(self) -> WaitIndex:
@@ -106,6 +111,14 @@ class ParkedLocks:
         if self._replica.outbox.passed(self._window_end) and (expiry := self._next_expiry(now)) is not None:
             times.append(expiry[0])
         return min(times, default=None)
+
+    def _are_all_overdue(self) -> bool:
+        index = self._replica.table.waits
+        return len(index.parked) <= len(index.overdue.locks)
+
+    def _drop_stale_timers(self, now: int) -> None:
+        if not self._replica.table.waits.parked:
+            self.run(now)
 
     def _time_over(self, lock: Lock, resource: Resource, now: int) -> int:
         """Return when the time of a lock is over that is parked now."""
@@ -251,4 +264,4 @@ class ParkedLocks:
             self._set_timer(lock, now + (stretched(left_us) if left_us > 0 else left_us))
             if (resource := index.newly_parked.pop(lock, None)) is not None:
                 self._set_timer(lock, self._time_over(lock, resource, now))
-        self._replica.quiet_until = 0
+        self._replica.schedule.invalidate()

@@ -86,14 +86,8 @@ class Timeouts:
             return self._heap if self._heap[0] < self._older[0] else self._older
         return self._heap or self._older or None
 
-    def due(self, now: int, most: int) -> list[Handle]:
-        """The handles whose requests give up by now, in the order of their times, each once; after looking at
-        ``most`` entries the others have to be asked for again.
-        """
-        return [entry[2] for entry in self.due_entries(now, most)]
-
-    def due_entries(self, now: int, most: int) -> list[Entry]:
-        """The same, with their requests."""
+    def due(self, now: int, most: int) -> list[Entry]:
+        """Remove and return the pending entries that are due, in order. This looks at only ``most`` entries."""
         found: list[Entry] = []
         for _ in range(most):
             heap = self._first()

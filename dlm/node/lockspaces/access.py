@@ -29,6 +29,7 @@ from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.owners import creation
 from dlm.replication.replica import Replica
+from dlm.replication.schedule import Stage
 from dlm.table import bodies
 from dlm.table.budget import ITEM_COST
 from dlm.table.effects import (
@@ -121,6 +122,7 @@ class LockspaceAccess:
         self._ticket = 0
         self.leaving = False  #: this node's locks have no handles any more, but they last until its goodbye
         self._view: RingId | None = None  #: the last primary view
+        replica.schedule.add(Stage.LOCKS, self, "repeats", self.next_deadline, self.run)
 
     # -- looked at by every request
 

@@ -1,7 +1,7 @@
 """The fast path for the two most common requests: a lock and an unlock with only the usual arguments.
 
 Each function either carries out a valid request, or returns False and leaves it to ``lock_requests``. They never
-refuse a request, so all refusals and their rules stay there. They keep ``Replica.quiet_until``.
+refuse a request, so all refusals and their rules stay there. They keep the stored deadline of the schedule.
 """
 
 from __future__ import annotations

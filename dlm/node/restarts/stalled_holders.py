@@ -20,6 +20,7 @@ from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.access import LockspaceAccess
 from dlm.replication.replica import Replica
+from dlm.replication.schedule import Stage
 
 __all__ = ["StalledHolders"]
 
@@ -42,6 +43,7 @@ class StalledHolders:
         self.seeds: dict[int, bytes] = {}  #: By session.
         self.grants: OrderedDict[HandleId, int] = OrderedDict()  #: The time of each grant, oldest first.
         self._paused_until = 0
+        replica.schedule.add(Stage.LOCKS, self, "grants", self.next_deadline, self.run)
 
     def granted(self, handle: Handle) -> None:
         """A client is told about a new lock."""

@@ -94,4 +94,4 @@ def _postpone_ring(host: SimNode, interval: int) -> None:
         engine.lease_basis += interval
     if lease.running:
         lease.deadline += interval
-    replica.quiet_until = 0  # it may be the time at which a single node renews its lease
+    replica.schedule.invalidate()  # it may be the time at which a single node renews its lease

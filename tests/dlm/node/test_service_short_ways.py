@@ -14,6 +14,7 @@ from dlm.modes import EX, NL
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.unused_names import UnusedNames
 from dlm.node.requests import lock_requests, plain_requests
+from dlm.replication.schedule import Schedule
 from dlm.table import messages
 from dlm.table.messages import Kind, decode
 from dlm.table.names.packing import contents
@@ -31,7 +32,7 @@ ODD: tuple[Any, ...] = (
 
 def general_ways(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dlm.node.service.PLAIN_VERBS", {})
-    monkeypatch.setattr("dlm.node.service.DlmService.is_quiet", lambda _: False)
+    monkeypatch.setattr(Schedule, "compute", lambda self, compute=Schedule.compute: (compute(self)[0], False))
     monkeypatch.setattr("dlm.replication.outbox.Outbox.as_sent", lambda *_: None)
     monkeypatch.setattr("dlm.table.table._FAST_PATHS", {})
     monkeypatch.setattr("dlm.table.grants.resource.PLAIN_FLAGS", ())
@@ -93,8 +94,8 @@ class Callers:
         """Ask for the deadline as the event loop does. Fire by the exact one, so that both runs fire alike."""
         service = node.service
         check_deadline(node.id, service)
-        self.quiet_inputs += bool(service.replica.quiet_until)
-        if (due := service.first_deadline()) is not None and due <= self.bus.now:
+        self.quiet_inputs += bool(service.schedule.quiet_until)
+        if service.schedule.compute()[0] <= self.bus.now:
             service.fire(self.bus.now)
         service.next_deadline()
 
@@ -163,11 +164,11 @@ def test_thin_names_and_stored_deadlines_change_nothing(seed: int, monkeypatch: 
 def quiet_bus() -> Bus:
     bus = Bus()
     assert bus[1].service.next_deadline() is None
-    assert bus[1].service.replica.quiet_until
+    assert bus[1].service.schedule.quiet_until
     return bus
 
 
-@fails_with(reverted(Operations._watch, "request.deadline < self._replica.quiet_until", "False"))
+@fails_with(reverted(Operations._watch, "self._replica.schedule.due_at(request.deadline)", "pass"))
 def test_a_timeout_lowers_the_stored_deadline() -> None:
     bus = quiet_bus()
     for timeout in (9 * MS, 5 * MS):

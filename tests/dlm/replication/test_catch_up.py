@@ -7,8 +7,8 @@ import random
 import pytest
 
 from dlm.modes import EX, NL
-from dlm.node.service import DlmService
 from dlm.replication.catch_up import PIECE, CatchUpReceiver, CatchUpSender, ReplayLog
+from dlm.replication.replica import Replica
 from dlm.replication.surviving_state import StateSummary, decide_view
 from dlm.table.messages import TAG, Kind, Message, decode
 from tests.dlm.bus import LEASE, Bus
@@ -364,7 +364,7 @@ def test_any_split_of_a_history(seed: int) -> None:
     assert [bus[node].service.losses.total for node in (1, 2, 3)] == [0, 0, 0]
 
 
-@fails_with(reverted(DlmService.first_deadline, " and replica.catch_up_sender is None", ""))
+@fails_with(reverted(Replica._next_chunk, " and self.catch_up_sender is None", ""))
 def test_a_donor_does_not_spin_while_its_catch_up_waits_for_room(monkeypatch) -> None:
     """Node 2 serves both a lagging and a new member. The table has to wait, so it must not keep a timer due."""
     bus = Bus()

@@ -106,7 +106,8 @@ def test_receipts_that_come_during_a_long_event_are_replaced_by_a_rotation():
 
     def overtake(kind, source, target):
         if kind == "RECEIPT":
-            service.overtaken, service.replica.quiet_until = 1, 0
+            service.overtaken = 1
+            service.schedule.invalidate()
         elif kind == "HOLD_CANCEL":
             service.overtaken = 0
         return False

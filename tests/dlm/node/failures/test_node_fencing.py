@@ -10,6 +10,7 @@ import pytest
 
 from dlm.node.failures.fence_agent_config import Agent
 from dlm.node.failures.node_fencing import MAX_PAUSE_US, PAUSE_US, RETRY_US, STARTUP_US, Fencing, Step
+from dlm.replication.schedule import Schedule
 from dlm.replication.surviving_state import ViewDecision
 from dlm.table.lockspace_options import FENCING
 from dlm.table.messages import Kind
@@ -53,6 +54,7 @@ class Machine:
             table=SimpleNamespace(failures=self.failures),
             send=lambda kind, body: self.sent.append((kind, body)),
         )
+        self.replica.schedule = Schedule(self.replica)
         replies: Any = SimpleNamespace(reply_when_stable=host.reply)
         self.stonith = Fencing(self.replica, replies, agents)
 

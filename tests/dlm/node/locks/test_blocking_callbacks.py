@@ -12,7 +12,7 @@ def test_a_refused_conversion_without_callbacks_drops_the_one_that_waits():
     held = stage.granted(stage.locks.lock(stage.client(1), b"r", PR, blocking=True))
     stage.holding(2, b"r", PR)
     node = stage.locks.lockers[1]
-    node.replica.quiet_until = 0
+    node.schedule.invalidate()
     node.replica.set_installing(True)  # as during a view change
     stage.locks.lock(stage.client(3), b"r", EX)
     stage.until(lambda: node.replies.callbacks.waiting)

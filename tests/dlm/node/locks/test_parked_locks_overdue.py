@@ -111,7 +111,7 @@ def test_overdue_locks_leave_the_nodes_quiet():
     overdue_lock(stage)
     stage.cluster.advance(LEASE_S)
     for locker in stage.locks.lockers.values():
-        assert locker.is_quiet()
+        assert locker.schedule.compute()[1]
         assert locker.parked.next_deadline() - locker.replica.now > parked_locks.OVERDUE_US // 2
 
 
@@ -206,7 +206,7 @@ def test_a_quiet_node_notices_a_request_that_joins_a_queue():
     waiter = Raw(stage, 3)
     stage.cluster.advance(SOON_S)
     assert overdue(stage, 2)
-    assert stage.locks.lockers[2].replica.quiet_until
+    assert stage.locks.lockers[2].schedule.quiet_until
     waiter.send("lock", h=1, name=b"r", mode=EX)
     assert seconds_until(stage, lambda: not stage.parked()) < SOON_S
 

@@ -21,6 +21,10 @@ SECOND = 1000 * MS
 MANY = 1 << 20
 
 
+def due(timers: Timeouts, now: int) -> list[Handle]:
+    return [entry[2] for entry in timers.due(now, MANY)]
+
+
 def request(deadline: int) -> Handle:
     return Handle(1, 1, b"k", Request(Kind.LOCK, 1, EX, 0, None, deadline=deadline))
 
@@ -32,9 +36,9 @@ class TestTimers:
         for handle in handles:
             timers.add(handle)
         assert timers.next_deadline() == 10
-        assert timers.due(9, MANY) == []
-        assert timers.due(20, MANY) == [handles[1], handles[3], handles[2]]
-        assert timers.due(20, MANY) == []
+        assert due(timers, 9) == []
+        assert due(timers, 20) == [handles[1], handles[3], handles[2]]
+        assert due(timers, 20) == []
         assert timers.next_deadline() == 30
 
     def test_an_answered_request_and_one_that_is_released_have_none(self) -> None:
@@ -46,7 +50,7 @@ class TestTimers:
         released.ending = True
         again.request = Request(Kind.CONVERT, 2, PR, 0, None)  # another operation of the same lock
         assert timers.next_deadline() is None
-        assert timers.due(1000, MANY) == []
+        assert due(timers, 1000) == []
 
     def test_answered_requests_with_long_time_outs_do_not_pile_up(self) -> None:
         timers = Timeouts()
@@ -58,7 +62,7 @@ class TestTimers:
             timers.add(handle)
             handle.request = None
         assert len(timers) <= 2 * len(waiting) + SLACK + 1
-        assert timers.due(3600 * SECOND, MANY) == waiting
+        assert due(timers, 3600 * SECOND) == waiting
 
     def test_what_has_piled_up_is_cleaned_a_few_at_a_time(self) -> None:
         """A clean-up looks at some entries with each new one, and changes nothing else."""
@@ -72,7 +76,7 @@ class TestTimers:
             if number % 4:
                 handles.pop(waiting).request = None
             assert len(timers) <= 2 * len(handles) + SLACK + number // LOOKED_AT
-        found = timers.due(1000, MANY)
+        found = due(timers, 1000)
         times = [handle.request.deadline for handle in found if handle.request is not None]
         assert times == sorted(times)
         assert len(found) == len(handles)
@@ -91,7 +95,7 @@ class TestTimers:
             assert deadline == calls * MET + 1
             calls += 1
         assert calls == 10
-        assert timers.due(10 * MET, MANY) == handles[-1:]
+        assert due(timers, 10 * MET) == handles[-1:]
 
     def test_so_many_give_up_in_a_turn(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr("dlm.table.budget.TURN_BUDGET", 10 * ITEM_COST)

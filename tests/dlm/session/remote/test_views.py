@@ -39,7 +39,7 @@ def test_a_node_that_drops_its_table(remote):
     stage = Three()
     service = stage.locks.lockers[3]
     deadline = service.replica.lease.deadline
-    service.replica.quiet_until = 0  # the vote that finds a divergence also resets it
+    service.schedule.invalidate()  # the vote that finds a divergence also resets it
     service.transitions.drop_copy("diverged")
     service.host.reform("test")
     stage.granted(stage.locks.lock(stage.client(1), b"x"), within=10)
