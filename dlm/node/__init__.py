@@ -1,26 +1,34 @@
 """The lock service inside every cluster node: its clients, their requests and the replies to them.
 
-The way of a request for a lock::
+The path of a request for a lock. Most requests take the left branch at each fork::
 
-    client
-      │ request
-      ▼
-    service ─▶ requests/verbs ─▶ requests/lock_requests      checks the arguments
-                                       │
-                                 locks/operations            makes a handle, watches the time-out
-                                       │
-                                 locks/private_names
-                        private here │     │ shared, or private to another node
-                                     │     ▼
-                                     │   the ring            orders the message for all nodes
-                                     │     │
-                                     │   service ─▶ ordered_inputs ─▶ node
-                                     ▼     ▼
-                                    dlm.table                decides, and returns effects
-                                       │
-                                 locks/replies ◀─▶ locks/deferred_replies
-      ▲ reply                          │           a grant may have to wait: for a view, a lease, a fenced node
-    client ◀───────────────────────────┘
+    service.request
+      │ usual arguments                 │ others, and all that must be refused
+    requests/plain_requests           requests/verbs ─▶ requests/lock_requests
+      │                                 │
+    Operations.lock_one               Operations.lock         register the handle and its timeout
+      │                                 │
+    PrivateNames.lock                 PrivateNames.operate
+      ├─────────────────────────────────┘
+      ├──────────────────────────────────────────────────────────────┐ the name is private to this node
+    Replica.send ─▶ outbox ─▶ the ring, which orders it              │
+      │                                                              │
+    service.deliver, on every node                                   │
+      │ quiet node                      │ otherwise; during a long   │
+      │                                 │ event via ordered_inputs   │
+    LockNode._apply_plain             LockNode.ordered               │
+      ├─────────────────────────────────┘                            │
+    Replica.apply ─▶ Table.apply ─▶ LockNode.outcomes              thin.lock or Resource.lock
+      ├──────────────────────────────────────────────────────────────┘
+    Replies.outcome
+      ├──────────────────────────────────────────────────────────────┐ nothing to wait for
+    locks/deferred_replies      until all members have the request;  │
+      │                         rarely for a view, lease or failure  │
+    service.received ─▶ Replies.retry_stable                         │
+      ├──────────────────────────────────────────────────────────────┘
+    Replies.send
+
+Parts register their timed work with ``dlm.replication.schedule``, which also decides whether the node is quiet.
 
 Each part imports only those above it:
 
@@ -30,13 +38,15 @@ Each part imports only those above it:
 ``failures/``       recovery and node fencing
 ``lockspaces/``     who may use which lockspace
 ``inspection/``     lists, questions to other nodes, recordings
-``operators/``      breaks and drains
+``operators/``      breaks, purges and drains
 ``restarts/``       the wait of a graceful stop, and the locks of stalled remote programs
 ``notices``         what an operator should correct
 ``node``            owns all these parts, and gives them the effects of the table
 ``transitions``     takes the table into the next view: continuing, catching up, joining or freezing
 ``ordered_inputs``  views and messages that wait while the table is busy
 ``goodbye``         ends all handles of a node that leaves, then tells the other members
+``departure``       the steps of a graceful stop
+``announcements``   what the node writes into the commit token
 ``requests/``       a function for each verb
 ``service``         what the ring calls
 ==================  ===========================================================================================

@@ -23,9 +23,11 @@ from typing import Any
 
 from dlm import idle_page
 from dlm.modes import EX, MODES
+from dlm.node import announcements
 from dlm.node.failures.node_fencing import Fencing
 from dlm.node.goodbye import Goodbye
 from dlm.node.locks import deferred_replies
+from dlm.node.locks.confirmations import Confirmations
 from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.locks.private_names import PrivateNames
 from dlm.node.locks.replies import Replies
@@ -222,7 +224,7 @@ MUTANTS = (
     if ("""), stress=AWAY),
     _mutant("what a view has dropped is not sent again", "K6", (Outbox.rewind, FIRST, "return"), stress=AWAY),
     _mutant("the state after an attempt is not announced", "K7",
-        (DlmService.announce, "in attempts", "in ()"), stress=RESTARTS),
+        (announcements.state_summary, "in attempts", "in ()"), stress=RESTARTS),
     _mutant("a state that has been overtaken goes on", "K8, C5",
         (surviving_state.decide_view, " and best_ring >= last", ""),
         stress=RESTARTS, plugins=holding),
@@ -338,7 +340,7 @@ MUTANTS = (
 
 KEPT = (
     Mutant("KEEP is answered before all members have it", "M1",
-        (Replies.reply_when_stable, "wrote(self._replica.table.applied,", "wrote(0,")),
+        (Confirmations.reply_when_stable, "wrote(self._replica.table.applied,", "wrote(0,")),
     Mutant("a kept lock ends with its node", "M2", (Resource.remove_nodes, "lock.kept is not None", "False")),
     Mutant("a kept lock ends with its session", "M2", (Resource.session_ended, "lock.kept is not None", "False")),
     Mutant("the end of a former session finds a lock that has moved", "M3",

@@ -268,7 +268,7 @@ class Fencing:
             if target in pending:
                 self._asked.append((session, rid, target))
             else:
-                self._replies.reply_when_stable(session, rid, {"node": target.node})
+                self._replies.confirmations.reply_when_stable(session, rid, {"node": target.node})
 
     # -- for people
 

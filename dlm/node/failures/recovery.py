@@ -170,6 +170,6 @@ class FailureRecovery:
         asked, self._asked = self._asked, []
         for each in asked:
             if left.isdisjoint(each.failures):
-                self._replies.reply_when_stable(each.session, each.rid, {})
+                self._replies.confirmations.reply_when_stable(each.session, each.rid, {})
             else:
                 self._asked.append(each)

@@ -322,7 +322,7 @@ class LockspaceAccess:
             self._pending[effect.ticket] = pending
             row = {} if space is None or kind is Kind.SPACE_RELEASE else space.row()
             confirm = partial(self._confirm, effect.ticket, space, row)
-            self._replies.reply_when_stable(pending.session, pending.rid, confirm)
+            self._replies.confirmations.reply_when_stable(pending.session, pending.rid, confirm)
 
     def _repeat(self, pending: Pending) -> None:
         if pending.kind is Kind.SPACE_RELEASE:

@@ -1,1 +1,1 @@
-"""What an operator does to locks: break one, or drain the node."""
+"""What an operator does to locks: break one, purge orphans, or drain the node."""

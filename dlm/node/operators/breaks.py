@@ -114,7 +114,9 @@ class Breaks:
         yield from self._parked.expire_all(locks)
         yield from self._jobs.delivered()
         if ticket in self._waiting:
-            self._replies.reply_when_stable(*self._waiting[ticket], partial(self._confirm, ticket, "gone"))
+            self._replies.confirmations.reply_when_stable(
+                *self._waiting[ticket], partial(self._confirm, ticket, "gone")
+            )
 
     def entered(self, view: View) -> None:
         """A regular view. It may have dropped messages."""
@@ -144,7 +146,9 @@ class Breaks:
                 self._note(key, lock, Held(*fields), by)
             if Member(node, incarnation) == self._host.me and ticket in self._waiting:
                 if outcome == "broken":
-                    self._replies.reply_when_stable(*self._waiting[ticket], partial(self._confirm, ticket, outcome))
+                    self._replies.confirmations.reply_when_stable(
+                        *self._waiting[ticket], partial(self._confirm, ticket, outcome)
+                    )
                 else:
                     self._reply(ticket, outcome)
             return

@@ -30,18 +30,18 @@ class Pause:
         self._kept = kept
         self._progress_at = 0
         self._unsettled_at = 0  #: when a lock was last seen to be unkept, or to await the reply to KEEP
-        self._keeps = 0  #: ``Replies.keeps`` at the time of the last progress
+        self._keeps = 0  #: ``Confirmations.keeps`` at the time of the last progress
 
     def begin(self) -> None:
         """The clients are about to hear of the pause."""
         self._progress_at = self._unsettled_at = self._replica.now
-        self._keeps = self._replies.keeps
+        self._keeps = self._replies.confirmations.keeps
 
     def clients_are_ready(self) -> bool:
         """True if their locks are kept and they have the replies, or if waiting for that is pointless."""
         now, lease = self._replica.now, self._replica.host.config.timing.lease
-        if self._keeps != self._replies.keeps:
-            self._keeps, self._progress_at, self._unsettled_at = self._replies.keeps, now, now
+        if self._keeps != self._replies.confirmations.keeps:
+            self._keeps, self._progress_at, self._unsettled_at = self._replies.confirmations.keeps, now, now
         if now - self._progress_at >= lease:
             return True
         holders = [self._sessions[number] for number in self._kept.watching if self._sessions[number].handles]

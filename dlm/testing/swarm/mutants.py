@@ -67,7 +67,8 @@ _OF_MEMORY = (
 #: Their seeds run as with ``--kept``.
 _OF_KEPT_LOCKS = (
     Mutant("a change of a lockspace is confirmed on delivery", "OPTION",
-        (LockspaceAccess._tell, "self._replies.reply_when_stable(pending.session, pending.rid, confirm)",
+        (LockspaceAccess._tell,
+            "self._replies.confirmations.reply_when_stable(pending.session, pending.rid, confirm)",
             "confirm(True)")),
     Mutant("kept: an operation behind a SAFE packet is confirmed too early", "CONFIRMED",
         (RingWindow.confirmable, "not self.alone", "False")),

@@ -7,7 +7,7 @@ import pytest
 import dlm
 from dlm.modes import NL
 from dlm.node.locks import deferred_replies
-from dlm.node.locks.replies import Replies
+from dlm.node.locks.confirmations import Confirmations
 from dlm.node.lockspaces.access import LockspaceAccess
 from dlm.replication.replica import State
 from dlm.testing.swarm.mutants import MUTANTS
@@ -106,7 +106,7 @@ def test_a_request_is_confirmed_when_the_other_members_have_it(name, view):
     done(bus, rid)
 
 
-@fails_with(reverted(Replies.confirm_sent, "self._replica.outbox.ring == membership", "True"))
+@fails_with(reverted(Confirmations.confirm_sent, "self._replica.outbox.ring == membership", "True"))
 def test_a_purge_that_never_left_its_node_is_not_confirmed_in_the_next_membership():
     bus, rid = REQUESTS["purge"]()
     exclude_and_admit(bus)

@@ -7,7 +7,7 @@ import os
 
 import pytest
 
-from dlm.node.locks.replies import Replies
+from dlm.node.locks.confirmations import Confirmations
 from dlm.replication import saved_table, surviving_state
 from dlm.replication.replica import Replica
 from dlm.replication.state_transfer import Donor
@@ -227,7 +227,7 @@ def test_the_watermark_covers_the_tokens_that_only_the_node_of_a_cached_lock_kno
     assert story.locks.lockers[3].table.spaces.watermark(b"a\0r") >= held.fence
 
 
-@fails_with(reverted(Replies._keep_done, "self._add_watermark(handle, result)", "pass"))
+@fails_with(reverted(Confirmations.keep_done, "self.add_watermark(handle, result)", "pass"))
 def test_the_reply_to_keep_and_the_push_kept_have_the_watermark(monkeypatch):
     story, pushed = Story(), []
     program, held = story.holder(remote=False, keep=False, space="a")

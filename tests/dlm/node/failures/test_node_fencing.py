@@ -55,7 +55,7 @@ class Machine:
             send=lambda kind, body: self.sent.append((kind, body)),
         )
         self.replica.schedule = Schedule(self.replica)
-        replies: Any = SimpleNamespace(reply_when_stable=host.reply)
+        replies: Any = SimpleNamespace(confirmations=SimpleNamespace(reply_when_stable=host.reply))
         self.stonith = Fencing(self.replica, replies, agents)
 
 

@@ -1,6 +1,6 @@
 """What a node tells its clients about kept locks, and when."""
 
-from dlm.node.locks.replies import Replies
+from dlm.node.locks.confirmations import Confirmations
 from tests.dlm.keeping import LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 from vsync.testing.frame_faults import TYPE_AT
@@ -8,7 +8,7 @@ from vsync.testing.violation import Violation
 from vsync.wire.frames import FrameType
 
 PUSHES_EARLY = reverted(
-    Replies._keep_done,
+    Confirmations.keep_done,
     'result["h"] = handle.h',
     'return self._host.push(handle.session, "dlm", "kept", {**result, "h": handle.h})',
 )
@@ -29,7 +29,7 @@ def test_a_stalled_holder_gains_the_keep_time_only_when_all_members_have_the_kee
     stage.takes_over(waiter, held)
 
 
-@fails_with(reverted(Replies.reply_when_stable, "self._host.ask_receipts()", "pass"))
+@fails_with(reverted(Confirmations.reply_when_stable, "self._host.ask_receipts()", "pass"))
 def test_the_reply_to_a_keep_does_not_wait_for_a_rotation_of_the_token():
     stage = KeepStage()
     _, held = stage.holder(keep=None)

@@ -4,6 +4,7 @@ from itertools import permutations
 
 import pytest
 
+from dlm.node.departure import Departure
 from dlm.node.locks import deferred_replies
 from dlm.node.restarts.full_stop import FullStop
 from dlm.node.restarts.graceful_stop import GracefulStop
@@ -91,7 +92,7 @@ def test_a_node_that_stays_up_retains_its_locks_while_the_others_restart():
     assert not held.kept, "the pause has ended"
 
 
-@fails_with(reverted(DlmService.prepare_to_leave, "self.host.config.timing.keep or ", ""))
+@fails_with(reverted(Departure.prepare, "node.host.config.timing.keep or ", ""))
 def test_a_node_that_is_stopped_while_it_joins_does_not_end_the_keeping_of_the_others():
     stage = KeepStage()
     held = holders(stage)[1]
@@ -228,7 +229,7 @@ def test_a_node_does_not_wait_for_the_goodbye_of_another_if_a_quorum_stays():
     assert stage.cluster[2].up
 
 
-@fails_with(reverted(DlmService.waits_to_leave, "if self._is_needed_by_members()", "if False"))
+@fails_with(reverted(Departure.waits_until, "if self._is_needed_by_members()", "if False"))
 def test_a_node_waits_for_a_goodbye_that_takes_longer_than_its_own_patience(monkeypatch):
     monkeypatch.setattr(departure, "LEAVE_PATIENCE", round(LEASE_S / 4 * 1e6))  # as with a lease of 8 s
     stage = KeepStage()

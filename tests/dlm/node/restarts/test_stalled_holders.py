@@ -62,7 +62,7 @@ def test_a_brief_lock_is_never_kept():
     stage.call(holder, lambda: held.release(wait=True))
     assert not stage.locks.lockers[1].stalled.grants
     stage.cluster.advance(LEASE_S)
-    assert stage.locks.lockers[1].replies.keeps == 0
+    assert stage.locks.lockers[1].replies.confirmations.keeps == 0
 
 
 @fails_with(reverted(StalledHolders.granted, "handle.may_keep", "True"))
@@ -106,7 +106,7 @@ def test_the_lock_of_a_program_that_is_slow_to_exit_is_not_kept():
     holder, held = stage.holder(keep=None)
     holder.client.connection.keeper.at_exit()
     stage.cluster.advance(LEASE_S)
-    assert (held.valid, stage.locks.lockers[1].replies.keeps) == (True, 0)
+    assert (held.valid, stage.locks.lockers[1].replies.confirmations.keeps) == (True, 0)
 
 
 def test_a_client_may_ask_while_the_keep_of_its_node_is_in_flight():
@@ -117,7 +117,7 @@ def test_a_client_may_ask_while_the_keep_of_its_node_is_in_flight():
     stage.cluster.advance(LEASE_S / 2)
     let_go()
     stage.until(lambda: held.kept)
-    assert stage.locks.lockers[1].replies.keeps == 1
+    assert stage.locks.lockers[1].replies.confirmations.keeps == 1
     holder.reset(goes_to=2)
     stage.outlives(held, stage.waiter(), at=2)
 

@@ -1,0 +1,50 @@
+"""What the lock service writes into the commit token. The members decide from it whose table continues."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from dlm.node.node import LockNode
+from dlm.replication.forecast import Forecast
+from dlm.replication.lease import ASIDE
+from dlm.replication.present_rules import BATCHES_ASIDE, RULES_ASIDE, TICKETS_ASIDE, TOKENS_ASIDE
+from dlm.replication.remote_holders import report
+from dlm.replication.saved_goodbyes import GOODBYE_ASIDE, GoodbyeReport
+from dlm.replication.saved_table import SAVED_ASIDE
+from dlm.replication.surviving_state import NOTHING, StateSummary, summary_if_installed
+from vsync.types import NO_RING, View
+
+__all__ = ["asides", "state_summary"]
+
+
+def state_summary(node: LockNode, forecast: Forecast, attempts: Sequence[View]) -> bytes:
+    """Describe the table after all delivered messages, as if the pending views had been installed."""
+    replica = node.replica
+    summary = StateSummary(
+        ring=forecast.ring if forecast.complete else NO_RING,
+        applied=forecast.applied,
+        complete=forecast.complete,
+        admitted=forecast.admitted,
+        waiting=replica.now < replica.lease.grace_until,
+        members=forecast.present(),
+        replayable_from=forecast.replayable_from if forecast.complete else NOTHING,
+        options=node.default_answer.options,
+        split=not node.host.config.quorum.excludes,
+        nodes=tuple(peer.node for peer in node.host.config.peers),
+        agents=tuple(sorted(node.agents)),
+    )
+    for view in attempts:
+        summary = summary_if_installed(summary, view, replica.me)
+    return summary.encode()
+
+
+def asides(node: LockNode, attempts: Sequence[View]) -> dict[int, bytes]:
+    """Return the extension fields by key. An empty one announces a feature."""
+    remote = report(node.replica.lease, node.replica.now) if "remote" in node.config.sections else {}
+    lease = node.replica.lease.report(attempts, node.replica.now).encode()
+    keep = node.replica.keep.report(attempts, node.replica.now)
+    saved = node.saving.table.summary.encode() if node.saving.table is not None else b""
+    features = {RULES_ASIDE: b"", TOKENS_ASIDE: b"", BATCHES_ASIDE: b"", TICKETS_ASIDE: b""}
+    features[GOODBYE_ASIDE] = GoodbyeReport(node.saving.goodbye, node.goodbye_wait.report(attempts)).encode()
+    provisional = node.replica.provisional.report(attempts, node.replica.now)
+    return {ASIDE: lease, **features, SAVED_ASIDE: saved, **remote, **keep, **provisional}
