@@ -19,7 +19,6 @@ from dlm.node.failures.recovery import FailureRecovery
 from dlm.node.hold_limits import HoldLimits
 from dlm.node.locks import deferred_replies
 from dlm.node.locks.parked_locks import ParkedLocks
-from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.access import LockspaceAccess
 from dlm.node.operators.drain import Drain
@@ -185,7 +184,7 @@ MUTANTS = (
         (Table.after_operation, "self.names.get(key)", "self.names[key]")),
     Mutant("a grant goes by options that only its node has", "GRANT-Q2",
         (deferred_replies.why_deferred, "is_changing(replica, handle.key)", "False"),
-        (Replies._nothing_waits, "table.spaces.last_change > replica.replay_log.stable", "False")),
+        (deferred_replies.nothing_waits, "table.spaces.last_change > replica.replay_log.stable", "False")),
     Mutant("a converting handle forgets its alternative mode", "GRANT-Q2",
         (conversion.certain_mode, FIRST, "flags &= ~(Flag.ALTPR | Flag.ALTCW)")),
     Mutant("a command that turns fencing on leaves absent nodes alone", "FAILURE",

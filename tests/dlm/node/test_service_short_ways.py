@@ -34,6 +34,7 @@ def general_ways(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dlm.node.service.PLAIN_VERBS", {})
     monkeypatch.setattr(Schedule, "compute", lambda self, compute=Schedule.compute: (compute(self)[0], False))
     monkeypatch.setattr("dlm.replication.outbox.Outbox.as_sent", lambda *_: None)
+    monkeypatch.setattr("dlm.node.locks.replies.nothing_waits", lambda _: False)
     monkeypatch.setattr("dlm.table.table._FAST_PATHS", {})
     monkeypatch.setattr("dlm.table.grants.resource.PLAIN_FLAGS", ())
     monkeypatch.setattr("dlm.table.names.thin.unlock", lambda *_: False)
