@@ -43,12 +43,13 @@ class StalledHolders:
         self.seeds: dict[int, bytes] = {}  #: By session.
         self.grants: OrderedDict[HandleId, int] = OrderedDict()  #: The time of each grant, oldest first.
         self._paused_until = 0
-        replica.schedule.add(Stage.LOCKS, self, "grants", self.next_deadline, self.run)
+        replica.schedule.add(Stage.LOCKS, self, "grants", self.next_deadline, self.run, quiet=True)
 
     def granted(self, handle: Handle) -> None:
         """A client is told about a new lock."""
         if handle.may_keep and self._replica.keep.setting:
             self.grants[handle.session, handle.h] = self._replica.now
+            self._replica.schedule.due_at(self._replica.now + self._stall_us())
 
     def forget(self, handle: Handle) -> None:
         """The lock has ended, or its client has decided by itself."""

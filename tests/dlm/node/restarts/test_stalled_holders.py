@@ -1,11 +1,16 @@
 """The node keeps the lock of a remote program that stalls right after the grant, and of no other program."""
 
+import sys
+from dataclasses import replace
+
 import pytest
 
 import dlm
-from dlm.node.restarts.stalled_holders import StalledHolders
+from dlm.keep_secrets import SECRET_BYTES
+from dlm.node.restarts.stalled_holders import STALL, StalledHolders
 from dlm.session.keeping.keeper import Keeper
 from dlm.session.keeping.kept import Kept
+from tests.dlm.bus import CLIENT, LEASE, Bus
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 
@@ -168,3 +173,55 @@ def test_an_invalid_conversion_with_persistent_leaves_the_lock_kept(value, flags
     error = stage.call(holder, lambda: held.convert("EX", value=value, flags=flags | dlm.Flag.PERSISTENT))
     assert isinstance(error, dlm.InvalidRequest)
     assert held.kept
+
+
+def connect_remotely(bus):
+    """Open session 9 at node 1, as a remote client with default settings does."""
+    service = bus[1].service
+    service.replica.keep.setting = 10 * LEASE
+    service.open(9, replace(CLIENT, last_heard=lambda: bus.now), bus.now)
+    bus.call(1, "auto_keep", 9, secret=bytes(SECRET_BYTES))
+    assert service.stalled.seeds
+    bus.run()
+
+
+@fails_with(reverted(StalledHolders.granted, "self._replica.schedule.due_at(", "("))
+def test_a_remote_grant_lowers_the_stored_deadline():
+    bus = Bus()
+    connect_remotely(bus)
+    assert bus[1].service.next_deadline() is None
+    bus.lock(1, session=9)
+    bus.run()
+    assert bus[1].service.schedule.quiet_until == bus.now + STALL * LEASE
+
+
+def calls_for_a_local_lock(bus, name):
+    """Count the calls in the lock services, which are asked for their deadlines as by the event loop."""
+    calls, before = [], sys.gettrace()
+    bus[1].service.next_deadline()
+    sys.settrace(lambda frame, *_: calls.append((frame.f_globals.get("__name__", ""), frame.f_code.co_name)))
+    try:
+        _, h = bus.lock(1, name)
+        bus.run()
+        bus.call(1, "unlock", h=h)
+        bus.run()
+    finally:
+        sys.settrace(before)
+    # The checker of the bus reads the lease of each holder.
+    return sum(module.startswith(("dlm.node", "dlm.replication")) and name != "lease" for module, name in calls)
+
+
+@fails_with(
+    reverted(StalledHolders.__init__, "quiet=True)", 'quiet=True); replica.schedule.forbid_quiet(self, "seeds")')
+)
+@pytest.mark.parametrize("holds", [False, True])
+def test_a_remote_session_costs_a_local_lock_no_call(holds):
+    bus = Bus()
+    calls_for_a_local_lock(bus, b"the first unused name sets a deadline")
+    alone = calls_for_a_local_lock(bus, b"a")
+    connect_remotely(bus)
+    if holds:
+        bus.lock(1, session=9)
+        bus.run()
+    assert calls_for_a_local_lock(bus, b"b") == alone > 0
+    assert len(bus[1].service.stalled.grants) == holds
