@@ -169,7 +169,7 @@ def quiet_bus() -> Bus:
     return bus
 
 
-@fails_with(reverted(Operations._watch, "self._replica.schedule.due_at(request.deadline)", "pass"))
+@fails_with(reverted(Operations.lock_one, "self._replica.schedule.due_at(request.deadline)", "pass"))
 def test_a_timeout_lowers_the_stored_deadline() -> None:
     bus = quiet_bus()
     for timeout in (9 * MS, 5 * MS):
@@ -178,7 +178,7 @@ def test_a_timeout_lowers_the_stored_deadline() -> None:
 
 
 @fails_with(reverted(UnusedNames.add, " or not self._oldest", ""))
-def test_the_first_unused_name_discards_the_stored_deadline() -> None:
+def test_the_first_unused_name_lowers_the_stored_deadline() -> None:
     bus = quiet_bus()
     _, h = bus.lock(1)
     bus.run()

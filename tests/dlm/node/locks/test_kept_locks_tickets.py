@@ -311,7 +311,7 @@ def test_its_hold_limit_frees_it():
     assert compared(story) == [{"h": 1, "reason": "max_hold"}]
 
 
-@fails_with(reverted(Replies.outcome, "self._sessions.has_ticket(handle)", "self._sessions.keep_time(handle)"))
+@fails_with(reverted(Replies.outcome, " or h in caller.tickets", ""))
 def test_a_conversion_is_answered_only_when_all_members_have_it():
     """M10. Otherwise RESUME would restore a mode that the program has given up."""
     stage = stable_stage()
