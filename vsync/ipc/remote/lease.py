@@ -35,6 +35,8 @@ class Answer(NamedTuple):
 
     def is_news(self, told: Answer | None) -> bool:
         """False if it only lengthens a span that lasts until the client's next requests."""
+        if self == told:  # as with most replies
+            return False
         if told is None or self._replace(span=told.span) != told or self.span < told.span:
             return True
         return told.span < self.span and told.is_short

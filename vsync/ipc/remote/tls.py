@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import re
+import socket
 import ssl
 import time
 from collections.abc import Iterable
@@ -19,6 +21,8 @@ __all__ = ["TlsSocket", "client_context", "load_own", "node_context", "pem_parts
 _PART = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----([^-]*+)-----END \1-----")
 _PEM_LINE = 64
 _CLOEXEC = 1
+_LONGEST_RECORD = 1 << 14  # bytes. If a read took only a part of one, ``epoll`` would not report the rest
+RECORDS_PER_READ = 64  #: so that a stream of tiny records cannot occupy a node
 _NOT_NOW = ssl.SSLWantReadError, ssl.SSLWantWriteError
 
 
@@ -43,6 +47,25 @@ class TlsSocket(ssl.SSLSocket):
             raise BlockingIOError from None
         except ssl.SSLError as e:
             raise BrokenPipeError(reason(e)) from None
+
+
+class NodeTlsSocket(TlsSocket):
+    """Reads the records that have arrived, so that the requests of one program share a turn and a packet."""
+
+    def recv(self, buflen: int = 1024, flags: int = 0) -> bytes:
+        data = record = super().recv(buflen)
+        try:
+            for _ in range(RECORDS_PER_READ - 1):
+                if not record or len(data) + _LONGEST_RECORD > buflen:
+                    break
+                record = self.read(_LONGEST_RECORD)
+                data += record
+        except _NOT_NOW:
+            pass
+        except OSError:  # the requests before the error count. The next poll reports the end
+            with contextlib.suppress(OSError):
+                socket.socket.shutdown(self, socket.SHUT_RD)  # that of ``ssl`` would switch to plain text
+        return data
 
 
 def pem_parts(text: str) -> list[str]:
@@ -104,6 +127,7 @@ def node_context(key_list: str, pem: str, clients: Iterable[bytes]) -> ssl.SSLCo
     for certificate in filter(None, clients):
         context.load_verify_locations(cadata=certificate)
         time.sleep(0)  # that call holds the GIL, which the ring's thread needs
+    context.sslsocket_class = NodeTlsSocket
     context.num_tickets = 0  # every connection proves its key
     return context
 
