@@ -17,6 +17,7 @@ import threading
 from collections.abc import Callable, Sized
 from contextvars import Context
 from importlib import import_module
+from types import BuiltinFunctionType, CodeType
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 __all__ = [
     "LOOKUP_HELPERS", "LOOP_GETTER", "THREAD_CONTEXT", "GeneratorManager", "NativeRLock", "actions_of",
     "call_after_joining_threads", "from_c", "get_frame", "has_gil", "has_tls_state", "is_last_turn",
-    "loop_or_none", "referenced_context", "sha256", "starting_threads",
+    "loop_or_none", "referenced_context", "running_code", "sha256", "starting_threads", "tls_write_of",
 ]  # fmt: skip
 
 # Why: only the stack tells which statement, generator or job is calling. ``inspect.currentframe`` costs a call.
@@ -160,6 +161,35 @@ def has_tls_state(sock: object) -> bool:
     If it breaks: every TLS socket is closed as soon as it reads a reset, before its owner has unregistered it.
     """
     return getattr(sock, "_sslobj", None) is not None
+
+
+def tls_write_of(sock: object) -> Callable[[memoryview], int] | None:
+    """Return the builtin behind ``SSLSocket.send``. It holds its buffer, and runs signal handlers only at its end.
+
+    Why: ``vsync.ipc.remote.shared_tls`` must know which Python function is running while OpenSSL writes.
+    If it breaks, and without the GIL: this returns ``None``, and remote requests take a detour through a thread.
+    """
+    write = getattr(getattr(sock, "_sslobj", None), "write", None)
+    is_usable = isinstance(write, BuiltinFunctionType) and has_gil()
+    return write if is_usable and hasattr(sys, "_current_frames") else None
+
+
+def running_code(thread: int) -> CodeType | None:
+    """Return the code of the innermost Python function of another thread, or ``None`` if that is unknown.
+
+    Why: nothing else shows that a signal handler has interrupted a write of ``tls_write_of``.
+    If it breaks: a remote session does not renew its lease until such a handler returns.
+    """
+    # In 3.11, a collection during this call can deadlock the interpreter (gh-106883).
+    pauses_collector = sys.version_info < (3, 12) and gc.isenabled()
+    if pauses_collector:
+        gc.disable()
+    try:
+        frame = sys._current_frames().get(thread)
+    finally:
+        if pauses_collector:
+            gc.enable()
+    return None if frame is None else frame.f_code
 
 
 # Why: ``hashlib`` loads OpenSSL, which slows the start of a client that only hashes a few short values.

@@ -10,7 +10,7 @@ import msgpack
 from vsync.errors import ProtocolError
 from vsync.helpers.cpython import from_c
 
-__all__ = ["MAX_IPC_FRAME", "PROTOCOL_VERSION", "Decoder", "encode"]
+__all__ = ["MAX_IPC_FRAME", "PROTOCOL_VERSION", "Decoder", "decode", "encode"]
 
 MAX_IPC_FRAME = 2 << 20  #: bytes without the length; twice the largest message: listings are long
 PROTOCOL_VERSION = 1
@@ -92,12 +92,13 @@ class Decoder:
             return None
         self._at, self.has_bytes = end, end < len(self._data)
         if size < _LONG:
-            return _decoded(self._data[start:end])
+            return decode(self._data[start:end])
         with memoryview(self._data) as data, data[start:end] as body:
-            return _decoded(body)
+            return decode(body)
 
 
-def _decoded(body: bytes | bytearray | memoryview) -> list[Any]:
+def decode(body: bytes | bytearray | memoryview) -> list[Any]:
+    """Return the frame for the bytes that follow a length. Raises ``ProtocolError``."""
     try:
         frame = msgpack.unpackb(body, strict_map_key=False)
     # msgpack raises whatever its parts raise: bad UTF-8, unhashable keys, too deep nesting, trailing bytes

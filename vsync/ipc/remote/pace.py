@@ -81,6 +81,10 @@ class Pace:
         self.asked = now
         return True
 
+    def would_oversleep(self, now: int) -> bool:
+        """True if ``should_ask`` must learn of a request that is sent now, because it may end the rest."""
+        return self.rests and self._review_at <= now
+
     def _pause(self) -> int:
         """Return the time between two requests. The reply must arrive before the lease expires."""
         return max(self.answer.idle_pause - self._round_trip, self.interval) if self.rests else self.interval

@@ -3,22 +3,25 @@
 import subprocess
 import sys
 import threading
+from unittest.mock import Mock
 
 import pytest
 
 from tests.dlm.session.restarts.site import KEEP_MS, LONG_S
 from tests.waiting import until
-from vsync.ipc.remote import tunnel
+from vsync.ipc.remote import shared_tls, tunnel
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(240)]
 
 EXITS_AFTER_RELEASE = """
 import asyncio, os, sys, time, dlm
+from vsync.ipc.remote import shared_tls
 from vsync.ipc.remote.tunnel import Tunnel
 
 read = Tunnel._from_channel
 Tunnel._from_channel = lambda tunnel: time.sleep(0.02) or read(tunnel)  # the thread loses every race
-url, name, form = sys.argv[1:]
+url, name, form, longest_own_write = sys.argv[1:]
+shared_tls.SHORT = int(longest_own_write)
 
 async def with_asyncio():
     lock = dlm.AsyncClient(url, keep=True).lock(name)
@@ -40,22 +43,26 @@ os.execv("/bin/true", ["true"]) if form == "exec" else os._exit(0)
 
 
 @pytest.mark.parametrize("form", ["with", "exec", "all", "async with", "async release"])
-def test_a_release_has_left_the_process_when_its_call_returns(site, form):
+@pytest.mark.parametrize("short", [shared_tls.SHORT, 0], ids=["own write", "queued"])
+def test_a_release_has_left_the_process_when_its_call_returns(site, form, short):
     name = f"exits/{form}"
     subprocess.run(
-        [sys.executable, "-c", EXITS_AFTER_RELEASE, site.url("a"), name, form], check=True, timeout=LONG_S
+        [sys.executable, "-c", EXITS_AFTER_RELEASE, site.url("a"), name, form, str(short)],
+        check=True,
+        timeout=LONG_S,
     )
     site.local("b").acquire(name, timeout=KEEP_MS / 2000).release()
 
 
 def test_a_release_does_not_wait_for_a_congested_connection(site, monkeypatch):
     held = site.remote("a").acquire("congested", keep=False)
-    own, send = held._session.channel._tunnel, tunnel._send
+    far = held._session.channel._tunnel._far
     with monkeypatch.context() as patch:
         patch.setattr(tunnel, "LAST_S", LONG_S * 100)  # the test would time out
-        patch.setattr(tunnel, "_send", lambda end, unsent: end is not own._far and send(end, unsent))
+        patch.setattr(far, "_has_room", bool)
+        patch.setattr(far.socket, "send", Mock(side_effect=BlockingIOError))
         held.release()
-        assert own._up
+        assert far.unsent
     site.local("b").acquire("congested", timeout=LONG_S).release()
 
 
@@ -66,6 +73,7 @@ def test_releases_wait_only_once_for_a_thread_that_does_not_run(site, monkeypatc
     read = own._from_channel
     own._from_channel = lambda: may_run.wait() and read()
     try:
+        monkeypatch.setattr(shared_tls, "SHORT", 0)
         monkeypatch.setattr(tunnel, "LAST_S", 0.2)
         first.release()
         monkeypatch.setattr(tunnel, "LAST_S", LONG_S * 100)  # the test would time out

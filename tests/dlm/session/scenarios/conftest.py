@@ -1,18 +1,13 @@
-"""Each test of this folder runs over daemons and over embedded nodes."""
+"""Each test of this folder runs over daemons and over embedded nodes, and many also as a remote client."""
 
 import contextlib
-import gc
 import signal
 
 import pytest
 
-from tests.dlm.session.scenarios.hosts import Daemons, Embedded
+from tests.dlm.session.scenarios.hosts import kinds_of_hosts
 
-
-@pytest.fixture(scope="module", params=[pytest.param(Daemons, marks=pytest.mark.live), Embedded])
-def kind(request):
-    gc.freeze()  # a collection of all that earlier tests have left would stop the embedded nodes
-    return request.param
+kind = kinds_of_hosts(remote=False)
 
 
 @pytest.fixture(scope="module")

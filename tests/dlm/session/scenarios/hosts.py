@@ -1,15 +1,19 @@
 """Nodes that a test can kill, start and pause: daemons, or nodes embedded in this process."""
 
 import contextlib
+import gc
 import os
 import threading
 from functools import partial
+
+import pytest
 
 import dlm
 import vsync
 from tests.dlm.client.embedded import skip_first_grace_period
 from tests.timers import LiveCluster, timers
 from tests.waiting import until
+from vsync.testing.remote_access import RemoteAccess
 from vsync.transport.memory import MemoryHub
 from vsync.types import ClusterConfig, Peer
 
@@ -89,6 +93,15 @@ class Daemons(Hosts):
                 self.cluster.cont(name)
 
 
+class RemoteDaemons(Daemons):
+    def __init__(self, count, folder):
+        super().__init__(count, folder)
+        self.access = RemoteAccess(self.cluster)
+
+    def address(self, name="a"):
+        return self.access.url(name)
+
+
 class LatestNode:
     """A ``vsync.Node`` runs once. A program that starts another one gives its clients an object like this."""
 
@@ -137,3 +150,15 @@ class Embedded(Hosts):
     def close(self):
         for name in self.names:
             self.kill(name)
+
+
+def kinds_of_hosts(remote):
+    """Return the fixture ``kind``."""
+    daemons = [Daemons, RemoteDaemons] if remote else [Daemons]
+
+    @pytest.fixture(scope="module", params=[*(pytest.param(d, marks=pytest.mark.live) for d in daemons), Embedded])
+    def kind(request):
+        gc.freeze()  # a collection of all that earlier tests have left would stop the embedded nodes
+        return request.param
+
+    return kind

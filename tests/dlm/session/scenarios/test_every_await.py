@@ -7,8 +7,10 @@ import types
 import pytest
 
 import dlm
-from tests.dlm.session.scenarios.hosts import LONG_S
+from tests.dlm.session.scenarios.hosts import LONG_S, kinds_of_hosts
 from tests.in_loop import in_loop
+
+kind = kinds_of_hosts(remote=True)
 
 
 async def block(locks):

@@ -10,12 +10,14 @@ from dlm.client.base import ClientBase
 from dlm.session.flows import CANCEL_SCOPE
 from dlm.session.handle import LockHandle
 from dlm.session.keeping.keeps import Keeps
-from tests.dlm.session.scenarios.hosts import LONG_S
+from tests.dlm.session.scenarios.hosts import LONG_S, kinds_of_hosts
 from tests.dlm.session.scenarios.kept_events import Trial
 from tests.dlm.session.scenarios.steps import Stepper, Strike, strike
 from tests.effort import FRESH_SEED, effort
 from tests.mutation import fails_with, reverted
 from tests.waiting import until
+
+kind = kinds_of_hosts(remote=True)
 
 pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # struck before its first step
 

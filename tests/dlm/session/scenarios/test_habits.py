@@ -11,9 +11,11 @@ from decimal import Decimal
 import pytest
 
 import dlm
-from tests.dlm.session.scenarios.hosts import LONG_S
+from tests.dlm.session.scenarios.hosts import LONG_S, kinds_of_hosts
 from tests.in_loop import in_loop
 from tests.waiting import until
+
+kind = kinds_of_hosts(remote=True)
 
 
 @pytest.mark.parametrize("error", [TimeoutError, OSError, RuntimeError, KeyboardInterrupt, SystemExit])

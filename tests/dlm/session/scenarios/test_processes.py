@@ -6,9 +6,11 @@ import textwrap
 
 import pytest
 
-from tests.dlm.session.scenarios.hosts import Daemons
+from tests.dlm.session.scenarios.hosts import Daemons, kinds_of_hosts
 from tests.timers import timers
 from vsync.testing.local_cluster import free_ports
+
+kind = kinds_of_hosts(remote=True)
 
 pytestmark = pytest.mark.long
 
@@ -27,7 +29,7 @@ def exit_code():
 
 @pytest.fixture
 def output_of(kind, request):
-    url = request.getfixturevalue("host").address() if kind is Daemons else ""
+    url = request.getfixturevalue("host").address() if issubclass(kind, Daemons) else ""
     timing = repr(timers(keep=0))
 
     def run(program):
@@ -74,7 +76,7 @@ def test_18_a_fork_while_four_threads_use_the_client(output_of, kind):
             print(exit_code(), flush=True)
         os._exit(0)
     """
-    assert output_of(program) == ["0" if kind is Daemons else "7"] * 20
+    assert output_of(program) == ["0" if issubclass(kind, Daemons) else "7"] * 20
 
 
 def test_24_a_program_ends_while_a_daemon_thread_waits(output_of):

@@ -1,0 +1,127 @@
+"""A remote caller writes its own requests, and its reply crosses only the tunnel's thread."""
+
+import asyncio
+import contextlib
+import signal
+import subprocess
+import sys
+import threading
+
+import pytest
+
+import dlm
+from tests.mutation import fails_with, reverted
+from tests.waiting import until
+from vsync.helpers.clock import boot_us
+from vsync.ipc.remote import tunnel
+from vsync.ipc.remote.channel import RemoteChannel
+from vsync.ipc.remote.shared_tls import SharedTls
+from vsync.ipc.reply import Reply
+
+pytestmark = pytest.mark.live
+
+LONG_S = 30
+ROUND_TRIP = "dlm", "waiting", {"space": "default"}
+
+
+def test_a_release_of_an_event_loop_leaves_without_the_tunnel(site, monkeypatch):
+    async def work():
+        async with dlm.AsyncClient(site.url("a"), keep=False) as locks:
+            held = await locks.acquire("own write")
+            own, stands, may_run = held._session.channel._tunnel, threading.Event(), threading.Event()
+            wait, rival = own._wait, site.local("b")
+            monkeypatch.setattr(tunnel, "wait_until", lambda *_: pytest.fail("the loop was blocked"))
+            own._wait = lambda us: stands.set() or (may_run.wait() and wait(us))
+            try:
+                assert await asyncio.to_thread(stands.wait, LONG_S)
+                await held.release()
+                assert not own._far.unsent
+                rival.acquire("own write", timeout=LONG_S).release()
+            finally:
+                may_run.set()
+
+    asyncio.run(work())
+
+
+@fails_with(reverted(RemoteChannel._take_replies, "if would_overtake or", "if"))
+def test_a_reply_does_not_overtake_a_frame_that_the_reader_is_handling(site):
+    channel = site.connect(site.url("a")).session.channel
+    is_handling, may_continue, reply = threading.Event(), threading.Event(), Reply()
+    channel.request(*ROUND_TRIP, lambda *_: is_handling.set() or may_continue.wait())
+    try:
+        assert is_handling.wait(LONG_S)
+        before = channel._tunnel._news_end
+        channel.exchange(*ROUND_TRIP, reply, LONG_S)
+        until(lambda: reply.settled or (not channel._tunnel._down and channel._tunnel._news_end > before))
+        assert not reply.settled
+    finally:
+        may_continue.set()
+    until(reply.done)
+
+
+@fails_with(reverted(tunnel.Tunnel.send, "pace.asked <= now", "True"))
+def test_an_interrupted_caller_does_not_shorten_the_lease_with_an_old_request(site):
+    channel = site.connect(site.url("a")).session.channel
+    pace, far, answers = channel.pace, channel._tunnel._far, []
+
+    def interrupted(data, *is_current):
+        if is_current:
+            began = boot_us()
+            until(lambda: pace.answer.asked > began, "a later lease", LONG_S)
+            answers.append(pace.answer.asked)
+            channel.renewed.listeners.add(lambda: answers.append(pace.answer.asked))
+            del far.try_write
+        return SharedTls.try_write(far, data, *is_current)
+
+    far.try_write = interrupted
+    while not answers:
+        until(lambda: boot_us() > pace.asked + pace.interval, "a rest", LONG_S)
+        channel.call(*ROUND_TRIP)
+    channel.call(*ROUND_TRIP)
+    assert min(answers) == answers[0]
+
+
+@pytest.mark.long
+@pytest.mark.timing
+@pytest.mark.timeout(120, method="thread")
+def test_a_handler_that_interrupts_a_write_for_three_leases_costs_no_lock(site):
+    locks = site.connect(site.url("a"), keep=False)
+    held, channel, verdicts = locks.acquire("long handler"), locks.session.channel, []
+
+    def handler(_, frame):
+        if frame.f_code is SharedTls._write.__code__:
+            with contextlib.suppress(BufferError):  # it shows that the builtin is running
+                frame.f_locals["view"].release()
+                return
+            signal.setitimer(signal.ITIMER_REAL, 0)
+            end = boot_us() + 3 * channel.pace.answer.lease
+            until(lambda: verdicts.append(held.valid) or boot_us() > end, "three leases", LONG_S)
+            locks.acquire("in the handler", timeout=LONG_S).release(wait=True)
+
+    previous = signal.signal(signal.SIGALRM, handler)
+    try:
+        signal.setitimer(signal.ITIMER_REAL, 0.001, 0.001)
+        while not verdicts:
+            locks.acquire("interrupted", timeout=LONG_S).release()
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.signal(signal.SIGALRM, previous)
+    assert all(verdicts)
+    assert held.valid
+
+
+COUNTS_WAKEUPS = """
+import resource, sys, dlm
+with dlm.connect(sys.argv[1]) as locks:
+    for _ in range(5):
+        before = resource.getrusage(resource.RUSAGE_SELF).ru_nvcsw
+        for number in range(100):
+            locks.acquire(f"wake-ups/{number}", timeout=30).release()
+        print((resource.getrusage(resource.RUSAGE_SELF).ru_nvcsw - before) / 100)
+"""
+
+
+@pytest.mark.alone
+def test_a_remote_lock_wakes_its_program_at_most_four_times(site):
+    rounds = subprocess.check_output([sys.executable, "-c", COUNTS_WAKEUPS, site.url("a")], timeout=LONG_S)
+    assert 0.5 <= min(map(float, rounds.split())) <= 4  # the best round, because timers wake threads too
