@@ -70,6 +70,8 @@ def test_18_a_fork_while_four_threads_use_the_client(output_of, kind):
             if not os.fork():
                 try:
                     with locks.lock("x", timeout=30):
+                        if locks.session.is_remote:  # its lock would outlive it by a lease
+                            locks.close()
                         os._exit(0)
                 except dlm.ForkedProcess:  # an embedded node stays with the parent
                     os._exit(7)
