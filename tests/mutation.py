@@ -10,7 +10,9 @@ import pytest
 from vsync.testing.mutants import Mutant
 from vsync.testing.violation import Violation
 
-__all__ = ["case_id", "fails_with", "named", "reverted"]
+__all__ = ["IN_TESTS", "case_id", "fails_with", "named", "reverted"]
+
+IN_TESTS: list[Mutant] = []  #: of the test files that have been imported
 
 
 def case_id(mutant: Mutant) -> str:
@@ -33,6 +35,8 @@ def fails_with(*mutants: Mutant, raises=(AssertionError, Violation)):
 
     Fixtures are set up before the mutant is applied.
     """
+
+    IN_TESTS.extend(mutants)
 
     def decorate(test):
         @functools.wraps(test)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.mutant_lists import all_mutants
-from tests.mutation import case_id, fails_with, reverted
+from tests.mutation import IN_TESTS, case_id, fails_with, reverted
 
 ROOT = Path(__file__).parents[2]
 
@@ -35,7 +35,8 @@ def test_a_name_identifies_one_bug():
 
 
 def test_mutants_fit_the_source_and_leave_it_whole():
-    for mutant in all_mutants():
+    """The gate collects all test files, so this includes the mutants of tests that run only in a group."""
+    for mutant in dict.fromkeys([*all_mutants(), *IN_TESTS]):
         before = [function.__code__ for function, _, _ in mutant.changes]
         with mutant.alive():
             assert not {function.__code__ for function, _, _ in mutant.changes} & {*before}
@@ -54,7 +55,8 @@ def answer():
         ("42", "renamed", NameError, "renamed"),
     ],
 )
-def test_a_surviving_or_outdated_mutant_fails_its_test(old, new, error, text):
+def test_a_surviving_or_outdated_mutant_fails_its_test(old, new, error, text, monkeypatch):
+    monkeypatch.setattr("tests.mutation.IN_TESTS", [])
     mutant = reverted(answer, old, new)
 
     @fails_with(mutant)
