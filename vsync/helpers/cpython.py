@@ -44,6 +44,7 @@ __all__ = [
 #   Otherwise the handler's ``sys.exit()`` can leave a copy that is neither handed over nor saved.
 # - vsync/replication/driver/succession.py recognizes a callback that was made again from the same code. Otherwise
 #   it counts as a different callback.
+# - vsync/ipc/remote/shared_tls.py recognizes its own write; see ``running_code``.
 get_frame = sys._getframe
 
 # Why: since Python 3.15, the exit stacks look ``__exit__`` up through these functions, as ``with`` does.
@@ -167,7 +168,7 @@ def tls_write_of(sock: object) -> Callable[[memoryview], int] | None:
     """Return the builtin behind ``SSLSocket.send``. It holds its buffer, and runs signal handlers only at its end.
 
     Why: ``vsync.ipc.remote.shared_tls`` must know which Python function is running while OpenSSL writes.
-    If it breaks, and without the GIL: this returns ``None``, and remote requests take a detour through a thread.
+    If it breaks: this returns ``None``, as it does without the GIL, and a thread sends all remote requests.
     """
     write = getattr(getattr(sock, "_sslobj", None), "write", None)
     is_usable = isinstance(write, BuiltinFunctionType) and has_gil()

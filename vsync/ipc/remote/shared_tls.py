@@ -78,7 +78,8 @@ class SharedTls:
         # gevent may have replaced the threads. A child that was forked without Python's hooks has a copy of the
         # TLS state, and would reuse its parent's nonces.
         is_same_program = threading.Lock is self._lock_type and os.getpid() == self._pid
-        if len(data) > SHORT or self._tls_write is None or not is_same_program:
+        may_write = is_same_program and self._tls_write is not None
+        if len(data) > SHORT or not may_write:
             return False
         turn, line = _Turn(data), self._line
         line.append(turn)
