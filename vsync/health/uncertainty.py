@@ -27,7 +27,7 @@ UNCERTAINTY = {
     "daemon_no_answer": _UNKNOWN,
     "daemon_not_running": "the node's files were not examined, so the reason is not known",
     "daemon_refused": _UNKNOWN,
-    "direct_path_closed": "a firewall is a guess: packet loss, or another process on that port, looks the same",
+    "direct_path_closed": "a firewall is a guess: loss, delay, or another process on that port looks the same",
     "disk_lost": "a disk that is not mounted looks the same as one that was wiped",
     "join_port_closed": "a firewall is a guess: the port may not be published, or be open at another address",
     "join_port_no_tls": "a different program or a proxy on that port looks the same",
