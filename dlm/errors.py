@@ -111,7 +111,7 @@ class LockLost(LockError):
     """The lock was taken away from its holder, or may have been.
 
     Stop using the resource that the lock protects. The most important values of ``reason`` follow;
-    :doc:`/docs/locks` explains the others.
+    :doc:`/docs/reference/codes` explains the others.
 
     - ``lease``: the lease has expired, for example because the node has no quorum. See :class:`LockSuspended`.
     - ``evicted``: the cluster continued without the node, or started a new lock table.

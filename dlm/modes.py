@@ -1,4 +1,4 @@
-"""The six lock modes, the flags of requests, and the tables that belong to them. docs/locks.md explains them.
+"""The six lock modes, the flags of requests, and the tables that belong to them. docs/modes.md explains them.
 
 Modes are small integers, from NL=0 to EX=5; ``NONE`` (-1) stands for "no lock yet". PR and CW are equally strong,
 but neither includes the other. So a change between them is neither up nor down, but a *middle conversion*.

@@ -1,4 +1,4 @@
-"""The limits of kept locks, and the sizes at which a restart suspended none (docs/restarts.md)."""
+"""The limits of kept locks, and the sizes at which a restart suspended none (docs/limits.md)."""
 
 import math
 

@@ -1,4 +1,4 @@
-"""Compares what commands print with a transcript, such as those of docs/incidents.md."""
+"""Compares what commands print with a transcript, such as those of docs/troubleshooting.md."""
 
 import re
 

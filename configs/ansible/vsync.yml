@@ -1,5 +1,5 @@
 ---
-# Makes the hosts of the group "vsync" one cluster (docs/autopilot.md). Run it again at any time, also with new hosts.
+# Makes the hosts of the group "vsync" one cluster (docs/deploy.md). Run it again at any time, also with new hosts.
 # The hosts need systemd, and either the Debian package or "vsync install".
 #
 #   vsync_secret    The join secret. Required. Keep it in Ansible Vault.

@@ -1,4 +1,4 @@
-# Three nodes and an application that takes a lock (docs/autopilot.md). In this directory, run:
+# Three nodes and an application that takes a lock (docs/deploy.md). In this directory, run:
 #
 #     (umask 077; set -C; echo "VSYNC_SECRET=$(openssl rand -hex 32)" > .env)     # only once
 #     docker compose up

@@ -1,4 +1,4 @@
-"""Locks for asyncio; see docs/asyncio.md."""
+"""Locks for asyncio; see docs/sessions.md."""
 
 from dlm.aio.cancel import CancelOnLost
 from dlm.aio.client import AsyncClient

@@ -2,9 +2,9 @@
 
 ::
 
-    async with dlm.AsyncClient() as locks:
-        async with locks.lock("reports/nightly", timeout=10, cancel_on_lost=True) as held:
-            await publish(fence=held.fence)
+    locks = dlm.AsyncClient(patience=None)
+    async with locks.lock("reports/nightly", timeout=10, cancel_on_lost=True) as held:
+        await publish(fence=held.fence)
 
 It has the methods of ``dlm.Client``, as coroutines. Only a remote client starts threads, for its TLS connection.
 """
@@ -56,11 +56,16 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
 
     It has the methods of :class:`~dlm.Client`, for use with ``await``, ``async with`` and ``async for``. Any number
     of event loops and threads can share one client. Each loop gets its own session at its first call, and the
-    session is closed with the loop. See :doc:`/docs/asyncio`.
+    session is closed with the loop. See :doc:`/docs/sessions`.
 
     ``async with`` opens the session of the running loop. Leaving the loop's last such block closes the session and
     releases the locks that it still holds, unless the blocks only borrow a shared client; see
-    :doc:`/docs/sessions`.
+    :class:`~dlm.Client`.
+
+    Handles and open counters belong to their loop. A lock that is still held when its loop closes is lost when a
+    new loop uses the client. If a lock is released while its daemon restarts, ``asyncio.run`` waits for the
+    release, for at most the keep time. A plain ``loop.close()`` cannot wait, so the lock stays blocked for that
+    time.
 
     Example::
 
@@ -68,10 +73,10 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
         import dlm
 
         async def main():
-            async with dlm.AsyncClient() as locks:
-                async with locks.lock("reports/nightly", timeout=10, cancel_on_lost=True) as held:
-                    await asyncio.sleep(0.1)  # cancelled if the lock is lost
-                    print("published with fencing token", held.fence)
+            locks = dlm.AsyncClient(patience=None)
+            async with locks.lock("reports/nightly", timeout=10, cancel_on_lost=True) as held:
+                await asyncio.sleep(0.1)  # cancelled if the lock is lost
+                print("published with fencing token", held.fence)
 
         asyncio.run(main())
     """

@@ -71,13 +71,13 @@ class ClientBase(LockClient[H], Copyable, Generic[H, G]):
 
             import dlm
 
-            with dlm.connect() as locks:
-                held = locks.try_lock("cleanup")
-                if held is None:
-                    print("another process is cleaning up")
-                else:
-                    with held:
-                        print("cleaning up")
+            locks = dlm.Client(patience=None)
+            held = locks.try_lock("cleanup")
+            if held is None:
+                print("another process is cleaning up")
+            else:
+                with held:
+                    print("cleaning up")
         """
         return await none_if_taken(
             self._acquire(claims, name, mode, 0, on_lost=on_lost, keep=keep, max_hold=max_hold)

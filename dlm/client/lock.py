@@ -30,6 +30,10 @@ class Lock(NamedLock[Held], BlockingLock[Held]):
 
     Use it in a ``with`` statement, or call ``acquire()`` and ``release()``. Several threads can share the object.
     It is not reentrant. If one use is nested inside another, pass ``reentrant=True`` to :meth:`dlm.Client.lock`.
+
+    Another owner gets :exc:`~dlm.Deadlock` if its wait would block the holder's thread. To let it wait, use
+    :class:`~dlm.AsyncClient` for tasks, ``gevent.monkey.patch_all()`` for greenlets, and
+    ``pool.submit(contextvars.copy_context().run, job)`` for pool jobs that leave a lock held.
     """
 
     holders = blocking(NamedLock._holders)

@@ -541,12 +541,12 @@ class Election(ElectionBase[Term]):
 
         import dlm
 
-        with dlm.connect() as locks:
-            election = locks.election("scheduler", identity="host-a")
-            for term in election:
-                while not term.ending.wait(0.1):
-                    print("leading in term", term.fence)
-                    election.stop()  # a service would call this on SIGTERM
+        locks = dlm.Client(patience=None)
+        election = locks.election("scheduler", identity="host-a")
+        for term in election:
+            while not term.ending.wait(0.1):
+                print("leading in term", term.fence)
+                election.stop()  # a service would call this on SIGTERM
     """
 
     term_class = Term

@@ -1,4 +1,4 @@
-"""A job that runs once per period in the whole cluster (docs/frameworks/cron.md).
+"""A job that runs once per period in the whole cluster (docs/run.md).
 
 The job holds its name in EX. The value block records the last successful run, and a pin keeps it while no client
 is connected. The release writes the record, so the next holder sees either the old record or the new one. That is

@@ -379,9 +379,9 @@ class Semaphore(SemaphoreBase[Permit], Block[Permit]):
 
         import dlm
 
-        with dlm.connect() as locks:
-            with locks.semaphore("downloads", permits=3, timeout=10) as permit:
-                print("downloading with permit", permit.number)
+        locks = dlm.Client(patience=None)
+        with locks.semaphore("downloads", permits=3, timeout=10) as permit:
+            print("downloading with permit", permit.number)
     """
 
     permit_class = Permit

@@ -23,7 +23,7 @@ async def break_lock(self: LockClient[Any], name: str | bytes, *, fence: int | N
 
     Each holder sees its lock as lost with the reason ``broken``, and keeps its other locks. Waiting requests and NL
     locks are not affected. If a holder does not respond, the call takes one lease period, plus the keep time for a
-    kept lock. The holder's process continues to run and may still be writing; see :doc:`/docs/break-and-drain`.
+    kept lock. The holder's process continues to run and may still be writing; see :doc:`/docs/troubleshooting`.
 
     A parked lock cannot be broken, because its holder may still rely on it. The call waits until the lock is
     resumed and then breaks it, or until it expires.

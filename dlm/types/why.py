@@ -96,7 +96,7 @@ class Wait(Row):
 
 @dataclass(frozen=True, slots=True)
 class Withheld(Row):
-    """A condition that makes a node defer its replies. See ``docs/troubleshooting.md``."""
+    """A condition that makes a node defer its replies. See ``docs/reference/codes.md``."""
 
     #: One of ``quorum``, ``catch-up``, ``transfer``, ``lease``, ``leaving``, ``draining``, ``horizon``, ``fencing``
     #: (STONITH), ``recovery``, ``delay`` and ``stable``.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from docs.tools import commands, exceptions, metrics, settings
+from docs.tools import codes, commands, exceptions, metrics, settings
 from docs.tools.text import ROOT
 
 COMMAND = "python -m docs.tools.reference"
@@ -14,6 +14,7 @@ PAGES: dict[str, Callable[[], Iterator[str]]] = {
     "commands.md": commands.blocks,
     "settings.md": settings.blocks,
     "metrics.md": metrics.blocks,
+    "codes.md": codes.blocks,
 }
 
 

@@ -1,6 +1,6 @@
 """Locks and recipes with the signatures of ``threading`` and ``asyncio``, for ``test_cpython.py``.
 
-All waiting and all exclusion is that of ``dlm``. docs/frameworks/README.md lists the differences.
+All waiting and all exclusion is that of ``dlm``. docs/design/clients.md lists the differences.
 """
 
 import threading

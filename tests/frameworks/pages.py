@@ -35,11 +35,35 @@ def restart(cluster):
     cluster.restart("a")
 
 
+#: Where the manual has the files and commands of a topic: the page, and the heading if it is only a section.
+IN_MANUAL = {
+    "gunicorn": ("frameworks", "gunicorn and uWSGI"),
+    "fastapi": ("frameworks", "FastAPI"),
+    "django": ("frameworks", "Django and PostgreSQL"),
+    "celery": ("frameworks", "Celery and rq"),
+    "workers": ("frameworks", "A scheduler, a leader and migrations"),
+    "cron": ("run", "Periodic jobs"),
+    "ctdb": ("ctdb", None),
+    "embedding": ("embedding", None),
+}
+
+
+def sections(path):
+    """Return the text below each heading of the second level, and the whole text under ``None``."""
+    text = path.read_text()
+    parts = re.split(r"(?m)^## (.*)$", text)
+    return {None: text, **dict(zip(parts[1::2], parts[2::2], strict=True))}
+
+
 class Page:
-    """A page in which each key of ``changes`` is replaced by its value."""
+    """What the manual and ``programs.md`` have on a topic. Each key of ``changes`` is replaced by its value."""
 
     def __init__(self, name, changes=None):
-        self.text = (ROOT / "docs" / "frameworks" / f"{name}.md").read_text()
+        self.text = sections(Path(__file__).with_name("programs.md")).get(name, "")
+        if name in IN_MANUAL:
+            page, heading = IN_MANUAL[name]
+            self.text += sections(ROOT / "docs" / f"{page}.md")[heading]
+        assert self.text, name
         for old, new in (changes or {}).items():
             assert old in self.text
             self.text = self.text.replace(old, str(new))

@@ -1,4 +1,4 @@
-"""docs/frameworks/celery-beat.md, with the real beat and Redis on three nodes."""
+"""Celery beat under ``dlm run``, with Redis on three nodes."""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""docs/frameworks/containers.md and docs/frameworks/cron.md, in containers of bubblewrap.
+"""A mounted socket (docs/deploy.md) and periodic jobs (docs/run.md), in containers of bubblewrap.
 
 A container sees this machine's programs, read-only. Its ``/etc``, ``/run`` and ``/var`` are the test's own, and it
 has no network. So cron and systemd see no job of the machine.

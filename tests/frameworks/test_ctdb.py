@@ -1,4 +1,4 @@
-"""docs/frameworks/ctdb.md, with three real ctdbd in their test mode: on loopback, without Samba."""
+"""docs/ctdb.md, with three real ctdbd in their test mode: on loopback, without Samba."""
 
 import random
 import re

@@ -1,4 +1,4 @@
-"""docs/frameworks/django.md, with Django, its servers and PostgreSQL."""
+"""docs/frameworks.md, with Django, its servers and PostgreSQL."""
 
 import re
 from concurrent.futures import ThreadPoolExecutor
@@ -137,6 +137,6 @@ def test_the_sql_of_the_fencing_page_works_in_postgresql(database, programs):
         "with db:": "with db.transaction():",
         "?)": "%s)",
     }
-    (program,) = re.findall(r"```python\n(.*?)```", Page("../fencing", changes).text, re.DOTALL)
+    (program,) = re.findall(r"```python\n(.*?)```", Page("fencing", changes).text, re.DOTALL)
     assert programs.run("python", "-c", program) == "refused the late write\n"
     assert database.execute("SELECT amount FROM bookings").fetchall() == [(10,)]

@@ -20,7 +20,7 @@ def write_page(monkeypatch, port=0):
     monkeypatch.setenv("VSYNC_SECRET", SECRET)
     address = new_address()
     alone = {'"shop.internal"': f'"{address}", address="{address}", name="a"', "expect=3": "expect=1"}
-    page = Page("../embedding", {**alone, "8000": port})
+    page = Page("embedding", {**alone, "8000": port})
     page.write_files()
     return page
 

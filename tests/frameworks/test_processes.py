@@ -1,4 +1,4 @@
-"""docs/frameworks/multiprocessing.md, and workers that an event loop forks."""
+"""Pools of multiprocessing, and workers that an event loop forks."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""docs/frameworks/celery.md, with the real workers and Redis."""
+"""docs/frameworks.md, with the real workers and Redis."""
 
 import pytest
 

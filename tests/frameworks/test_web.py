@@ -1,4 +1,4 @@
-"""docs/frameworks/gunicorn.md and docs/frameworks/fastapi.md, with the real servers."""
+"""Flask and FastAPI as in docs/frameworks.md, with the real servers."""
 
 import re
 from concurrent.futures import ThreadPoolExecutor

@@ -1,4 +1,4 @@
-"""docs/frameworks/workers.md, with the real uvicorn, APScheduler and Alembic."""
+"""docs/frameworks.md, with the real uvicorn, APScheduler and Alembic."""
 
 import os
 import re

@@ -1,4 +1,4 @@
-"""The application in configs/examples/scheduler/, run as docs/example-application.md describes."""
+"""The application in configs/examples/scheduler/, run as docs/embedding.md describes."""
 
 import contextlib
 import json

@@ -1,4 +1,4 @@
-"""The incidents of docs/incidents.md: each is staged, the commands print the quoted words, and the remedy helps.
+"""Twenty incidents: each is staged, the commands print the quoted words, and the remedy helps.
 
 Each cluster is set up with ``vsync init`` and ``vsync join``. The output is compared with the page, apart from
 times, process ids, counts of open files and the path of the node's directory. ``pytest -s`` shows it.
@@ -50,7 +50,7 @@ FENCING = '\n[dlm.fencing.{}]\nagent = "{}"\ntimeout_s = 1\nretries = 0\n'
 
 def sections():
     """Return the commands of each incident, by the name of its test."""
-    page = (ROOT / "docs/incidents.md").read_text()
+    page = "".join((ROOT / path).read_text() for path in ("docs/troubleshooting.md", "tests/machines/incidents.md"))
     found = re.findall(r"^### (.*?)\n(.*?)(?=^##|\Z)", page, re.DOTALL | re.MULTILINE)
     return {f"test_{title.lower().replace(' ', '_')}": commands(text) for title, text in found}
 

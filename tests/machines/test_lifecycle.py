@@ -1,4 +1,4 @@
-"""Every cell of the table in ``docs/nodes.md``, on real daemons.
+"""Every cell of the table in ``tests/machines/lifecycle.md``, on real daemons.
 
 Each test brings one host into a state, and saves all disks. After a command that may change something, all machines
 go back to these disks together.
@@ -54,7 +54,7 @@ address = "10.0.0.2:7410"
 
 
 def documented_outcomes():
-    lines = (ROOT / "docs/nodes.md").read_text().splitlines()
+    lines = (ROOT / "tests/machines/lifecycle.md").read_text().splitlines()
     head, *rows = (line.strip("| ").split(" | ") for line in lines if line.count(" | ") == len(Command))
     return {(S(row[0]), Command(name)): cell for row in rows for name, cell in zip(head[1:], row[1:], strict=True)}
 
@@ -290,5 +290,5 @@ def test_every_command_has_its_outcome(state, backup):
             may_have_changed = outcomes[command] not in ("–", "nothing") and not stops_nothing
 
 
-def test_the_manual_has_the_table_of_the_code():
+def test_the_page_has_the_table_of_the_code():
     assert documented_outcomes() == {cell: action.value if action else "–" for cell, action in TABLE.items()}

@@ -95,9 +95,9 @@ class Cluster:
             (each["kind"], each["metadata"]["name"]): each for each in yaml.safe_load_all(path.read_text())
         }
 
-    def follow(self, heading):
+    def follow(self, heading, page="kubernetes.md"):
         """Run the commands below this heading of the manual. Pods start only at ``kubectl rollout status``."""
-        for part in re.split(r"(?m)^(kubectl (?:apply|rollout) .*)\n", commands_of("kubernetes.md", heading)):
+        for part in re.split(r"(?m)^(kubectl (?:apply|rollout) .*)\n", commands_of(page, heading)):
             if part.startswith("kubectl apply"):
                 self.apply(ROOT / part.split()[3])
             elif part.startswith("kubectl rollout status"):

@@ -71,9 +71,13 @@ def running(log, *command, env=PLAIN, cwd="/"):
         print(f"--- {log.name}\n{log.read_text()[-3000:]}")
 
 
+#: The heading and the page of the commands that convert the Kubernetes cluster of 0.4.0.
+CONVERSION = ("Converting a cluster on Kubernetes", "../CHANGELOG.md")
+
+
 def commands_of(page, heading):
     """Return the first shell block below a heading of the documentation."""
-    return re.search(rf"(?ms)^## {heading}$.*?^```sh\n(.*?)^```", (ROOT / "docs" / page).read_text())[1]
+    return re.search(rf"(?ms)^#+ {heading}$.*?^```sh\n(.*?)^```", (ROOT / "docs" / page).read_text())[1]
 
 
 def files_below(folder):

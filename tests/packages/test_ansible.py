@@ -32,7 +32,7 @@ class Site:
         self.folder, self.hosts, self._new_host = folder, {}, new_host
         shutil.copytree(ROOT / "configs/ansible", folder / "configs/ansible")
         (folder / "vsyncd.toml").write_text(DECLARED)
-        *setup, self._command = commands_of("autopilot.md", "Ansible").splitlines()
+        *setup, self._command = commands_of("deploy.md", "Ansible").splitlines()
         run("sh", "-ec", "\n".join(setup), cwd=folder, env={"PATH": TOOLS})
         (self.secret,) = re.findall(r"[0-9a-f]{64}", (folder / "secret.yml").read_text())
 

@@ -25,7 +25,7 @@ def project(tool, source, image, tmp_path_factory):
     for program in ("docker-compose", "bwrap", "dnsmasq", "openssl", "pgrep"):
         tool(program)
     script = 'docker() { [ "$*" = "compose up" ]; docker-compose config --format json; }\n'
-    script += commands_of("autopilot.md", "Docker Compose")
+    script += commands_of("deploy.md", "Docker Compose")
     config = json.loads(run("sh", "-ec", script, cwd=source, env={"PATH": TOOLS, "HOME": str(source.parent)}))
     network = Network(f"vc{os.getpid()}", "10.246", ["dns", *PLACES])
     with contextlib.ExitStack() as stack:

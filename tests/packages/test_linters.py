@@ -12,6 +12,7 @@ from tests.frameworks.pages import ROOT
 from tests.packages.support import (
     COMPOSE_FILE,
     CONTAINERFILE,
+    CONVERSION,
     MANIFEST,
     TOOLS,
     VERSION,
@@ -91,10 +92,10 @@ def shell(tool, tmp_path):
         yield shell
 
 
-def manual(heading):
+def manual(heading, page="kubernetes.md"):
     """Return its commands, without those that need a kubelet."""
     stand_in = 'kubectl() { case $1 in exec) echo key ;; rollout) ;; *) command kubectl "$@" ;; esac; }\n'
-    return stand_in + commands_of("kubernetes.md", heading)
+    return stand_in + commands_of(page, heading)
 
 
 def test_kubernetes_makes_restricted_pods_and_evicts_one_at_a_time(shell, tmp_path):
@@ -148,7 +149,7 @@ def test_a_rolling_update_from_the_static_manifest_waits_for_each_new_pod(shell,
     until(lambda: images() == [False] * 3, "the pods")
     for pod in range(3):
         report_ready(pod)
-    shell(manual("Upgrading from 0.4.0"))
+    shell(manual(*CONVERSION))
     for pod in (2, 1, 0):
         until(partial(has_settled, 3 - pod, 2), f"the replacement of vsync-{pod}")
         assert images() == [each >= pod for each in range(3)]

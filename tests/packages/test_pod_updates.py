@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from tests.packages.kubernetes import Cluster
-from tests.packages.support import MANIFEST, commands_of, run
+from tests.packages.support import CONVERSION, MANIFEST, commands_of, run
 from tests.released.cluster import FIFTH, Package
 from tests.waiting import until
 
@@ -157,7 +157,7 @@ def test_an_installation_of_the_static_manifest_is_converted(new_cluster, image,
         replace_pod(STATIC_MANIFEST, has_volume=False)
         cluster.wait("readiness")
 
-        cluster.follow("Upgrading from 0.4.0")
+        cluster.follow(*CONVERSION)
         replace_pod(MANIFEST, has_volume=False)  # autopilot admits it
         cluster.wait("readiness")
     assert_healthy(cluster)

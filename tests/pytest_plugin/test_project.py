@@ -29,7 +29,8 @@ def run(pytester, monkeypatch):
 @pytest.mark.live
 @pytest.mark.timing
 def test_the_examples_of_the_page_pass(run):
-    text = "\n".join(re.findall(r"^```python\n(.*?)^```", PAGE.read_text(), re.DOTALL | re.MULTILINE))
+    pages = PAGE.read_text() + Path(__file__).with_name("programs.md").read_text()
+    text = "\n".join(re.findall(r"^```python\n(.*?)^```", pages, re.DOTALL | re.MULTILINE))
     result = run(text)
     result.assert_outcomes(passed=text.count("\ndef test_"))
     assert result.ret == 0

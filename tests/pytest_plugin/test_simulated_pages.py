@@ -46,7 +46,7 @@ def test_a_kept_lock_expires_before_the_next_grant(cluster, fault, keep, reason)
     cluster.advance(LEASE_S + 1)
     assert not old.valid
     assert cluster.wait_until(lambda: told) == [old.lost.reason]
-    noticed_first = ("daemon_gone", "evicted") if reason == "leaving" else ()  # as docs/failures.md says
+    noticed_first = ("daemon_gone", "evicted") if reason == "leaving" else ()  # docs/reference/codes.md
     assert old.lost.reason in (reason, *noticed_first)
     cluster.advance(60)
     assert cluster.connect("b").try_lock("job").valid

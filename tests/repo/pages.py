@@ -6,11 +6,12 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("tests/regressions/*.md")])
 _FOR_USERS = (ROOT / "docs/README.md").read_text().partition("\n## Develop")[0]
-#: What users read: the README, the contents, and their first four parts.
+#: What users read: the README, the contents, and all their parts but the last.
 MANUAL = sorted(
     {ROOT / "README.md", ROOT / "docs/README.md"}
     | {(ROOT / "docs" / path).resolve() for path in re.findall(r"\]\(([^)#]+\.md)", _FOR_USERS)}
 )
+PROGRAMS = ROOT / "tests/repo/programs.md"  #: examples that only the tests have
 
 
 def blocks(page, language):
@@ -22,3 +23,9 @@ def blocks(page, language):
 def prose(page):
     """Return the text without code, and without the targets of links."""
     return re.sub(r"^```.*?^```|`[^`]*`|\]\([^)]*\)", " ", page.read_text(), flags=re.DOTALL | re.MULTILINE)
+
+
+def anchors(page: Path) -> set[str]:
+    """Those of its headings, as GitHub makes them."""
+    headings = re.findall(r"^#+ (.*)$", page.read_text(), re.MULTILINE)
+    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}

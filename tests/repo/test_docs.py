@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import vsync
-from tests.repo.pages import MANUAL, PAGES, ROOT, blocks, prose
+from tests.repo.pages import MANUAL, PAGES, ROOT, anchors, blocks, prose
 from tests.timers import timers_ms
 from vsync.testing.local_cluster import free_ports
 
@@ -58,12 +58,6 @@ def test_links_lead_somewhere(page):
             other = page.parent / path if path else page
             assert other.exists(), target
             assert not anchor or anchor in anchors(other), target
-
-
-def anchors(page: Path) -> set[str]:
-    """Those of its headings, as GitHub makes them."""
-    headings = re.findall(r"^#+ (.*)$", page.read_text(), re.MULTILINE)
-    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
 def test_files_that_are_named_exist():

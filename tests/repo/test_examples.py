@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from docs.tools import api
-from tests.repo.pages import MANUAL, ROOT, blocks
+from tests.repo.pages import MANUAL, PROGRAMS, ROOT, blocks
 from tests.waiting import until
 
 BIN = Path(sys.executable).parent
@@ -25,7 +25,7 @@ DAY_S = 86_400
 #: By page and number: the program, and its output if that is shown. Files and tests have tests of their own.
 EXAMPLES = {
     f"{page.stem}-{number}": (program, output)
-    for page in MANUAL
+    for page in [*MANUAL, PROGRAMS]
     for number, (program, output) in enumerate(blocks(page, "python"), 1)
     if not program.startswith("#!") and page.name != "pytest.md"
 }
@@ -124,9 +124,9 @@ def shows_a_waiter(name, env):
 @pytest.mark.long
 @pytest.mark.timing
 def test_the_leader_survives_an_upgrade_and_not_its_own_end():
-    with kept_demo() as (nodes, env), python("recipes-1", env) as leader:
+    with kept_demo() as (nodes, env), python("programs-1", env) as leader:
         term = leader.line().split()[-1]
-        with python("recipes-1", env | {"VSYNC_URL": nodes["b"]["url"]}) as second:
+        with python("programs-1", env | {"VSYNC_URL": nodes["b"]["url"]}) as second:
             until(lambda: shows_a_waiter("scheduler/leader", env), "a candidate")
             os.kill(nodes["a"]["pid"], signal.SIGTERM)
             until(lambda: shell("vsync status", env).returncode == 4, "the end of the daemon")

@@ -32,7 +32,7 @@ def test_the_table_has_every_limit():
         "[Lock memory](#lock-memory)": (0, *shares.pop("LOCK_MEMORY"), 0),
         "Locks on one name": (0, 0, LOCKS_PER_NAME, 0),
         "Lockspaces, cluster-wide": (0, MAX_PER_USER, MAX_SPACES, 0),
-        "Names of [periodic jobs](frameworks/cron.md), cluster-wide": (0, PINS_PER_USER, 0, 0),
+        "Names of [periodic jobs](run.md#periodic-jobs), cluster-wide": (0, PINS_PER_USER, 0, 0),
         "Waiting requests": (limits.FREE_REQUESTS, *shares.pop("REQUESTS"), 0),
         "Bytes of [group memberships](process-groups.md)": (0, *shares.pop("GROUPS"), MAX_MESSAGE),
         "Group watches": (0, *shares.pop("WATCHES"), 0),

@@ -14,7 +14,7 @@ from docs.tools import api
 from tests.web.browser import MISSING, chromium
 
 ROOT = Path(__file__).parents[2]
-PARTS = ["Start", "Program", "Operate", "Reference", "Develop"]
+PARTS = ["Start", "Program", "Operate", "Reference", "Appendix", "Develop"]
 SEARCHES = {
     "network partition": "docs/guarantees",
     "split brain": "docs/guarantees",
@@ -23,11 +23,15 @@ SEARCHES = {
     "high availability": "docs/concepts",
     "thread-safe": "docs/sessions",
     "GIL": "docs/sessions",
-    "Django": "docs/frameworks/django",
-    "backup": "docs/backup",
-    "Docker Compose": "docs/autopilot",
+    "Django": "docs/frameworks",
+    "backup": "docs/disasters",
+    "Docker Compose": "docs/deploy",
     "autoscaling": "docs/autopilot",
-    "Ansible": "docs/autopilot",
+    "Ansible": "docs/deploy",
+    "asyncio": "docs/sessions",
+    "rate limit": "docs/recipes",
+    "periodic jobs": "docs/run",
+    "macOS": "docs/remote-clients",
 }
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]  # the build needs a minute of a CPU that it may share
@@ -101,9 +105,9 @@ def test_the_search_ranks_the_right_page_among_the_first_three(site, browser, wo
     assert page in found[:3]
 
 
-def test_framework_and_api_pages_are_nested_in_the_sidebar(site):
+def test_api_pages_are_nested_in_the_sidebar(site):
     nested = re.findall(r'class="toctree-l2"><a [^>]*href="(.*?)\.html"', (site / "index.html").read_text())
-    assert {"docs/frameworks/django", "docs/reference/api/locks"} <= set(nested)
+    assert "docs/reference/api/locks" in nested
 
 
 def test_the_search_finds_terms_and_nothing_comes_from_the_network(site):

@@ -182,14 +182,15 @@ def test_metrics_name_the_sick_node_unless_the_daemon_is_too_old(status):
 
 
 def test_every_symptom_has_words_and_a_row_in_the_manual():
-    page = (Path(__file__).parents[2] / "docs/failures.md").read_text()
-    section = page.partition("\n### Symptoms\n")[2].partition("\n#")[0]
+    page = (Path(__file__).parents[2] / "docs/reference/codes.md").read_text()
+    section = page.partition("\n## Symptoms\n")[2].partition("\n#")[0]
     assert set(SYMPTOMS) == {each.name.lower() for each in Symptom}
     assert [symptom for symptom in SYMPTOMS if f"\n| `{symptom}` |" not in section] == []
 
 
 def test_the_page_has_every_check():
-    page = (Path(__file__).parents[2] / "docs/troubleshooting.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/reference/codes.md").read_text()
+    page = page.partition("\n## Checks\n")[2].partition("\n#")[0]
     assert [check for check in CHECKS if f"\n| `{check}` |" not in page] == []
 
 

@@ -44,6 +44,9 @@ class ReplicatedDict:
     makes one request for each key, whereas :meth:`~vsync.ReplicatedDict.copy` takes a snapshot with a single
     request. Unlike a ``dict``, the object is true even when it is empty, and is equal only to itself.
 
+    If a new dictionary takes the place of a disconnected one, as :class:`~vsync.Replica` describes, the previous
+    one stays open, but suspends its ``on_change`` while the new one has a callback.
+
     Args:
         node: A :class:`~vsync.Client` or an embedded :class:`~vsync.Node`.
         name: The name of the dictionary's process group.

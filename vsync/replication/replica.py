@@ -98,6 +98,10 @@ class Replica:
     local daemon. The replica keeps trying until you close it or its client, or open a new replica in its place.
     With an embedded node, it reconnects for as long as that node runs, and stops when the node does.
 
+    A new replica takes the place of one in the same process that has the same name and has lost a connection, if
+    both have the same ``apply``, or if both have the same URL and the previous one's latest call raised
+    :exc:`~vsync.NotConnected`. The previous replica then leaves without handing its state over.
+
     Args:
         node: A :class:`~vsync.Client` or an embedded :class:`~vsync.Node`.
         name: The name of the process group.

@@ -1,7 +1,7 @@
 """A job scheduler without a server. Run ``python scheduler.py NODE`` for the nodes a, b and c.
 
 Each program embeds a node. The elected leader adds jobs to a replicated board, and all programs work on them, each
-job under its own lock. See docs/example-application.md.
+job under its own lock. See docs/embedding.md.
 """
 
 import json

@@ -1,6 +1,6 @@
 """Version 2 of the scheduler has a new kind of write: the leader removes finished jobs from the board.
 
-It can replace version 1 one program at a time. See docs/example-application.md.
+It can replace version 1 one program at a time. See docs/embedding.md.
 """
 
 import contextlib

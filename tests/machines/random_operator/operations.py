@@ -294,7 +294,7 @@ def address_changes(site):
 def wipe(site):
     """A playbook then repeats its commands, and all of them must be refused.
 
-    Only a host that has kept its secret may join again with its own invitation, as ``docs/nodes.md`` says.
+    Only a host that has kept its secret may join again with its own invitation.
     """
     machine, keeps_config, is_calm = site.pick(site.sound), site.chance(), site.is_calm()
     site.involve(machine)

@@ -105,7 +105,7 @@ class SimMachine:
     def lose_disk(self) -> None:
         """Replace the disk of this host. Its next process knows only the configuration file.
 
-        If no node in the file knows the cluster, the file is updated first, as ``docs/nodes.md`` requires. A file
+        If no node in the file knows the cluster, the file is updated first, as the manual requires. A file
         from before the other nodes were added would make these nodes start a second cluster, and no quorum rule can
         distinguish that from a new one.
 

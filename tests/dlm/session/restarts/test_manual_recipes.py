@@ -1,4 +1,4 @@
-"""The leader and the sharding workers of docs/recipes.md, run as they are printed."""
+"""A leader, and the sharding workers to which docs/recipes.md refers."""
 
 import os
 import subprocess
@@ -8,13 +8,14 @@ import pytest
 
 import vsync
 from tests.dlm.session.restarts.site import KEEP_MS, LONG_S
-from tests.repo.pages import ROOT, blocks
+from tests.repo.pages import PROGRAMS, ROOT, blocks
 from tests.waiting import until
 from vsync.testing.local_cluster import die_with_parent
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
-LEADER, _, WORKER = (program for program, _ in blocks(ROOT / "docs/recipes.md", "python")[:3])
+LEADER, _ = blocks(PROGRAMS, "python")[0]
+WORKER = (ROOT / "configs/examples/sharding.py").read_text()
 BEFORE_KEEP_TIME_S = KEEP_MS / 2000
 
 
