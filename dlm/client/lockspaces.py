@@ -97,7 +97,8 @@ async def set_space(
 
     See :meth:`dlm.Client.create_space` for ``answer``, ``lock_delay``, ``fencing`` and ``recovery``. Options that
     are ``None`` keep their current values. All nodes apply the change at the same position in the order of events.
-    Turning an option off frees the locks that were delayed only by that option.
+    Turning an option off frees the locks that were delayed only by that option. It never shortens a grace period.
+    After :exc:`~dlm.NotConnected`, the change may or may not have taken effect.
 
     Users can change the lockspaces that they own, and root can change any lockspace. The daemon's user can also
     change the lockspace ``default``.
