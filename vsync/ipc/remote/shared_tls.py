@@ -63,6 +63,7 @@ class SharedTls:
         self.is_congested = False  #: the kernel takes no more
         self._line: list[_Turn | None] = []
         self._line_moved = Signal()
+        self._tunnel_thread = 0  #: a finalizer may run there during the tunnel's turn, and must not wait for it
         #: ``None`` if callers may not write, or no longer.
         self._tls_write = tls_write_of(connection) if has_native_threads() else None
         self._lock_type, self._pid = threading.Lock, os.getpid()
@@ -83,7 +84,7 @@ class SharedTls:
             return False
         turn, line = _Turn(data), self._line
         line.append(turn)
-        if line[:2] == [_TUNNEL, turn]:
+        if line[:2] == [_TUNNEL, turn] and turn.thread != self._tunnel_thread:
             wait_until(lambda: line[:2] != [_TUNNEL, turn], TURN_S, self._line_moved)
         is_taken = False
         if line[:1] == [turn] and not self.unsent and (write := self._tls_write) and self._has_room():
@@ -158,6 +159,7 @@ class SharedTls:
     def _take_turn(self) -> None:
         """After an ``OSError`` the tunnel keeps the turn, so that nobody writes behind a torn record."""
         line, has_revoked = self._line, False
+        self._tunnel_thread = threading.get_ident()
         line.append(_TUNNEL)
         while line[0] is not _TUNNEL and not wait_until(lambda: line[0] is _TUNNEL, TURN_S, self._line_moved):
             while (first := line[0]) is not None and first.revoke():

@@ -172,3 +172,11 @@ def test_a_child_that_was_forked_without_hooks_never_uses_the_keys_of_its_parent
         patch.setattr(os, "getpid", os.getppid)
         assert not link.tls.try_write(b"child")
     assert link.received() == b""
+
+
+def test_a_finalizer_in_the_turn_of_the_tunnel_does_not_wait_for_its_own_thread(link, monkeypatch):
+    monkeypatch.setattr(shared_tls, "wait_until", lambda *_: pytest.fail("each release would delay the lease"))
+    monkeypatch.setattr(link.tls.socket, "recv", lambda _: link.send(b"release"))
+    link.tls.receive()
+    link.tls.flush()
+    assert link.received() == b"release"
