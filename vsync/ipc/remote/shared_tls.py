@@ -23,6 +23,7 @@ import threading
 from collections.abc import Callable
 
 from vsync.helpers.cpython import from_c, running_code, tls_write_of
+from vsync.helpers.polling import new_poll
 from vsync.ipc.reply import Signal, wait_until
 from vsync.ipc.reply_socket import has_native_threads
 from vsync.ipc.socket_channel import RECEIVE
@@ -93,7 +94,7 @@ class SharedTls:
         return is_taken
 
     def _has_room(self) -> bool:
-        poll = select.poll()  # a new one, because a signal handler may interrupt its use
+        poll = new_poll()  # a new one, because a signal handler may interrupt its use
         poll.register(self.descriptor, select.POLLOUT)
         return poll.poll(0) == [(self.descriptor, select.POLLOUT)]
 

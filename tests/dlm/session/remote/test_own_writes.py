@@ -34,6 +34,7 @@ def test_a_release_of_an_event_loop_leaves_without_the_tunnel(site, monkeypatch)
             own._wait = lambda us: stands.set() or (may_run.wait() and wait(us))
             try:
                 assert await asyncio.to_thread(stands.wait, LONG_S)
+                own._starved_until = 0  # the machine may be busy
                 await held.release()
                 assert not own._far.unsent
                 rival.acquire("own write", timeout=LONG_S).release()
@@ -41,6 +42,24 @@ def test_a_release_of_an_event_loop_leaves_without_the_tunnel(site, monkeypatch)
                 may_run.set()
 
     asyncio.run(work())
+
+
+@fails_with(reverted(tunnel.Tunnel.send, "now < self._starved_until", "False"))
+def test_callers_leave_the_connection_to_a_starved_tunnel_until_it_recovers(site):
+    channel, own_writes = site.connect(site.url("a")).session.channel, []
+    own, interval = channel._tunnel, channel.pace.interval
+
+    def slowly(now):
+        until(lambda: boot_us() > now + interval // 2)
+        return tunnel.Tunnel._from_node(own, now)
+
+    own._from_node = slowly
+    until(lambda: channel.call(*ROUND_TRIP) is not None and own._starved_until > boot_us())
+    own._far.try_write = lambda *args: own_writes.append(args)
+    channel.call(*ROUND_TRIP)
+    assert not own_writes
+    del own._from_node
+    until(lambda: channel.call(*ROUND_TRIP) is not None and own_writes)
 
 
 @fails_with(reverted(RemoteChannel._take_replies, "if would_overtake or", "if"))
