@@ -18,14 +18,14 @@ from typing import Any
 
 from vsync.config.adopted import default_client_port, name_in_paths
 from vsync.config.groups import read_groups
+from vsync.config.nodes import on_corosync, own_peer, read_peers
 from vsync.config.plugins import load_services, service_names
 from vsync.config.remote import read_remote
-from vsync.config.table import Section, meant
+from vsync.config.table import Section
 from vsync.config.toml import read_toml
 from vsync.errors import ConfigError
 from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
 from vsync.keystore.folder import Folder, StoredNode
-from vsync.node_list import MAX_BYTES, MAX_NODE, MAX_VOTES, NodeList, parse_address
 from vsync.settings import ANSWERS, INIT_SETTINGS
 from vsync.settings import Settings as SharedSettings
 from vsync.status.lifecycle import Command, HostState, Names, refusal
@@ -182,7 +182,7 @@ def local_daemon(file: str) -> DaemonConfig:
         return load_daemon(file, None)
     except ConfigError:
         root = _root(file)
-        for peer in _peers(root):
+        for peer in read_peers(root):
             if Folder((daemon := _daemon(root.table("daemon"), peer.name)).state_dir).exists():
                 return daemon
         raise
@@ -214,7 +214,7 @@ def listed_node(file: str) -> tuple[str, Peer] | None:
     root = _root(file)
     if not root.tables("nodes"):
         return None
-    return root.table("cluster", required=True).name("name"), _own_peer(root, _peers(root), None)[0]
+    return root.table("cluster", required=True).name("name"), own_peer(root, read_peers(root), None)[0]
 
 
 def listen_addresses(file: str) -> tuple[str, ...]:
@@ -246,8 +246,8 @@ def _settings(
     joined = None if root.tables("nodes") else stored
     transport = _transport(cluster, any_owner, stored and stored.store.keys)
     cluster.end()
-    peers = joined.node_list.peers if joined else _peers(root)
-    me, listen = _own_peer(root, peers, joined.node if joined else node)
+    peers = joined.node_list.peers if joined else read_peers(root)
+    me, listen = own_peer(root, peers, joined.node if joined else node)
     if joined and joined.node_list.is_managed:  # further links come from the record, so ``listen`` may lack them
         listen = listen[: len(me.addresses)]
         peers = tuple(replace(peer, addresses=peer.addresses[: len(listen) or 1]) for peer in peers)
@@ -300,7 +300,7 @@ def _stored(root: Section, cluster: str, state_dir: Path) -> StoredNode | None:
 def _own_name(root: Section, node: str | int | None) -> str:
     """Return what ``{node}`` stands for."""
     if root.tables("nodes"):
-        return _own_peer(root, _peers(root), node)[0].name
+        return own_peer(root, read_peers(root), node)[0].name
     state_dir = _expand_home(_path(root.table("daemon"), "state_dir", str(DaemonConfig().state_dir)))
     named = str(node or root.table("node").text("name", default=""))
     return name_in_paths(state_dir, root.table("cluster").values.get("name"), named)
@@ -332,12 +332,8 @@ def _read_keys(table: Section, files: dict[str, Path], any_owner: bool) -> Keys:
     return Keys(**keys)
 
 
-def _on_corosync(cluster: Section) -> bool:
-    return cluster.choice("engine", ("ring", "corosync"), "ring") == "corosync"
-
-
 def _kind(cluster: Section) -> str:
-    if not _on_corosync(cluster):
+    if not on_corosync(cluster):
         if cluster.values.get("transport") == "corosync":
             cluster.fail("transport", 'corosync is an engine; write engine = "corosync" instead')
         return cluster.choice("transport", TRANSPORTS, "zmq")
@@ -365,81 +361,6 @@ def _path(table: Section, key: str, default: str = "") -> str:
     if is_pasted_key(text):
         table.fail(key, PASTED_KEY)
     return text
-
-
-def _peers(root: Section) -> tuple[Peer, ...]:
-    tables = root.tables("nodes")
-    on_corosync = _on_corosync(root.table("cluster"))
-    peers: list[Peer] = []
-    taken: dict[tuple[str, object], str] = {}
-    for table in tables:
-        peer = Peer(
-            node=table.integer("id", 1, MAX_NODE),
-            name=table.name("name"),
-            addresses=_addresses(table, on_corosync),
-            votes=table.integer("votes", 0, MAX_VOTES, default=1),
-        )
-        table.end()
-        addresses = [("address", parse_address(text), text) for text in peer.addresses]
-        for key, value, shown in (("id", peer.node, peer.node), ("name", peer.name, peer.name), *addresses):
-            other = taken.setdefault((key, value), table.path)
-            if other != table.path:
-                table.fail(key, f"{shown!r} is already used by {other}; each node needs its own")
-        peers.append(peer)
-    if not any(p.votes for p in peers):
-        root.fail("nodes", "no node has a vote, so no view could ever be primary; set votes = 1 on some nodes")
-    node_list = NodeList.of_file(peers)
-    if (size := len(node_list.packed)) > MAX_BYTES:
-        remedy = "list fewer nodes, or shorten their names and addresses"
-        root.fail("nodes", f"these {len(peers)} nodes take {size} bytes, and the limit is {MAX_BYTES}; {remedy}")
-    return node_list.peers
-
-
-def _addresses(table: Section, optional: bool) -> tuple[str, ...]:
-    """``address = "…"`` for one link, or ``addresses = ["…", …]``, one for each."""
-    if optional and not table.values.keys() & {"address", "addresses"}:
-        return (f"{table.name('name')}:7410",)  # a node list has one for each node; nothing is sent there
-    if "addresses" not in table.values:
-        return table.addresses("address")
-    if "address" in table.values:
-        table.fail("address", "cannot be combined with addresses; set only one of the two")
-    return table.addresses("addresses")
-
-
-def _own_peer(root: Section, peers: tuple[Peer, ...], node: str | int | None) -> tuple[Peer, tuple[str, ...]]:
-    """Return which node this is, and where it listens if that is not its address."""
-    table = root.table("node")
-    listen = table.addresses("listen") if "listen" in table.values else ()
-    by_id = table.integer("id", 1, MAX_NODE, default=0)
-    by_name = table.text("name", default="")
-    table.know("listen")
-    table.end()
-    wanted = [str(w) for w in (node, by_id or None, by_name or None) if w is not None]
-    if node is not None:
-        wanted = wanted[:1]
-    if not wanted:
-        return peers[0] if len(peers) == 1 else _named_like_host(root, peers), listen
-    found = [next((p for p in peers if w in (p.name, str(p.node))), None) for w in wanted]
-    names = [p.name for p in peers]
-    for text, peer in zip(wanted, found, strict=True):
-        if peer is None:
-            root.fail("node", f"{text!r} is not among [[nodes]] ({', '.join(names)}){meant(text, names)}")
-    if len({p.node for p in found if p}) > 1:
-        root.fail("node", f"id {by_id} and name {by_name!r} are two different nodes; give only one of them")
-    assert found[0] is not None
-    return found[0], listen
-
-
-def _named_like_host(root: Section, peers: tuple[Peer, ...]) -> Peer:
-    """Return the node with the name of this host. Letter case does not matter; one of the two may lack a domain."""
-    host = os.uname().nodename.lower()
-    found = [p for p in peers if p.name.lower() == host] or [
-        p for p in peers if p.name.lower() == host.partition(".")[0] or p.name.lower().partition(".")[0] == host
-    ]
-    if len(found) != 1:
-        why = f"{'Several are' if found else 'None is'} named like this host, {host!r}"
-        root.fail("node", f"which of [[nodes]] is this node? {why}. Set name under [node], or use --node NAME")
-    return found[0]
 
 
 def _timing(table: Section, default: Timing) -> Timing:
