@@ -11,8 +11,9 @@ from dlm.aio.lock import AsyncBlock
 from dlm.errors import LockLost
 from dlm.recipes.barrier import BarrierBase, Passage
 from dlm.recipes.counter import CounterBase
-from dlm.recipes.election import ElectionBase, Leader, Loop, Observer, TermBase, TermEndBase
+from dlm.recipes.election import ElectionBase, Leader, Loop, Observer
 from dlm.recipes.semaphore import PermitBase, SemaphoreBase
+from dlm.recipes.term import TermBase, TermEndBase
 from dlm.session.blocks import Entry
 from dlm.session.flows import Claims, Flow, async_call
 from vsync.client.attributes import assignable_property

@@ -13,7 +13,7 @@ from msgpack import packb, unpackb
 from dlm import idle_page
 from dlm.errors import InvalidRequest
 from dlm.modes import EX
-from dlm.recipes import barrier, counter, election, semaphore
+from dlm.recipes import barrier, counter, election, semaphore, term
 from dlm.recipes.notifier import Membership
 from dlm.tooz_driver.layout import Record
 from tests.fuzz.freezing import frozen
@@ -72,7 +72,7 @@ class Welcomes(Target):
         if page is not None:
             with contextlib.closing(page), contextlib.suppress(LeasePageError):
                 page.read()
-        election._HEAD.pack(1, welcome["node"]["id"], welcome["session"])
+        term.LEADER_HEAD.pack(1, welcome["node"]["id"], welcome["session"])
         assert type(welcome["node"]["name"]) is type(welcome["cluster"]) is str
         return True
 
@@ -205,7 +205,7 @@ class ValueBlocks(Target):
         readers = {
             barrier._STATE.pack(barrier._MAGIC, 2, 2**64 - 2): self._generation,
             semaphore._COUNT.pack(semaphore._MAGIC, 2): semaphore.Semaphore(None, "x", 2)._agree,
-            election._HEAD.pack(1, 2, 3) + "wéb".encode(): election.leader_in,
+            term.LEADER_HEAD.pack(1, 2, 3) + "wéb".encode(): election.leader_in,
             b"-12": counter.Counter(None, "x")._number_in,
             Record(1, 2, 3, b"x").pack(): lambda held: Record.read(held.value),
         }

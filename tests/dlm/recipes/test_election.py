@@ -11,8 +11,8 @@ import pytest
 
 import dlm
 from dlm.recipes import Election, Leader, Term
-from dlm.recipes.election import _HEAD
 from dlm.recipes.notifier import Notifier
+from dlm.recipes.term import LEADER_HEAD
 from tests.waiting import until
 
 InThread = Callable[[Callable[[], Any]], Any]
@@ -216,7 +216,7 @@ def test_observers_believe_only_who_is_there(three: Any, name: str, in_thread: I
     """The news that a process has died may come before the end of its locks."""
     locks = three.client("a")
     with locks.acquire(f"{name}/leader", dlm.Mode.EX, LONG_S) as ghost:
-        ghost.convert(dlm.Mode.EX, value=_HEAD.pack(1, 3, 4711) + b"ghost")
+        ghost.convert(dlm.Mode.EX, value=LEADER_HEAD.pack(1, 3, 4711) + b"ghost")
         found = locks.election(name).leader()
         assert found is not None
         assert found.identity == "ghost"

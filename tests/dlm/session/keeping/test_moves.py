@@ -8,7 +8,7 @@ import dlm
 from dlm.node.locks.handles import HandleCounts, Sessions
 from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.requests import lock_requests
-from dlm.recipes.election import TermBase
+from dlm.recipes.term import TermBase
 from dlm.session import breaking
 from dlm.session.keeping.keeper import Keeper
 from dlm.table.grants import kept_locks
