@@ -48,7 +48,7 @@ class OrderedInputs:
             return
         self._overtake()
         if self.forecast().count(delivered.origin, delivered.message):
-            node.lockspaces.give_up(released_space(delivered.message))
+            node.lockspaces.revocation.give_up(released_space(delivered.message))
         node.replica.backlog.add_ordered(delivered, partial(self._release, delivered))
 
     def _overtake(self) -> None:
@@ -86,7 +86,7 @@ class OrderedInputs:
         backlog.add_ordered(installed, partial(self.enter, installed))
         if node.replica.installing:  # else the table has decided already
             for message in filter(is_forced_release, counted):
-                node.lockspaces.give_up(released_space(message))
+                node.lockspaces.revocation.give_up(released_space(message))
         node.replica.lease.renew(node.host, node.replica.now)  # not for the holders of these: others count already
         if backlog.busy and not node.replica.lease.running:
             node.fencing.frozen()

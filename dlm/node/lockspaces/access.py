@@ -1,4 +1,4 @@
-"""Which clients may use which lockspaces at this node, and what the end of a lockspace means for them.
+"""The requests with which this node's clients open, close, change and release lockspaces.
 
 A session has lockspaces *open*. The permission is checked once, when it opens one; after that a lock request costs
 one look into the session's dictionary. Changes of the registry are ordered messages (``dlm.table.lockspaces``). The
@@ -9,13 +9,12 @@ the change. A refusal promises nothing, so it does not wait.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
 from dlm import arguments
-from dlm.modes import FORCEUNLOCK, IVVALBLK, NONE
 from dlm.node.jobs import PacedJobs
 from dlm.node.locks.cached_locks import CachedLocks
 from dlm.node.locks.deferred_replies import is_changing
@@ -28,6 +27,8 @@ from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.owners import creation
+from dlm.node.lockspaces.refusals import refusal, refuse
+from dlm.node.lockspaces.revocation import Revocation
 from dlm.replication.replica import Replica
 from dlm.replication.schedule import Stage
 from dlm.table import bodies
@@ -46,29 +47,13 @@ from dlm.table.lockspaces import CREATE, DEFAULT, EXCLUSIVE, FORCE_OTHERS, Space
 from dlm.table.messages import Kind
 from vsync.types import RingId, View
 
-__all__ = ["LockspaceAccess", "refusal"]
+__all__ = ["LockspaceAccess"]
 
 Made = tuple[int, int, Options]  #: permissions, value limit, options
 
 #: How long a change of options is repeated while tickets are in its way. A node cannot withdraw every ticket.
 TICKETS_PATIENCE_US = 60_000_000
 
-_WORDS = {
-    "no_space": "there is no lockspace {!r}: create it with dlm.connect(space=...) or `dlm space create`",
-    "space_exists": "lockspace {!r} already exists",
-    "space_busy": "there are locks in lockspace {!r}",
-    "space_waits": "lockspace {!r} is waiting for STONITH or recovery of a failed node: see `vsync status`",
-    "space_kept": "lockspace {!r} has kept locks, which rule out STONITH and recovery: stop their programs first",
-    "closing": "lockspace {!r} is being released: no new locks",
-    "too_many": "cannot create lockspace {!r}: there are too many lockspaces",
-    "permission": "no permission for lockspace {!r}",
-    "lost": "this node dropped out of the cluster, so the result of the request for lockspace {!r} is unknown",
-    "no_quorum": "this node is not in a primary view, so it cannot handle the request for lockspace {!r}",
-    "not_open": "lockspace {!r} is not open in this session: open it with dlm.connect(space=...) or space_open",
-}
-_RULES = {"no_space": "E11", "closing": "E11", "not_open": "E11"}
-#: What clients get instead.
-_CODES = {"not_open": "no_space", "space_waits": "space_busy", "space_kept": "space_busy"}
 _IN_VIEW = {Kind.SPACE_SET: Kind.SPACE_SET_IN_VIEW, Kind.SPACE_RELEASE: Kind.SPACE_RELEASE_IN_VIEW}
 
 
@@ -114,8 +99,8 @@ class LockspaceAccess:
         self._sessions = sessions
         self._replies = replies
         self._operations = operations
+        self.revocation = Revocation(replica, sessions, replies, operations, cached, taken)
         self._pending: dict[int, Pending] = {}
-        self._given_up: dict[str, set[int]] = {}  #: by lockspace: sessions that were told ahead of the table
         self._deferred: list[LockspaceReply] = []  #: replies that wait for the view that is being installed
         self._forced: dict[bytes, int] = {}  #: by prefix: until when a forced release lets no further lock be kept
         self.repeats: deque[tuple[int, Callable[[], None]]] = deque()  #: requests that wait for locks, with a time
@@ -157,10 +142,10 @@ class LockspaceAccess:
             self._opened(session, rid, space, space.row())
             return
         if how == EXCLUSIVE and name in self._configured.owners:
-            self._refuse(session, rid, "space_exists", name)
+            refuse(self._replica, session, rid, "space_exists", name)
             return
         if fails and self._replica.frozen:
-            self._refuse(session, rid, "no_quorum", name)
+            refuse(self._replica, session, rid, "no_quorum", name)
             return
         who = self._sessions[session].who
         body = creation(self._configured, name, self._replica.host.config.answer)
@@ -174,7 +159,7 @@ class LockspaceAccess:
         space = opened.get(name)
         self._taken.closed_space(session, Space(name).prefix)
         if space is None:
-            self._refuse(session, rid, "not_open", name)
+            refuse(self._replica, session, rid, "not_open", name)
             return
         if name != DEFAULT.name:
             del opened[name]
@@ -215,7 +200,7 @@ class LockspaceAccess:
 
     def _release(self, session: int, rid: int, name: str, force: int) -> None:
         if code := self._why_not_released(session, name, force):
-            self._refuse(session, rid, code, name)
+            refuse(self._replica, session, rid, code, name)
             return
         space = self._replica.table.spaces.by_name[name]
         space.leaving = space.shut = True  # so that this stays so
@@ -234,7 +219,7 @@ class LockspaceAccess:
         if session not in self._sessions:
             return
         if code := self._why_not_set(session, name):
-            self._refuse(session, rid, code, name)
+            refuse(self._replica, session, rid, code, name)
             return
         view = self._view if PLAIN.changed(changes).fencing else None
         self._start(Pending(session, rid, name, Kind.SPACE_SET, (changes,), view=view, until=until))
@@ -276,11 +261,13 @@ class LockspaceAccess:
     def outcome(self, effect: LockspaceEvent) -> None:
         """Something about a lockspace, in its place in the order."""
         if isinstance(effect, LockspaceEnded):
-            self._ended(effect.space)
+            self._forced.pop(Space(effect.space).prefix, None)
+            self.revocation.ended(effect.space)
+            self._replica.backlog.then(partial(self._create_configured, effect.space))
         elif isinstance(effect, KeptInTheWay):
             prefix = Space(effect.space).prefix
             self._forced[prefix] = self._replica.lease.all_over(self._replica.now)
-            self._jobs.start(self._break_kept(prefix))
+            self._jobs.start(self.revocation.break_kept(prefix))
         elif isinstance(effect, TicketsInTheWay):
             self._kept.clear_tickets(Space(effect.space).prefix, may_break=effect.is_release)
         elif isinstance(effect, AskForLocks):
@@ -313,11 +300,15 @@ class LockspaceAccess:
         elif effect.code in (KEPT, TICKETS) and _waits_for(effect.code, pending, self._replica.now):
             self.repeat_later(effect.code, partial(self._repeat, pending))
         elif effect.code:
-            self._refuse(
-                pending.session, pending.rid, KEPT if effect.code == TICKETS else effect.code, effect.space
+            refuse(
+                self._replica,
+                pending.session,
+                pending.rid,
+                KEPT if effect.code == TICKETS else effect.code,
+                effect.space,
             )
         elif space is None and kind is not Kind.SPACE_RELEASE:
-            self._refuse(pending.session, pending.rid, "no_space", effect.space)
+            refuse(self._replica, pending.session, pending.rid, "no_space", effect.space)
         else:
             self._pending[effect.ticket] = pending
             row = {} if space is None or kind is Kind.SPACE_RELEASE else space.row()
@@ -350,7 +341,7 @@ class LockspaceAccess:
     def _opened(self, session: int, rid: int, space: Space, row: dict[str, Any]) -> None:
         owner = self._sessions[session]
         if not space.permits(owner.who.uid, owner.who.gid):
-            self._refuse(session, rid, "permission", space.name)
+            refuse(self._replica, session, rid, "permission", space.name)
             return
         if self._replica.table.spaces.get(space.name) is space:  # else a release has followed, which closes it
             owner.spaces[space.name] = space
@@ -366,16 +357,6 @@ class LockspaceAccess:
             busy = self._has_handles(prefix, lambda handle: bool(replica.table.own_locks(handle.key)))
             replica.send(Kind.SPACE_ANSWER, bodies.SpaceAnswer(asked.space, asked.position, busy))
 
-    def _break_kept(self, prefix: bytes) -> Iterator[int]:
-        """A job: break the kept locks that this node's clients have in a lockspace."""
-        for number, session in sorted(self._sessions.items()):
-            for h in list(session.kept):
-                yield ITEM_COST
-                handle = self._sessions.find(number, h)
-                held = handle is not None and handle.mode != NONE and not handle.ending
-                if handle and held and handle.key.startswith(prefix) and (number, h) not in self._taken.unreleased:
-                    self._taken.begin(handle, "released")
-
     def run(self, now: int) -> None:
         """Repeat the requests whose time has come."""
         while self.repeats and self.repeats[0][0] <= now:
@@ -385,90 +366,11 @@ class LockspaceAccess:
         """When ``run`` has something to do."""
         return self.repeats[0][0] if self.repeats else None
 
-    def give_up(self, name: str) -> None:
-        """A forced release waits in the backlog. Holders hear of it now, as other nodes may grant their names."""
-        self._cached.forbid_uses(Space(name).prefix)
-        users = [number for number, each in self._sessions.items() if name in each.spaces and each.handles]
-        if users:
-            self._given_up.setdefault(name, set()).update(users)
-        self._tell_holders(name, users)
-
-    def _tell_holders(self, name: str, others: Iterable[int] = ()) -> None:
-        """Take all locks in a lockspace from this node's clients. ``others``: sessions that hear of it anyway."""
-        prefix = Space(name).prefix
-        holders = self._taken.holders(prefix)
-        for session in sorted({*holders, *others}):
-            self._replica.host.push(session, "dlm", "space_lost", {"space": name, "reason": "released"})
-            if session in holders:
-                self._taken.give_notice(session, prefix, holders[session])
-
-    def end_given_up(self) -> None:
-        """End the locks that were given up in vain, because the table has refused the forced release."""
-        while self._given_up:
-            name, numbers = self._given_up.popitem()
-            self._replica.backlog.start(self._break_all(Space(name).prefix, numbers))
-
-    def _break_all(self, prefix: bytes, sessions: set[int]) -> Iterator[int]:
-        """A job: cancel requests and break locks. A release would not do: a holder may not have read the push."""
-        yield from self._cached.of_lockspace(prefix)
-        for number in sorted(sessions & self._sessions.keys()):
-            handles = self._sessions[number].handles
-            for h in handles.numbers():
-                yield ITEM_COST
-                handle = handles.peek(h) or handles.get(h)
-                if handle is None or handle.ending or not handle.key.startswith(prefix):
-                    continue
-                if handle.mode == NONE:
-                    self._operations.end_request(handle, "canceled")
-                elif (number, h) not in self._taken.unreleased:
-                    self._taken.begin(handle, "released")
-
-    def _ended(self, name: str) -> None:
-        """The lockspace is no more: its locks are lost, and waiting requests are refused."""
-        space = Space(name)
-        self._given_up.pop(name, None)
-        self._forced.pop(space.prefix, None)
-        self._cached.gone(space.prefix)
-        backlog, sessions = self._replica.backlog, self._sessions
-        self._tell_holders(name)
-        if space.prefix in sessions.orphans.by_space:  # one that is on its way would stay in a new lockspace
-            for which in self._replica.outbox.lock_requests(space.prefix):
-                self._operations.drop_orphan(*which)
-        self._operations.closings.lose_packed(space.prefix, "released")
-        backlog.start(self._drop_all(sessions.busy(), "no_space", name))
-        for session in sessions.values():
-            session.spaces.pop(name, None)
-        backlog.then(partial(self._create_configured, name))
-
-    def _drop_all(self, handles: Iterable[Handle], code: str, name: str) -> Iterator[int]:
-        """A job: ``_drop`` those of these handles that are in the lockspace."""
-        prefix = Space(name).prefix
-        for handle in handles:
-            if handle.key.startswith(prefix):
-                self._drop(handle, code, name)
-                yield ITEM_COST
-            yield 1
-
     def _create_configured(self, name: str) -> None:
         """Create a lockspace that is missing, if the file names its owner."""
         made = creation(self._configured, name, self._replica.host.config.answer)
         if made is not None and self._replica.table.spaces.get(name) is None:
             self._replica.send(Kind.SPACE_CREATE, bodies.SpaceCreate(name, 0, 0, *made))
-
-    def _drop(self, handle: Handle, code: str, name: str) -> None:
-        """The lock's name is gone. What this node has still on its way for it must not bring it back."""
-        replica = self._replica
-        if handle.multilock is not None:
-            handle.multilock.dissolve()
-        if handle.mode == NONE and handle.request is not None:
-            self._refuse(handle.session, handle.request.rid, code, name)
-            handle.request = None
-        self._replies.lose(handle, "released")
-        if handle.key in replica.outbox.under_way:
-            flags = FORCEUNLOCK | IVVALBLK
-            replica.send(Kind.UNLOCK, (handle.key, handle.session, handle.h, 0, flags, None), (handle.key,))
-            if handle.session in self._sessions:  # a new handle with its number would take the outcomes for its own
-                self._sessions[handle.session].dropped[handle.h] = handle.key
 
     # -- lives
 
@@ -480,7 +382,7 @@ class LockspaceAccess:
         """The primary view is gone. Refuse the openings that must not wait, although they may still take effect."""
         for pending in self._pending.values():
             if pending.fails:
-                self._refuse(pending.session, pending.rid, "no_quorum", pending.name)
+                refuse(self._replica, pending.session, pending.rid, "no_quorum", pending.name)
                 pending.rid = 0
 
     def begin_anew(self) -> None:
@@ -489,7 +391,7 @@ class LockspaceAccess:
         for ticket, pending in list(self._pending.items()):
             if pending.sent and not pending.again:
                 del self._pending[ticket]
-                self._refuse(pending.session, pending.rid, "lost", pending.name)
+                refuse(self._replica, pending.session, pending.rid, "lost", pending.name)
             pending.sent = False
 
     def ask_again(self) -> None:
@@ -524,23 +426,10 @@ class LockspaceAccess:
             del session.spaces[name]
             handles = session.handles.busy()  # a new membership has no handles at rest yet
             self._replica.backlog.start(
-                self._drop_all(handles, "no_space" if space is None else "permission", name)
+                self.revocation.drop_all(handles, "no_space" if space is None else "permission", name)
             )
-
-    # -- refusals
-
-    def _refuse(self, session: int, rid: int, code: str, name: str) -> None:
-        refused = refusal(code, name)
-        more = {"rule": refused.rule} if refused.rule else {}
-        self._replica.host.refuse(session, rid, refused.code, str(refused), space=name, **more)
 
 
 def _waits_for(code: str, pending: Pending, now: int) -> bool:
     """True if a request is repeated until the kept locks, or the tickets, that are in its way have gone."""
     return pending.kind is Kind.SPACE_RELEASE or (code == TICKETS and now < pending.until)
-
-
-def refusal(code: str, name: str) -> arguments.BadArgument:
-    """The exception that becomes the refusal of a request about this lockspace."""
-    rule = _RULES.get(code, "")
-    return arguments.BadArgument(_WORDS[code].format(name), rule, _CODES.get(code, code))
