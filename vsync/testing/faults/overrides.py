@@ -1,4 +1,4 @@
-"""Most machines are gone for good, and an operator goes on with the rest as ``docs/disasters.md`` says.
+"""Most machines are permanently gone, and an operator continues with the rest as ``docs/disasters.md`` says.
 
 A minority is cut off while the others go on for a few views. These are switched off, and the operator overrides the
 quorum and removes or replaces them. Later they are switched on again one by one, and are then partitioned away.
