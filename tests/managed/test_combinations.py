@@ -103,7 +103,7 @@ def test_a_host_with_two_networks_joins_and_follows_a_corrected_link(hosts):
 
     said = hosts.attempt("b", "join", hosts.init("a", *addresses("a"))[0], *addresses("b"))
     assert said.returncode == 0, said.stderr
-    assert re.findall(r"ports (.*)\.", said.stderr) == ["7410 to 7413", "7420 to 7423"]
+    assert re.findall(r"ports (.*)\.", said.stderr) == ["7410 and 7413", "7420 and 7423"]
     links_are_up(hosts, "a", 2)  # until then, the last link may be the only one that reaches b
     hosts("a", "nodes", "remove-link")
     hosts("a", "nodes", "add-link", *(f"{name}={hosts.address(name)}:7430" for name in "ab"))

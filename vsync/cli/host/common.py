@@ -101,14 +101,22 @@ def report_node(place: Place, status: Mapping[str, Any], as_json: bool, **more: 
         tell(f"It already grants locks, and gets its vote {when_votes_come(status)}.")
     if own["id"] in status["key_store"].get("autopilot", {}).get("standbys", ()):
         tell("It grants locks, and stands by without a vote until a voter is absent.")
-    kinds = "TCP and UDP" if status["transport"]["name"] == "udp" else "TCP"
-    for first in dict.fromkeys(parse_address(address)[1] for address in own["address"].split(", ")):
-        tell(f"Other hosts must be able to reach its {kinds} ports {first} to {first + ports.COUNT - 1}.")
-        if status["transport"]["name"] == "zmq":
-            tell(f"Locks are faster if they can also reach its UDP port {first}.")
+    _report_ports(own["address"].split(", "), status["transport"]["name"])
     if not place.is_system:
         tell(f"For programs and commands: export VSYNC_URL={shlex.quote(str(place.socket))}")
         tell(f"To stop the node: vsync stop{place.option}. To start it again: vsync start{place.option}")
+
+
+def _report_ports(addresses: list[str], transport: str) -> None:
+    for ring, address in {parse_address(address)[1]: address for address in addresses}.items():
+        join = parse_address(ports.join_address(address))[1]
+        if transport == "udp":
+            tell(f"Other nodes must be able to reach its UDP ports {ring} and {ring + 1}, and its TCP port {join}.")
+        else:
+            tell(f"Other nodes must be able to reach its TCP ports {ring} and {join}.")
+        if transport == "zmq":
+            tell(f"Locks are faster if they can also reach its UDP port {ring}.")
+    tell(f"By default, remote clients use its TCP port {parse_address(ports.client_address(addresses[0]))[1]}.")
 
 
 def report_invitations(place: Place, invitations: list[dict[str, Any]]) -> None:
