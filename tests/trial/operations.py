@@ -12,10 +12,13 @@ import vsync
 from tests.machines.incidents import wait_for_members
 from tests.machines.rig import COMMAND_S, at_once, eventually
 from tests.trial.monitor import say
-from tests.trial.verdict import RESTART, STALL
+from tests.trial.verdict import OUTAGE, RESTART, STALL
 
 SICK_S = (8, 25)  #: shorter and longer than the keep time
 STALL_S = (3, 5)  #: longer than the lease, and shorter than the keep time
+SHORT_STALL_S = (0.3, 3)  #: from less than ``token_ms`` to more than the lease
+SHORT_STALLS = 3
+OUTAGE_S = 60
 DOWN_S = 2  #: in a restart of all nodes; longer than a daemon with its own CPU needs for its imports
 REMOVE_AFTER_S = 15
 
@@ -26,6 +29,7 @@ def upgrade(site, chance):
         site.install_current_code(host)
         _restart(site, host)
         assert vsync.__version__ in _started_versions(host), f"{host} does not run the current code"
+    site.start_sole_holders()
 
 
 def _started_versions(host):
@@ -52,22 +56,36 @@ def full_restart(site, chance):
     Locks are promised to survive only half the keep time. Five interpreters that share two slow CPUs can need
     longer than that to start, unlike five hosts. So they load beforehand, and a fixed pause replaces that time.
     """
+    with site.disturbing(RESTART, *site.hosts):
+        with contextlib.ExitStack() as next_daemons:
+            for host in site.hosts:
+                next_daemons.enter_context(site.next_daemon(host))
+            first_exit = _stop_all(site)
+            time.sleep(max(first_exit + DOWN_S - time.monotonic(), 0))
+        assert eventually(lambda: all(host.is_primary() for host in site.hosts), COMMAND_S), "no quorum"
+        say(f"  all nodes are back {time.monotonic() - first_exit:.1f} s after the first exit")
+
+
+def outage(site, chance):
+    """All daemons stop gracefully for much longer than the keep time, and then start without any preparation."""
+    with site.disturbing(OUTAGE, *site.hosts):
+        _stop_all(site)
+        time.sleep(OUTAGE_S)
+        site.record("", "starting")
+        at_once(site.start_daemon, site.hosts)
+
+
+def _stop_all(site):
+    """Return the time of the first exit."""
 
     def time_of_exit(host):
         assert eventually(lambda: not host.has_daemon(), COMMAND_S), f"vsyncd does not end on {host}"
         return time.monotonic()
 
-    with site.disturbing(RESTART, *site.hosts):
-        with contextlib.ExitStack() as next_daemons:
-            for host in site.hosts:
-                next_daemons.enter_context(site.next_daemon(host))
-            for host, pid in [(host, _daemon_pid(host)) for host in site.hosts]:
-                site.storm.note_stop(host)
-                os.kill(pid, signal.SIGTERM)
-            first_exit = min(at_once(time_of_exit, site.hosts))
-            time.sleep(max(first_exit + DOWN_S - time.monotonic(), 0))
-        assert eventually(lambda: all(host.is_primary() for host in site.hosts), COMMAND_S), "no quorum"
-        say(f"  all nodes are back {time.monotonic() - first_exit:.1f} s after the first exit")
+    for host, pid in [(host, _daemon_pid(host)) for host in site.hosts]:
+        site.storm.note_stop(host)
+        os.kill(pid, signal.SIGTERM)
+    return min(at_once(time_of_exit, site.hosts))
 
 
 def crash(site, chance):
@@ -123,17 +141,28 @@ def unattended_replacement(site, chance):
         assert eventually(lambda: member.votes() == votes, COMMAND_S), f"{new} does not take the vote of {old}"
 
 
+def short_stalls(site, chance):
+    host = chance.choice(site.hosts)
+    for _ in range(SHORT_STALLS):
+        with site.disturbing("briefly stalled", host):
+            _pause([host], chance.uniform(*SHORT_STALL_S))
+
+
 def stalled_majority(site, chance):
     hosts = chance.sample(site.hosts, len(site.hosts) // 2 + 1)
-    pids = [_daemon_pid(host) for host in hosts]
     with site.disturbing(STALL, *hosts):
-        try:
-            for pid in pids:
-                os.kill(pid, signal.SIGSTOP)
-            time.sleep(chance.uniform(*STALL_S))
-        finally:
-            for pid in pids:
-                os.kill(pid, signal.SIGCONT)
+        _pause(hosts, chance.uniform(*STALL_S))
+
+
+def _pause(hosts, seconds):
+    pids = [_daemon_pid(host) for host in hosts]
+    try:
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+        time.sleep(seconds)
+    finally:
+        for pid in pids:
+            os.kill(pid, signal.SIGCONT)
 
 
 def _daemon_pid(host):
@@ -174,11 +203,13 @@ def lossy_host(site, chance):
 REPEATED = (
     rolling_restart,
     full_restart,
+    outage,
     crash,
     key_rotation,
     answer_change,
     replacement,
     unattended_replacement,
+    short_stalls,
     stalled_majority,
     starved_host,
     flapping_host,

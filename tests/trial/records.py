@@ -8,6 +8,7 @@ from typing import NamedTuple
 PERIOD_S = 20  #: of the periodic job; longer than a failed holder can block its lock
 REMOTE = "remote"  #: the host of the remote programs
 DICTIONARY = "dictionary"
+UNCONTENDED = "uncontended"  #: the lockspace of the locks that have no rival, and the prefix of their names
 OPERATOR = "operator"
 RECORDS = "records.jsonl"
 

@@ -13,7 +13,7 @@ import time
 from tests.machines.rig import COMMAND_S, PRIORITIZE, ROOT, eventually
 from tests.released.cluster import LAST, Package
 from tests.trial.monitor import say
-from tests.trial.records import DICTIONARY, OPERATOR, REMOTE, Recorder
+from tests.trial.records import DICTIONARY, OPERATOR, REMOTE, UNCONTENDED, Recorder
 from tests.trial.storm import Storm
 
 NAMES = "abcde"
@@ -30,7 +30,8 @@ class Site:
 
     A program never releases its own lock, which shows needless losses. A rival waits for all these locks, so a
     premature grant shows as two holders. In addition, all programs take turns with one lock, except
-    the ``HOLDERS``, which are remote and have only their own lock.
+    the ``HOLDERS``, which are remote and have only their own lock. After the upgrade, each place also has a program
+    whose lock has no rival.
     """
 
     def __init__(self, rig, directory, monitor):
@@ -112,6 +113,7 @@ class Site:
         self._hosts[place] = new
         new.prioritize_daemon()
         self._start_programs(new, place)
+        self._start_sole_holder(new, place)
 
     def _place_of(self, host):
         return next(place for place, machine in self._hosts.items() if machine is host)
@@ -128,7 +130,21 @@ class Site:
         is_old = library == "old"
         self.record("", "started", name=name, host=machine.name, is_old=is_old, tasks=tasks)
         arguments = json.dumps([str(self.directory), name, is_old, holds | {"turns": TURN_S}])
-        command = shlex.join([sys.executable, "-m", "tests.trial.program", arguments])
+        self._spawn(machine, name, library, "tests.trial.program", arguments)
+
+    def start_sole_holders(self):
+        """Their guarantee needs upgraded nodes, and a lockspace that ``answer_change`` does not affect."""
+        self.hosts[0].must(f"dlm space create {UNCONTENDED} --answer stable --mode 666")
+        for place, machine in (self._hosts | dict.fromkeys(REMOTE_PLACES, self.rig[REMOTE])).items():
+            self._start_sole_holder(machine, place)
+
+    def _start_sole_holder(self, machine, place):
+        name = f"{UNCONTENDED}-{place}.{machine.number}"
+        self.record("", "started", name=name, host=machine.name, is_old=False, tasks=[name])
+        self._spawn(machine, name, "new", "tests.trial.sole_holder", str(self.directory), name)
+
+    def _spawn(self, machine, name, library, module, *arguments):
+        command = shlex.join([sys.executable, "-m", module, *arguments])
         machine.spawn(f"exec env {self._variables(library)} {command} > {self.directory / name}.log 2>&1")
         self._programs[name] = machine
 

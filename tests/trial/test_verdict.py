@@ -4,8 +4,8 @@ import io
 
 import pytest
 
-from tests.trial.records import DICTIONARY, OPERATOR, PERIOD_S, REMOTE, Record, new_records
-from tests.trial.verdict import HANG_S, RESTART, STALL, Verdict
+from tests.trial.records import DICTIONARY, OPERATOR, PERIOD_S, REMOTE, UNCONTENDED, Record, new_records
+from tests.trial.verdict import HANG_S, OUTAGE, RESTART, STALL, Verdict
 
 HOSTS = {"a": "a", "old": "a", "b": "b", "far": REMOTE}  #: by program
 
@@ -112,6 +112,21 @@ def test_a_restart_of_all_nodes_excuses_nothing(program):
 def test_an_exception_needs_an_excuse(program, kind, cause, is_excused):
     verdict = judged(operator("disturbed", hosts=["a"], cause=cause), error(program, DICTIONARY, kind))
     assert verdict.violations == ({} if is_excused else {"unexpected error": 1})
+
+
+@pytest.mark.parametrize("cause", ["killed", STALL, OUTAGE])
+@pytest.mark.parametrize(("reason", "violations"), [("lease", {}), ("evicted", {"loss without a rival": 1})])
+def test_a_failure_may_only_suspend_a_lock_without_a_rival(cause, reason, violations):
+    invalid = Record(1, "a", f"{UNCONTENDED}-a", "invalid", {"reason": reason, "node": "a", "kept": False})
+    assert judged(operator("disturbed", hosts=["a"], cause=cause), invalid).violations == violations
+
+
+def test_progress_is_due_again_when_the_daemons_start_after_an_outage():
+    down = operator("created"), operator("disturbed", hosts=["a", "b"], cause=OUTAGE)
+    start = Record(3 * PERIOD_S, OPERATOR, "", "starting", {})
+    assert judged(*down, now=start.time).violations == {}
+    assert judged(*down, start, now=start.time + HANG_S).violations == {}
+    assert judged(*down, start, now=start.time + 4 * PERIOD_S).violations == {"hang": 2, "skipped period": 1}
 
 
 def test_a_restart_does_not_excuse_a_write_with_an_unknown_outcome():

@@ -6,11 +6,12 @@ from collections import Counter, defaultdict
 from typing import NamedTuple
 
 from tests.machines.programs import Span, spans_by_name, two_holders
-from tests.trial.records import PERIOD_S, REMOTE
+from tests.trial.records import PERIOD_S, REMOTE, UNCONTENDED
 
 HANG_S = 45  #: several times the lease plus the keep time, for which a failed holder blocks a lock
 RESTART = "restart"  #: the only disturbance that is not a failure
 STALL = "stalled"  #: of a majority, so that no node can renew its lease
+OUTAGE = "in an outage"  #: of all nodes, for longer than the keep time
 ANYONE = "any program"
 #: The exceptions that the manual announces for a program whose node fails.
 FAILURE_ERRORS = {"NotConnected", "TimeoutError", "NoQuorum", "LockTimeout", "LockLost", "LockSuspended"}
@@ -37,6 +38,7 @@ class Verdict:
         self._running = {}  # by program: the period of its unconfirmed run
         self._finished_periods, self._uncertain_periods = set(), set()
         self._first_period = None
+        self._down_since = None  # in an outage, until the daemons are started
 
     def add(self, record):
         getattr(self, f"_on_{record.event}")(record, **record.details)
@@ -44,6 +46,8 @@ class Verdict:
     def check(self, now):
         """Apply the rules that need more than one record. All records until ``now`` must have been added."""
         self._check_holders()
+        if self._down_since is not None:
+            return
         self._check_periods(now)
         for (program, task), since in self._progress.items():
             if not self._is_on_failed_host(program):
@@ -80,6 +84,15 @@ class Verdict:
 
     def _on_disturbed(self, record, hosts, cause):
         self._disturbed, self._cause = hosts, cause
+        if cause == OUTAGE:
+            self._down_since = record.time
+
+    def _on_starting(self, record):
+        """Only the time without daemons is excused. The job's lock can be blocked for one more period."""
+        first, last = int(self._down_since // PERIOD_S), int(record.time // PERIOD_S) + 1
+        self._uncertain_periods.update(range(first, last + 1))
+        self._progress = dict.fromkeys(self._progress, record.time)
+        self._down_since = None
 
     def _on_recovered(self, record):
         self._disturbed, self._cause = (), None
@@ -126,8 +139,15 @@ class Verdict:
         """The excuses are those of "When a lock can be lost" in docs/guarantees.md."""
         what = "lock suspended" if reason == "lease" else f"lock lost ({reason})"
         is_remote = self._programs[record.program].host == REMOTE
-        if self._is_on_failed_host(record.program):
+        is_uncontended = record.task.startswith(UNCONTENDED)
+        if is_uncontended:
+            what = f"uncontended {what}"
+        if is_uncontended and reason != "lease":
+            self.violation("loss without a rival", f"{_where(record)}: {what} at node {node}, {kept=}")
+        elif self._is_on_failed_host(record.program):
             self.excused[f"{what} on a host that is {self._cause}"] += 1
+        elif self._cause == OUTAGE:
+            self.excused[f"remote {what} {OUTAGE}"] += 1
         elif node in self._failed_hosts and not kept:
             self.excused[f"ordinary remote {what} at a node that is {self._cause}"] += 1
         elif self._cause == STALL and not kept and (reason == "lease" or is_remote):
