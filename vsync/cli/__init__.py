@@ -61,7 +61,9 @@ def run(argv: Sequence[str] | None = None) -> int:
         else:
             _without_secrets(e, arguments).show()
         return e.exit_code
-    except (click.Abort, KeyboardInterrupt):
+    except (click.Abort, KeyboardInterrupt) as e:
+        if isinstance(e.__context__, EOFError):
+            click.echo("\nvsync: the input has no answer, so nothing was done; in a script, pass --yes", err=True)
         return 130
     except NotConnected as e:
         _complain(e, arguments)
