@@ -46,6 +46,9 @@ def history(url: str | None, name: str, space_name: str, position: int | None, l
 
     A position is a sequence number in the event order that all nodes agree on. A + after a position means that the
     node made the decision locally, at some time after that position.
+
+    The events private, handover and replicated say which nodes store the lock, and do not change its holder. After
+    a failure, a program learns of its grant only when the previous holder's lease has expired.
     """
     with dlm.connect(url, space=space_name, create=False) as locks:
         nodes = {} if as_json else node_names(locks.session.channel)
