@@ -144,3 +144,18 @@ with dlm.connect(sys.argv[1]) as locks:
 def test_a_remote_lock_wakes_its_program_at_most_four_times(site):
     rounds = subprocess.check_output([sys.executable, "-c", COUNTS_WAKEUPS, site.url("a")], timeout=LONG_S)
     assert 0.5 <= min(map(float, rounds.split())) <= 4  # the best round, because timers wake threads too
+
+
+@fails_with(reverted(tunnel.Tunnel.send, "is_burst or now", "now"))
+def test_a_burst_of_requests_does_not_take_a_record_each(site):
+    async def work():
+        async with dlm.AsyncClient(site.url("a"), keep=False) as locks, await locks.acquire("burst") as held:
+            channel, own_writes, replies = held._session.channel, [], asyncio.Queue()
+            channel._tunnel._far.try_write = lambda *args: own_writes.append(args)
+            for number in range(400):
+                channel._tunnel._starved_until = 0  # the machine may be busy
+                channel.request(*ROUND_TRIP, lambda *_, number=number: replies.put_nowait(number))
+            assert [await replies.get() for _ in range(400)] == list(range(400))
+            assert 0 < len(own_writes) < 100
+
+    asyncio.run(work())
