@@ -19,6 +19,7 @@ from dlm.replication.replica import Replica
 from dlm.replication.schedule import Stage
 from dlm.table.grants.lock import NOBODY, Lock
 from dlm.table.messages import RESUME, Kind
+from dlm.table.names.history import Held
 
 __all__ = ["HoldLimits"]
 
@@ -83,6 +84,9 @@ class HoldLimits(Timeouts):
         if which in self._taken.unreleased:  # it was broken before, and now its handle is certain to be invalid
             self._taken.released(*which)
         else:
+            who = self._sessions[handle.session].who
+            held = Held(handle.mode, handle.fence, who.pid, who.name)
+            self._replica.table.history.expired(handle.key, (self._replica.me, *which), held)
             self._replies.losses.add(handle, "max_hold")
             self._replica.host.push(handle.session, "dlm", "lost", {"h": handle.h, "reason": "max_hold"})
             self._operations.unlock(handle, 0, IVVALBLK, None)

@@ -20,7 +20,8 @@ class LockEvent(Row):
     """One event in the history of a name.
 
     For an event about a lock, ``what`` is ``granted``, ``converted``, ``waiting``, ``refused``, ``cancelled``,
-    ``released``, ``lost`` (the lock's node left the cluster), ``orphaned`` or ``broken``.
+    ``released``, ``lost`` (the lock's node left the cluster), ``orphaned``, ``broken`` or ``expired`` (it reached
+    its ``max_hold``, which only its own node records).
 
     ``kept`` means that the lock became a kept lock, which outlives its session, and ``ordinary`` means that it
     stopped being one. ``moved`` means that a kept lock left its previous place. The next event is then ``parked``

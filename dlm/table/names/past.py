@@ -43,7 +43,7 @@ def _before(past: Past, event: Event) -> Past:
         return Past("shared" if event.holders else "free", 0, event.holders)
     if what == "free":
         return Past(code, who[0], event.holders)
-    if past.holders is None or what == "broken":
+    if past.holders is None or what in ("broken", "expired"):
         return past
     holders = dict(past.holders)
     if mode == NONE:

@@ -10,6 +10,8 @@ from dlm.node.locks.request_timeouts import SLACK
 from dlm.node.requests.known_arguments import DLM
 from dlm.session.handle import LockHandle
 from dlm.session.keeping.moves import Moves
+from dlm.table.messages import key_of
+from dlm.table.names.history import plain
 from dlm.testing.programs.channels import SimChannel
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
@@ -63,6 +65,18 @@ def test_the_next_client_gets_the_lock_after_the_limit(remote, keep, paused):
     if paused:
         holder.stop(FOREVER)
     passes_on(stage, stage.waiter(), held, end)
+
+
+@pytest.mark.parametrize("keep", [False, True], ids=["private", "replicated"])
+def test_the_history_tells_an_expiry_from_a_release(keep):
+    stage = KeepStage()
+    _, held, _ = limited(stage, keep=keep)
+    stage.cluster.advance(LIMIT_S + SLACK_S)
+    events = [plain(event) for event in stage.locks.lockers[1].table.history.events(key_of("default", b"r"))]
+    granted, expired, _ = found = [each for each in events if each["what"] in ("granted", "expired", "released")]
+    assert [each["what"] for each in found] == ["granted", "expired", "released"]
+    assert (expired["code"], expired["fence"]) == ("max_hold", held.fence)
+    assert (expired["pid"], expired["program"]) == (granted["pid"], granted["program"])
 
 
 def test_the_handle_expires_by_its_own_clock():

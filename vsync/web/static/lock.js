@@ -5,7 +5,7 @@ import { lockLink, permitsInUse, program, waitTone } from "./locks.js";
 
 const MAX_BESIDE = 5;
 const TONES = { granted: "ok", converted: "ok", waiting: "warning", refused: "critical", lost: "critical",
-  broken: "critical", orphaned: "critical" };
+  broken: "critical", expired: "critical", orphaned: "critical" };
 const RECIPES = {
   semaphore: { wanted: "permit", reason: "Each request waits until any of the holders releases its permit." },
   election: { held: "leader", wanted: "leadership", reason: "The candidates are on standby until the leader's term ends." },
