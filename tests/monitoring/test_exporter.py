@@ -20,8 +20,8 @@ from tests.monitoring.stage import becomes, exporter, get, samples
 from tests.timers import LiveCluster
 from vsync import cli
 from vsync.client.probe import Probe, Trouble
+from vsync.client.readiness import why_not_live, why_not_ready
 from vsync.metrics import reader
-from vsync.metrics.probes import why_not_live, why_not_ready
 from vsync.metrics.server import MAX_CONNECTIONS
 from vsync.service import Service
 

@@ -9,9 +9,9 @@ import click
 from vsync.cli import render
 from vsync.cli.options import EXIT_NOT_PRIMARY, daemon_options, print_json, seconds
 from vsync.client.probe import Probe, Trouble, probe
+from vsync.client.readiness import why_not_ready
 from vsync.errors import NotConnected
 from vsync.helpers.text_table import say
-from vsync.metrics.probes import why_not_ready
 
 __all__ = ["status"]
 

@@ -10,12 +10,12 @@ from prometheus_client import core
 from prometheus_client.registry import Collector
 
 from vsync.client.probe import Probe
+from vsync.client.readiness import TROUBLES, why_not_ready
 from vsync.health import CHECKS, Finding, Level, findings, level, unreachable
 from vsync.metrics.jobs import JOBS, JobReader
 from vsync.metrics.locks import LOCKS
 from vsync.metrics.metric import Metric, one_of
 from vsync.metrics.node import NODE
-from vsync.metrics.probes import TROUBLES, why_not_ready
 
 __all__ = ["StatusCollector"]
 

@@ -11,10 +11,10 @@ from typing import Any
 from prometheus_client import CollectorRegistry
 from prometheus_client.exposition import choose_encoder
 
+from vsync.client.readiness import why_not_live, why_not_ready
 from vsync.ipc.bounded_server import BoundedServer
 from vsync.metrics.collector import StatusCollector
 from vsync.metrics.jobs import JobReader
-from vsync.metrics.probes import why_not_live, why_not_ready
 from vsync.metrics.reader import Reader
 
 __all__ = ["Exporter"]
