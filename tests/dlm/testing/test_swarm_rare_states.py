@@ -11,7 +11,7 @@ from dlm.testing.swarm.command import main
 from dlm.testing.swarm.rare_states import ENOUGH_SEEDS, KEPT_SEED, RARE_STATES, gaps
 from dlm.testing.swarm.run import run_seed
 
-RAREST = 76  #: this seed reaches the state that the first 40 miss, until a change shifts what seeds do
+RAREST = 66  #: this seed reaches the state that the first 40 miss, until a change shifts what seeds do
 
 
 def test_only_a_large_run_has_gaps():
