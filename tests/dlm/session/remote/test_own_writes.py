@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 import threading
+from functools import partial
 
 import pytest
 
@@ -66,7 +67,7 @@ def test_callers_leave_the_connection_to_a_starved_tunnel_until_it_recovers(site
 def test_a_reply_does_not_overtake_a_frame_that_the_reader_is_handling(site):
     channel = site.connect(site.url("a")).session.channel
     is_handling, may_continue, reply = threading.Event(), threading.Event(), Reply()
-    channel.request(*ROUND_TRIP, lambda *_: is_handling.set() or may_continue.wait())
+    channel.request(*ROUND_TRIP, lambda *_: is_handling.set() or may_continue.wait(), quick=False)
     try:
         assert is_handling.wait(LONG_S)
         before = channel._tunnel._news_end
@@ -159,3 +160,88 @@ def test_a_burst_of_requests_does_not_take_a_record_each(site):
             assert 0 < len(own_writes) < 100
 
     asyncio.run(work())
+
+
+CALLS = {
+    "conversion": lambda locks, held: held.convert("PR"),
+    "release": lambda locks, held: held.release(wait=True),
+    "kept lock": lambda locks, held: locks.acquire("kept", keep=True).release(wait=True),
+    "inspection": lambda locks, held: locks.show(held.name),
+    "channel": lambda locks, held: locks.session.channel.call(*ROUND_TRIP),
+}
+
+
+def in_the_tunnel(channel, action):
+    """Call ``action`` in a quick handler. It may take several tries, because the reader may be busy."""
+    called = []
+
+    def on_reply(reply, *_):
+        if threading.current_thread() is channel._tunnel.thread:
+            called.append(True)
+        reply.settle(None, None)
+        if called:
+            action()
+
+    def try_once():
+        reply = Reply()
+        channel.request(*ROUND_TRIP, partial(on_reply, reply))
+        return channel.wait_for(reply, LONG_S) and called
+
+    until(try_once, "a reply in the tunnel")
+
+
+@pytest.mark.parametrize("call", CALLS)
+def test_the_reply_to_any_call_crosses_only_the_tunnel(site, call):
+    locks, threads = site.connect(site.url("a"), keep=False), set()
+    channel = locks.session.channel
+    resolve = channel._resolve
+    channel._resolve = lambda *reply: threads.add(threading.current_thread()) or resolve(*reply)
+
+    def bypasses_the_reader():
+        with locks.acquire(f"crossing/{call}") as held:
+            threads.clear()
+            CALLS[call](locks, held)
+        return threads == {channel._tunnel.thread}
+
+    until(bypasses_the_reader)
+
+
+@fails_with(reverted(RemoteChannel._note_handled, "not self._nested_reads", "True"))
+def test_a_handler_of_the_reader_reads_the_replies_to_its_own_calls(site):
+    channel, threads, done = site.connect(site.url("a")).session.channel, set(), threading.Event()
+    resolve = channel._resolve
+    channel._resolve = lambda *reply: threads.add(threading.current_thread()) or resolve(*reply)
+
+    def handler(*_):
+        for _ in range(50):
+            if threads == {channel._reader}:
+                channel.call(*ROUND_TRIP)
+        done.set()
+
+    channel.request(*ROUND_TRIP, handler, quick=False)
+    assert done.wait(LONG_S)
+    assert threads == {channel._reader}
+
+
+def test_a_quick_handler_sends_many_requests_without_waiting_for_its_own_thread(site):
+    channel, futures = site.connect(site.url("a")).session.channel, []
+
+    def send_many():
+        channel._tunnel._starved_until = boot_us() + 10**6  # each frame is queued
+        futures.extend([channel.start(*ROUND_TRIP) for _ in range(2000)])
+
+    in_the_tunnel(channel, send_many)
+    until(lambda: futures)
+    assert futures[-1].result(LONG_S) is not None
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_quick_handler_that_ends_the_session_frees_its_locks(site, monkeypatch, fails):
+    locks, reported = site.connect(site.url("a"), keep=False), []
+    monkeypatch.setattr(threading, "excepthook", lambda args: reported.append(args.exc_type))
+    held, channel = locks.acquire("ended"), locks.session.channel
+    in_the_tunnel(channel, (lambda: 1 / 0) if fails else channel.close)
+    site.local("b").acquire("ended", timeout=LONG_S).release()
+    assert not held.valid
+    assert reported == [ZeroDivisionError] * fails
+    assert ("a handler in this program failed" in channel.end_reason) == fails
