@@ -30,7 +30,9 @@ class Network:
         self.sent = 0
         self._scheduler = scheduler
         self._seed = seed
-        self._deliver = deliver
+        self.deliver = deliver
+        #: Returns True if it carries a frame in another way.
+        self.divert: Callable[[int, int, bytes], bool] | None = None
         self._cut: set[Link] = set()
         self._limits: dict[Link, int] = {}
         self._lossy = 0, 0.0  # a node, and the share of its frames that are lost
@@ -117,6 +119,8 @@ class Network:
 
     def send(self, src: int, dst: int, frame: bytes) -> None:
         """Hand a frame to the link; it arrives later, perhaps twice, perhaps never."""
+        if self.divert is not None and self.divert(src, dst, frame):
+            return
         self.sent += 1
         link = (src, dst)
         if link in self._cut:
@@ -162,4 +166,4 @@ class Network:
         if link in self._still:
             self._held.append((link, frame))
         elif not self.options.cut_in_flight or link not in self._cut:
-            self._deliver(link[0], link[1], frame)
+            self.deliver(link[0], link[1], frame)

@@ -78,6 +78,7 @@ class Options:
     lossy_interval: int = 0  #: mean time for which one host loses packets, then another; 0: none does
     sick_interval: int = 0  #: mean time for which a minority of the hosts is sick, again and again; 0: none is
     stall_interval: int = 0  #: mean time between two stalls of a majority; 0: there are none
+    slow_udp: int = 0  #: nodes have direct paths, which delay datagrams by up to so many µs; 0: they have none
     silence: int = 0  #: the network stands still for up to so many µs, again and again; 0: never
 
     @property

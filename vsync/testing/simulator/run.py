@@ -19,6 +19,7 @@ from vsync.testing.faults.moves import AddressChanges
 from vsync.testing.faults.nemesis import Nemesis, Traffic
 from vsync.testing.faults.node_changes import NodeChanges
 from vsync.testing.faults.setting_changes import SettingChanges
+from vsync.testing.faults.slow_paths import SlowPaths
 from vsync.testing.faults.upgrades import Upgrades
 from vsync.testing.frame_faults import TYPE_AT, Cell
 from vsync.testing.groups.workload import GroupPlugin
@@ -96,6 +97,8 @@ def _run(options: Options, plugins: Sequence[Plugin], keep_events: int | None) -
         plugins = (*plugins, SettingChanges(options.seed, options.settings_interval))
     if options.key_store_interval:
         plugins = (*plugins, KeyStores(options.seed, options.key_store_interval))
+    if options.slow_udp:
+        plugins = (*plugins, SlowPaths())
     if options.upgrade:
         plugins = (Upgrades(options.seed, options.upgrade), *plugins)
     cluster = SimCluster(options=options, plugins=plugins, keep_events=keep_events)

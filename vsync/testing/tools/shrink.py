@@ -23,7 +23,7 @@ _OFF = (
     *("herd", "slow", "nested", "rumour", "mtu", "one_way", "pause", "leave", "partition", "crash", "lost_disk"),
     *("frozen", "evidence", "group_interval", "big", "safe", "chat", "accelerated", "drift_ppm", "start_spread"),
     *("fast_restart", "bootstrap", "foreign", "nodes_interval", "upgrade", "settings_interval", "silence"),
-    *("key_store_interval", "sick_interval", "stall_interval"),
+    *("key_store_interval", "sick_interval", "stall_interval", "slow_udp"),
 )
 _LINGER = "timing.linger"  #: the one timer that is drawn by itself
 _NESTED = ("links", "quorum")  #: options that have fields of their own

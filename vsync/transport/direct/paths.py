@@ -82,12 +82,19 @@ class DirectPaths:
     """The direct paths of node ``me``. ``ports_changed`` is called when ``ports.readers`` has changed."""
 
     def __init__(
-        self, tcp: Tcp, me: int, tag: int, is_encrypted: bool, mtu: int, ports_changed: Callable[[], None]
+        self,
+        tcp: Tcp,
+        me: int,
+        tag: int,
+        is_encrypted: bool,
+        mtu: int,
+        ports_changed: Callable[[], None],
+        clock: Callable[[], int] = boot_us,
     ) -> None:
         self.ports = Ports(ports_changed)
         self.room = min(mtu or LEAST_MTU, LEAST_MTU) - _IP_HEADERS - OVERHEAD  #: the largest frame or bundle
         self._tcp, self._counters = tcp, tcp.counters
-        self._me, self._tag = me, tag
+        self._me, self._tag, self._clock = me, tag, clock
         self._sessions = Sessions(me, is_encrypted)
         self._paths: dict[int, _Path] = {}
         self._targets: dict[tuple[int, int], Target] = {}  # by node and link, while TCP is connected there
@@ -99,7 +106,7 @@ class DirectPaths:
         """Send frames of a working ring in one datagram, a token last. Return the nodes that need them over TCP."""
         last = frames[-1]
         data = last if len(frames) == 1 else encode_bundle(frames)
-        now = boot_us()
+        now = self._clock()
         if len(data) > self.room or now < self._yields_until:
             return list(to)
         is_token = last[3] == TOKEN
@@ -141,7 +148,7 @@ class DirectPaths:
 
         A token that overtook large packets would make their receivers request them again.
         """
-        now = boot_us()
+        now = self._clock()
         self._yields_until = min(max(self._yields_until, now + _YIELD_US) + size, now + _MAX_YIELD_US)
 
     def receive(self, ready: Container[object], frames: list[bytes], until_empty: bool) -> None:
@@ -176,7 +183,7 @@ class DirectPaths:
         """Take an offer or an answer. One that makes no sense is counted and dropped."""
         try:
             message = messages.decode_message(self._tag, frame)
-            path, now = self._paths[message.sender], boot_us()
+            path, now = self._paths[message.sender], self._clock()
         except (FrameError, KeyError):
             self._counters["link_frames_bad"] += 1
             return
@@ -192,7 +199,7 @@ class DirectPaths:
 
     def take_pong(self, node: int, number: int) -> None:
         """Take a peer's reply to any ping over TCP."""
-        self._paths[node].proof.ponged(number, boot_us())
+        self._paths[node].proof.ponged(number, self._clock())
 
     def fire(self, now: int) -> None:
         """Probe the paths that are closed or unused. It needs no deadline, because the link pings have one."""
@@ -223,7 +230,7 @@ class DirectPaths:
         if path.has_knocked:
             self._offer(node)
         if path.remote.links.use == (link,):
-            self._prove_again(path, boot_us())
+            self._prove_again(path, self._clock())
 
     def disconnected(self, node: int, link: int) -> None:
         """TCP has lost this connection. A direct path is never used without it."""
@@ -289,12 +296,12 @@ class DirectPaths:
             return
         is_connected = any((node, link) in self._targets for link in path.remote.links.use)
         path.has_knocked = not is_connected
-        if is_connected and (offer := self._sessions.offer(node, boot_us())) is not None:
+        if is_connected and (offer := self._sessions.offer(node, self._clock())) is not None:
             self._tcp.send_control(node, messages.encode_offer(self._tag, offer))
 
     def _answer(self, node: int, probed_at: int, datagrams: int, lost: int) -> None:
         path = self._paths[node]
         frame = messages.encode_answer(self._tag, messages.Answer(self._me, probed_at, datagrams, lost))
-        is_open = boot_us() < path.proof.open_until and path.remote.links.use == path.use
+        is_open = self._clock() < path.proof.open_until and path.remote.links.use == path.use
         if not (is_open and self._put(path, path.encryptor.seal(frame, _CHANNEL))):
             self._tcp.send_control(node, frame)

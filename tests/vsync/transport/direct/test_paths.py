@@ -15,7 +15,7 @@ from tests.vsync.transport.seals import KEY, OTHER
 from vsync.helpers.clock import boot_us
 from vsync.testing.relay import TcpRelay
 from vsync.transport.config import TransportConfig, open_transport
-from vsync.transport.direct import messages, paths
+from vsync.transport.direct import messages
 from vsync.transport.direct.paths import DirectPaths
 from vsync.transport.key_change import Keys
 from vsync.transport.redundant import RedundantLinks
@@ -167,7 +167,8 @@ def test_a_token_does_not_overtake_large_packets(pair, monkeypatch):
     a, b = pair
     now = boot_us()
     with monkeypatch.context() as stopped:
-        stopped.setattr(paths, "boot_us", lambda: now)
+        for transport in pair:
+            stopped.setattr(transport._direct, "_clock", lambda: now)
         before, packet = a.counters["frames_direct"], frame_of(size=60_000)
         a.send_together([((2,), frame_of("TOKEN")), ((2,), packet)])
         assert a.counters["frames_direct"] == before

@@ -26,7 +26,7 @@ class Node:
         self.world, self.me, self.other = world, me, 3 - me
         self.udp = self.tcp = FAST
         self.counters, self.pings = Counter(), 0
-        self.direct = paths.DirectPaths(self, me, 1, False, 0, lambda: None)
+        self.direct = paths.DirectPaths(self, me, 1, False, 0, lambda: None, lambda: world.now)
         self.direct.ports.route = lambda link, target: (self, ())
         remote = SimpleNamespace(node=self.other, links=PeerLinks(1, 0), woken=True, recent=None)
         self.direct.update_peers({self.other: remote})
@@ -80,10 +80,9 @@ class World:
 
 
 @pytest.fixture
-def world(monkeypatch, caplog):
+def world(caplog):
     caplog.set_level("INFO")
     world = World()
-    monkeypatch.setattr(paths, "boot_us", lambda: world.now)
     world.nodes = [Node(world, 1), Node(world, 2)]
     world.run(1)
     return world
