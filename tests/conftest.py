@@ -26,6 +26,7 @@ settings.register_profile("repeat", settings.get_profile("search"), derandomize=
 settings.load_profile("repeat")
 
 SEEDS = "seeds"  #: the property of a test's report that says which seeds it ran (``tests/seeds.py``)
+THOROUGH_TIMEOUT_FACTOR = 10  #: thorough searches do up to thirty times the usual work
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -64,6 +65,14 @@ def pytest_collection():
     finally:
         gc.freeze()
         gc.enable()
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """A timeout is there to end a test that hangs, so it grows with the work. Deadlines inside a test do not."""
+    if THOROUGH:
+        default = pytest.mark.timeout(float(item.config.getini("timeout") or 0)).mark
+        usual = item.get_closest_marker("timeout", default)
+        item.add_marker(pytest.mark.timeout(usual.args[0] * THOROUGH_TIMEOUT_FACTOR, **usual.kwargs), append=False)
 
 
 @pytest.fixture(autouse=True)

@@ -127,7 +127,7 @@ def test_a_crash_and_a_rolling_deploy(application):
 @pytest.mark.live
 @pytest.mark.long
 @pytest.mark.timing
-@pytest.mark.timeout(effort(400, 2400))
+@pytest.mark.timeout(400)
 def test_redeploying_all_programs_simultaneously_loses_no_confirmed_write(application):
     generations = application.start(NAMES, "scheduler.py")
     for _ in range(effort(2, 20)):

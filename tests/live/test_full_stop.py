@@ -317,7 +317,7 @@ def assert_nothing_has_expired(site):
         assert not log_lines(node, EXPIRED)
 
 
-@pytest.mark.timeout(effort(400, 1800))
+@pytest.mark.timeout(400)
 @pytest.mark.parametrize("transport", ["zmq", "udp"])
 def test_no_busy_program_notices_restarts_of_all_nodes(transport):
     cluster_class, periods = partial(LiveCluster, settings={"transport": transport}), []

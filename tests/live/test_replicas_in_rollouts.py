@@ -11,7 +11,7 @@ from vsync.testing.remote_access import RemoteAccess
 
 ROUNDS = effort(2, 20)
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(effort(240, 1200))]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 
 @pytest.fixture

@@ -23,6 +23,15 @@ from tests.effort import sample
 @pytest.mark.parametrize("case", sample(range(6), one_in=3))
 def test_it(case): ...
 """
+LIMITS = """
+import signal
+import pytest
+
+def test_default(): print("limit", signal.getitimer(signal.ITIMER_REAL)[0])
+
+@pytest.mark.timeout(7200)
+def test_marked(): test_default()
+"""
 
 
 def listed(variable):
@@ -81,6 +90,13 @@ def test_the_gate_and_the_groups_contain_every_case():
 def test_the_seed_draws_the_sample_of_a_matrix(tmp_path, variables, cases):
     (tmp_path / "test_it.py").write_text(MATRIX)
     assert selected(cwd=tmp_path, **variables) == [f"test_it.py::test_it[{case}]" for case in cases]
+
+
+@pytest.mark.parametrize(("thorough", "hours"), [("", [1, 2]), ("1", [10, 20])])
+def test_longer_searches_get_longer_timeouts(tmp_path, thorough, hours):
+    (tmp_path / "test_it.py").write_text(LIMITS)
+    output = run_pytest("-s", "-o", "timeout=3600", cwd=tmp_path, THOROUGH=thorough).stdout
+    assert [round(float(seconds) / 3600) for seconds in re.findall(r"limit (\S+)", output)] == hours
 
 
 @pytest.mark.long

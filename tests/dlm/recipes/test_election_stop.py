@@ -153,7 +153,6 @@ def lead_until_stopped_at(locks, step):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(effort(240, 1200))
 def test_a_handler_may_stop_it_at_any_bytecode(three, nothing_left):
     locks, step = three.client("a"), 0
     while lead_until_stopped_at(locks, step):

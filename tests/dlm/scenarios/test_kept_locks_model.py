@@ -50,7 +50,7 @@ AGAINST_REVIVAL = {
 
 
 @pytest.mark.long
-@pytest.mark.timeout(effort(120, 1200))
+@pytest.mark.timeout(120)
 @pytest.mark.parametrize("direction", SEARCHES)
 def test_no_history_has_two_valid_holders(direction: str) -> None:
     bounds = SEARCHES[direction]
@@ -67,7 +67,7 @@ def test_a_rule_is_needed(rule: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(effort(120, 1200))
+@pytest.mark.timeout(120)
 @pytest.mark.parametrize("direction", LOSS_SEARCHES)
 def test_a_holder_can_get_back_a_lock_that_nobody_else_has_asked_for(direction: str) -> None:
     bounds = LOSS_SEARCHES[direction]

@@ -58,7 +58,6 @@ def run_with_moves(seed):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(effort(240, 1200))
 def test_moves_among_all_faults_keep_one_chain_of_primary_views():
     outcomes = [run_with_moves(FRESH_SEED + number) for number in range(effort(16, 200))]
     assert any(each["rewritten"] for each in outcomes)

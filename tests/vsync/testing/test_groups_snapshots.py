@@ -43,7 +43,6 @@ def test_a_copy_may_lack_a_verdict_only_if_a_write_of_its_last_batch_has_raised(
 
 
 @pytest.mark.long
-@pytest.mark.timeout(effort(240, 1800))
 def test_the_seeds_break_no_rule_and_meet_all_that_matters():
     met = Counter()
     for outcome in map(run_seed, range(1, effort(45, 500))):

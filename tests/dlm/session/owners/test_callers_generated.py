@@ -60,7 +60,6 @@ def search(node, *parts, programs, rule):
         pytest.fail(str(others[0]))
 
 
-@pytest.mark.timeout(effort(240, 1200))
 def test_generated_programs_keep_the_rules(node):
     first = FRESH_SEED
     for seed in range(first, first + effort(200, 3000)):

@@ -128,7 +128,6 @@ def test_a_conversion_does_not_reach_the_next_use_of_its_cached_lock(stages, mon
 
 
 @pytest.mark.long
-@pytest.mark.timeout(effort(240, 1200))
 @pytest.mark.parametrize("first", CALLS)
 def test_any_two_calls_leave_handles_and_node_in_agreement(stages, first):
     places = places_of(stages, first)
@@ -142,7 +141,7 @@ def test_any_two_calls_leave_handles_and_node_in_agreement(stages, first):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(effort(600, 1800))
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("story", kept_events.STORIES)
 def test_a_kept_lock_stands_any_event_at_any_line(story):
     rng, found = Random(f"{FRESH_SEED} {story}"), []
