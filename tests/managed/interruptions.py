@@ -54,6 +54,9 @@ class Cluster(Hosts):
         self.settled(size)
         try:
             yield NAMES[:size]
+            # A repeated command starts a second daemon if the first is slow to start. One of them exits, unless the
+            # next case has wiped the host by then: it would create the directory again.
+            until(lambda: all(self._count_daemons(name) <= 1 for name in NAMES), "the exit of a second daemon")
         except BaseException:
             print(self.logs())
             raise
@@ -75,6 +78,13 @@ class Cluster(Hosts):
 
     def members(self, at):
         return {row["name"] for row in self.status(at)["nodes"] if row["member"]}
+
+    def _count_daemons(self, name):
+        count, ending = 0, f"--config\0{self.folder / name}/vsyncd.toml\0".encode()
+        for path in Path("/proc").glob("[0-9]*"):
+            with contextlib.suppress(OSError):
+                count += (path / "cmdline").read_bytes().endswith(ending)
+        return count
 
     def _remove(self, name):
         """It runs until then, as the last but one vote is needed for its own removal."""
