@@ -186,13 +186,15 @@ class NodeThread:
         if self._memory_watch is not None:
             self._memory_watch.start()
         try:
-            self._loop.run()
+            self._loop.run(before_unlock=self._close_management)
         finally:
             if self._memory_watch is not None:
                 self._memory_watch.close()
-            if self._management is not None:
-                self._management.close()
             self._ended.settle(None, None)
+
+    def _close_management(self) -> None:
+        if self._management is not None:
+            self._management.close()
 
     def _recordings(self) -> Recordings | None:
         if self._settings.state_dir is None or not self._settings.recorder_bytes:
