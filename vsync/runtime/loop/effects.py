@@ -73,12 +73,15 @@ class Effects:
             assert isinstance(output, Kill), output
             self._subprocesses.kill(output.service, output.ticket)
 
-    def close(self) -> None:
-        """Close the subprocesses, and then the storage even if that fails."""
-        try:
+    def close(self, before_unlock: Callable[[], None]) -> None:
+        """End the subprocesses, call ``before_unlock`` and close the storage, even if one of these fails.
+
+        Fence agents end first, because the other steps can wait for a hung disk.
+        """
+        with contextlib.ExitStack() as closing:
+            closing.callback(self._storage.close)
+            closing.callback(before_unlock)
             self._subprocesses.close()
-        finally:
-            self._storage.close()
 
     def _store(self, output: _Write) -> None:
         if isinstance(output, Persist):
