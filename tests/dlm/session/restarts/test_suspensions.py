@@ -120,7 +120,8 @@ def test_a_counter_continues_and_a_lock_of_libdlm_ends_with_its_session(site, fa
     space.lock_wait(dlm.Mode.EX, name := f"libdlm/{fault.__name__}")
     with locks.counter(fault.__name__) as counter, locks.lock("younger") as held:
         counter.add(5)
-        until(held._may_resume_late)
+        # Tickets for different names arrive in any order.
+        until(lambda: all(each._may_resume_late() for each in (held, *counter._anchors)))
         end = fault(site)
         until(lambda: not rival.lock("younger").locked(), LONG_S)
         end()
