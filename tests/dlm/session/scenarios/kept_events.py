@@ -6,6 +6,7 @@ from random import Random
 import dlm
 from dlm import Flag, Mode
 from dlm.session.conversion import both
+from dlm.session.keeping.keeper import TICKET_TICK_US
 from dlm.testing.programs.beliefs import would_be_valid
 from dlm.testing.programs.wire import END
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
@@ -318,6 +319,8 @@ class Trial:
         rows = stage.call(self.observer, lambda: self.other.ls(fresh=True))
         if [holder for row in rows for holder in row.holders if not (holder.orphan or holder.cached)]:
             self.faults.append("the lock stays in the table after its release")
+        if keeper.locks and not keeper.releasing:  # a confirmed release does not wake the keeper
+            stage.cluster.advance(TICKET_TICK_US / 1e6)
         if keeper.locks or keeper.releasing:
             self.faults.append("the keeper still has the lock after its release")
 

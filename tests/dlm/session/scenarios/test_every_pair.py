@@ -17,6 +17,7 @@ import dlm
 from dlm.session.connection import Connection
 from dlm.session.conversion import Conversion
 from dlm.session.handle import LockHandle
+from dlm.session.keeping.batches import Batches
 from dlm.session.keeping.keeper import Keeper, _run_at_exit_of_child
 from dlm.session.keeping.keeps import Keeps
 from dlm.session.keeping.kept import Kept
@@ -255,6 +256,10 @@ def test_a_request_does_not_overtake_the_release_that_has_waited_for_a_move():
 @fails_with(reverted(Kept.refresh_validity, "place.over or ended", "place.over or session.closed or ended"))
 def test_a_check_does_not_erase_the_refusal_of_a_release():
     search(Session.closed.fget, "remote acquire_kept: break_lock", "release")
+
+
+def test_the_next_poll_drops_a_released_lock_that_had_only_a_ticket():
+    search(Batches.answered, "stable acquire linger: linger", "nothing")
 
 
 def test_a_restart_is_expected_while_the_reader_ends_the_session():
