@@ -77,8 +77,21 @@ def test_the_scope_of_a_dependency_decides_whether_the_caller_learns_of_a_loss(c
     assert until(lambda: post(port, "/credit-notes"), "the server")[0] == status
 
 
+#: Without the hooks, a worker deadlocks in CPython if another thread holds or awaits the GIL during the fork.
+#: Once the keeper has ended, the other threads of an unused client only sleep.
+WAIT_FOR_IDLE_THREADS = """
+import threading, time
+
+for _ in range(2):  # the keeper may not have started yet
+    time.sleep(0.5)
+    while "dlm-keeper" in [thread.name for thread in threading.enumerate()]:
+        time.sleep(0.5)
+"""
+
+
 def test_uwsgi_without_fork_hooks_is_told_the_option(programs):
     changes = {
+        "@app.post": WAIT_FOR_IDLE_THREADS + "@app.post",
         "--py-call-uwsgi-fork-hooks": "",
         "(dlm.NotConnected)": "(dlm.ForkedProcess)",
         "type(error).__name__": "str(error)",
