@@ -62,6 +62,7 @@ RULES = {
     "change_stable": "late: no grant is answered before all members have the options of its lockspace",
     "light_ordinary": "light: without a keep time, a handle ends with its session like an ordinary one",
     "light_grace": "light: the grace period covers the name of a lock that is parked without a keep time",
+    "cut_grace": "light: a node that is cut off still waits for the rest of its grace period",
 }
 #: Without one of these, a lock is lost although nobody else has asked for it.
 PROGRESS_RULES = {
@@ -525,6 +526,8 @@ class Model:
         frees_in = table.expires_in if table.home != index else node.breaks_in
         if table.light and table.home >= 0 and not state.nodes[table.home].serves:
             frees_in = 0  # it may be the only node that hears the end of the session
+        if self._obeys("cut_grace"):
+            frees_in = max(frees_in, state.grace)
         if state.space.stable and self._obeys("change_stable"):
             frees_in = NEVER  # it can answer no grant, even if it changes the option in its copy
         after = _with_node(state, index, state=CUT, lease=self.bounds.lease, frees_in=frees_in)

@@ -42,6 +42,7 @@ NEEDS = {
     "change_stable": Bounds(stable=True),
     "light_ordinary": Bounds(stable=True, light=True),
     "light_grace": Bounds(stable=True, light=True),
+    "cut_grace": Bounds(stable=True, light=True, changes=1, faults=2),
 }
 #: Without these the holders follow each other, but the first one does not know of the second.
 AGAINST_REVIVAL = {

@@ -7,7 +7,7 @@ from cProfile import Profile
 import pytest
 
 from dlm.modes import EX, NL, PR
-from dlm.node.locks import kept_locks
+from dlm.node.locks import deferred_replies, kept_locks
 from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.locks.losses import Losses
 from dlm.node.locks.replies import Replies
@@ -287,6 +287,25 @@ def test_a_waiter_gets_it_as_soon_as_an_ordinary_lock_and_never_while_its_handle
         return value_valid
 
     assert compared(story) is False
+
+
+@fails_with(reverted(deferred_replies.known_here, "entry = table.own(key)", "return True"))
+@pytest.mark.parametrize("is_cut_off", [False, True])
+def test_the_grace_period_still_covers_it_after_a_change_to_answers_at_delivery(is_cut_off):
+    """It is overdue immediately, so even a node that delivers messages only to itself can expire it."""
+    stage = stable_stage()
+    holder, waiter = holder_of(stage, has_ticket=True), Raw(stage, 3)
+    stage.cluster[1].pause()
+    stage.until(stage.parked)
+    assert waiter.call("space_set", answer="delivery")["answer"] == "delivery"
+    if is_cut_off:
+        stage.mute(3)
+    asked = waiter.send("lock", h=1, name=b"r", mode=EX)
+    stage.until(lambda: not stage.kept())
+    assert stage.cluster[1].clock() < holder.end.deadline, "the story needs a handle that is still valid"
+    assert bool(stage.kept(2)) or not is_cut_off
+    stage.until(lambda: asked in waiter.results or stage.cluster[1].clock() >= holder.end.deadline)
+    assert asked not in waiter.results
 
 
 @fails_with(reverted(TakenLocks._seal, "self._sessions.has_ticket(handle)", "keep"))
