@@ -79,13 +79,23 @@ def test_the_scope_of_a_dependency_decides_whether_the_caller_learns_of_a_loss(c
 
 #: Without the hooks, a worker deadlocks in CPython if another thread holds or awaits the GIL during the fork.
 #: Once the keeper has ended, the other threads of an unused client only sleep.
-WAIT_FOR_IDLE_THREADS = """
-import threading, time
+WAIT_FOR_IDLE_THREADS = r"""
+import re, threading, time
 
-for _ in range(2):  # the keeper may not have started yet
-    time.sleep(0.5)
-    while "dlm-keeper" in [thread.name for thread in threading.enumerate()]:
-        time.sleep(0.5)
+def states_and_switches():
+    threads = [thread for thread in threading.enumerate() if thread is not threading.current_thread()]
+    try:
+        text = "".join(Path(f"/proc/self/task/{thread.native_id}/status").read_text() for thread in threads)
+    except OSError:  # a thread is starting or ending
+        return None
+    is_running = "dlm-keeper" in [thread.name for thread in threads] or re.search(r"State:\s[^S]", text)
+    return None if is_running else re.findall(r"ctxt_switches:.*", text)
+
+before, deadline = None, time.monotonic() + 60
+while (now := states_and_switches()) is None or now != before:
+    assert time.monotonic() < deadline, "the threads of the client do not become idle"
+    before = now
+    time.sleep(0.05)  # a thread that awaits the GIL gets it now
 """
 
 
