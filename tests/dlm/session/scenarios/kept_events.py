@@ -319,7 +319,10 @@ class Trial:
         rows = stage.call(self.observer, lambda: self.other.ls(fresh=True))
         if [holder for row in rows for holder in row.holders if not (holder.orphan or holder.cached)]:
             self.faults.append("the lock stays in the table after its release")
-        if any(kept.is_released and serial in keeper.keeps.tickets for serial, kept in keeper.locks.items()):
+        has_only_released_tickets = bool(keeper.locks) and all(
+            kept.is_released and serial in keeper.keeps.tickets for serial, kept in keeper.locks.items()
+        )
+        if has_only_released_tickets and not keeper.releasing:
             # A confirmed release does not wake the keeper, which polls less often for locks with only a ticket.
             stage.cluster.advance(TICKET_TICK_US / 1e6)
         if keeper.locks or keeper.releasing:
