@@ -59,7 +59,9 @@ class DelayWatch:
 class Staller:
     """A plugin that draws a sample of the live tests with calm timers, and pauses one daemon during each."""
 
-    SAMPLE = 125  #: only 55 to 70 % of them get their pause
+    #: The moment of a pause comes from the recorded duration of its test. On a machine that is twice as fast as the
+    #: record, only about 40 % of the tests last until then.
+    SAMPLE = 200
     REQUIRED = 50  #: a test may finish before its moment, or start its daemons in a way that hides them
 
     def __init__(self, seconds):
