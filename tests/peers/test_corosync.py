@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.waiting import until
 from vsync.bench.corosync import cluster as corosync
 from vsync.bench.corosync import load as corosync_load
 from vsync.bench.corosync.cluster import CorosyncSubject
@@ -45,4 +46,5 @@ def test_latency_and_throughput(encrypted: bool) -> None:
         latency = load.latency(64, 20)
         assert latency.p50_us
         assert latency.p50_us > 0
-        assert load.throughput(1000, 0.2).value > 0
+        # The ring delivers nothing while one daemon gets no CPU, which can last for a whole measurement.
+        until(lambda: load.throughput(1000, 0.2).value > 0, "a delivered message")
