@@ -92,6 +92,7 @@ class Staller:
                     item.user_properties.append(("stalled", pid))
                     time.sleep(self._seconds)
                     os.kill(pid, signal.SIGCONT)
+            is_over.wait()  # a test that counts threads must not see this one exit
 
         thread = threading.Thread(target=stall, args=[daemons])
         thread.start()
