@@ -6,6 +6,7 @@ import contextlib
 import random
 import socket
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -197,14 +198,14 @@ def test_an_id_used_twice_is_refused_and_named(unharmed: LiveCluster, tmp_path: 
 
 
 def test_a_node_nobody_has_configured_is_refused_and_named(unharmed: LiveCluster, tmp_path: Path) -> None:
-    (port,) = free_ports(1)
-    nodes = [(node.id, node.name, node.address) for node in unharmed.nodes]
-    config = configuration(tmp_path / "x", [*nodes, (9, "z", f"127.0.0.1:{port}")], "z")
-    with vsyncd(config):
-        for name in "abc":
-            node = unharmed[name]
-            line = until(lambda node=node: log_lines(node, "bad_frame node=9"), "the complaint")[0]
-            assert f"node 9 at 127.0.0.1:{port} is not in this node's configuration: run vsync nodes add" in line
+    """It stops probing at the first refusal, so a late node would never hear of it. Each node thus gets its own."""
+    for node in unharmed.nodes:
+        (port,) = free_ports(1)
+        nodes = [(node.id, node.name, node.address), (9, "z", f"127.0.0.1:{port}")]
+        with vsyncd(configuration(tmp_path / node.name, nodes, "z")):
+            line = until(partial(log_lines, node, f"node 9 at 127.0.0.1:{port} "), "the complaint")[0]
+            assert "bad_frame node=9" in line
+            assert "is not in this node's configuration: run vsync nodes add" in line
 
 
 def test_a_second_daemon_at_a_nodes_own_address_does_not_start(unharmed: LiveCluster, tmp_path: Path) -> None:
