@@ -30,9 +30,10 @@ CONFIGS = ("cluster.toml", "remote.toml")
 PORT = re.compile(r'(?<=:)\d+(?=")')
 #: Oldest first. The second and the third both call themselves 0.2.0.
 RELEASES = [
-    Path(__file__).with_name(commit) for commit in ("78ab309", "4fc77d6", "68a3f4d", "e4889033", "74ccb8c2")
+    Path(__file__).with_name(commit)
+    for commit in ("78ab309", "4fc77d6", "68a3f4d", "e4889033", "74ccb8c2", "62f31b4c")
 ]
-FIRST, SECOND, THIRD, FOURTH, FIFTH, LAST = *RELEASES[:5], RELEASES[-1]
+FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, LAST = *RELEASES[:6], RELEASES[-1]
 SLOT, SECTOR = 64 * 1024, 512  #: of the file ``record``
 SLOT_HEAD = struct.Struct(">8sQII")  #: magic, number, length of the body, its CRC-32; then the CRC-32 of this
 

@@ -55,6 +55,15 @@ Since 74ccb8c2 ``managed/`` was founded by ``vsync up``, no node has moved, and 
 
 Their ``api.json`` omits special methods that only raise an error with advice.
 
+Since 62f31b4c the configurations of ``managed/`` are declared ones, the join secret of ``managed/waiting`` is in
+``managed/later.env``, and they also have::
+
+    managed/standby             a node without a vote, because the cluster has ``--voters 3``
+    managed/gone                killed and then removed, which only the others know; it had four overdue locks
+    managed/snapshots/workers/  a directory of snapshots that several programs share
+    */vsyncd.toml.used          the marker of a host that has been a node
+    lone/                       the only node of a cluster of ``vsync up --expect 1``
+
 ``recordings/roll-call.rec`` is a flight recording from the last release's simulator: node 1 of four, after a path
 broke. Only the last release's flight recordings are replayed, so replace it when you add a release.
 

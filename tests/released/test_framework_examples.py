@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ast
 import itertools
+from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -16,7 +17,7 @@ import pytest
 import dlm
 from tests.frameworks.pages import needs
 from tests.live.programs import python
-from tests.released.cluster import LIMIT_S, RELEASES, Package, later_releases
+from tests.released.cluster import LIMIT_S, RELEASES, Package, for_releases
 from tests.repo.pages import blocks
 from tests.timers import LiveCluster
 
@@ -50,21 +51,22 @@ except dlm.StaleFence as error:
 """
 #: The code that must run before a program.
 PREAMBLES = {"django": DJANGO_SETUP}
-#: The page, the index of the block, the packages that it needs, the code that calls it, and the output.
+#: Where a program is among the blocks of its page. Since 62f31b4c, there is no block for rq.
+INDEXES = defaultdict(lambda: slice(0, 1), rq=slice(1, 2), django=slice(-1, None))
+#: The page, the packages that it needs, the code that calls it, and the output.
 PROGRAMS = {
-    "celery": ("frameworks/celery", 0, ["celery", "redis"], IMPORT_FEED, ["begin", "end"]),
-    "rq": ("frameworks/celery", 1, [], IMPORT_FEED, ["begin", "end"]),
-    "django": ("frameworks/django", 1, ["django"], DEPOSITS, '{"balance": 2}\n503'),
-    "fastapi": ("frameworks/fastapi", 0, ["fastapi"], REQUEST, {"number": 1}),
+    "celery": ("frameworks/celery", ["celery", "redis"], IMPORT_FEED, ["begin", "end"]),
+    "rq": ("frameworks/celery", [], IMPORT_FEED, ["begin", "end"]),
+    "django": ("frameworks/django", ["django"], DEPOSITS, '{"balance": 2}\n503'),
+    "fastapi": ("frameworks/fastapi", ["fastapi"], REQUEST, {"number": 1}),
     "flask": (
         "frameworks/gunicorn",
-        0,
         ["flask"],
         "print(app.test_client().post('/invoices').json)",
         {"number": 1},
     ),
-    "multiprocessing": ("frameworks/multiprocessing", 0, [], "", list(range(1, 101))),
-    "tooz": ("tooz", 0, ["tooz"], "", "worker-1 leads"),
+    "multiprocessing": ("frameworks/multiprocessing", [], "", list(range(1, 101))),
+    "tooz": ("tooz", ["tooz"], "", "worker-1 leads"),
 }
 
 
@@ -79,9 +81,9 @@ def env(today: Package) -> Iterator[dict[str, str]]:
 def distinct_programs() -> list[Any]:
     """Return the name and text of each program. One that several releases share appears once."""
     distinct = {}
-    for release, (name, (page, index, *_)) in itertools.product(RELEASES[1:], PROGRAMS.items()):
-        if (path := release / f"examples/{page}.md").exists():
-            program, _ = blocks(path, "python")[index]
+    for release, (name, (page, *_)) in itertools.product(RELEASES[1:], PROGRAMS.items()):
+        path = release / f"examples/{page}.md"
+        for program, _ in blocks(path, "python")[INDEXES[name]] if path.exists() else ():
             distinct.setdefault(
                 ast.dump(ast.parse(program)), pytest.param(name, program, id=f"{release.name}-{name}")
             )
@@ -98,7 +100,7 @@ def test_a_program_does_its_work(name: str, program: str, env: dict[str, str], t
     assert process.returncode == 0
 
 
-@later_releases
+@for_releases(*RELEASES[1:5])  # later manuals have no such program
 def test_the_program_for_containers_becomes_active_and_stops(release: Path, env: dict[str, str]) -> None:
     ((program, _),) = blocks(release / "examples/frameworks/containers.md", "python")
     with python("-c", program, env=env) as process:

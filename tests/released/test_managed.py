@@ -14,6 +14,7 @@ import dlm
 import vsync
 from tests.managed.hosts import Hosts
 from tests.released.cluster import (
+    FIFTH,
     FOURTH,
     LIMIT_S,
     for_releases,
@@ -40,6 +41,22 @@ class Known(NamedTuple):
     answer: str  #: the setting ``locks.answer``
     clients: list[tuple[str, int, bool]]  #: name, user, and whether the key has operator rights
     keep_ms: int = BACKUP_KEEP_MS  #: the setting ``timing.keep_ms``
+    backup_keep_ms: int = BACKUP_KEEP_MS  #: the same setting in the backup
+    standbys: tuple[str, ...] = ()  #: the nodes without a vote
+
+    @property
+    def nodes(self) -> list[str]:
+        return [*NODES, *self.standbys]
+
+
+class Autopilot(NamedTuple):
+    """What the hosts of a release were given by ``vsync up``."""
+
+    secret: str  #: the fingerprint of the join secret
+    seeds: dict[str, int]  #: the ports of the hosts that founded the cluster
+    later_seeds: dict[str, int]  #: the same for the cluster of the waiting host
+    later_secret: str  #: the file with its join secret
+    voters: int = 0
 
 
 KNOWN = {
@@ -61,11 +78,27 @@ KNOWN = {
         [("live", 4244, False), ("operator", 4247, True)],
         keep_ms=120_000,
     ),
+    "62f31b4c": Known(
+        "1351f049",
+        407902553158713345,
+        datetime(2027, 2, 3, tzinfo=UTC),
+        "stable",
+        [("live", 4244, False), ("operator", 4247, True)],
+        keep_ms=120_000,
+        backup_keep_ms=20_000,
+        standbys=("standby",),
+    ),
+}
+AUTOPILOT = {
+    "74ccb8c2": Autopilot(
+        "751e7a2d", {"p": 27674, "q": 27678, "r": 27682}, {"waiting": 27690, "second": 27694}, "former.secret"
+    ),
+    "62f31b4c": Autopilot(
+        "16c8d80d", {"p": 27774, "q": 27778, "r": 27782}, {"waiting": 27790, "second": 27794}, "later.env", voters=3
+    ),
 }
 NODES = "pqr"
 MOVED_TO, RESTORED_AT = 27586, 27594  #: ports: that of r since its move, and an unused one
-SEEDS = {"p": 27674, "q": 27678, "r": 27682}  #: the ports of the hosts that ran ``vsync up``
-LATER_SEEDS = {"waiting": 27690, "second": 27694}
 NEWCOMER_AT = 27698
 
 
@@ -77,10 +110,11 @@ def ask(hosts: Hosts, node: str, *words: str) -> dict[str, Any]:
 def stored(release: Path) -> Iterator[StoredHosts]:
     """The stored cluster, running the current code on the day before its invitations expire."""
     with StoredHosts(release) as hosts:
-        hosts.set_date(KNOWN[release.name].expiry - timedelta(days=1))
-        for node in NODES:
+        known = KNOWN[release.name]
+        hosts.set_date(known.expiry - timedelta(days=1))
+        for node in known.nodes:
             hosts.start(node)
-        hosts.together(NODES)
+        hosts.together(known.nodes)
         yield hosts
         hosts.check_logs()
 
@@ -103,9 +137,9 @@ def check_settings_and_client_keys(hosts: StoredHosts, nodes: str, known: Known)
 def test_stored_settings_and_keys_stay_in_force(release: Path, stored: StoredHosts) -> None:
     """In the cluster of 68a3f4d, node r missed the revocation, so it must first fetch the newer key store."""
     known = KNOWN[release.name]
-    assert stored.votes("p") == dict.fromkeys(NODES, 1)
+    assert stored.votes("p") == dict.fromkeys(NODES, 1) | dict.fromkeys(known.standbys, 0)
     check_settings_and_client_keys(stored, NODES, known)
-    assert [row["key"] for row in ask(stored, "p", "keys", "show")["nodes"]] == [known.key] * 3
+    assert [row["key"] for row in ask(stored, "p", "keys", "show")["nodes"]] == [known.key] * len(known.nodes)
 
 
 @managed_releases
@@ -116,7 +150,7 @@ def test_a_stored_invitation_admits_a_host_unless_revoked_or_expired(release: Pa
     assert "invitation expired at" in stored.refusal("s", "join", stored.invitation("open"))
     stored.set_date(expiry - timedelta(days=1))
     stored("s", "join", stored.invitation("open"))
-    stored.together(NODES + "s")
+    stored.together([*KNOWN[release.name].nodes, "s"])
 
 
 @for_releases(FOURTH)
@@ -142,7 +176,7 @@ def awaited_nodes(hosts: Hosts) -> list[str]:
     return [node for row in ask(hosts, "p", "groups")["replicas"] for node in row["awaited"]]
 
 
-@recent_releases
+@for_releases(FOURTH, FIFTH)
 def test_a_removed_node_remembers_its_removal(release: Path) -> None:
     """It runs alone, so only its own disk can tell it."""
     with StoredHosts(release) as hosts:
@@ -160,39 +194,45 @@ def test_a_removed_node_remembers_its_removal(release: Path) -> None:
 def test_the_stored_backup_restores_settings_and_client_keys(release: Path) -> None:
     with StoredHosts(release) as hosts:
         hosts("t", "restore", hosts.backup(), "--yes", "--address", f"{hosts.host}:{RESTORED_AT}")
-        check_settings_and_client_keys(hosts, "t", KNOWN[release.name]._replace(keep_ms=BACKUP_KEEP_MS))
+        known = KNOWN[release.name]
+        check_settings_and_client_keys(hosts, "t", known._replace(keep_ms=known.backup_keep_ms))
 
 
 def up(hosts: StoredHosts, name: str, port: int, secret: str, seeds: dict[str, int], *words: str) -> Any:
     """Run ``vsync up`` with a stored join secret, and return its JSON output. It waits unless told otherwise."""
     addresses = ",".join(f"{hosts.host}:{each}" for each in seeds.values())
-    place = "--address", f"{hosts.host}:{port}", "--seeds", addresses, "--secret-file", f"{secret}.secret"
+    place = "--address", f"{hosts.host}:{port}", "--seeds", addresses, "--secret-file", secret
     done = hosts.attempt(name, "up", *place, "--json", "--wait", "90s", *words)
     assert done.returncode in (0, 3), done.stderr
     return json.loads(done.stdout)
 
 
 @saving_releases
-def test_autopilot_continues_with_its_stored_settings_seeds_and_join_secret(stored: StoredHosts) -> None:
-    wanted = {"enabled": True, "secret": "751e7a2d", "expect": 3, "remove_after_ms": 30 * 86_400_000}
+def test_autopilot_continues_with_its_stored_settings_seeds_and_join_secret(
+    release: Path, stored: StoredHosts
+) -> None:
+    secret, seeds, *_, voters = AUTOPILOT[release.name]
+    wanted = {"enabled": True, "secret": secret, "expect": 3, "voters": voters, "remove_after_ms": 30 * 86_400_000}
     for node in NODES:
         assert ask(stored, node, "autopilot", "show").items() >= wanted.items()
-    assert not up(stored, "p", SEEDS["p"], "join", SEEDS, "--expect", "3", "--remove-after", "30d")["changed"]
+    options = "--expect", "3", "--remove-after", "30d", *(("--voters", str(voters)) if voters else ())
+    assert not up(stored, "p", seeds["p"], "join.secret", seeds, *options)["changed"]
 
     newcomer = "--cluster", "released-managed"
-    assert not up(stored, "t", NEWCOMER_AT, "former", SEEDS, *newcomer, "--wait", "0")["ready"]
+    assert not up(stored, "t", NEWCOMER_AT, "former.secret", seeds, *newcomer, "--wait", "0")["ready"]
     until(lambda: "not accept" in Disk(stored.folder / "t/state").why_waiting(), "the refusal of the former secret")
-    assert up(stored, "t", NEWCOMER_AT, "join", SEEDS, *newcomer)["ready"]
-    stored.together(NODES + "t")
+    assert up(stored, "t", NEWCOMER_AT, "join.secret", seeds, *newcomer)["ready"]
+    stored.together([*KNOWN[release.name].nodes, "t"])
 
 
 @saving_releases
 def test_a_waiting_host_founds_a_cluster_with_its_second_seed(release: Path) -> None:
     """It does so only if its pledge says that it has never been a node."""
     options = "--cluster", "released-later", "--expect", "2", "--remove-after", "90m", "--leave-on-stop"
+    seeds, secret = AUTOPILOT[release.name].later_seeds, AUTOPILOT[release.name].later_secret
     with StoredHosts(release) as hosts:
         hosts.launch("waiting")
-        assert up(hosts, "second", LATER_SEEDS["second"], "former", LATER_SEEDS, *options)["ready"]
-        hosts.together(list(LATER_SEEDS))
-        assert not up(hosts, "waiting", LATER_SEEDS["waiting"], "former", LATER_SEEDS, *options)["changed"]
+        assert up(hosts, "second", seeds["second"], secret, seeds, *options)["ready"]
+        hosts.together(list(seeds))
+        assert not up(hosts, "waiting", seeds["waiting"], secret, seeds, *options)["changed"]
         hosts.check_logs()

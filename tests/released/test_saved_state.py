@@ -2,6 +2,7 @@
 
 import os
 from contextlib import contextmanager
+from typing import NamedTuple
 
 import pytest
 
@@ -13,14 +14,44 @@ from tests.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, saving_releases]  # the timers are stored
 
-#: By name: the program, the mode and the fencing token of each holder.
-KEPT = {
-    "sample/held": [("first", "EX", 406984838906642601)],
-    "sample/größe " + "n" * 280: [("first", "EX", 406984838906642625)],
-    "sample/shared": [("first", "PR", 406984838906642673), ("second", "PR", 406984838906642745)],
+
+class Stored(NamedTuple):
+    """The values that differ between the releases."""
+
+    fences: tuple[
+        int, ...
+    ]  #: of ``sample/held``, the long name, both holders of ``sample/shared``, and in the vault
+    periods: tuple[str, str]  #: when the finished and the unfinished job of the managed cluster ran
+    static_period: str
+    single_period: str
+    single_fence: int
+    generations: tuple[str, str]  #: of ``sample/dict`` and ``sample/log``
+
+
+STORED = {
+    "74ccb8c2": Stored(
+        (406984838906642601, 406984838906642625, 406984838906642673, 406984838906642745, 406984838906642649),
+        ("2027-01-01T17:49:17.658989Z", "2027-01-01T17:49:17.864055Z"),
+        "2027-01-01T17:48:47.373792Z",
+        "2027-01-01T17:49:02.160528Z",
+        406984851791544345,
+        ("1.5a5e68e:2359296", "1.5a5e68e:3932160"),
+    ),
+    "62f31b4c": Stored(
+        (407902583223484465, 407902583223484491, 407902583223484543, 407902583223484749, 407902583223484517),
+        ("2027-01-04T05:10:55.871935Z", "2027-01-04T05:10:55.930934Z"),
+        "2027-01-04T04:58:37.508376Z",
+        "2027-01-04T04:23:38.710091Z",
+        407890458530807809,
+        ("1.5a9293d:3604480", "1.5a9293d:5308416"),
+    ),
 }
-KEPT_IN_VAULT = {"sample/held": [("first", "EX", 406984838906642649)]}
 ENTRIES = {"text": "größe", b"\x00\xff": b"\xfe", 7: [1, 2.5, None, True, {"k": "v"}], "last": "q"}
+
+
+@pytest.fixture
+def stored(release):
+    return STORED[release.name]
 
 
 @pytest.fixture
@@ -46,7 +77,7 @@ def continued(url, records):
         locks.acquire("sample/new", timeout=LIMIT_S).release(wait=True)
         for name, record in records.items():
             info = locks.show(name, fresh=True)
-            assert (info.value, [each.pinned for each in info.holders]) == (record, [True])
+            assert (info.value, [each.pinned for each in info.holders]) == (record.encode(), [True])
         yield locks
 
 
@@ -57,19 +88,25 @@ def check_kept(locks, stored):
         assert locks.try_lock(name) is None
 
 
-def test_the_table_of_a_managed_cluster_has_its_kept_locks_values_and_recipes(managed):
+def test_the_table_of_a_managed_cluster_has_its_kept_locks_values_and_recipes(managed, stored):
+    exclusive, long, first, second, in_vault = stored.fences
+    kept = {  # by name: the program, the mode and the fencing token of each holder
+        "sample/held": [("first", "EX", exclusive)],
+        "sample/größe " + "n" * 280: [("first", "EX", long)],
+        "sample/shared": [("first", "PR", first), ("second", "PR", second)],
+    }
     records = {
-        "sample/nightly": b"ran 2027-01-01T17:49:17.658989Z at node p",
-        "sample/mail": b"ran 2027-01-01T17:49:17.864055Z (unfinished) at node p",
+        "sample/nightly": f"ran {stored.periods[0]} at node p",
+        "sample/mail": f"ran {stored.periods[1]} (unfinished) at node p",
     }
     with continued(managed.url("p"), records) as locks:
-        check_kept(locks, KEPT)
+        check_kept(locks, kept)
         (vault,) = (space for space in locks.spaces() if space.name == "vault")
         options = vault.uid, vault.permissions, vault.value_limit, vault.lock_delay_ms, vault.answer
         assert options == (0, 0o640, 4096, 7000, "stable")
         if os.geteuid() == 0:  # only root may open it
             with locks.space("vault", create=False) as space:
-                check_kept(space, KEPT_IN_VAULT)
+                check_kept(space, {"sample/held": [("first", "EX", in_vault)]})
         with locks.lock("sample/value", mode="PR", timeout=LIMIT_S) as held:
             assert (held.value, held.value_valid) == (b"\x00\xffversion 41", True)
         with locks.counter("sample/jobs") as counter:
@@ -80,27 +117,27 @@ def test_the_table_of_a_managed_cluster_has_its_kept_locks_values_and_recipes(ma
             assert permits.try_acquire() is None
 
 
-def test_the_table_of_a_static_cluster_has_its_record_and_its_lockspaces(release, today):
+def test_the_table_of_a_static_cluster_has_its_record_and_its_lockspaces(release, today, stored):
     with Cluster(release) as cluster:
         for node in "ab":
             cluster.start(node, today)
         cluster.together("ab")
-        with continued(cluster.url("a"), {"sample/pin": b"ran 2027-01-01T17:48:47.373792Z at node b"}) as locks:
+        with continued(cluster.url("a"), {"sample/pin": f"ran {stored.static_period} at node b"}) as locks:
             assert sorted(space.name for space in locks.spaces()) == ["default", "second"]
         assert "state_repaired" not in cluster.logs()
 
 
-def test_the_table_of_a_single_node_has_its_record_and_its_fencing_tokens(release):
+def test_the_table_of_a_single_node_has_its_record_and_its_fencing_tokens(release, stored):
     with StoredHosts(release) as hosts:
         hosts.start("single")
         hosts.together(["single"])
-        records = {"sample/nightly": b"ran 2027-01-01T17:49:02.160528Z at node s"}
+        records = {"sample/nightly": f"ran {stored.single_period} at node s"}
         with continued(hosts.url("single"), records) as locks, locks.lock("sample/new", timeout=LIMIT_S) as held:
-            assert held.fence > 406984851791544345
+            assert held.fence > stored.single_fence
         hosts.check_logs()
 
 
-def test_an_older_snapshot_waits_for_the_newest_one(managed):
+def test_an_older_snapshot_waits_for_the_newest_one(managed, stored):
     """Only the files ``replicas`` of the nodes say that there is a newer one."""
     snapshots = managed.folder / "snapshots"
     with (
@@ -112,10 +149,10 @@ def test_an_older_snapshot_waits_for_the_newest_one(managed):
             older.copy(timeout=2)
         with vsync.ReplicatedDict(q, "sample/dict", snapshot=snapshots / "dict-q") as newest:
             for each in (newest, older):
-                assert (each.copy(timeout=LIMIT_S), each.generation) == (ENTRIES, "1.5a5e68e:2359296")
+                assert (each.copy(timeout=LIMIT_S), each.generation) == (ENTRIES, stored.generations[0])
 
 
-def test_a_snapshot_remembers_the_version_of_its_writes(managed):
+def test_a_snapshot_remembers_the_version_of_its_writes(managed, stored):
     loaded = []
     functions = {"apply": loaded.append, "save": lambda: loaded[0], "load": loaded.append}
     options = functions | {"snapshot": managed.folder / "snapshots/log"}
@@ -124,4 +161,4 @@ def test_a_snapshot_remembers_the_version_of_its_writes(managed):
             log.sync(timeout=LIMIT_S)
         with vsync.Replica(client, "sample/log", version=2, **options) as log:
             log.sync(timeout=LIMIT_S)
-            assert (loaded, log.generation) == ([b"one,two"], "1.5a5e68e:3932160")
+            assert (loaded, log.generation) == ([b"one,two"], stored.generations[1])

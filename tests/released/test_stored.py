@@ -106,7 +106,7 @@ def test_a_flight_recording_is_replayed_or_its_release_is_named(release: Path) -
     (file,) = (release / "a.state/flight").glob("*.rec")
     command = [sys.executable, "-m", "vsync.testing", "--replay", file]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    if release == LAST:
+    if release == LAST or done.returncode == 0:  # an older one is replayed as long as the engine is the same
         assert "node a (1) of released" in done.stdout
         assert "VIEW" in done.stdout
         assert "every output as it was live; no rule is broken" in done.stdout
