@@ -2,7 +2,7 @@
 
 UNWANTED  A lock that the guarantee covers is not lost unless a conflicting request came. ``_excuse`` has the rest.
 VERDICT   Such a lock is valid or lost soon after its program can reach a node again. The normal end of its block,
-          and the record of its job, wait for that for the keep time.
+          and the record of its job, wait for that for the keep time, unless the program last saw it invalid.
 PROOF     A lock does not become valid again if its lockspace has had ``answer = "delivery"`` since the grant.
 FORSAKEN  A lock that its program has given up does not return to a session for good, where it would block others.
 """

@@ -9,7 +9,7 @@ from dlm import errors
 from dlm.aio.client import AsyncClient
 from dlm.aio.held import AsyncHandle, AsyncHeld
 from dlm.session.handle import WRITERS
-from dlm.testing.programs.beliefs import Belief
+from dlm.testing.programs.beliefs import Belief, would_be_valid
 from dlm.testing.programs.calls import EXPECTED, PERMITS, RandomCalls
 from dlm.testing.programs.late.overdue import OverdueRule
 from dlm.testing.programs.late.suspensions import SuspensionRules
@@ -98,6 +98,14 @@ class Outlasting(_Once):
                 return True
         return False
 
+    async def _work_without_looking(self, held: AsyncHeld) -> bool:
+        """The work happens to end during or after a suspension. Return True if the lock is suspended by then."""
+        while would_be_valid(held) and not (self.is_done or self._world.over):
+            await self.program.process.sleep(self._lease // 4)
+        if not would_be_valid(held):
+            await self._dawdle()
+        return held.loss_now() == "lease"
+
     async def _dawdle(self) -> None:
         """The program needs some time to react, which may be the whole outage."""
         is_slow = self._happens(0.6)
@@ -140,11 +148,13 @@ class Outlasting(_Once):
         belief, began, was_suspended = self._belief(held), 0, False
         try:
             async with held:
-                if await self._work(held):
+                if self._happens(0.6):
+                    was_suspended = await self._work_without_looking(held)
+                elif await self._work(held):  # a block that has seen the suspension need not wait for the verdict
                     with suppress(errors.LockLost):
                         held.check()  # in a block, this gives nothing up
                     await self._dawdle()
-                rival, was_suspended = self._rival_of(held), held.suspended
+                rival = self._rival_of(held)
                 began = self.release_began = self._clock.now
         except errors.LockLost:
             if was_suspended:
@@ -159,9 +169,8 @@ class Outlasting(_Once):
 
         async def job(held: AsyncHeld) -> None:
             belief = self.program.got(held)
-            if await self._work(held):
-                await self._dawdle()
-            at_end.append((belief, self._clock.now, self._rival_of(held), held.suspended))
+            was_suspended = await self._work_without_looking(held)
+            at_end.append((belief, self._clock.now, self._rival_of(held), was_suspended))
 
         try:
             await client.once_per(LONG_JOB + self._lock_name, 1, job, keep=self._keep(), clock=lambda: 1)
