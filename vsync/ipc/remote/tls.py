@@ -10,13 +10,14 @@ import ssl
 import time
 from collections.abc import Iterable
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from vsync.errors import NotConnected
 from vsync.helpers.cpython import has_tls_state
 from vsync.helpers.files import as_text, read_file
 from vsync.ipc.remote.key_text import KEY_VARIABLE, KeyText
 
-__all__ = ["TlsSocket", "client_context", "load_own", "node_context", "pem_parts", "reason"]
+__all__ = ["TlsSocket", "client_context", "load_own", "node_context", "pem_parts", "reason", "verify_node"]
 
 _PART = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----([^-]*+)-----END \1-----")
 _PEM_LINE = 64
@@ -24,6 +25,8 @@ _CLOEXEC = 1
 _LONGEST_RECORD = 1 << 14  # bytes. If a read took only a part of one, ``epoll`` would not report the rest
 RECORDS_PER_READ = 64  #: so that a stream of tiny records cannot occupy a node
 _NOT_NOW = ssl.SSLWantReadError, ssl.SSLWantWriteError
+
+_node_certificates: WeakKeyDictionary[ssl.SSLContext, bytes] = WeakKeyDictionary()  # of each client context
 
 
 class TlsSocket(ssl.SSLSocket):
@@ -140,6 +143,16 @@ def client_context(key: str | KeyText) -> ssl.SSLContext:
     return result
 
 
+def verify_node(connection: ssl.SSLSocket, context: ssl.SSLContext) -> None:
+    """Raise ``SSLCertVerificationError`` unless the peer has the certificate that ``client_context`` has read.
+
+    The handshake alone does not prove that, because packages such as ``truststore`` add the system's authorities to
+    every context. They also replace ``connection.context``.
+    """
+    if connection.getpeercert(binary_form=True) != _node_certificates[context]:
+        raise ssl.SSLCertVerificationError("the certificate is not the one in the client key")
+
+
 def _context_or_error(key: str | KeyText) -> ssl.SSLContext | str:
     """This function does not raise, so that no traceback has a frame with the secret in its variables."""
     if isinstance(key, KeyText) and key.is_first_line:
@@ -150,7 +163,9 @@ def _context_or_error(key: str | KeyText) -> ssl.SSLContext | str:
         parts = pem_parts(text)
         certificates = [part for part in parts if part.startswith("-----BEGIN CERTIFICATE-")]
         if len(certificates) == 2 and len(parts) > 2:
-            return _context(ssl.PROTOCOL_TLS_CLIENT, path, "".join(parts), certificates[1])
+            context = _context(ssl.PROTOCOL_TLS_CLIENT, path, "".join(parts), certificates[1])
+            _node_certificates[context] = ssl.PEM_cert_to_DER_cert(certificates[1])
+            return context
         cause = _why_no_key(text, len(parts))
     except (ValueError, TypeError, ssl.SSLError):  # TypeError: a certificate is not ASCII
         cause = "it is corrupt; copy it again"
