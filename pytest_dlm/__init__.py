@@ -21,7 +21,8 @@ _CLUSTER: pytest.StashKey[Cluster] = pytest.StashKey()
 def pytest_configure(config: pytest.Config) -> None:
     """Make the marker known."""
     config.addinivalue_line(
-        "markers", "dlm(nodes=3, config='', init_settings=False): options of dlm_cluster and dlm_daemons"
+        "markers",
+        "dlm(nodes=3, config='', init_settings=False, resume_locks=False): options of dlm_cluster and dlm_daemons",
     )
 
 
@@ -64,8 +65,9 @@ def _options(item: pytest.Item) -> dict[str, Any]:
     """Return the arguments of the test's markers. Those of a function win over those of its class or module."""
     options: dict[str, Any] = {}
     for marker in item.iter_markers("dlm"):
-        if marker.args or marker.kwargs.keys() - {"nodes", "config", "init_settings"}:
-            pytest.fail("pytest.mark.dlm takes only the keywords nodes=, config= and init_settings=", pytrace=False)
+        if marker.args or marker.kwargs.keys() - {"nodes", "config", "init_settings", "resume_locks"}:
+            text = "pytest.mark.dlm takes only the keywords nodes=, config=, init_settings= and resume_locks="
+            pytest.fail(text, pytrace=False)
         options = {**marker.kwargs, **options}
     return options
 

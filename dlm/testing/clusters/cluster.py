@@ -5,10 +5,8 @@ from __future__ import annotations
 import contextlib
 import math
 import os
-import re
 import tempfile
 import time
-import tomllib
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
@@ -21,10 +19,10 @@ from dlm.cli.recipe_state import RecipeState
 from dlm.session.connection import Dropped
 from dlm.session.deadline import Timeout
 from dlm.session.keeping.kept import Keep
+from dlm.testing.clusters.init_settings import with_init_settings
 from dlm.types.names import name_bytes
 from vsync.config.file import load
 from vsync.config.plugins import load_services
-from vsync.settings import INIT_SETTINGS
 from vsync.testing.local_cluster import ClusterError, LocalCluster
 
 __all__ = ["LOG_LINES", "NO_TIMING", "Cluster", "environment"]
@@ -70,20 +68,27 @@ class Cluster(ABC):
         config: TOML text to append to the configuration file of each node.
         init_settings: Use the settings of ``vsync init``, except where ``config`` overrides them. They include a
             keep time, which lets locks survive a restart.
+        resume_locks: Behave like a real cluster, in which a default lock that has been held for two seconds
+            continues after a crash, a stall or a partition unless somebody has requested it. This implies
+            ``init_settings``, which has the same effect on real daemons. In memory, the seconds are those of the
+            cluster's clock, and the clock waits for the clients whenever a method moves it.
 
     Raises:
         ValueError: ``nodes`` is not an integer from 1 to 16.
         TypeError: ``config`` is not a string.
     """
 
-    def __init__(self, nodes: int = 3, *, config: str = "", init_settings: bool = False) -> None:
+    def __init__(
+        self, nodes: int = 3, *, config: str = "", init_settings: bool = False, resume_locks: bool = False
+    ) -> None:
         if type(nodes) is not int or not 1 <= nodes <= MAX_NODES:
             raise ValueError(f"nodes must be a number from 1 to {MAX_NODES}, not {nodes!r}")
         if not isinstance(config, str):
             raise TypeError(f"config must be a string of TOML tables, not {type(config).__name__}")
         #: The names of the nodes.
         self.nodes: tuple[str, ...] = tuple(chr(ord("a") + index) for index in range(nodes))
-        self._config = _with_init_settings(config) if init_settings else config
+        self._config = with_init_settings(config) if init_settings or resume_locks else config
+        self._resumes_locks = resume_locks
         self._sides = [set(self.nodes)]
         self._paused: set[str] = set()
         self._clients: list[tuple[str, dlm.Client]] = []
@@ -483,18 +488,3 @@ def _take_away(locks: dlm.Client, name: str | bytes, fence: int | None = None) -
     """Return the holders that lose the lock. A break waits until a parked lock expires, but does not list it."""
     kept = [one for one in locks.holders(name, fresh=True) or () if one.kept and fence in (None, one.fence)]
     return tuple({one.fence: one for one in (*kept, *locks.break_lock(name, fence=fence))}.values())
-
-
-def _with_init_settings(config: str) -> str:
-    """Return the TOML with those settings of ``vsync init`` that it does not have itself."""
-    config = _with_default(config, "timing", "keep_ms", str(INIT_SETTINGS.timing.keep // 1000))
-    return _with_default(config, "locks", "answer", f'"{INIT_SETTINGS.answer}"')
-
-
-def _with_default(config: str, table: str, key: str, value: str) -> str:
-    with contextlib.suppress(tomllib.TOMLDecodeError, KeyError, TypeError):  # errors are reported when it is loaded
-        if key in tomllib.loads(config)[table]:
-            return config
-    line = f"{key} = {value}"
-    merged, found = re.subn(rf"""(?m)^\s*\[\s*["']?{table}["']?\s*\].*""", rf"\g<0>\n{line}", config, count=1)
-    return merged if found else f"{config}\n[{table}]\n{line}"

@@ -15,8 +15,9 @@ from collections import defaultdict, deque
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
+from dlm.node.service import DlmService
 from dlm.recipes.once import CLOCK_SHIFT
 from dlm.testing.clusters.cluster import LOG_LINES, NO_ANSWER, NO_TIMING, STEP_S, Cluster, environment
 from dlm.testing.clusters.idle_time import IdleTime
@@ -42,6 +43,7 @@ HOP_US = 50  #: from node to node. What is due so soon happens at once, also whi
 BURST = 200  #: such events between two looks at the sockets
 TURNS = 100  #: in which a verb reads what clients have sent before it; they may never cease
 RESUME_S = 3.0  #: after a restart, clients get this much real time to resume their kept locks
+ANSWER_S = 2.0  #: of real time, for which the clock waits for a client
 SECOND = 1_000_000
 
 
@@ -83,7 +85,8 @@ class MemoryCluster(Cluster):
     def _start(self, stack: contextlib.ExitStack) -> None:
         # Another cluster may have moved the clock, and its periodic jobs would fail if the clock went back.
         stack.enter_context(environment(CLOCK_SHIFT, os.environ.get(CLOCK_SHIFT, "0")))
-        self._sockets = _Sockets(self._local, SimulatedPages(lambda: self._sim.scheduler.now))
+        pages = SimulatedPages(lambda: self._sim.scheduler.now, self._resumes_locks)
+        self._sockets = _Sockets(self._local, pages, self._resumes_locks)
         options = Options(nodes=len(self.nodes), links=LinkOptions(HOP_US, HOP_US))
         self._sim = SimCluster(options=options, plugins=[self._sockets], core_factory=_core)
         self._sim.trace = self._logs = _Logs(self._sim)
@@ -177,6 +180,7 @@ class MemoryCluster(Cluster):
     def _advance(self, seconds: float) -> None:
         with self._control():
             until, idle = self.now + seconds, IdleTime(self._sim)
+            self._wait_for_clients()
             while self.now + STEP_S < until:
                 if interval := idle.skippable(round(until * SECOND)):
                     idle.skip(interval)
@@ -184,18 +188,41 @@ class MemoryCluster(Cluster):
                 else:
                     self._skip(STEP_S)
                 self._turn()
+                self._wait_for_clients()
             self._skip(max(0, until - self.now))
+            self._wait_for_clients()
+            self._wait_for_clients()  # they read the replies to what they have just sent
+
+    def _wait_for_clients(self) -> None:
+        """With ``resume_locks``, let the clients do what is due now, such as asking for a ticket.
+
+        Their timers run in real time, so the outcome of a test would otherwise depend on how fast it runs.
+        """
+        if not self._resumes_locks:
+            return
+        limit = time.monotonic() + ANSWER_S
+        asked = {served: served.announce_time() for served in self._sockets.awake()}
+        self._sockets.flush()
+        while any(served.behind & sessions for served, sessions in asked.items()) and time.monotonic() < limit:
+            self._sockets.poll().poll(0 if self._sockets.backlog() else 1000 * STEP_S)
+            self._turn()
 
     def _skip(self, seconds: float) -> None:
         """Clients keep and resume their locks in real time, so the clock must not run ahead of them meanwhile."""
         cores = [host.core for host in self._hosts.values() if host.up and host.config.timing.keep]
         keeping = any(self._sim[core.me.node].leaving and not core.is_prepared() for core in cores)
-        resuming = self.now < self._resume_until and any(core.by_name["dlm"].status()["kept"] for core in cores)
+        resuming = self.now < self._resume_until and any(map(self._expects_resume, cores))
         if keeping or resuming:
             time.sleep(seconds)
         else:
             self._shift_periods(seconds)
         self._run(seconds)
+
+    def _expects_resume(self, core: Core) -> bool:
+        """True if a client may be about to connect to a restarted node, and to resume a lock there."""
+        locks = cast(DlmService, core.by_name["dlm"])
+        is_joining = not locks.replica.open  # the others may not have parked its locks yet
+        return bool(locks.status()["kept"] or (self._resumes_locks and (is_joining or locks.table.waits.parked)))
 
     def _shift_periods(self, seconds: float) -> None:
         """Move the clock of ``once_per``, in this process and in those that it starts from now on."""
@@ -257,13 +284,14 @@ def _core(config: ClusterConfig, incarnation: int, _: Sequence[Service], record:
 class _Sockets(Plugin):
     """Gives each incarnation a socket."""
 
-    def __init__(self, files: LocalCluster, pages: SimulatedPages) -> None:
+    def __init__(self, files: LocalCluster, pages: SimulatedPages, gives_tickets: bool) -> None:
+        self._gives_tickets = gives_tickets
         self._pages = pages
         self.served: dict[int, ServedNode] = {}
         self._paths = {node.id: node.socket for node in files.nodes}
 
     def started(self, node: SimNode) -> None:
-        self.served[node.id] = ServedNode(node, self._paths[node.id], self._pages)
+        self.served[node.id] = ServedNode(node, self._paths[node.id], self._pages, self._gives_tickets)
 
     def stopped(self, node: SimNode) -> None:
         self._publish()

@@ -22,8 +22,10 @@ REQUEST_US = 5_000  #: may pass until a reply, also while the clock is frozen: s
 class ServedNode:
     """The ``SessionHost`` of one incarnation of a simulated node."""
 
-    def __init__(self, node: SimNode, socket: Path, pages: SimulatedPages) -> None:
+    def __init__(self, node: SimNode, socket: Path, pages: SimulatedPages, gives_tickets: bool) -> None:
         self.node = node
+        self._gives_tickets = gives_tickets
+        self.behind: set[int] = set()  #: the sessions that have not yet answered ``announce_time``
         self._pages = pages
         self.releasing = frozenset((each.name, verb) for each in node.core.services for verb in each.releasing)
         self._lease = next(each.lease for each in node.core.services if each.lease)
@@ -41,6 +43,18 @@ class ServedNode:
     def leeway(self) -> int:
         """Return what is left of ``REQUEST_US`` for the newest request without a reply."""
         return next(reversed(self._asked.values())) + REQUEST_US - self.node.clock() if self._asked else 0
+
+    def announce_time(self) -> set[int]:
+        """Ask the clients to do what is due by the cluster's clock. Return the sessions that were asked.
+
+        A client that still owes an answer is left out, because it is stopped or its event loop is blocked.
+        """
+        watching = cast(DlmService, self.node.core.by_name["dlm"]).kept.watching
+        asked = (watching.keys() & self._sessions.keys()) - self.behind
+        self.behind |= asked
+        for number in asked:
+            self.push(number, "dlm", "clock", {})
+        return asked
 
     def publish(self) -> None:
         """Bring the lease pages up to date."""
@@ -61,6 +75,8 @@ class ServedNode:
 
     def push(self, session: int, service: str, kind: str, data: Any) -> None:
         """Queue a push, if the client is still there."""
+        if (service, kind) == ("dlm", "keeping") and not self._gives_tickets:
+            data = {key: value for key, value in data.items() if key != "tickets"}
         if (target := self._sessions.get(session)) is not None:
             target.push(service, kind, data, {})
             self._unsent[session] = target
@@ -86,6 +102,9 @@ class ServedNode:
         if (service, verb) == ("node", "record"):
             self.session_reply(session, rid, False, {"code": "off", "message": "an in-memory node has no recorder"})
             return
+        if (service, verb) == ("dlm", "clock_seen"):
+            self.behind.discard(session)
+            return
         if rid:
             self._asked[session, rid] = self.node.clock()
         self.node.request(session, rid, service, verb, args)
@@ -107,6 +126,7 @@ class ServedNode:
 
     def session_closed(self, session: int, code: str = "") -> None:
         self._unsent.pop(session, None)
+        self.behind.discard(session)
         if (closed := self._sessions.pop(session, None)) is not None:
             self._pages.session_closed(closed)
             if code and self.node.up:
