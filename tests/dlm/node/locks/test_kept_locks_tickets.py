@@ -116,6 +116,18 @@ def test_a_refused_ticket_still_ends_the_keep_time():
     stage.until(lambda: not stage.kept())
 
 
+def test_only_a_session_that_has_been_told_of_a_drain_gets_the_keep_time_instead_of_a_refusal():
+    stage = KeepStage()
+    told, other = Raw(stage, 1), Raw(stage, 1)
+    told.call("watch_keeping")
+    told.lock()
+    other.lock(name=b"other")
+    assert told.ticket() == "not_supported"
+    told.call("drain", on=True)
+    assert told.ticket()["keep_us"] == KEEP_US
+    assert other.ticket() == "not_supported"
+
+
 def test_a_cluster_without_a_keep_time_gives_no_ticket():
     client = Raw(stable_stage(keep_s=0), 1)
     client.lock()
