@@ -54,7 +54,8 @@ class Incidents:
         self.unserved = _times()
         self.broken: set[tuple[int, int]] = set()  #: The session and handle of each break.
         self.forced: set[str] = set()  #: Lockspaces whose release was forced.
-        self.not_keepable: set[tuple[int, int]] = set()  #: The session and handle of each refused KEEP.
+        #: The session and handle of each refused keep time. A refused ticket says nothing about that (M28).
+        self.not_keepable: set[tuple[int, int]] = set()
         self.granted: dict[tuple[int, int], int] = {}  #: By session and handle. A program may read it much later.
         self._pending: dict[tuple[int, int], tuple[str, int]] = {}  #: The verb and handle, by session and request.
         cluster.trace.subscribe(Viewed, self._viewed)
@@ -138,7 +139,7 @@ class Incidents:
             self.broken.add((holder, h))
         elif verb == "space_release" and args.get("force"):
             self.forced.add(str(args.get("space")))
-        elif verb in ("keep", "lock", "lock_all") and isinstance(h, int):
+        elif verb in ("keep", "lock", "lock_all") and isinstance(h, int) and args.get("ticket_only") is not True:
             self._pending[session, rid] = verb, h
 
     def answered(self, session: int, rid: int, ok: bool, data: Any) -> None:

@@ -7,15 +7,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Mapping
 from dataclasses import replace
+from functools import partial
 from random import Random
 from typing import Any
 
+from dlm.aio.held import AsyncHeld
 from dlm.modes import NL
 from dlm.testing.programs.beliefs import Belief
 from dlm.testing.programs.incidents import Incidents
 from dlm.testing.programs.lasting import Rival
 from dlm.testing.programs.losses import RETURN_LEASES
 from dlm.testing.programs.plugin import FIRST_NUMBER, Programs
+from dlm.testing.programs.program import SOCKET_US
 from dlm.testing.swarm.plan import KEEP_TIMES, LEASE, TOKEN, Plan
 from vsync.testing.faults.stalls import stall_majority
 from vsync.testing.simulator.cluster import SimCluster
@@ -186,6 +189,33 @@ class Episodes(Plugin):
     def _change_and_restart(self, node: SimNode) -> Steps:
         yield from self._set_keep(node, self._rng.choice([keep for keep in KEEP_TIMES if keep != self._keep]))
         yield from self._drain_and_restart(node)
+
+    def _restart_after_burst(self, node: SimNode) -> Steps:
+        """A program gets many locks simultaneously. Its node stops, mostly while it asks for tickets (M28)."""
+        program, count = self._world.start(node), self._rng.randint(2, 8)
+        keeper, handles = program.client.connection.keeper, list[AsyncHeld]()
+
+        async def acquire(number: int) -> None:
+            handles.append(await program.client.acquire(b"young%d/%d" % (program.pid, number)))
+            program.got(handles[-1])
+
+        def stop_if_asking() -> None:
+            if keeper.keeps.batches.in_flight:
+                keeper.after_look = bool
+                self._world.met["stop among requests for tickets"] += 1
+                self._cluster.scheduler.after(self._rng.randint(0, 2 * SOCKET_US), node.leave)
+
+        for number in range(count):
+            program.process.spawn(partial(acquire, number))
+        yield from self._until(lambda: len(handles) == count, "a burst of grants")
+        keeper.after_look, keeper.keeps.batches.size = stop_if_asking, self._rng.choice([1, 3, 8])
+        patience = 2 * LEASE if self._rng.random() < 0.8 else self._rng.randint(0, LEASE)
+        yield from self._at_most(patience, lambda: node.leaving or not node.up)
+        keeper.after_look = bool
+        yield from self._restart(node)
+        yield from self._recovery()
+        program.process.spawn(program.client.close)
+        yield from self._until(lambda: program.client.connection.closed, "the end of the program with the burst")
 
     # -- disasters
 

@@ -18,6 +18,7 @@ from dlm.node.failures.node_fencing import Fencing
 from dlm.node.failures.recovery import FailureRecovery
 from dlm.node.hold_limits import HoldLimits
 from dlm.node.locks import deferred_replies
+from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.access import LockspaceAccess
@@ -81,6 +82,9 @@ _OF_KEPT_LOCKS = (
     Mutant("kept: a remote lock outlasts a stall for only a fifth of its keep time", "HELD",
         (Kept.refresh_validity, "last_lease + keep_us",
             "last_lease + keep_us // (5 if session.channel.remote else 1)")),
+    Mutant("kept: a ticket that is refused during a stop costs the lock", "HELD",
+        (KeptLocks.asks_to_keep, FIRST, "return False"),
+        (Keeps._was_refused, FIRST, "if (note.serial, False) in self.refused: return True")),
     Mutant("kept: a release waits until the quorum returns", "RETURN",
         (Keeper._advance_release, "has_expired and now >= place.session.lease()[1]", "False")),
     Mutant("kept: a node does not help a stalled remote program", "HELD",

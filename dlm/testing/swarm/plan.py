@@ -47,6 +47,7 @@ _FULL_STOPS = 0.03  #: the share of all seeds in which all nodes, or a majority,
 _WITH_OUTAGES = 0.04  #: the share of all seeds in which outages outlast the keep time
 _SHORT_MEMORY, _PINNED = 0.03, 4_000  #: the share of seeds with a memory limit, above those that tests name
 _RANDOM_FAULTS, _PLANNED = 0.2, 0.35  #: shares of those seeds; the others have disasters
+_YOUNG = 0.5  #: the share of planned seeds that end with a restart right after a burst of grants
 _RESTARTED_FIRST = 0.6  #: with ``kept``, the share of seeds with disasters whose locks have all been resumed before
 _TAKE_OVER = 0.6  #: the share of seeds with the focus "force" that get the act "take_over" instead
 #: The share of seeds that have an act, if it is not the usual one.
@@ -121,7 +122,16 @@ def draw_plan(seed: int, kept: bool = False) -> Plan:
     has_disasters = plan.episodes and not plan.planned
     if kept and has_disasters and Random(f"swarm/moves1124/{seed}").random() < _RESTARTED_FIRST:
         plan = replace(plan, episodes=("rolling_restart", *plan.episodes))
-    return _with_hold_limits(plan)
+    return _with_hold_limits(_with_young_locks(plan))
+
+
+def _with_young_locks(plan: Plan) -> Plan:
+    """End some planned runs with a restart right after a burst of grants, at a node with room for few tickets."""
+    rng = Random(f"swarm/young/{plan.seed}")
+    if not plan.planned or rng.random() >= _YOUNG:
+        return plan
+    budgets = {**plan.budgets, "dlm.restart_limits.MAX_TICKETS_PER_NODE": rng.choice([1, 4, 100])}
+    return replace(plan, episodes=(*plan.episodes, "restart_after_burst"), budgets=budgets)
 
 
 def draw_short_memory(seed: int) -> Plan:

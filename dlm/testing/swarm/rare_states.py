@@ -32,6 +32,7 @@ RARE_STATES = (
     "client waits for its turn to move",
     "handshake waits for another",
     "graceful restart",
+    "stop among requests for tickets",
     "restart as long as promised",
     "keep time raised",
     "keep time lowered",
