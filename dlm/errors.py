@@ -120,6 +120,7 @@ class LockLost(LockError):
     - ``session_closed``: the program closed the client while it held the lock.
     - ``broken``: the lock was revoked with :meth:`dlm.Client.break_lock` or ``dlm break``.
     - ``max_hold``: the lock was held for longer than its ``max_hold``.
+    - ``forgotten``: the library released the lock, because the program last saw it invalid and ignored its return.
 
     Attributes:
         fence (int): The fencing token of the lost lock.
@@ -138,6 +139,7 @@ class LockSuspended(LockLost):
     This happens, for example, when the node is not running or has lost contact with the other members. ``reason``
     is ``lease``. Another client may be granted the lock, so stop using the resource that it protects. If the node
     returns before the lock is taken away, the lock becomes valid again; :meth:`dlm.Held.wait_valid` waits for that.
+    The exception is final if it comes from a release, or from the end of a block.
     """
 
 

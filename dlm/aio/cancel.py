@@ -53,6 +53,7 @@ class CancelOnLost:
             self._session.watch.remove(self._entry)
         if self._lost is None or self._task is None:
             return None, False
+        self._held._saw_invalid()  # the callback has not run in this task
         ours = self._task.uncancel() <= self._cancelling
         return self._lost, ours and isinstance(error, asyncio.CancelledError)
 

@@ -48,6 +48,7 @@ class AsyncHandle(AnyHandle, ForTasks):
         return AsyncLoss(self)
 
     wait_lost = AnyHandle._wait_lost
+    wait_valid = AnyHandle._wait_valid
 
     def cancel_on_lost(self) -> CancelOnLost:
         """Return an asynchronous context manager that cancels its block if the lock is lost or suspended.
@@ -88,8 +89,9 @@ class AsyncHandle(AnyHandle, ForTasks):
         return self
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        is_unfinished = self._is_doubted and error is None
         if not self.released and not self._session.foreign and not self._leave_nested():
-            if error is None and self._session.keeper.locks and self._is_undecided():
+            if error is None and self._session.keeper.locks and not is_unfinished and self._is_undecided():
                 await self._wait_at_end_of_block()
                 if self.released:  # by another task
                     return
@@ -97,6 +99,8 @@ class AsyncHandle(AnyHandle, ForTasks):
                 await self.release()
             except (LockLost, NotHeld) as lost:
                 add_loss(error, lost)
+        if is_unfinished and not self._session.foreign:
+            raise self._interruption()
 
 
 class AsyncHeld(LockHandle, AsyncHandle):
@@ -106,7 +110,6 @@ class AsyncHeld(LockHandle, AsyncHandle):
     that releases the lock on exit. A released handle cannot be used again.
     """
 
-    wait_valid = LockHandle._wait_valid
     convert = LockHandle._convert
 
     def tell(self, on_lost: OnLost | None, on_blocking: OnBlocking | None) -> None:

@@ -345,6 +345,8 @@ async def _run(attempt: Attempt, held: H, job: Callable[[H], object], awaits: bo
             drive_it = "a generator or context manager needs a job that iterates over it or enters it"
             remedy = await_it if body.is_coroutine else drive_it
             raise TypeError(f"the job has returned without running {body.code.co_qualname}: {remedy}")
+    if held._is_doubted:  # a job that stops because of what it has seen returns like one that has finished
+        raise held._release(False, False)[0] or held._interruption()
     if advice := _advice_for(job, result):
         _log.warning("job %r counts as done, but has returned %r: %s", name_text(held.name), result, advice)
     attempt.succeeded(held)
@@ -405,7 +407,8 @@ async def once_per_in_thread(
     Raises:
         LockTimeout: The lock was not granted, and this period's run is not known to be in progress. For example,
             the holder has lost its connection, or its run has outlasted its period.
-        LockLost: The lock was lost. If the job has run, the run may not have been recorded.
+        LockLost: The lock was lost, so the run may not have been recorded. Or the program has last seen the lock
+            invalid when the job returns, and the job remains due.
         NotConnected: The daemon is unavailable. If the job has run, the run may not have been recorded.
         InvalidRequest: The last recorded run is in the future (code ``clock``), the value block contains other data
             (code ``mismatch``), or the lockspace's ``value_limit`` is too small for the record.

@@ -39,8 +39,11 @@ class TermEndBase(LossBase):
 
         The value is ``"resigned"``, ``"stopped"``, or one of the reasons of :exc:`~dlm.LockLost`.
         """
-        if lost := super().reason:
-            return lost
+        return super().reason
+
+    def _reason_for(self, loss: str | None) -> str | None:
+        if loss:
+            return loss
         if self._held.released:
             return "resigned"
         return "stopped" if self._stop.is_set else None
@@ -104,7 +107,7 @@ class TermBase(AnyHandle, Generic[H]):
         return (self.held,)
 
     def _release(self, wait: bool, invalidate: bool) -> Released:
-        lost = None if self.held.released else self.held.loss_error()
+        lost = None if self.held.released else self._loss_at_release()
         self.abandon()
         return lost, self._unlocks
 
@@ -131,7 +134,8 @@ class TermBase(AnyHandle, Generic[H]):
         self._election.ended(self, self._notifier, certain)
 
     def __repr__(self) -> str:
-        state = self.loss_now() or ("resigned" if self.released else "leading")
+        reason = self.loss_now()
+        state = "suspended" if reason == "lease" else reason or ("resigned" if self.released else "leading")
         return f"<{type(self).__name__} {self.fence} of {self.identity!r}, {state}>"
 
 

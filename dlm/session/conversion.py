@@ -101,14 +101,16 @@ class Conversion(Reply):
             return
         mode = Mode(kept.resumed["mode"]) if kept.moves != self._moves else old
         was_demoted = mode is Mode.NL and mode not in (old, new)  # it gave up its mode while it waited
-        if mode is not old and not was_demoted:
-            self._finish(kept.resumed, None)
-            return
-        if was_demoted:
-            self._old, self._demoted = mode, True
+        may_wait, is_granted = not (new is old or is_down(old, new)), mode is not old and not was_demoted
+        # Only the lost reply knew whether the lock was demoted before its grant, so the program must assume that.
+        if was_demoted or (is_granted and may_wait and self._args.get("convdeadlk")):
+            self._demoted = True
             held._discard_value()
-        may_wait = not (new is old or is_down(old, new))
-        if self._abandoned and may_wait:
+        if was_demoted:
+            self._old = mode
+        if is_granted:
+            self._finish(kept.resumed, None)
+        elif self._abandoned and may_wait:
             self._finish(None, error)
         else:
             self.send(held, self._args, self._deadline)

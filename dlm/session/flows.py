@@ -88,6 +88,12 @@ class Driver(Protocol):
     def owner(self) -> Owner:
         """Return the calling thread or task."""
 
+    def callers(self) -> Callable[[], object]:
+        """Return a function that gives an object for the running thread or task, the same for all clients.
+
+        An id would not do, because a later thread or task may reuse it.
+        """
+
     def usable(self) -> bool:
         """Called before each request. False if the client needs a new driver, as its event loop has ended."""
 

@@ -53,7 +53,7 @@ class LossLog:
         """Queue a loss. Each lock is written once, however often it is added."""
         if note is None or reason in _OWN_ACTS:
             return
-        held, session = note(), note.session
+        held, session, note.is_lost = note(), note.session, True
         self._queue.append(_Loss(note, held.fence if held else 0, reason, replies.cause(reason, session, was_kept)))
         _unwritten.add(self)
         if len(self._queue) <= _WAKING:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
 import os
 import threading
@@ -53,6 +54,9 @@ class ThreadDriver:
             self._patched = threading.local()
         return self._patched
 
+    def callers(self) -> Callable[[], object]:
+        return _thread_tokens(threading.local)
+
     def usable(self) -> bool:
         if os.getpid() != self._pid:  # after ``os.fork`` the client has a new driver
             raise ForkedProcess(
@@ -76,6 +80,12 @@ class ThreadDriver:
         except KeyboardInterrupt as error:  # raised by the callback, as no signal handler runs in this thread
             raise RuntimeError("KeyboardInterrupt in a callback thread cannot stop the program") from error
         then()
+
+
+@functools.cache
+def _thread_tokens(local: type[threading.local]) -> Callable[[], object]:
+    """The function costs a request no Python call. gevent may replace ``local`` at any time before a session."""
+    return functools.partial(getattr, local(), "__dict__")
 
 
 class _Worker:

@@ -72,10 +72,13 @@ class Backend:
         """Acquire a lock. In tooz it belongs to an object, so a thread that waits for its own is no deadlock."""
         while True:
             try:
-                return self.client.acquire(name, mode, timeout, flags=flags | Flag.NODLCKWT, cache=False, **more)
+                held = self.client.acquire(name, mode, timeout, flags=flags | Flag.NODLCKWT, cache=False, **more)
             except SessionLost as error:  # one lost lock must not stop all threads of a service
-                for held in error.handles:
-                    held.lost.is_set()
+                for lost in error.handles:
+                    lost.lost.is_set()
+            else:
+                held._never_forget()
+                return held
 
     def hold(self, name: bytes, mode: Mode, timeout: float | None) -> Held | None:
         """Acquire a lock on which the program relies. Return ``None`` if it is not granted in time."""

@@ -96,7 +96,9 @@ LOW_LEVEL = _NOT_SENT | Flag.CANCEL | Flag.VALBLK | Flag.IVVALBLK | Flag.FORCEUN
 class Outcome(IntFlag):
     """Flags that give additional information about the most recent operation on a lock."""
 
-    DEMOTED = 0x1  #: The conversion gave up its previous mode while it waited, as ``Flag.CONVDEADLK`` allows.
+    #: The conversion gave up its previous mode while it waited, as ``Flag.CONVDEADLK`` allows. Also set if that is
+    #: unknown, because the connection broke before the reply.
+    DEMOTED = 0x1
     VALNOTVALID = 0x2  #: The value block is invalid.
     ALTMODE = 0x4  #: The lock was granted in the alternative mode of ``Flag.ALTPR`` or ``Flag.ALTCW``.
 

@@ -193,3 +193,29 @@ def test_the_example_of_a_docstring_runs(program, env, tmp_path):
     with running(sys.executable, "-c", program, env=env, cwd=tmp_path) as process:
         _, errors = process.communicate(timeout=90)
         assert (process.returncode, errors) == (0, b"")
+
+
+@pytest.mark.live
+@pytest.mark.long
+@pytest.mark.timing
+def test_the_wait_of_the_rules_does_no_work_during_a_suspension_and_obeys_sigterm():
+    program = EXAMPLES["rules-for-locking-2"][0].replace("shard)\n", "shard, flush=True) or input()\n")
+    pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+    with (
+        kept_demo() as (nodes, env),
+        subprocess.Popen([sys.executable, "-c", program], env=env, text=True, **pipes) as worker,
+    ):
+        try:
+            assert worker.stdout.readline() == "indexing shard 0\n"
+            os.kill(nodes["a"]["pid"], signal.SIGSTOP)
+            free = f"dlm run --url {nodes['b']['url']} --wait 60 reindex -- true"
+            assert shell(free, env).returncode == 0
+            print(file=worker.stdin, flush=True)
+            assert worker.stderr.readline().startswith("wait_valid() has waited for")
+            worker.terminate()
+            printed, errors = worker.communicate(timeout=90)
+            assert (worker.returncode, printed) == (1, "")
+            assert "exiting before the work is complete" in errors
+        finally:
+            os.kill(nodes["a"]["pid"], signal.SIGCONT)
+            worker.kill()

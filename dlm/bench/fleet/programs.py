@@ -154,16 +154,19 @@ class _Program:
         return not self._unmoved
 
     def count_interrupted(self) -> int:
-        def was_resumed_late(held: dlm.Held) -> bool:
-            return hasattr(held._session.registered.get(held.serial), "lapse")
+        def was_interrupted(held: dlm.Held) -> bool:
+            note = held._session.registered.get(held.serial)
+            return note is None or bool(held.loss_now() or note.lapse) or id(held) in self._reported
 
-        return sum(not held.valid or id(held) in self._reported or was_resumed_late(held) for held in self._handles)
+        return sum(map(was_interrupted, self._handles))
+
+    # These two make no look, because a valid one would erase ``lapse``.
 
     def is_suspended(self) -> bool:
-        return any(held.suspended for held in self._handles)
+        return any(held.loss_now() == "lease" for held in self._handles)
 
     def count_lost(self) -> int:
-        return sum(not held.valid for held in self._handles)
+        return sum(held.released or held.loss_now() is not None for held in self._handles)
 
     def _watch(self, held: dlm.Held) -> None:
         """``on_lost`` would give the lock up at a suspension."""

@@ -24,6 +24,10 @@ _TAKEN = (
     "the end of `with locks:` closes the client or its lockspace while another thread or task holds %r: wait for "
     "that caller inside the block. To share a client, use it without `with`, and call close() at the exit"
 )
+_TAKEN_FROM_CALLER = (
+    "the end of `with locks:` closes the client or its lockspace, and so releases %r, which was acquired before "
+    "that block. To use a client that the caller still needs, omit `with`"
+)
 
 
 class ClientBlock:
@@ -74,7 +78,7 @@ class ClientBlocks:
             return not self._connection.is_lent
         if self._is_owned and not self._open:
             self._is_owned = False
-            self._warn_of_other_callers()
+            self._warn_of_taken_locks(block)
             return True
         if releases or not self._is_owned:
             for note in self._notes():
@@ -92,14 +96,18 @@ class ClientBlocks:
         """A task inherits the blocks of its creator, and its own block may outlast them."""
         return any(each.key is self._key for each in note.blocks[note.blocks.index(block) + 1 :])
 
-    def _warn_of_other_callers(self) -> None:
+    def _warn_of_taken_locks(self, ending: ClientBlock | None) -> None:
         """Released programs stop their workers by leaving the block, so it closes the client under them too."""
         for note in self._notes():
-            if note.caller is note.session.caller() or not (note.relied_on and note.is_in_use()):
+            if not (note.relied_on and note.is_in_use()):
                 continue
-            is_left = note.holder is None and any(block.ended_while_owned for block in note.blocks)
-            if not is_left:
-                _log.warning(_TAKEN, name_text(note.name))
+            is_from_block = any(block.ended_while_owned for block in note.blocks)
+            if note.caller is not note.session.caller():
+                text = "" if is_from_block and note.holder is None else _TAKEN
+            else:  # without ``ending``, the locks of the block are unknown
+                text = "" if is_from_block or note.is_exempt or ending is None else _TAKEN_FROM_CALLER
+            if text:
+                _log.warning(text, name_text(note.name))
                 return
 
     def _notes(self) -> list[Registration]:

@@ -157,7 +157,8 @@ EXCUSES = (
     Excuse(
         "given up",
         Loss.was_given_up,
-        "A lock that has become valid again is lost if its program last saw it suspended, and gives it up.",
+        "A lock that has become valid again is lost if its program last saw it invalid, and gives it up or "
+        "ignores it for 90 s.",
     ),
     Excuse(
         "keep time over",

@@ -131,6 +131,10 @@ class Process:
         assert self.current is not None
         return self.current
 
+    def callers(self) -> Callable[[], object]:
+        """The tasks stand for themselves."""
+        return lambda: self.current
+
     def usable(self) -> bool:
         """A process has one driver for all its life."""
         return True

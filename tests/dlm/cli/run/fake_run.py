@@ -3,7 +3,8 @@
 Environment: FAKE_LOCK = granted | refused | never | unreachable | no_quorum | later: granted when the file
 FAKE_GO appears; FAKE_LOSE = a file: the lock is lost when it appears; FAKE_VERBS = a file that gets what was sent,
 when the run is over; FAKE_READY = a file that is made when the lock has been asked for; FAKE_OTHER_USER = 1: the
-command's processes belong to somebody else, so no signal reaches them.
+command's processes belong to somebody else, so no signal reaches them; FAKE_SUSPEND = a file: the lock is
+suspended while it exists, and time passes very quickly afterwards.
 """
 
 from __future__ import annotations
@@ -49,6 +50,8 @@ def main() -> int:
         channel.script["lock"] = lock
         if lose := os.environ.get("FAKE_LOSE"):
             threading.Thread(target=_lose, args=(channel, Path(lose)), daemon=True).start()
+        if suspend := os.environ.get("FAKE_SUSPEND"):
+            threading.Thread(target=_suspend, args=(channel, Path(suspend)), daemon=True).start()
         return dlm.Client.over(channel, clock_us=lambda: channel.now)
 
     if os.environ.get("FAKE_OTHER_USER"):
@@ -68,6 +71,21 @@ def _lose(channel: Any, when: Path) -> None:
     while not when.exists():
         time.sleep(0.005)
     channel.push("lost", h=1, reason="no_quorum")
+
+
+def _suspend(channel: Any, while_exists: Path) -> None:
+    channel.welcome["lease_us"] = 10_000
+    while not while_exists.exists():
+        time.sleep(0.005)
+    channel.page = 1, 0
+    channel.push("suspended")
+    while while_exists.exists():
+        time.sleep(0.005)
+    channel.page = 1, 1 << 60
+    for _ in range(20):
+        channel.now += 100_000_000
+        time.sleep(0.01)
+    while_exists.with_suffix(".over").touch()
 
 
 def _fake_channel() -> Any:

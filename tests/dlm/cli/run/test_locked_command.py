@@ -435,6 +435,17 @@ def test_a_lost_lock_may_be_survived(runs: Runs, policy: str, told: bool) -> Non
     assert ("lost" in err) <= told
 
 
+def test_a_command_that_survives_a_suspension_retains_its_lock(runs: Runs) -> None:
+    suspend = runs.path("suspend")
+    script = f"touch {suspend}; read x"
+    process = runs.start("--on-lost", "warn", "job", "--", SHELL, "-c", script, SUSPEND=str(suspend))
+    assert process.stderr is not None
+    assert "lock 'job' is suspended; the command continues" in process.stderr.readline()
+    suspend.unlink()
+    until(suspend.with_suffix(".over").exists)
+    assert process.communicate("go\n", timeout=30) == ("", "")
+
+
 def test_a_lost_lock_ends_the_command_though_nobody_reads_the_message(runs: Runs) -> None:
     lose = runs.path("lose")
     process = runs.start("job", "--", SHELL, "-c", "trap '' TERM; echo $$ >pid; exec yes >&2", LOSE=str(lose))

@@ -209,3 +209,21 @@ def test_the_tables_stay_equal_if_two_concurrent_requests_use_one_secret():
     stage.start(3)
     answer(stage, session.request("resume", {"name": b"r", "h": 101, "secret": secret, "move": 2}))
     assert len({frozenset((lock.key, lock.mode) for lock in stage.kept(node)) for node in (1, 2, 3)}) == 1
+
+
+@pytest.mark.parametrize("flags", [dlm.Flag.CONVDEADLK, dlm.Flag(0)])
+def test_a_conversion_whose_reply_was_lost_does_not_hide_a_demotion(flags):
+    stage = KeepStage()
+    holder, held = stage.holder(mode="PR")
+    rival, theirs = stage.holder(remote=False, mode="PR", node=3)
+    if flags:
+        stage.begin(rival, lambda: theirs.convert("EX"))
+        stage.cluster.advance(LEASE_S / 10)
+    conversion = stage.begin(holder, lambda: held.convert("EX", flags=flags))
+    stage.cluster.advance(LEASE_S / 10)
+    assert theirs.mode is (dlm.Mode.EX if flags else dlm.Mode.PR)
+    holder.cut_off()
+    stage.call(rival, lambda: theirs.release(wait=True))
+    holder.reset(goes_to=2)
+    assert stage.result(conversion) is None
+    assert (held.mode, dlm.Outcome.DEMOTED in held.outcome) == (dlm.Mode.EX, bool(flags))

@@ -1,7 +1,6 @@
 """What a program sees of a lock whose time has run out between two sessions (M8 and M27)."""
 
 import contextlib
-import logging
 
 import pytest
 
@@ -18,84 +17,23 @@ from dlm.session.keeping.verdicts import Verdicts
 from dlm.session.requests import acquire_plain
 from dlm.testing.programs.beliefs import would_be_valid
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
+from tests.dlm.session.keeping.faults import (
+    FAULTS,
+    LONG_S,
+    TICKET_S,
+    InBlock,
+    crash,
+    holding,
+    is_free,
+    outage,
+    partition,
+    stall,
+    takes_and_releases,
+)
 from tests.mutation import fails_with, reverted
 from vsync.testing.mutants import FIRST
 
-TICKET_S = 2  #: by then a default local lock has its ticket
 ORDINARY_END = "bool(place.over) or generation != place.generation or now >= deadline"
-LONG_S = 2 * KEEP_S + 2 * LEASE_S
-
-
-def crash(stage):
-    stage.crash(1)
-    stage.cluster.advance(LONG_S)
-    return lambda: stage.start(1)
-
-
-def stall(stage):
-    stage.cluster[1].pause()
-    stage.cluster.advance(LONG_S)
-    return stage.cluster[1].resume
-
-
-def partition(stage):
-    stage.cluster.partition({1}, {2, 3})
-    stage.cluster.advance(LONG_S)
-    return stage.cluster.heal
-
-
-def outage(stage):
-    stage.stop_together(1, 2, 3)
-    stage.cluster.advance(LONG_S)
-    return lambda: stage.start(1, 2, 3)
-
-
-FAULTS = [crash, stall, partition, outage]
-
-
-def holding(keep=None, **options):
-    """A local program has held ``r`` for long enough, without a ``with`` block."""
-    stage = KeepStage(stable=True)
-    program = stage.program(1)
-    held = stage.call(program, lambda: program.client.acquire("r", keep=keep, **options))
-    stage.cluster.advance(TICKET_S)
-    return stage, program, held
-
-
-class InBlock:
-    """A local program is in ``async with``. When it is told to, it runs ``last_step`` and leaves the block."""
-
-    def __init__(self, last_step=None, lock=lambda client: client.lock("r")):
-        self.stage = stage = KeepStage(stable=True)
-        self.program = program = stage.program(1)
-        self.held, self._may_leave = None, False
-
-        async def work():
-            async with lock(program.client) as held:
-                self.held = held
-                for part in held._parts:
-                    program.got(part)
-                while not self._may_leave:
-                    await program.process.wait(lambda: False, LEASE_S / 20)
-                if last_step is not None:
-                    await last_step(program.client, held)
-
-        self.call = stage.begin(program, work)
-        stage.cluster.advance(TICKET_S)
-
-    def leave(self):
-        self._may_leave = True
-        self.stage.cluster.advance(LEASE_S / 10)
-
-
-def takes_and_releases(stage, name="r"):
-    rival = stage.program(3)
-    stage.call(rival, stage.call(rival, lambda: rival.client.acquire(name)).release)
-
-
-def is_free(stage):
-    rival = stage.program(3)
-    return isinstance(stage.call(rival, lambda: rival.client.acquire("r", timeout=2 * LEASE_S)), dlm.AsyncHeld)
 
 
 # -- the rule
@@ -427,7 +365,7 @@ def test_a_program_that_saw_the_suspension_can_request_the_name_again(fault):
 
 
 @pytest.mark.parametrize("next_step", ["request", "drop"])
-@fails_with(reverted(LockHandle._wait_valid, "not is_valid and self.suspended", "False"))
+@fails_with(reverted(LockHandle._wait_valid, "joined and not is_valid", "False"))
 def test_a_program_whose_wait_has_timed_out_has_seen_the_suspension(next_step):
     stage = KeepStage(stable=True)
     program, timed_out = stage.program(1), []
@@ -560,18 +498,6 @@ def test_a_handle_that_is_dropped_after_its_suspension_blocks_nobody(is_resumed)
         end()
     stage.cluster.advance(LONG_S)
     assert is_free(stage)
-
-
-def test_a_lock_that_is_valid_again_against_expectation_is_logged(caplog):
-    stage, _, held = holding()
-    end = crash(stage)
-    assert not held.valid
-    with caplog.at_level(logging.WARNING, "dlm"):
-        end()
-        stage.cluster.advance(LONG_S)
-    assert [record.getMessage() for record in caplog.records if record.name == "dlm"] == [
-        "lock 'r' is valid again after its suspension; release it if the program no longer uses it"
-    ]
 
 
 # -- leaders and jobs

@@ -336,3 +336,18 @@ def test_blocks_that_end_in_another_thread_do_not_pile_up(rival, elsewhere):
         elsewhere(locks.__enter__)
         locks.__exit__(None, None, None)
     assert len(elsewhere(ENCLOSING.get)) == 1
+
+
+@pytest.mark.parametrize(
+    "take", [lambda locks: locks.acquire("mine"), lambda locks: locks.election("mine").campaign()]
+)
+def test_an_inner_block_warns_if_it_takes_its_callers_lock_away(rival, caplog, take):
+    def helper():
+        with locks:
+            locks.acquire("left by the helper")
+
+    locks = dlm.Client()
+    mine = take(locks)
+    helper()
+    assert not mine.valid
+    assert warned_of(caplog) == [(mine._parts[0].name.decode(),)]

@@ -1,6 +1,7 @@
 """Default locks of threads in a fault that outlasts their time, on daemons with the settings of ``vsync init``."""
 
 import contextlib
+import os
 import threading
 
 import pytest
@@ -37,6 +38,10 @@ class Work:
         self.outcome = InThread(work).outcome
         until(lambda: self.held)
 
+    def is_suspended(self):
+        """This is no look, so the program notices nothing."""
+        return self.held.loss_now() == "lease"
+
     def can_be_resumed(self):
         return self.held._may_resume_late()
 
@@ -65,7 +70,7 @@ def test_only_the_lock_that_a_rival_has_requested_is_lost(site, fault):
     until(lambda: all(work.can_be_resumed() for work in (waits, ends, wanted)))
     end = fault(site)
     rival.acquire(names[2], timeout=LONG_S).release()
-    assert [work.held.suspended for work in (waits, ends, wanted)] == [True] * 3
+    assert [work.is_suspended() for work in (waits, ends, wanted)] == [True] * 3
     assert not rival.lock(names[0]).locked()
     waits.may_end.set()
     end()
@@ -90,7 +95,7 @@ def test_an_outage_beyond_the_keep_time_costs_no_lock_and_repeats_no_job(site):
     until(lambda: runs)
     end = stop_all(site)
     has_stopped.set()
-    until(lambda: all(work.held.suspended for work in works), LONG_S)
+    until(lambda: all(work.is_suspended() for work in works), LONG_S)
     end()
     for work in works:
         work.may_end.set()
@@ -130,3 +135,26 @@ def test_a_counter_continues_and_a_lock_of_libdlm_ends_with_its_session(site, fa
         assert reasons
         until(lambda: not site.locks("a")["parked"])
         assert counter.add(1) == 6
+
+
+def test_a_worker_that_starts_over_gives_its_lock_up_only_in_the_same_process_and_cluster(site):
+    first = site.local("a", patience=None).acquire("worker")
+    until(first._may_resume_late)
+    end = crash(site)
+    assert first.lost.wait(LONG_S)
+    end()
+    until(lambda: first.loss_now() is None)
+
+    with (namesake := Site(nodes=1)).cluster, namesake.stack:
+        namesake.local("a").acquire("ready", timeout=LONG_S)
+        assert namesake.local("a").acquire("worker", timeout=LONG_S).valid
+    if (child := os.fork()) == 0:
+        try:
+            os._exit(int(dlm.connect(site.cluster["b"].url).try_lock("worker") is not None))
+        finally:
+            os._exit(2)
+    assert os.waitpid(child, 0)[1] == 0
+    assert first.loss_now() is None
+
+    assert site.local("b").acquire("worker", timeout=30).valid
+    assert first.lost.reason == "daemon_gone"

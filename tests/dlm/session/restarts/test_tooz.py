@@ -6,6 +6,8 @@ import sys
 
 import pytest
 
+from tests.waiting import until
+
 tooz = pytest.importorskip("tooz.coordination", reason="tooz is not installed: pip install -e '.[tooz-tests]'")
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(240)]
 
@@ -42,3 +44,19 @@ def test_a_remote_service_that_restarts_at_once_is_a_member_again(site):
     assert subprocess.run([sys.executable, "-c", SERVICE, site.url("a")], check=False).returncode == -signal.SIGKILL
     again.join_group(b"g").get()
     assert again.get_members(b"g").get() == {b"service"}
+
+
+def test_a_suspended_lock_is_never_released_as_forgotten(site, monkeypatch):
+    """The driver has a callback for each lock, so it sees suspensions that the service does not."""
+    monkeypatch.setattr("dlm.session.keeping.verdicts.FORGOTTEN_AFTER_US", 0)
+    service = started(site, f"vsync://{site.cluster['a'].socket}", b"service")
+    lock, control = service.get_lock(b"unnoticed"), service._backend.client.acquire("control")
+    assert lock.acquire()
+    (held,) = service._backend.held
+    for name in "abc":
+        site.cluster.stop(name)
+    until(lambda: held._is_doubted and control.suspended)
+    for name in "abc":
+        site.cluster.cont(name)
+    until(lambda: control.lost_reason == "forgotten")
+    assert lock.is_still_owner()

@@ -31,7 +31,8 @@ LEFT_OUT = {
         Client.attempt Client.call Held.again Held.begin_release Held.end_use Held.lease_rest_s Held.loss_error
         Held.loss_now Held.mark_granted Held.mark_lost Held.mark_withdrawn Held.may_be_kept Held.note_blocking
         Held.still_suspended Held.take_blocking HeldAll.lease_rest_s HeldAll.loss_error HeldAll.loss_now
-        HeldAll.take_blocking Held.begin_keeping Held.follow Held.kept_until Held.hold_until HeldAll.hold_until""",
+        HeldAll.take_blocking Held.begin_keeping Held.follow Held.kept_until Held.hold_until HeldAll.hold_until
+        HeldAll.still_suspended""",
 }
 
 _numbers = itertools.count()
@@ -150,12 +151,15 @@ class Stage:
     def convert_cached(self):
         self.used.convert(Mode.PR, timeout=0)
 
-    @call("Held.check Held.wait_lost Held.wait_valid HeldAll.check HeldAll.wait_lost Lockspace.check")
+    @call(
+        """Held.check Held.wait_lost Held.wait_valid HeldAll.check HeldAll.wait_lost HeldAll.wait_valid
+        Lockspace.check"""
+    )
     def check(self):
         for held in (self.held, self.both):
             held.wait_lost(0)
             held.check()
-        self.held.wait_valid(0)
+            held.wait_valid(0)
         self.space.check(self.lkid)
 
     # -- the Lockspace

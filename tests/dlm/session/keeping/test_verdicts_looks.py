@@ -1,0 +1,535 @@
+"""What the program last saw decides whether its work counts, and whether a stored lock stays (M27)."""
+
+import contextlib
+import gc
+import logging
+
+import pytest
+
+import dlm
+from dlm.session.handle import LockHandle
+from dlm.session.keeping import verdicts
+from dlm.testing.programs.beliefs import would_be_valid
+from tests.dlm.keeping import LEASE_S, KeepStage
+from tests.dlm.session.keeping.faults import (
+    LONG_S,
+    TICKET_S,
+    Steps,
+    blip,
+    crash,
+    is_free,
+    stall,
+    takes_and_releases,
+)
+from tests.mutation import fails_with, reverted
+from vsync.testing.mutants import FIRST
+
+FORGOTTEN_S = 8 * LEASE_S  #: in place of 90 s, which one test uses
+KINDS = {
+    "lock": lambda client: client.lock("r"),
+    "all": lambda client: client.all("r", "s"),
+    "permit": lambda client: client.semaphore("r", 1),
+    "reentrant": lambda client: client.lock("r", reentrant=True),
+}
+kinds = pytest.mark.parametrize("kind", KINDS)
+faults = pytest.mark.parametrize("fault", [crash, blip])
+
+
+def raises_in_check(held):
+    with pytest.raises(dlm.LockSuspended):
+        held.check()
+
+
+LOOKS = {
+    "valid": lambda held: held.valid,
+    "suspended": lambda held: held.suspended,
+    "lost": lambda held: bool(held.lost),
+    "lost.reason": lambda held: held.lost.reason,
+    "lost.wait": lambda held: held.lost.wait(),
+    "check": raises_in_check,
+    "wait_valid": lambda held: held.wait_valid(0),
+}
+
+
+@pytest.fixture(autouse=True)
+def short_wait(monkeypatch):
+    monkeypatch.setattr(verdicts, "FORGOTTEN_AFTER_US", round(FORGOTTEN_S * 1e6))
+
+
+class Holder:
+    """A program whose task ``acquirer`` has had a lock for long enough. Its task ``other`` shares it."""
+
+    def __init__(self, kind="lock", in_block=False, lock=None):
+        self.stage = stage = KeepStage(stable=True)
+        self.program = program = stage.program(1)
+        self.client, self.acquirer, self.other = program.client, Steps(stage, program), Steps(stage, program)
+        self.lock, self.stack = (lock or KINDS[kind])(self.client), contextlib.AsyncExitStack()
+        self.held = self.acquirer(
+            lambda: self.stack.enter_async_context(self.lock) if in_block else self.lock.acquire()
+        )
+        stage.cluster.advance(TICKET_S)
+
+    def go_through(self, fault, look=LOOKS["valid"], task=None):
+        """Make one look during a suspension, and wait until the lock has returned."""
+        end = fault(self.stage)
+        assert not self.would_be_valid()
+        (task or self.acquirer)(lambda: look(self.held))
+        end()
+        self.stage.until(self.would_be_valid)
+
+    def would_be_valid(self):
+        return all(map(would_be_valid, self.held._parts))
+
+    def leave(self):
+        """Return the exception of the end of the block, if any."""
+        return self.acquirer(self.stack.aclose)
+
+    def is_free(self):
+        return all(is_free(self.stage, part.name) for part in self.held._parts)
+
+    def second_client(self):
+        """Return another client of the same process."""
+        twin = self.stage.program(1)
+        twin.process = self.program.process
+        return twin.client
+
+
+# -- the end of a block
+
+
+@faults
+@pytest.mark.parametrize("look", LOOKS)
+def test_a_block_that_last_saw_its_lock_invalid_raises_although_the_lock_has_returned(look, fault):
+    holder = Holder(in_block=True)
+    holder.go_through(fault, LOOKS[look])
+    error = holder.leave()
+    assert (type(error), error.reason, error.name, error.fence) == (dlm.LockLost, "lease", b"r", holder.held.fence)
+    assert "wait_valid()" in str(error)
+    assert holder.is_free()
+
+
+@kinds
+def test_a_block_that_last_saw_its_lock_invalid_does_not_wait_for_the_verdict(kind):
+    holder = Holder(kind, in_block=True)
+    crash(holder.stage)
+    holder.acquirer(lambda: holder.held.valid)
+    began = holder.stage.cluster.now
+    assert isinstance(holder.leave(), dlm.LockLost)
+    assert holder.stage.cluster.now - began < LEASE_S / 2
+
+
+@kinds
+@pytest.mark.parametrize("look", [LOOKS["valid"], LOOKS["suspended"], LOOKS["lost"], lambda held: held.check()])
+def test_a_block_that_polls_until_the_lock_returns_succeeds(kind, look):
+    holder = Holder(kind, in_block=True)
+    holder.go_through(crash)
+    holder.acquirer(lambda: look(holder.held))
+    assert holder.leave() is None
+
+
+def test_descriptions_are_no_looks():
+    def describe(held):
+        assert (repr(held.lost), held.kept) == ("<AsyncLoss suspended>", False)
+        assert repr(held) == f"<AsyncHeld 'r' EX fence={held.fence} suspended>"
+
+    holder = Holder(in_block=True)
+    holder.go_through(crash, describe)
+    assert holder.leave() is None
+
+
+def test_a_description_undoes_no_doubt():
+    holder = Holder(in_block=True)
+    holder.go_through(crash)
+    assert holder.acquirer(lambda: repr(holder.held.lost)) == "<AsyncLoss not lost>"
+    assert isinstance(holder.leave(), dlm.LockLost)
+
+
+def test_a_release_inside_the_block_does_not_hide_the_interruption():
+    holder = Holder(in_block=True)
+    holder.go_through(crash)
+    assert holder.acquirer(holder.held.release) is None
+    assert isinstance(holder.leave(), dlm.LockLost)
+
+
+@pytest.mark.parametrize("kind", ["lock", "all", "permit"])
+def test_the_end_of_a_block_does_not_repeat_the_exception_of_a_release(kind):
+    holder = Holder(kind, in_block=True)
+    crash(holder.stage)
+    holder.acquirer(lambda: holder.held.valid)
+    assert isinstance(holder.acquirer(holder.held.release), dlm.LockLost)
+    assert holder.leave() is None
+
+
+@pytest.mark.parametrize("waits", [False, True])
+def test_a_call_of_on_lost_is_a_look_that_a_later_wait_undoes(waits):
+    calls = []
+    holder = Holder(in_block=True, lock=lambda client: client.lock("r", on_lost=lambda: calls.append(None)))
+    holder.go_through(blip, look=bool)
+    if waits:
+        holder.other(holder.held.wait_valid)
+    assert calls
+    assert isinstance(holder.leave(), dlm.LockLost) != waits
+
+
+def test_the_next_use_of_a_cached_lock_inherits_no_doubt():
+    async def use(client):
+        async with client.lock("r", cache=True, keep=None) as held:
+            return held
+
+    stage = KeepStage(stable=True)
+    program = stage.program(1)
+    task = Steps(stage, program)
+    first = task(lambda: program.client.acquire("r", cache=True))
+    end = blip(stage)
+    assert not task(lambda: first.valid)
+    end()
+    stage.until(lambda: would_be_valid(first))
+    task(first.release)
+    second = task(lambda: use(program.client))
+    assert (second.serial, second.user > first.user) == (first.serial, True)
+
+
+# -- who can undo a look
+
+
+@kinds
+@fails_with(reverted(LockHandle._is_called_by_acquirer, FIRST, "return False"))
+def test_a_health_endpoint_does_not_undo_what_the_acquirer_has_seen(kind):
+    holder = Holder(kind, in_block=True)
+    holder.go_through(crash)
+    assert holder.other(lambda: holder.held.valid)
+    assert isinstance(holder.leave(), dlm.LockLost)
+
+
+@pytest.mark.parametrize("looks_again", [None, "acquirer", "other"])
+def test_anybody_undoes_what_another_task_has_seen(looks_again):
+    holder = Holder(in_block=True)
+    holder.go_through(crash, task=holder.other)
+    if looks_again:
+        assert getattr(holder, looks_again)(lambda: holder.held.valid)
+    assert isinstance(holder.leave(), dlm.LockLost) == (not looks_again)
+
+
+def test_the_task_that_enters_the_block_of_a_handle_counts_as_its_acquirer():
+    """``asyncio.gather`` and ``asyncio.wait_for`` acquire in a task of their own."""
+    holder = Holder()
+    holder.other(holder.held.__aenter__)
+    holder.go_through(crash, task=holder.other)
+    assert holder.held.valid
+    assert isinstance(holder.other(lambda: holder.held.__aexit__(None, None, None)), dlm.LockLost)
+
+
+@kinds
+def test_a_wait_in_another_task_undoes_the_acquirers_look_although_a_second_wait_has_timed_out(kind):
+    holder = Holder(kind, in_block=True)
+    end = crash(holder.stage)
+    assert holder.acquirer(lambda: holder.held.suspended)
+    waiting = holder.stage.begin(holder.program, holder.held.wait_valid)
+    assert holder.other(lambda: holder.held.wait_valid(LEASE_S)) is False
+    end()
+    assert holder.stage.result(waiting) is True
+    assert holder.leave() is None
+
+
+def test_one_waiters_timeout_does_not_let_a_request_take_the_lock_from_another_waiter():
+    holder = Holder(lock=lambda client: client.lock("r", "PR"))
+    end = stall(holder.stage)
+    waiting = holder.stage.begin(holder.program, holder.held.wait_valid)
+    assert holder.other(lambda: holder.held.wait_valid(LEASE_S)) is False
+    second = holder.stage.begin(holder.program, lambda: holder.client.acquire("r", "PR"))
+    holder.stage.cluster.advance(LEASE_S)
+    end()
+    assert holder.stage.result(second).valid
+    assert holder.stage.result(waiting) is True
+
+
+def test_a_valid_look_that_is_older_than_a_doubt_does_not_undo_it():
+    holder = Holder(in_block=True)
+    crash(holder.stage)
+    holder.other(lambda: holder.held.valid)
+    assert holder.acquirer(lambda: holder.held._told(None)) == "lease"  # its thread has paused within the look
+    assert holder.held._is_doubted
+
+
+# -- reentrant locks
+
+
+def test_a_clean_up_that_enters_the_lock_again_succeeds_and_undoes_no_doubt():
+    async def clean_up():
+        async with holder.lock:
+            pass
+
+    holder = Holder("reentrant", in_block=True)
+    holder.go_through(crash)
+    assert holder.acquirer(clean_up) is None
+    assert isinstance(holder.leave(), dlm.LockLost)
+
+
+def test_an_inner_block_that_has_stopped_raises_and_leaves_the_lock_to_the_outer_one():
+    holder, inner = Holder("reentrant", in_block=True), contextlib.AsyncExitStack()
+    holder.acquirer(lambda: inner.enter_async_context(holder.lock))
+    holder.go_through(crash)
+    assert isinstance(holder.acquirer(inner.aclose), dlm.LockLost)
+    assert holder.acquirer(holder.held.wait_valid) is True
+    assert holder.leave() is None
+
+
+# -- jobs
+
+
+@faults
+@pytest.mark.parametrize("ends", ["while suspended", "after the return"])
+def test_a_job_that_stops_at_a_suspension_is_not_recorded(fault, ends):
+    stage = KeepStage(stable=True)
+    program, runs = stage.program(1), []
+    program.client.connection.patience = None
+
+    async def job(held):
+        runs.append(held)
+        if len(runs) == 1:
+            await held.lost.wait()
+            while ends == "after the return" and not would_be_valid(held):
+                await program.process.wait(lambda: False, LEASE_S / 10)
+
+    def offer():
+        return program.client.once_per("job", 3600, job, clock=lambda: 1e9)
+
+    call = stage.begin(program, offer)
+    stage.cluster.advance(TICKET_S)
+    end = fault(stage)
+    assert call.ended() == (ends == "while suspended")
+    end()
+    assert isinstance(stage.result(call), dlm.LockLost)
+    assert stage.call(program, offer) is True
+    assert len(runs) == 2
+
+
+# -- stored handles
+
+
+def test_a_stored_handle_is_released_with_a_warning_90_s_after_its_return(monkeypatch, caplog):
+    monkeypatch.undo()
+    holder = Holder()
+    holder.go_through(crash)
+    waiter = holder.stage.waiter()
+    holder.stage.cluster.advance(89)
+    assert not waiter.ended()
+    holder.stage.cluster.advance(1 + LEASE_S)
+    assert waiter.result.valid
+    assert not waiter.result.value_valid
+    assert holder.acquirer(holder.held.check).reason == "forgotten"
+    assert [(each.levelno, each.reason) for each in caplog.records] == [(logging.WARNING, "forgotten")]
+
+
+@kinds
+@faults
+def test_every_kind_of_forgotten_handle_is_released(kind, fault):
+    holder = Holder(kind)
+    holder.go_through(fault)
+    holder.stage.cluster.advance(FORGOTTEN_S)
+    assert holder.is_free()
+
+
+@pytest.mark.parametrize("options", [{"keep": False}, {"keep": False, "mode": "PR"}, {"keep": True}])
+def test_a_forgotten_lock_is_released_whether_it_is_kept_or_not(options):
+    def long_blip(stage):
+        end = blip(stage)
+        stage.cluster.advance(LONG_S)
+        return end
+
+    holder = Holder(lock=lambda client: client.lock("r", **options))
+    holder.go_through(long_blip if options["keep"] else blip)
+    holder.stage.cluster.advance(FORGOTTEN_S)
+    assert holder.is_free()
+    assert holder.acquirer(holder.held.release).reason == "forgotten"
+
+
+@kinds
+@pytest.mark.parametrize("task", ["acquirer", "other"])
+def test_a_stored_handle_stays_if_any_part_of_the_program_sees_it_valid_in_time(kind, task):
+    holder = Holder(kind)
+    holder.go_through(crash)
+    holder.stage.cluster.advance(FORGOTTEN_S - LEASE_S)
+    assert getattr(holder, task)(lambda: holder.held.valid)
+    holder.stage.cluster.advance(2 * FORGOTTEN_S)
+    assert holder.held.valid
+
+
+@pytest.mark.parametrize("in_block", [False, True])
+def test_a_lock_stays_if_its_program_has_noticed_nothing_or_if_a_block_will_release_it(in_block):
+    holder = Holder(in_block=in_block)
+    holder.go_through(crash, LOOKS["valid"] if in_block else repr)
+    holder.stage.cluster.advance(2 * FORGOTTEN_S)
+    assert holder.held.valid
+
+
+def test_the_time_counts_from_the_latest_return():
+    holder = Holder()
+    for look in (LOOKS["valid"], repr):
+        holder.go_through(crash, look)
+        holder.stage.cluster.advance(FORGOTTEN_S - LEASE_S)
+        assert holder.would_be_valid()
+
+
+def test_a_valid_look_ends_the_effects_of_an_earlier_suspension():
+    holder = Holder()
+    holder.go_through(crash)
+    assert holder.held.valid
+    holder.go_through(blip)
+    assert isinstance(holder.acquirer(lambda: holder.client.acquire("r")), dlm.Deadlock)
+    assert holder.held.valid
+
+
+def test_a_valid_look_prevents_a_release_that_has_already_been_decided():
+    holder = Holder()
+    holder.go_through(crash)
+    assert holder.held.valid
+    holder.client.connection.keeper.verdicts.give_up(holder.held._kept.note, verdicts.FORGOTTEN)
+    assert holder.held.valid
+    assert not holder.is_free()
+
+
+def test_a_persistent_lock_is_never_forgotten():
+    stage = KeepStage(stable=True)
+    task = Steps(stage, program := stage.program(1))
+    held = task(lambda: program.client.acquire("r", flags=dlm.Flag.PERSISTENT))
+    end = blip(stage)
+    assert not held.valid
+    end()
+    stage.cluster.advance(2 * FORGOTTEN_S)
+    del held
+    stage.cluster.advance(LEASE_S)
+    assert not is_free(stage)
+
+
+def test_a_false_suspended_is_no_notice_of_a_loss():
+    holder = Holder()
+    end = crash(holder.stage)
+    takes_and_releases(holder.stage)
+    end()
+    holder.stage.until(lambda: holder.held.lost_reason)
+    assert holder.acquirer(lambda: holder.held.suspended) is False
+    assert isinstance(holder.acquirer(lambda: holder.client.acquire("other")), dlm.SessionLost)
+
+
+# -- giving a lock up
+
+
+def drop(holder):
+    names = [part.name for part in holder.held._parts]
+    del holder.held, holder.lock
+    gc.collect()
+    holder.stage.cluster.advance(LEASE_S)
+    return names
+
+
+@faults
+@pytest.mark.parametrize("kind", ["lock", "all", "permit"])
+def test_a_dropped_handle_that_was_last_seen_invalid_is_released(kind, fault):
+    holder = Holder(kind)
+    holder.go_through(fault)
+    assert all(is_free(holder.stage, name) for name in drop(holder))
+
+
+def test_a_dropped_handle_that_was_last_seen_valid_stays_held(caplog):
+    holder = Holder()
+    holder.go_through(blip)
+    assert holder.held.valid
+    drop(holder)
+    assert not is_free(holder.stage)
+    assert "stays held" in caplog.text
+
+
+def test_a_dropped_handle_of_a_lost_lock_is_not_said_to_stay_held(caplog):
+    holder = Holder()
+    holder.stage.call(rival := holder.stage.program(3), lambda: rival.client.break_lock("r"))
+    holder.stage.until(lambda: holder.held.lost_reason)
+    drop(holder)
+    assert "stays held" not in caplog.text
+
+
+@pytest.mark.parametrize("has_returned", [False, True])
+def test_the_acquirer_can_start_over_with_another_client(has_returned):
+    holder = Holder()
+    end = crash(holder.stage)
+    holder.acquirer(lambda: holder.held.valid)
+    end()
+    if has_returned:
+        holder.stage.until(holder.would_be_valid)
+    client = holder.second_client()
+    assert holder.acquirer(lambda: client.acquire("r", timeout=FORGOTTEN_S / 2)).valid
+    assert not holder.held.valid
+
+
+@pytest.mark.parametrize("who", ["another task", "a probe", "another cluster", "a forked child"])
+def test_no_other_request_through_another_client_gives_a_lock_up(who, monkeypatch):
+    holder = Holder()
+    holder.go_through(crash)
+    client = holder.second_client()
+    holder.other(lambda: client.acquire("connects"))
+    if who == "another cluster":
+        for lineage, session in enumerate([holder.held._session, client.connection.session]):
+            session.channel.welcome["lineage"] = str(lineage)
+    if who == "a forked child":
+        monkeypatch.setattr(holder.client.connection.keeper.verdicts, "_pid", 0)
+    task = holder.other if who == "another task" else holder.acquirer
+    task(lambda: client.acquire("r", "NL" if who == "a probe" else "EX", timeout=0))
+    assert holder.held.valid
+
+
+@pytest.mark.parametrize("next_step", ["request", "drop", "store"])
+def test_a_multi_lock_that_was_seen_lost_blocks_nobody(next_step):
+    holder = Holder("all")
+    end = crash(holder.stage)
+    takes_and_releases(holder.stage, "r")
+    end()
+    holder.stage.until(lambda: holder.held["r"].lost_reason and would_be_valid(holder.held["s"]))
+    assert not holder.acquirer(lambda: holder.held.valid)
+    if next_step == "request":
+        assert holder.acquirer(lambda: holder.client.all("r", "s").acquire(timeout=FORGOTTEN_S / 2)).valid
+        return
+    drop(holder) if next_step == "drop" else holder.stage.cluster.advance(FORGOTTEN_S)
+    assert is_free(holder.stage, "s")
+
+
+# -- suspended or lost
+
+
+def test_a_multi_lock_with_a_lost_part_is_not_suspended():
+    holder = Holder("all")
+    holder.stage.call(rival := holder.stage.program(3), lambda: rival.client.break_lock("s"))
+    holder.stage.until(lambda: holder.held["s"].lost_reason)
+    blip(holder.stage)
+    assert holder.held["r"].suspended
+    assert (holder.held.suspended, holder.held.lost.reason) == (False, "broken")
+    assert type(holder.acquirer(holder.held.wait_valid)) is dlm.LockLost
+
+
+@kinds
+def test_a_lock_that_is_released_while_suspended_is_called_lost(kind):
+    holder = Holder(kind)
+    blip(holder.stage)
+    assert "is suspended" in str(holder.acquirer(holder.held.check))
+    error = holder.acquirer(holder.held.release)
+    assert (type(error), error.reason) == (dlm.LockSuspended, "lease")
+    assert "was lost" in str(error)
+    assert "suspended" not in str(error)
+
+
+@pytest.mark.parametrize("timeout", [None, LEASE_S], ids=["one call", "short calls"])
+def test_a_long_wait_logs_why_it_waits(caplog, timeout):
+    async def wait():
+        while not await holder.held.wait_valid(timeout):
+            pass
+
+    holder = Holder()
+    crash(holder.stage)
+    holder.stage.begin(holder.program, wait)
+    holder.stage.cluster.advance(verdicts.LONG_WAIT_US / 1e6 - 1)
+    assert not caplog.records
+    holder.stage.cluster.advance(5)
+    (line,) = caplog.messages
+    assert line.startswith(
+        f"wait_valid() has waited for 5 s, because lock 'r' (fence {holder.held.fence}) is suspended: "
+    )
+    assert "the daemon exited" in line

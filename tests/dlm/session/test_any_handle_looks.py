@@ -1,0 +1,156 @@
+"""Looks in real threads and tasks. ``keeping/test_verdicts_looks.py`` has the rules, under a virtual clock."""
+
+import asyncio
+import contextlib
+
+import pytest
+
+import dlm
+from dlm.session.keeping import verdicts
+from tests.dlm.client.fakes import InThread
+from tests.dlm.client.loop_fake import opened
+from tests.in_loop import in_loop, turns
+from tests.waiting import until
+
+KINDS = {
+    "lock": lambda locks: locks.lock("x"),
+    "all": lambda locks: locks.all("x", "y"),
+    "permit": lambda locks: locks.semaphore("x", 1),
+    "reentrant": lambda locks: locks.lock("x", reentrant=True),
+    "term": lambda locks: locks.election("x").campaign(),
+}
+
+
+@contextlib.contextmanager
+def suspension(channel):
+    page, channel.page = channel.page, (channel.page[0], 0)
+    yield
+    channel.page = page
+
+
+@contextlib.contextmanager
+def no_quorum(cluster, held):
+    cluster.partition("a", "b")
+    cluster.wait_until(held.loss_now)
+    yield
+    cluster.heal()
+    cluster.wait_until(lambda: held.loss_now() is None)
+
+
+def pass_time(channel, has_happened):
+    """Let 90 s pass again and again, because the library notices the return of a lock in its own time."""
+
+    def step():
+        channel.now += verdicts.FORGOTTEN_AFTER_US
+        channel.page = channel.page[0], channel.now + verdicts.FORGOTTEN_AFTER_US * 2
+        return has_happened()
+
+    until(step)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_block_that_has_stopped_raises_although_another_thread_has_seen_the_return(dlm_cluster, kind):
+    def work():
+        with KINDS[kind](dlm.connect()) as held:
+            with no_quorum(dlm_cluster, held):
+                assert held.lost.wait(30)
+            assert InThread(lambda: held.valid).outcome()
+
+    with pytest.raises(dlm.LockLost, match="counts as unfinished"):
+        work()
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_every_kind_of_handle_can_wait_out_a_suspension(dlm_cluster, kind):
+    with KINDS[kind](dlm.connect()) as held:
+        assert not held.suspended
+        with no_quorum(dlm_cluster, held):
+            assert (held.suspended, held.wait_valid(0)) == (True, False)
+            assert "suspended" in repr(held)
+            waiter = InThread(held.wait_valid)
+        assert waiter.outcome() is True
+
+
+def test_an_inner_block_of_a_thread_that_has_stopped_raises(channel, locks):
+    def inner():
+        with lock as held, suspension(channel):
+            assert not held.valid
+
+    with (lock := locks.lock("x", reentrant=True)) as outer:
+        with pytest.raises(dlm.LockLost):
+            inner()
+        assert outer.valid
+
+
+def test_a_callback_that_waits_out_the_suspension_leaves_no_doubt(channel, locks):
+    called, returned = [], []
+
+    def wait_out(held, reason):
+        called.append(reason)
+        returned.append(held.wait_valid())
+
+    with locks.lock("x", on_lost=wait_out):
+        with suspension(channel):
+            channel.push("suspended")
+            until(lambda: called)
+        until(lambda: returned and locks.watch.caught_up())
+
+
+def test_a_thread_releases_a_forgotten_lock_and_then_exits(channel, locks):
+    held = locks.acquire("x")
+    channel.welcome["lease_us"] = 10_000
+    with suspension(channel):
+        assert not held.valid
+    pass_time(channel, lambda: "unlock" in channel.verbs())
+    assert channel.last("unlock") == {"h": held.serial, "ivvalblk": True}
+    assert held.lost.reason == "forgotten"
+    until(lambda: not locks.connection.keeper.verdicts._is_reviewing)
+    assert held not in [each() for each in verdicts.DOUBTED.get(b"x", {}).values()]
+
+
+def test_a_lock_of_our_own_code_is_never_forgotten(channel, locks):
+    """tooz and ``dlm run`` look at their locks, also for a program that has noticed nothing."""
+    ours, theirs = locks.acquire("ours"), locks.acquire("theirs")
+    ours._never_forget()
+    channel.welcome["lease_us"] = 10_000
+    with suspension(channel):
+        assert (ours.valid, theirs.valid) == (False, False)
+    pass_time(channel, lambda: theirs.lost_reason)
+    assert ours.valid
+
+
+@in_loop
+async def test_wait_for_undoes_the_look_of_the_task_that_awaits_it():
+    async with opened() as (channel, locks), locks.lock("x") as held:
+        with suspension(channel):
+            assert not held.valid
+        assert await asyncio.wait_for(held.wait_valid(), 30)
+
+
+@in_loop
+async def test_a_wait_that_was_cancelled_counts_as_a_look():
+    async def work(channel, locks):
+        async with locks.lock("x") as held:
+            with suspension(channel), pytest.raises(TimeoutError):
+                await asyncio.wait_for(held.wait_valid(), 0.01)
+
+    async with opened() as (channel, locks):
+        with pytest.raises(dlm.LockLost):
+            await work(channel, locks)
+
+
+@in_loop
+async def test_a_stored_lock_whose_task_was_cancelled_is_released_as_forgotten():
+    async def work(held):
+        async with held.cancel_on_lost():
+            channel.push("suspended")
+            await asyncio.Future()
+
+    async with opened() as (channel, locks):
+        held = await locks.acquire("x")
+        channel.welcome["lease_us"] = 10_000
+        with suspension(channel), pytest.raises(dlm.LockSuspended):
+            await work(held)
+        await turns()
+        await asyncio.to_thread(pass_time, channel, lambda: "unlock" in channel.verbs())
+        assert held.lost.reason == "forgotten"
