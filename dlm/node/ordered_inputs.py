@@ -82,7 +82,6 @@ class OrderedInputs:
         node.full_stop.view(view)
         node.goodbye_wait.installed(view)
         node.kept.view(view)  # before the grants of this view
-        node.parked.view(view)
         backlog.add_ordered(installed, partial(self.enter, installed))
         if node.replica.installing:  # else the table has decided already
             for message in filter(is_forced_release, counted):

@@ -39,7 +39,7 @@ class Provisional(NamedTuple):
 
 
 def may_yield(view: View) -> bool:
-    """True if this view applies the rule. Members of the previous release would decide otherwise."""
+    """True if this view applies the rule. A member without a keep time does not take part."""
     entries = view.entries.values()
     return all(PROVISIONAL_ASIDE in entry.announcements and not entry.policy & _UNCHAINED for entry in entries)
 

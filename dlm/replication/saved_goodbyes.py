@@ -20,7 +20,7 @@ from dlm.table.messages import TAG
 from vsync.helpers.shapes import COUNT, PAIR, unpacked
 from vsync.types import NO_RING, RingId, View
 
-__all__ = ["GOODBYE_ASIDE", "GoodbyeReport", "Wait", "all_know_goodbyes", "goodbyes_in", "reported_wait"]
+__all__ = ["GOODBYE_ASIDE", "GoodbyeReport", "Wait", "goodbyes_in", "reported_wait"]
 
 GOODBYE_ASIDE = 0x1600 | TAG  #: In the commit token: a ``GoodbyeReport``.
 
@@ -55,11 +55,6 @@ class GoodbyeReport(NamedTuple):
         return cls(RingId(*goodbye), next((Wait(RingId(*ring), *rest) for ring, *rest in waits), None))
 
 
-def all_know_goodbyes(view: View) -> bool:
-    """True if this view applies the rule. A member of the previous release would report the failures."""
-    return all(GOODBYE_ASIDE in entry.announcements for entry in view.entries.values())
-
-
 def reported_wait(view: View, continuing: Iterable[int]) -> Wait | None:
     """Return the wait of the table that these members bring into the view."""
     reports = _reports(view)
@@ -84,5 +79,6 @@ def goodbyes_in(view: View, continuing: Iterable[int], ring: RingId, position: i
 
 
 def _reports(view: View) -> dict[int, GoodbyeReport]:
-    entries = sorted(view.entries.items()) if all_know_goodbyes(view) else ()
-    return {node: GoodbyeReport.decode(entry.announcements[GOODBYE_ASIDE]) for node, entry in entries}
+    """The view of a lock recording has no reports."""
+    entries = sorted(view.entries.items())
+    return {node: GoodbyeReport.decode(entry.announcements.get(GOODBYE_ASIDE, b"")) for node, entry in entries}

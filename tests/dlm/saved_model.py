@@ -87,7 +87,7 @@ class Faults:
     crashes: bool = False
     long_absences: bool = False  #: the wait of a provisional table ends, or one of its members stops
     lost_disks: bool = False
-    former_release: bool = False  #: any view may have a member of 0.4.0, which has no provisional tables
+    abstainers: bool = False  #: any view may have a member that does not announce provisional tables
 
     @property
     def excuse_a_loss(self) -> bool:
@@ -163,9 +163,9 @@ class Model:
             for members in combinations(NODES, size):
                 if self.faults.stalls or all(set(_ring_of(state, index)) <= set(members) for index in members):
                     yield self._view(state, members, is_mixed=not self._obeys("yields"))
-                    if self.faults.former_release and size > 1:
+                    if self.faults.abstainers and size > 1:
                         step, after = self._view(state, members, is_mixed=True)
-                        yield f"with a member of 0.4.0, {step}", after
+                        yield f"with an abstainer, {step}", after
 
     # -- stops and starts
 
@@ -258,18 +258,18 @@ class Model:
 
     def _decision(self, nodes: tuple[Node, ...], is_mixed: bool) -> ViewDecision | None:
         """Ask the product, with the members numbered from 1. Return ``None`` if they have no quorum."""
-        entries = {n: self._entry(n, node, is_former=is_mixed and n == 1) for n, node in enumerate(nodes, 1)}
+        entries = {n: self._entry(n, node, abstains=is_mixed and n == 1) for n, node in enumerate(nodes, 1)}
         members, quorum = tuple(entry.member for entry in entries.values()), evaluate(entries)
         ring = _ring_id(1 + max(node.last_primary for node in nodes))
         return decide_view(View(ring, members, (), (), quorum, False, "", entries)) if quorum.primary else None
 
-    def _entry(self, number: int, node: Node, *, is_former: bool) -> Entry:
+    def _entry(self, number: int, node: Node, *, abstains: bool) -> Entry:
         last_primary = _ring_id(node.last_primary)
         summary = StateSummary(_ring_id(node.copy), complete=bool(node.copy), nodes=tuple(n + 1 for n in NODES))
         said = {TAG: summary.encode(), SAVED_ASIDE: b""}
         if node.saved:
             said[SAVED_ASIDE] = SavedSummary(_ring_id(node.saved), 0, b"", 0).encode()
-        if not is_former:
+        if not abstains:
             provisional = Provisional(last_primary, _ring_id(node.displaced))
             said[PROVISIONAL_ASIDE] = provisional.encode() if node.displaced else b""
         entry = Entry(Member(number, 1), _ring_id(node.ring), 1, said, len(NODES), nodes=len(NODES), first=1)

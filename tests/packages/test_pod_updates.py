@@ -10,7 +10,7 @@ import pytest
 
 from tests.packages.kubernetes import Cluster
 from tests.packages.support import CONVERSION, MANIFEST, commands_of, run
-from tests.released.cluster import FIFTH, Package
+from tests.released.cluster import FIFTH, LAST, Package, version_of
 from tests.waiting import until
 
 pytestmark = [pytest.mark.long, pytest.mark.timing, pytest.mark.live, pytest.mark.timeout(900)]
@@ -125,8 +125,9 @@ def test_two_empty_volumes_and_a_pod_without_an_address_found_no_second_cluster(
 
 
 def test_an_installation_of_the_static_manifest_is_converted(new_cluster, image, made_once, tool):
+    """Its pods run the last release, because the release that shipped it forms no ring with this one."""
     cluster = new_cluster(4)
-    former = made_once(FIFTH.name, lambda folder: Package.install(FIFTH, folder))
+    former = made_once(LAST.name, lambda folder: Package.install(LAST, folder))
     run("cp", "--archive", former.modules, image.root / "opt/former")
     config = image.config | {"Env": [*image.config["Env"], "PYTHONPATH=/opt/former"]}
     cluster.images["vsync:0.4.0"] = replace(image, config=config)
@@ -138,7 +139,7 @@ def test_an_installation_of_the_static_manifest_is_converted(new_cluster, image,
     cluster.apply(STATIC_MANIFEST)
     cluster.apply(MANIFEST.with_name("worker.yaml"))
     cluster.start_all()
-    assert "0.4.0" in cluster.pods[0].main.exec("vsync", "--version").stdout
+    assert version_of(LAST) in cluster.pods[0].main.exec("vsync", "--version").stdout
 
     def replace_pod(manifest, has_volume):
         cluster.apply(manifest)

@@ -36,8 +36,9 @@ class StoredHosts(Hosts):
         super().__init__()
         self.host = "127.{}.{}.{}".format(*random.SystemRandom().choices(range(1, 10), k=3))
         shutil.copytree(release / "managed", self.folder, dirs_exist_ok=True)
-        if (release / "single").exists():
-            shutil.copytree(release / "single", self.folder / "single")
+        for name in ("single", "lone"):
+            if (release / name).exists():
+                shutil.copytree(release / name, self.folder / name)
         for path in (self.folder, *self.folder.rglob("*")):
             path.chmod(0o700 if path.is_dir() else 0o600)  # git does not store these permissions
         for config in self.folder.glob("*/vsyncd.toml"):

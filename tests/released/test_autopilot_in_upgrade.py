@@ -1,14 +1,11 @@
 """Autopilot while a managed cluster of the last release is upgraded."""
 
-import time
-
 import pytest
 
 import dlm
 from tests.managed.seeded import SeededHosts
-from tests.released.cluster import LIMIT_S, last_release
+from tests.released.cluster import FIFTH, LIMIT_S, last_release
 from tests.waiting import until
-from vsync.management.autopilot.votes import HANDOVER_MS
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, last_release]
 
@@ -40,10 +37,14 @@ def test_hosts_of_both_releases_join_a_mixed_ring_with_a_new_secret(old, today):
     "text", ["/var/run/secrets/vsync/join.secret", "# Ours\nVSYNC_SECRET=5f0c9b1e7a3d48c2b6e19f04d7a8c35e\nA=1\n"],
     ids=["path", "env file"],
 )  # fmt: skip
-def test_a_cluster_that_took_a_text_literally_still_admits_its_hosts(old, today, text):
+def test_a_cluster_that_took_a_text_literally_still_admits_its_hosts(installed, old, today, text):
     with SeededHosts() as hosts:
-        hosts.env = old.env | {"VSYNC_SECRET": text}
+        hosts.env = installed(FIFTH).env | {"VSYNC_SECRET": text}
         hosts.found(names="a", expect=1)
+        hosts.stop("a")
+        hosts.env = old.env | {"VSYNC_SECRET": text}
+        hosts.start("a")
+        hosts.settled("a")
         hosts.env = today.env | {"VSYNC_SECRET": text}
         hosts.up_together("b", seeds="a", expect=1)
         assert "join_secret_guessable" in hosts.log("b")
@@ -55,15 +56,11 @@ def test_a_cluster_that_took_a_text_literally_still_admits_its_hosts(old, today,
         hosts.settled("abc")
 
 
-def test_a_rolling_upgrade_loses_no_lock_and_takes_no_vote_away(old, today):
-    """A member is waiting for a vote while the last node of the old release is absent for its upgrade."""
+def test_a_rolling_upgrade_loses_no_lock_and_a_mixed_ring_hands_votes_over(old, today):
     with SeededHosts() as hosts:
 
         def use(package):
             hosts.env = package.env | {"VSYNC_SECRET": hosts.env["VSYNC_SECRET"]}
-
-        def refusal_of_voters():
-            return hosts.refusal("a", "autopilot", "set", "--voters", "3")
 
         use(old)
         hosts.found("--remove-after", "10m")
@@ -74,25 +71,16 @@ def test_a_rolling_upgrade_loses_no_lock_and_takes_no_vote_away(old, today):
                 hosts.stop(name)
                 hosts.start(name)
                 hosts.settled("abc")
-                assert "upgrade" in refusal_of_voters()
-
-            hosts.stop("c")
-            hosts.up_together("d", seeds="ab")
-            end = time.monotonic() + 2 * HANDOVER_MS / 1000
-            before = {"a": 1, "b": 1, "c": 1, "d": 0}
-            until(lambda: time.monotonic() > end or hosts.votes("a") != before, "the time of a handover")
-            assert hosts.votes("a") == before
-            assert "upgrade c" in refusal_of_voters()
-            hosts.start("c")
-            hosts.settled("abcd")
 
             assert hosts.ask("a", "autopilot", "set", "--voters", "3")["voters"] == 3
-            until(lambda: hosts.votes("a") == before, "the standby")
             use(old)
-            hosts.up("e")
-            hosts.waits("e", "upgrade the host")
+            hosts.up_together("d", seeds="ab")
+            until(lambda: hosts.votes("a") == {"a": 1, "b": 1, "c": 1, "d": 0}, "the standby")
+            hosts.stop("c")
+            until(lambda: hosts.votes("a") == {"a": 1, "b": 1, "c": 0, "d": 1}, "the handover")
             use(today)
+            hosts.start("c")
             hosts("a", "autopilot", "set", "--voters", "0")
-            hosts.settled("abcde")
+            hosts.settled("abcd")
             until(lambda: held.valid, "the lock")
             assert held.fence == fence

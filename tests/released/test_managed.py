@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -17,6 +18,7 @@ from tests.released.cluster import (
     FIFTH,
     FOURTH,
     LIMIT_S,
+    SIXTH,
     for_releases,
     has_operator_rights,
     managed_releases,
@@ -99,7 +101,7 @@ AUTOPILOT = {
 }
 NODES = "pqr"
 MOVED_TO, RESTORED_AT = 27586, 27594  #: ports: that of r since its move, and an unused one
-NEWCOMER_AT = 27698
+NEWCOMER_AT, LONE_AT, STANDBY_AT = 27698, 27810, 27814
 
 
 def ask(hosts: Hosts, node: str, *words: str) -> dict[str, Any]:
@@ -190,6 +192,13 @@ def test_a_removed_node_remembers_its_removal(release: Path) -> None:
         assert "state_repaired" not in (hosts.folder / "gone/vsyncd.log").read_text()
 
 
+@for_releases(SIXTH)
+def test_a_node_that_was_removed_after_its_crash_learns_of_that(stored: StoredHosts) -> None:
+    stored.launch("gone")
+    log = stored.folder / "gone/vsyncd.log"
+    until(lambda: log.exists() and "was removed" in log.read_text(), "the news of the removal")
+
+
 @recent_releases
 def test_the_stored_backup_restores_settings_and_client_keys(release: Path) -> None:
     with StoredHosts(release) as hosts:
@@ -232,7 +241,34 @@ def test_a_waiting_host_founds_a_cluster_with_its_second_seed(release: Path) -> 
     seeds, secret = AUTOPILOT[release.name].later_seeds, AUTOPILOT[release.name].later_secret
     with StoredHosts(release) as hosts:
         hosts.launch("waiting")
+        until(Disk(hosts.folder / "waiting/state").why_waiting, "the wait")
+        assert not up(hosts, "waiting", seeds["waiting"], secret, seeds, *options, "--wait", "0")["changed"]
         assert up(hosts, "second", seeds["second"], secret, seeds, *options)["ready"]
         hosts.together(list(seeds))
-        assert not up(hosts, "waiting", seeds["waiting"], secret, seeds, *options)["changed"]
         hosts.check_logs()
+
+
+@for_releases(SIXTH)
+def test_the_only_node_of_a_cluster_continues_with_its_autopilot(release: Path) -> None:
+    wanted = {"enabled": True, "secret": "6dd840c8", "expect": 1, "voters": 0}
+    with StoredHosts(release) as hosts:
+        hosts.start("lone")
+        hosts.together(["lone"])
+        assert ask(hosts, "lone", "autopilot", "show").items() >= wanted.items()
+        options = "--cluster", "released-lone", "--expect", "1"
+        assert not up(hosts, "lone", LONE_AT, "lone/join.secret", {"lone": LONE_AT}, *options)["changed"]
+        hosts.check_logs()
+
+
+@for_releases(SIXTH)
+def test_the_stored_marker_keeps_a_host_without_a_disk_from_founding_a_cluster(release: Path) -> None:
+    """Both hosts have a declared configuration and no state directory. Only the marker tells them apart."""
+    ports = {"r": AUTOPILOT[release.name].seeds["r"], "standby": STANDBY_AT}
+    with StoredHosts(release) as hosts:
+        (hosts.folder / "standby/vsyncd.toml.used").unlink()
+        for name, port in ports.items():
+            shutil.rmtree(hosts.folder / name / "state")
+            up(hosts, name, port, "join.secret", {name: port}, "--expect", "1", "--wait", "0")
+        hosts.together(["standby"])
+        assert Disk(hosts.folder / "r/state").read_pledge().former
+        assert not (hosts.folder / "r/state/key_store").exists()

@@ -1,4 +1,4 @@
-"""The hold limit in a cluster in which node a still runs a release without it."""
+"""The hold limit with nodes of other releases."""
 
 import subprocess
 
@@ -6,24 +6,29 @@ import pytest
 
 import dlm
 from tests.live.programs import python
-from tests.released.cluster import LIMIT_S, NAMES, last_release
+from tests.released.cluster import FIFTH, LIMIT_S, NAMES, for_releases, last_release
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long, last_release]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 
-def test_an_old_node_refuses_the_limit_instead_of_ignoring_it(mixed):
-    with dlm.connect(mixed.url("a")) as locks:
+@for_releases(FIFTH)
+def test_an_old_node_refuses_the_limit_instead_of_ignoring_it(fresh, old):
+    for node in NAMES:
+        fresh.start(node, old)
+    fresh.together()
+    with dlm.connect(fresh.url("a")) as locks:
         with pytest.raises(dlm.NotSupported):
             locks.acquire("refused", max_hold=60)
         locks.acquire("refused", timeout=LIMIT_S).release()
-    words = "run", "--url", mixed.url("a"), "--max-hold", "1m", "refused", "echo", "ran"
+    words = "run", "--url", fresh.url("a"), "--max-hold", "1m", "refused", "echo", "ran"
     with python("-m", "dlm", *words, stderr=subprocess.PIPE) as run:
         output, said = run.communicate(timeout=LIMIT_S)
     assert (run.returncode, output) == (125, "")
     assert "upgrade" in said
 
 
+@last_release
 def test_the_limit_of_an_upgraded_node_frees_the_lock_for_a_client_of_an_old_node(mixed):
     with dlm.connect(mixed.url("b")) as holder, dlm.connect(mixed.url("a")) as rival:
         held = holder.acquire("limited", max_hold=1, timeout=LIMIT_S)
@@ -31,6 +36,7 @@ def test_the_limit_of_an_upgraded_node_frees_the_lock_for_a_client_of_an_old_nod
             assert (held.valid, held.lost.reason) == (False, "max_hold")
 
 
+@last_release
 @pytest.mark.timing
 @pytest.mark.timeout(300)
 def test_the_limit_of_a_kept_lock_continues_at_a_node_that_was_rolled_back(fresh, old, today):

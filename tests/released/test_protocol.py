@@ -53,6 +53,7 @@ OTHERS = {
     "vsync.settings:FILE_SETTINGS": (0x103, TOKEN_KEY),
     "vsync.types:INDEX_BITS": (16, "every member computes the position of a message with it"),
     "vsync.types:MAX_MESSAGE": (1 << 20, "every member must take the largest message of the others"),
+    "vsync.wire.versions:CLAIMS_ASIDE": (0x402, TOKEN_KEY),
     "vsync.wire.versions:FORWARDING_ASIDE": (0x703, TOKEN_KEY),
 }
 UPGRADE = (

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 import dlm
-from tests.released.cluster import LAST, LIMIT_S, NAMES, RELEASES, THIRD, Cluster, Package, for_releases
+from tests.released.cluster import FIFTH, LAST, LIMIT_S, NAMES, RELEASES, THIRD, Cluster, Package, for_releases
 from tests.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
-REMEDY = "upgrade all nodes to 0.4.0 first"
+REMEDY = "upgrade all nodes to 0.5.0 first"
 
 
 def check_advice(cluster: Cluster, node: str, today: Package) -> None:
@@ -49,6 +49,35 @@ def test_an_upgrade_that_skips_a_release_is_refused(
     fresh.together()
     with dlm.connect(fresh.url("c")) as locks, locks.lock("plan", timeout=20) as after:
         assert after.fence > held.fence
+
+
+@for_releases(FIFTH)
+@pytest.mark.parametrize("old_first", [False, True])
+def test_an_old_node_with_the_same_wire_version_does_not_join_upgraded_ones(
+    fresh: Cluster, old: Package, today: Package, old_first: bool
+) -> None:
+    """It accepts them, so only they refuse. The upgrade of that node is all that is needed."""
+    for node in NAMES:  # the first primary view needs all nodes
+        fresh.start(node, old)
+    fresh.together()
+    for node in NAMES:
+        fresh.leave(node)
+    if old_first:
+        fresh.start("c", old)
+        until(lambda: fresh.status("c").get("view"), "a view")
+    for node in "ab":
+        fresh.start(node, today)
+    fresh.together("ab")
+    with dlm.connect(fresh.url("a")) as locks, locks.lock("plan", timeout=LIMIT_S) as held:
+        if not old_first:
+            fresh.start("c", old)
+        check_advice(fresh, "a", today)
+        fresh.together("ab")
+        assert not until(lambda: fresh.status("c").get("view"), "a view")["primary"]
+        fresh.leave("c")
+        fresh.start("c", today)
+        fresh.together()
+        assert held.wait_valid(LIMIT_S)
 
 
 @for_releases(THIRD)

@@ -40,7 +40,6 @@ class Standing(NamedTuple):
     overridden: bool = False  #: an operator has made the view primary, which lasts until its members change
     processes: tuple[tuple[int, int], ...] = ()  #: id and incarnation of each member
     added_since: tuple[Peer, ...] = ()  #: nodes of a newer list, which this node has heard of but not stored
-    outdated: tuple[int, ...] = ()  #: the nodes that ran release 0.4.0 when a member last saw them
     stopping: tuple[int, ...] = ()  #: the members that have begun a graceful stop
 
     @property
@@ -73,7 +72,6 @@ def standing_of(core: Core) -> Standing:
         overridden,
         view.members,
         tuple(peer for peer in core.config.peers if core.node_list.peer(peer.node) is None),
-        core.nodes.outdated,
         tuple(node for service in core.services for node in service.stopping_members()),
     )
 

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from dlm.node.failures.node_fencing import STARTUP_US
 from dlm.replication.replica import Replica
-from dlm.replication.saved_goodbyes import Wait, all_know_goodbyes, reported_wait
+from dlm.replication.saved_goodbyes import Wait, reported_wait
 from dlm.replication.saved_table import saved_summaries
 from dlm.replication.schedule import Stage
 from dlm.replication.surviving_state import decide_view
@@ -53,7 +53,7 @@ class GoodbyeWait:
 
     def _wait_in(self, view: View) -> Wait | None:
         decision = decide_view(view)
-        if decision.restored and all_know_goodbyes(view):
+        if decision.restored:
             saved = saved_summaries(view)[min(decision.restored)]
             rest = min(STARTUP_US, KEEP_TIMES * self._replica.host.config.timing.keep)
             return Wait(saved.ring, saved.applied + 1, tuple(sorted(view.nodes)), rest)

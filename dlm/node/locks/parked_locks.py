@@ -18,7 +18,6 @@ from typing import NamedTuple
 
 from dlm.node.jobs import WINDOW, PacedJobs
 from dlm.replication.lease import stretched
-from dlm.replication.present_rules import all_know_tickets
 from dlm.replication.replica import Replica
 from dlm.replication.schedule import Stage
 from dlm.restart_limits import MAX_OVERDUE, OVERDUE_US
@@ -28,7 +27,6 @@ from dlm.table.grants.kept_locks import SEALED
 from dlm.table.grants.lock import NOBODY, Lock
 from dlm.table.grants.resource import Resource
 from dlm.table.messages import Kind
-from vsync.types import View
 
 __all__ = ["ParkedLocks", "TimeLeft"]
 
@@ -59,7 +57,6 @@ class ParkedLocks:
         self._of_table: WaitIndex | None = None  #: the index of the table that the timers belong to
         self._numbers = itertools.count()
         self._sent, self._window_end = 0, replica.outbox.mark()  #: EXPIRE messages since this mark
-        self._is_lazy = True
         self._reviewed = 0  #: the last change of a lockspace that has been looked at
         self._due: dict[Lock, int] = {}  #: the earliest time of each lock in ``timers``
         self._to_expire: OrderedDict[Lock, None] = OrderedDict()
@@ -76,11 +73,6 @@ class ParkedLocks:
             self._of_table, self._reviewed = index, 0
             self.timers, self._due, self._to_expire = [], {}, OrderedDict()
         return index
-
-    def view(self, view: View) -> None:
-        """A regular view has come. A joiner of 0.4.0 starts all timers again, so overdue locks would hinder it."""
-        if view.primary:
-            self._is_lazy = all_know_tickets(view)
 
     # -- timers
 
@@ -167,7 +159,7 @@ class ParkedLocks:
         if not since:
             return None
         oldest = next(iter(since))
-        return now if len(since) > (MAX_OVERDUE if self._is_lazy else 0) else since[oldest] + OVERDUE_US, oldest
+        return now if len(since) > MAX_OVERDUE else since[oldest] + OVERDUE_US, oldest
 
     def _expire_some(self, now: int) -> None:
         """Wait for the ring after each ``WINDOW`` of messages. Busy clients must not slow this down any further."""

@@ -37,7 +37,7 @@ class MemoryLimit(Plugin):
 
     def _measure(self) -> None:
         cluster = self.cluster
-        nodes = [node for node in cluster.nodes.values() if node.up and not node.former]
+        nodes = [node for node in cluster.nodes.values() if node.up]
         for node in nodes:
             needed = _IDLE + _NAME * len(self._lockers[node.id].table.names)
             self._used[node.id] = max(self._used.get(node.id, 0), needed)

@@ -15,7 +15,7 @@ from dlm.session.keeping import keeps
 from dlm.session.keeping.keeps import Keeps
 from dlm.session.keeping.kept import Kept
 from dlm.session.keeping.verdicts import Verdicts
-from dlm.table import lockspace_messages, snapshot
+from dlm.table import lockspace_messages
 from dlm.table.grants.overdue import Overdue
 from dlm.table.lockspaces import Spaces
 from vsync.testing.mutants import FIRST, Mutant
@@ -56,8 +56,6 @@ OF_OUTAGES = (
         (lockspace_messages.on_set, "space.watermark = table.highest_token", "pass")),
     Mutant("late: a copy of the table has the watermark 0", "PROOF",
         (Spaces.encode, "space.watermark)", "0)")),
-    Mutant("late: a table from the last release has the watermark 0", "PROOF",
-        (snapshot._put_head, "table.highest_token", "0")),
     Mutant("late: a joiner gets no watermark", "UNWANTED",
         (Donor.__init__, "with_watermarks=True", "with_watermarks=False")),
     Mutant("late: the watermark is not saved", "UNWANTED",

@@ -25,7 +25,6 @@ from dlm.testing.simulated_clients import Client, Handle, Operation, split_name
 from dlm.testing.swarm.clients import SwarmClients
 from dlm.testing.swarm.confirmed_options import ConfirmedOptions
 from dlm.testing.swarm.episodes import Episodes
-from dlm.testing.swarm.former_locks import make_former, strip_table
 from dlm.testing.swarm.full_stops.goodbyes import WAIT_KEEP_TIMES, GoodbyeRule
 from dlm.testing.swarm.full_stops.operator import FullStop
 from dlm.testing.swarm.full_stops.pauses import PauseRule
@@ -40,7 +39,6 @@ from dlm.testing.table_watch import watch_table
 from dlm.testing.workload import LockPlugin
 from vsync.service import Service
 from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.former_release import FormerCore
 from vsync.testing.simulator.host import SimNode
 from vsync.testing.trace import Noted
 from vsync.testing.violation import Violation
@@ -148,18 +146,6 @@ class SwarmPlugin(LockPlugin):
 
         vars(locker).update(fire=timed_fire, next_deadline=after_turn, tidy=late_tidy)
         return (locker,)
-
-    def started(self, node: SimNode) -> None:
-        """A node of the last release has another lock manager too."""
-        if node.former:
-            make_former(self.lockers[node.id])
-        super().started(node)
-
-    def carried_out(self, node: SimNode) -> None:
-        """Such a node may have got another table."""
-        if isinstance(node.core, FormerCore):
-            strip_table(self.lockers[node.id])
-        super().carried_out(node)
 
     def _noted(self, event: Noted) -> None:
         if event.name == "dlm.view" and event.fields["state"] == "running":

@@ -43,7 +43,7 @@ def passes_on(stage, waiter, held, at):
 
 
 def forget_hold_limits(monkeypatch):
-    """Let all nodes refuse the argument, as those of the last release do."""
+    """Let all nodes refuse the argument, as those of release 0.4.0 do."""
     read = SimChannel._read
 
     def read_refusals_too(channel, frame):
@@ -223,7 +223,7 @@ def test_the_node_counts_the_loss():
 # -- kept locks
 
 
-@fails_with(reverted(Moves._resume, "note.hold_until and session.root is not self._old_session", "False"))
+@fails_with(reverted(Moves._resume, "if note.hold_until", "if False"))
 @local_and_remote
 def test_a_resumed_lock_has_the_rest_of_its_limit(remote):
     stage = KeepStage()
@@ -286,7 +286,7 @@ def test_a_drain_reports_a_short_keep_time_but_not_a_short_limit(limit_s, keep, 
     assert report["keep_us"] == reported_s * 1e6
 
 
-# -- nodes of the last release
+# -- nodes of release 0.4.0
 
 
 @pytest.mark.parametrize("method", ["acquire", "acquire_all", "try_lock", "try_all"])
@@ -308,16 +308,15 @@ def test_a_node_that_ignores_the_limit_does_not_support_it(monkeypatch):
 
 
 @local_and_remote
-def test_the_library_enforces_the_limit_after_a_move_to_an_old_node(monkeypatch, remote):
+def test_a_lock_with_a_limit_does_not_move_to_an_old_node(monkeypatch, remote):
     stage = KeepStage()
     holder, held, end = limited(stage, remote, 3 * KEEP_S)
     waiter, holder.goes_to = stage.waiter(), 2 if remote else 1
     forget_hold_limits(monkeypatch)
     stage.stop(1)
     stage.start(1)
-    stage.cluster.advance(end - stage.cluster.now - LEASE_S)
-    assert held.valid
-    passes_on(stage, waiter, held, end)
+    stage.takes_over(waiter, held)
+    assert stage.cluster.now < end
 
 
 # -- what does not go with it

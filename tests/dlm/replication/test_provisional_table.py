@@ -11,6 +11,7 @@ from dlm.replication.provisional_table import ProvisionalTable
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 from vsync.testing.mutants import FIRST
+from vsync.testing.simulator.former_release import FormerCore
 
 NEVER_YIELDS = reverted(provisional.may_yield, FIRST, "return False")
 
@@ -201,7 +202,8 @@ def test_the_table_is_final_as_soon_as_no_node_is_absent():
 
 @fails_with(reverted(provisional.may_yield, "all(", "any("), raises=(AssertionError, KeyError))
 @pytest.mark.parametrize("former", [1, 3])
-def test_no_table_yields_in_a_view_with_the_previous_release(former):
+def test_no_table_yields_in_a_view_with_a_member_that_does_not_announce_the_rule(former, monkeypatch):
+    monkeypatch.setattr(FormerCore, "commit_keys", FormerCore.commit_keys - {provisional.PROVISIONAL_ASIDE})
     stage = KeepStage()
     stage.cluster[former].former = True
     stage.stop(former)

@@ -8,7 +8,7 @@ from dlm.replication import provisional, saved_table, surviving_state
 from tests.dlm.saved_model import LOST, OUTDATED, PROGRESS_RULES, RULES, Faults, Model, Result
 from tests.mutation import fails_with, reverted
 
-FAILURES = Faults(stalls=True, crashes=True, long_absences=True, former_release=True)
+FAILURES = Faults(stalls=True, crashes=True, long_absences=True, abstainers=True)
 
 
 def search(faults: Faults) -> Result:

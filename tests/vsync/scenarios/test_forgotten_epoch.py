@@ -14,9 +14,7 @@ from vsync.replication.recovery import Recovery
 from vsync.services.groups import restarts
 from vsync.services.groups.epochs import Epochs
 from vsync.services.groups.last_claims import Claims, LastClaims
-from vsync.services.groups.messages import CLAIMS_ASIDE
 from vsync.services.groups.service import GroupService
-from vsync.services.groups.stream import Stream
 from vsync.testing.groups.snapshots.volume import Volume
 
 
@@ -112,18 +110,6 @@ def test_a_write_waits_until_all_nodes_have_synced_its_epoch(world, monkeypatch)
     assert_lost(world, survivor)
 
 
-@fails_with(reverted(LastClaims.view, "if all_take_part else", "if True else"))
-def test_no_node_vouches_for_a_ring_with_a_node_of_the_last_release(world):
-    world.cluster[3].crash()
-    world.cluster[3].former = True
-    world.start([3])
-    member = world.join(1)
-    world.write(member, 1)
-    world.cut(member)
-    world.crash_all()
-    assert_lost(world, member)
-
-
 def test_a_copy_does_not_replace_a_generation_that_began_after_its_record_had_expired(world, monkeypatch):
     monkeypatch.setattr(restarts, "HOLD_US", 500_000)
     survivor = world.join(3)
@@ -177,28 +163,3 @@ def test_a_member_that_resume_has_given_up_after_a_crash_of_all_nodes_does_not_c
     resume_write_and_exit(world)
     world.start([3])
     assert (survivor.member.lost, survivor.member.current) == (True, False)
-
-
-@pytest.mark.parametrize("others_crash", [False, True])
-@fails_with(reverted(Stream.view, "CLAIMS_ASIDE in entry.announcements", "True"))
-def test_nodes_judge_a_given_up_copy_as_release_0_4_0_does_beside_such_a_node(world, monkeypatch, others_crash):
-    asides = GroupService.asides
-
-    def former_asides_at_node_2(service, attempts=()):
-        omitted = CLAIMS_ASIDE if service.stream._host.me.node == 2 else None
-        return {key: value for key, value in asides(service, attempts).items() if key != omitted}
-
-    monkeypatch.setattr(GroupService, "asides", former_asides_at_node_2)
-    monkeypatch.setattr(recovery, "RETURNING_S", 1)
-    world.crash_all()  # node 2 returns with those announcements
-    survivor = world.join(3)
-    world.write(survivor, 1)
-    world.cluster.partition([1, 2], [3])
-    if others_crash:
-        world.cluster[1].crash()
-        world.cluster[2].crash()
-    world.start([1, 2])
-    resume_write_and_exit(world)
-    world.cluster.heal()
-    world.start([3])
-    assert (survivor.member.current, survivor.log.entries) == (True, [1])

@@ -9,20 +9,30 @@ from pathlib import Path
 import pytest
 
 from tests.dlm.keeping import KeepStage
+from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.broken_paths import pauses, primary
 from vsync.core.core import Core
 from vsync.ring import engine_state
+from vsync.ring.membership import admission
 from vsync.testing import SimCluster, quiet
+from vsync.testing.mutants import FIRST
 from vsync.testing.simulator.former_release import FormerCore
 from vsync.timing import Timing
 from vsync.wire.versions import SPOKEN_VERSION
 
 
 class TooOld(FormerCore):
+    """Release 0.4.0. It speaks the same wire version as the current code, and accepts it."""
+
+    wire_min, wire_max = 5, 6
+    commit_keys = FormerCore.commit_keys - {0xF01, 0x1401, 0x1601, 0x402}
+
+
+class Older(TooOld):
     """Release 0.3.0."""
 
     wire_min, wire_max = 4, 5
-    commit_keys = FormerCore.commit_keys - {0xD01, 0xE01, 0x302, 0x703, 0x803}
+    commit_keys = TooOld.commit_keys - {0xD01, 0xE01, 0x302, 0x703, 0x803}
 
 
 def cluster_of(cores, keep=0):
@@ -50,27 +60,54 @@ def test_a_rolling_upgrade_works_after_the_spoken_version_has_risen(keep, monkey
             assert cluster[node].core.engine.info.wire_max == SPOKEN_VERSION + 1
 
 
-def test_a_node_that_is_too_old_is_refused_with_advice():
+@pytest.mark.parametrize("old", [TooOld, Older])
+def test_a_node_that_is_too_old_is_refused_with_advice(old):
     cores = dict.fromkeys((1, 2, 3), Core)
     with cluster_of(cores) as cluster:
         cluster.settle()
-        cores[3] = TooOld
+        cores[3] = old
         cluster.crash(3)
         cluster.restart(3)
         cluster.advance(5)
         assert primary(cluster) == [1, 2]
         problem = refusals(cluster[1])[3]
         assert problem["code"] == "release_too_old"
-        assert problem["hint"].startswith("upgrade all nodes to 0.4.0 first")
-        assert pauses(cluster, 5) == 0
+        assert problem["hint"].startswith("upgrade all nodes to 0.5.0 first")
+        counters = [cluster[node].core.engine.counters for node in (1, 2)]  # node 3 may keep trying to join them
+        before = [each["gather_entered"] for each in counters]
+        cluster.advance(30)
+        assert [each["gather_entered"] for each in counters] == before
+
+
+@fails_with(reverted(admission._is_strict, FIRST, "return False"))
+@pytest.mark.parametrize("down_s", [0, 30])
+@pytest.mark.parametrize(("size", "new"), [(3, 1), (3, 2), (3, 3), (5, 1), (5, 4)])
+def test_a_node_that_is_upgraded_too_early_does_not_disturb_the_old_ones(size, new, down_s):
+    """Only one side refuses the other: the old nodes would form a ring with it."""
+    cores = dict.fromkeys(range(1, size + 1), TooOld)
+    with cluster_of(cores) as cluster:
+        cluster.settle()
+        cores[new] = Core
+        cluster.crash(new)
+        cluster.advance(down_s)
+        cluster.restart(new)
+        cluster.advance(10)
+        assert primary(cluster) == [node for node in cores if node != new]
+        assert {view.nodes for view in cluster[new].recorder.views} == {(new,)}
+        assert {problem["code"] for problem in refusals(cluster[new]).values()} == {"release_too_old"}
+        assert pauses(cluster, 20) == 0
 
 
 @pytest.mark.parametrize("simultaneously", [False, True])
 @pytest.mark.parametrize(
     ("size", "old", "new"), [*((3, *pair) for pair in permutations((1, 2, 3), 2)), (5, 2, 4), (5, 4, 2), (5, 1, 5)]
 )
-def test_nodes_of_the_last_release_do_not_bring_a_refused_node_into_the_ring(size, old, new, simultaneously):
-    """They accept both nodes, and pass on the JOINs that the two refuse from each other."""
+def test_nodes_of_the_last_release_do_not_bring_a_refused_node_into_the_ring(
+    size, old, new, simultaneously, monkeypatch
+):
+    """They accept both nodes, and pass on the JOINs that the new one refuses."""
+    # ``FormerCore`` has today's engine, which would refuse the old node too.
+    monkeypatch.setattr(admission, "_is_strict", lambda engine: cores[engine.me.node] is Core)
     cores = dict.fromkeys(range(1, size + 1), FormerCore) | {old: TooOld}
     with cluster_of(cores) as cluster:
         cluster.settle()

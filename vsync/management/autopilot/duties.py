@@ -179,8 +179,6 @@ class Duties:
             nonlocal changed
             before = store.autopilot or _first_autopilot(key or None, expect)
             after = rules.configured(before, key or None, revoke, expect, remove_after_ms, voters)
-            if after.voters and not before.voters:
-                rules.check_upgraded(standing)
             changed |= after != store.autopilot
             return None if after == store.autopilot else Draft(replace(store, autopilot=after))
 

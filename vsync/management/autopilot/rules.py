@@ -26,7 +26,7 @@ from vsync.quorum.node_changes import Change, overlap
 from vsync.transport.cluster_key import ClusterKey
 
 __all__ = [
-    "Absences", "Announcements", "announce_stop", "check_upgraded", "configured", "enter", "entry_number",
+    "Absences", "Announcements", "announce_stop", "configured", "enter", "entry_number",
     "free_name", "has_resigned", "next_duty", "resign", "stopping_members", "verdict",
 ]  # fmt: skip
 
@@ -98,16 +98,6 @@ def configured(
         former = (before.secret.fingerprint,) if before.secret else ()
         after = replace(after, secret=secret, revoked=(*before.revoked, *former))
     return after
-
-
-def check_upgraded(standing: Standing) -> None:
-    """Raise ``RequestFailed`` unless each node is known to read a key store that limits the voters."""
-    if old := [peer.name for peer in standing.node_list.peers if peer.node in standing.outdated]:
-        raise RequestFailed("invalid", f"release 0.4.0 does not know --voters; first upgrade {', '.join(old)}")
-    if absent := ", ".join(peer.name for peer in standing.absent):
-        raise RequestFailed(
-            "invalid", f"--voters can be enabled only while all nodes are members; start or remove {absent}"
-        )
 
 
 # ---------------------------------------------------------------- admission

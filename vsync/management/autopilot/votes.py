@@ -32,7 +32,7 @@ HANDOVER_MS = 3_000  #: a quick restart moves no vote
 def next_change(standing: Standing, store: KeyStore, absences: Absences, now: int) -> Draft | None:
     """Return the next change of a vote. It may be made only when all members have the state of all services."""
     store = store.updated(standing.node_list)
-    gone = [who.node for who in absences.longer_than(time, now)] if (time := _patience(standing, store)) else []
+    gone = [who.node for who in absences.longer_than(HANDOVER_MS, now)] if _may_take_votes(standing, store) else []
     step = _next_step(standing, store, gone)
     return step and Draft(replace(store, due=step[1]), step[0])
 
@@ -42,7 +42,7 @@ def is_pending(standing: Standing, store: KeyStore) -> bool:
     stopping = _stopping(standing, store)
     staying = tuple(node for node in standing.present if node not in stopping)
     soon = standing._replace(present=staying, processes=(), stopping=())
-    gone = [peer.node for peer in soon.absent] if _may_hand_over(soon, store) else []
+    gone = [peer.node for peer in soon.absent] if _may_take_votes(soon, store) else []
     return _next_step(soon, store.updated(standing.node_list), gone) is not None
 
 
@@ -50,7 +50,7 @@ class Readiness:
     """A process is not ready until no change of votes is pending, because a rollout then stops the next host.
 
     A voter that has only restarted waits only while a member has an extra vote: the rollout may stop that member.
-    Other changes must not keep it unready, as they may be stuck, and release 0.4.0 did not wait for them.
+    Other changes must not keep it unready, as they may be stuck.
     With ``voters`` it waits for all of them, so that a standby that has stood in for it can be lost again.
     """
 
@@ -91,17 +91,6 @@ def _may_take_votes(standing: Standing, store: KeyStore) -> bool:
     return is_enabled and not standing.overridden and not _stopping(standing, store)
 
 
-def _may_hand_over(standing: Standing, store: KeyStore) -> bool:
-    return _may_take_votes(standing, store) and not standing.outdated
-
-
-def _patience(standing: Standing, store: KeyStore) -> int:
-    """Return after how many ms an absent voter gets a successor; 0: never. Release 0.4.0 waits for the removal."""
-    if store.autopilot is None or not _may_take_votes(standing, store):
-        return 0
-    return store.autopilot.remove_after_ms if standing.outdated else HANDOVER_MS
-
-
 def _target(standing: Standing, store: KeyStore, autopilot: Autopilot, gone: Collection[int]) -> set[int]:
     voters = {node for node, votes in standing.node_list.votes.items() if votes and node not in gone}
     living = voters | (_waiting(store) & set(standing.present)) - _stopping(standing, store)
@@ -135,7 +124,7 @@ def _losses(
     node_list, votes = standing.node_list, standing.node_list.votes
     extra = [each for each in store.due if each.gets < each.has]
     losses = [each for each in extra if each.node in gone]
-    if not _may_hand_over(standing, store):
+    if not _may_take_votes(standing, store):
         return losses
     voters = [node for node in votes if votes[node]]
     has_surplus = 0 < autopilot.voters < len(voters)

@@ -23,7 +23,7 @@ import msgpack
 
 from vsync.helpers.shapes import PAIR, unpacked
 from vsync.services.groups.epochs import END_OF_RING, NO_EPOCH, Epoch
-from vsync.services.groups.messages import CLAIMS_ASIDE, EPOCH, SEND, encode, pack
+from vsync.services.groups.messages import EPOCH, SEND, encode, pack
 from vsync.types import NO_RING, RingId, View
 
 __all__ = ["Claims", "LastClaims"]
@@ -67,20 +67,16 @@ class LastClaims:
         self._last: dict[str, Epoch] = {}
         self._latest = NO_EPOCH  #: the last claim that has begun a later epoch
         self._unsynced: dict[str, Epoch] = {}  #: by group: a later epoch that some node has not acknowledged
-        self._synced: dict[int, Epoch] = {}  #: by node of the ring; empty if one of them does not acknowledge
+        self._synced: dict[int, Epoch] = {}  #: by node of the ring
 
     def view(self, view: View) -> None:
         """A write counts only in the ring of its epoch, so a new ring ends all waits."""
         if not view.transitional:
-            # A node of 0.4.0 sends writes without waiting, so no file may vouch for a ring that includes one.
-            all_take_part = all(CLAIMS_ASIDE in entry.announcements for entry in view.entries.values())
-            self._synced = dict.fromkeys(view.nodes if all_take_part else (), NO_EPOCH)
+            self._synced = dict.fromkeys(view.nodes, NO_EPOCH)
             self._unsynced.clear()
 
     def accepted(self, group: str, place: Epoch, living: Collection[str]) -> bool:
         """An epoch begins. ``living``: the groups that have a record. Return whether the file is now outdated."""
-        if not self._synced:
-            return False
         if is_new_ring := place.ring != self._ring:
             self._ring, self._forgotten, self._last = place.ring, NO_EPOCH, {}
         if is_later := group in self._last or self._forgotten != NO_EPOCH:
@@ -98,7 +94,7 @@ class LastClaims:
         return Claims(self._ring, self._forgotten, tuple(sorted(self._last.items())))
 
     def acknowledgement(self) -> bytes:
-        """Return the message that follows a synced store. Nodes of 0.4.0 ignore it."""
+        """Return the message that follows a synced store."""
         return encode(SEND, "", 0, (0, pack(*self._latest)))
 
     def on_acknowledgement(self, node: int, data: bytes) -> bool:

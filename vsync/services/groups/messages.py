@@ -27,7 +27,6 @@ FILE = 14  #: precedes the LEAVE or DOWN of a replica with a snapshot file
 ASIDE = 0x100 | TAG  #: always empty
 RESTARTS_ASIDE = 0x200 | TAG  #: not empty if the node has restored records
 FILES_ASIDE = 0x300 | TAG  #: always empty; the node knows FILE and the rules for the places of files
-CLAIMS_ASIDE = 0x400 | TAG  #: always empty; the node acknowledges later epochs (``last_claims``)
 HEAD = 16  #: the most bytes of a message besides its rows
 
 _TAG = bytes((TAG,))

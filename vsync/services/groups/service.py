@@ -18,7 +18,6 @@ from vsync.services.groups.messages import (
     ASIDE,
     BATCH,
     CLAIM,
-    CLAIMS_ASIDE,
     DIRECT,
     EPOCH,
     FILES_ASIDE,
@@ -38,6 +37,7 @@ from vsync.services.groups.table import Table
 from vsync.services.groups.writes import has_write
 from vsync.services.known_arguments import GROUP
 from vsync.types import FILE_IDS, MAX_MESSAGE, Member, View
+from vsync.wire.versions import CLAIMS_ASIDE
 
 __all__ = ["DATA_LIMIT", "GROUP_DATA_LIMIT", "GroupService"]
 

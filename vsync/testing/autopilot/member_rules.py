@@ -115,8 +115,7 @@ class MemberRules:
             self._check_removal(daemon, view, change.node)
         elif change is not None and change.votes == 0:
             absence = self._absence(daemon.me, Identity(change.node, self.node_list.added_in(change.node) or 0))
-            views = [each for _, each in self._views[daemon.me]]
-            self.votes.check_loss(daemon, change.node, self.node_list, views, absence, self._announced)
+            self.votes.check_loss(daemon, change.node, self.node_list, view, absence, self._announced)
 
     def _check_entry(self, entry: Entry) -> None:
         if entry.had in self.expelled and not entry.disk.is_copy:

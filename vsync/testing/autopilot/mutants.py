@@ -17,7 +17,6 @@ from vsync.keystore.contents import KeyStore
 from vsync.management.autopilot import conflicts, rules, seeker, votes
 from vsync.management.autopilot.rules import Absences
 from vsync.management.autopilot.seeker import Seeker
-from vsync.services import outdated_nodes
 from vsync.testing.autopilot.plan import Plan, draw
 from vsync.testing.autopilot.seeds import run_seed
 from vsync.testing.mutants import Change, Mutant
@@ -61,7 +60,6 @@ _LOST_REPLIES = _scaling(*["add"] * 4, expect=1, seeds=1, lost_calls=0.4, wrong_
 _FORGOTTEN = _scaling(*["forget"] * 4, "add", expect=1, seeds=2, reckless=True, scaling_interval=SECOND // 4)
 _ROLLOUT = _scaling(seeds=3, remove_after=0, routine=("replace_hosts",))
 _STANDBYS = _scaling(seeds=3, remove_after=0, voters=3, routine=("add_standbys", "restart_hosts", "lose_standbys"))
-_MIXED = _scaling("replace", seeds=3, outdated=0.3)
 _LEAVING = {"leave_on_stop": 1.0, "settle": SECOND}
 
 MUTANTS = (
@@ -142,11 +140,11 @@ MUTANTS = (
     PlannedMutant("a successor never gets the vote of a dead node", "AUTO-HEALS", _scaling("replace", seeds=3),
         (votes._next_step, "if needs_successor", "if False")),
     PlannedMutant("a vote is handed over only with the removal", "AUTO-HEALS", _ROLLOUT,
-        (votes._patience, "if standing.outdated else HANDOVER_MS", "")),
+        (votes.next_change, "HANDOVER_MS", "store.autopilot and store.autopilot.remove_after_ms or 1 << 40")),
     PlannedMutant("a vote is handed over immediately", "AUTO-VOTE", _ROLLOUT,
-        (votes._patience, "else HANDOVER_MS", "else 1")),
+        (votes.next_change, "HANDOVER_MS", "1")),
     PlannedMutant("a newcomer is ready before the handover", "AUTO-QUORUM", _ROLLOUT,
-        (votes.is_pending, "if _may_hand_over(soon, store)", "if False")),
+        (votes.is_pending, "if _may_take_votes(soon, store)", "if False")),
     PlannedMutant("a voter that returns is ready before it has its vote", "AUTO-QUORUM", _STANDBYS,
         (votes.is_pending, "return _next_step(", "return bool(standing.absent) and _next_step(")),
     PlannedMutant("voters that stop together give the standbys no votes", "AUTO-QUORUM",
@@ -168,10 +166,6 @@ MUTANTS = (
     PlannedMutant("a vote is handed over during a stop", "AUTO-VOTE",
         _scaling("isolate", "stop", voters=3, scaling_interval=SECOND, leave_on_stop=1.0, settle=6 * SECOND),
         (votes._may_take_votes, " and not _stopping(standing, store)", "")),
-    PlannedMutant("a vote is handed over beside the last release", "AUTO-VOTE", _MIXED,
-        (votes._may_hand_over, " and not standing.outdated", "")),
-    PlannedMutant("an absent node of the last release is forgotten", "AUTO-VOTE", _MIXED,
-        (outdated_nodes.outdated_nodes, "else reported)", "else ())")),
     PlannedMutant("a vote that an operator has given is taken", "AUTO-VOTE", _scaling("promote", voters=3),
         (KeyStore.updated, "*lapsed, ", "")),
     PlannedMutant("voters that are stopping count as staying", "AUTO-RESIGN", _scaling("stop_all", **_LEAVING),

@@ -80,8 +80,7 @@ def _wrong_nodes(world: World, ring: Ring, members: set[int]) -> str:
     chosen = ring.member_rules.votes.by_operator & members
     voters = chosen.union(sorted(members, key=lambda node: (node not in chosen, node))[: plan.voters or None])
     is_right = all(votes[node] == (node in voters) for node in members)
-    is_mixed = any(daemon.is_outdated for daemon in ring.daemons.values())
-    may_lack_votes = any(votes[node] for node in absent) and (is_mixed or len(members) < plan.least_voters)
+    may_lack_votes = any(votes[node] for node in absent) and len(members) < plan.least_voters
     if len(members) >= 3 and not is_right and not may_lack_votes:
         return f"the votes of the members {sorted(members)} stay {votes}"
     return ""

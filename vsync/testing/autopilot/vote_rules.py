@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from vsync.management.autopilot.votes import HANDOVER_MS
 from vsync.node_list import NodeList
-from vsync.testing.autopilot.disk import identities
 from vsync.testing.trace import Viewed
 from vsync.testing.violation import Violation
 from vsync.types import Member, View
@@ -37,26 +36,23 @@ class VoteRules:
             raise Violation("AUTO-QUORUM", f"{daemon.host} has no quorum in {view.id}: {view.quorum.why}")
 
     def check_loss(
-        self, daemon: Daemon, node: int, node_list: NodeList, views: Sequence[View], absence: int,
+        self, daemon: Daemon, node: int, node_list: NodeList, view: View, absence: int,
         announced: Collection[Member],
     ) -> None:  # fmt: skip
-        """A member proposes to take a node's last vote. ``views``: the regular ones that it has been in."""
-        if why := self._objection(node, node_list, views, absence, announced):
+        """A member proposes to take a node's last vote. ``view``: its last regular one."""
+        if why := self._objection(node, node_list, view, absence, announced):
             raise Violation("AUTO-VOTE", f"{daemon.host} takes the vote of node {node}, although {why}")
-        self._ring.world.met["a member stands by again" if node in views[-1].nodes else "handover"] += 1
+        self._ring.world.met["a member stands by again" if node in view.nodes else "handover"] += 1
 
     def _objection(
-        self, node: int, node_list: NodeList, views: Sequence[View], absence: int, announced: Collection[Member]
+        self, node: int, node_list: NodeList, view: View, absence: int, announced: Collection[Member]
     ) -> str:
-        view, plan = views[-1], self._plan
-        seen = [self._ring.daemons[member] for each in views for member in each.members]
+        plan = self._plan
         others = [each for each, votes in node_list.votes.items() if votes and each != node]
         if len(others) < max(plan.voters if node in view.nodes else plan.least_voters, 3):
             return f"only the voters {others} stay"
         if any(member in announced for member in view.members):
             return "a member is stopping"
-        if outdated := [each.id for each in seen if each.is_outdated and each.identity in identities(node_list)]:
-            return f"node {outdated[0]} runs the last release"
         if node not in view.nodes:
             return f"it has been absent for only {absence} µs" if absence < _PATIENCE else ""
         if node in self.by_operator:

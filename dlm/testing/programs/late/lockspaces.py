@@ -11,7 +11,6 @@ from collections import defaultdict
 from dlm.table.lockspace_options import Options
 from dlm.testing.programs.door import Door
 from dlm.testing.programs.incidents import NEVER
-from vsync.testing.simulator.former_release import FormerCore
 from vsync.types import NO_RING
 
 __all__ = ["LockspaceRecord"]
@@ -27,7 +26,6 @@ class LockspaceRecord:
         self.maybe_unsettled: defaultdict[str, int] = defaultdict(int)
         #: The same, but certainly: all members of a view had those options.
         self.unsettled: defaultdict[str, int] = defaultdict(int)
-        self.with_former = 0  #: The highest token of a view with a node of the last release.
         self._position = NO_RING, 0
         self._changed_at: dict[str, int] = {}  #: The last position with a change. Two may cancel out in a turn.
 
@@ -45,8 +43,6 @@ class LockspaceRecord:
         if (table.ring, table.applied) <= self._position:
             return
         self._position = table.ring, table.applied
-        if any(isinstance(cluster[node].core, FormerCore) for node in view.nodes if node in cluster.nodes):
-            self.with_former = token
         before, self.options = self.options, {space.name: space.options for space in table.spaces}
         for space in table.spaces:
             name, options, position = space.name, space.options, table.spaces.changed_at(space.prefix)

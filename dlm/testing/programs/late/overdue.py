@@ -4,7 +4,7 @@ OVERDUE  Such a lock hinders nobody: it is gone when a request to which it must 
          it, and it is not listed. A break removes it, and it does not stay for longer than ``OVERDUE_US``.
 
 The rule keeps its own timers. Each begins when the last member has seen the parking, and a node that joins has to
-learn of them. They begin again only with a table that was loaded from a file, or at a node of the last release.
+learn of them. They begin again only with a table that was loaded from a file.
 """
 
 from __future__ import annotations
@@ -25,7 +25,6 @@ from dlm.testing.programs.plugin import Programs
 from dlm.testing.simulated_clients import split_name
 from dlm.testing.table_watch import Entered
 from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.former_release import FormerCore
 from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.violation import Violation
 
@@ -59,7 +58,7 @@ class OverdueRule(Plugin):
     def parkings(self, name: bytes) -> set[Parking]:
         """Return the parkings of a name that are overdue at every member."""
         key, before = key_of(*split_name(name)), self._incidents.now - self._lease // SAMPLES_PER_LEASE
-        return {each for each, due in self._due.items() if each[0] == key and due < before and self._applies()}
+        return {each for each, due in self._due.items() if each[0] == key and due < before}
 
     def listed(self, name: bytes, before: set[Parking], fences: Sequence[int]) -> None:
         """A listing has parked locks with these tokens. ``before``: ``parkings`` when it was requested."""
@@ -71,13 +70,9 @@ class OverdueRule(Plugin):
     def broken(self, name: bytes, before: set[Parking], node: int) -> None:
         """A break at this node has returned. It spares only NL locks."""
         for parking, lock, _ in _parked(self._world.doors[node]) if node in self._world.doors else ():
-            if parking in before and lock.mode != NL and self._applies():
+            if parking in before and lock.mode != NL:
                 raise Violation("OVERDUE", f"the overdue lock {lock.key} of {name!r} has outlasted a break")
         self._world.met["overdue lock broken"] += bool(before)
-
-    def _applies(self) -> bool:
-        """A node of the last release counts from when it has got the table, and gives each lock a lease."""
-        return not any(isinstance(door.node.core, FormerCore) for door in self._world.doors.values())
 
     def _entered(self, seen: Entered) -> None:
         self._ring_hindered = self._incidents.now
@@ -85,7 +80,7 @@ class OverdueRule(Plugin):
             self._due.clear()
 
     def _answered(self, requests: Sequence[Request], ok: bool, data: Any) -> None:
-        if not self._due or not (ok or data["code"] == "again") or not self._applies():
+        if not self._due or not (ok or data["code"] == "again"):
             return
         for request in requests:
             door, key = self._world.doors[request.node.id], key_of(*split_name(request.name))
@@ -109,7 +104,7 @@ class OverdueRule(Plugin):
         present = {each for door in doors for each in self._seen[door.node.id][1]}
         self._due = {parking: due for parking, due in self._due.items() if parking in present}
         blocking, self._blocking = self._blocking, {}
-        for door in doors if self._due and self._applies() else ():
+        for door in doors if self._due else ():
             if door.serves():
                 self._check_table(door, blocking)
         self._world.cluster.scheduler.after(self._lease // SAMPLES_PER_LEASE, self._sample)
@@ -123,10 +118,10 @@ class OverdueRule(Plugin):
             self._transferred = now
         for parking, lock, resource in parked:
             assert lock.kept is not None
-            if parking not in self._due or (table is before and parking not in seen) or not self._applies():
+            if parking not in self._due or (table is before and parking not in seen):
                 milliseconds = lock.kept.keep_ms + table.spaces.options(resource.name).lock_delay_ms
                 time = stretched(self._lease) + stretched(1000 * milliseconds)
-                self._due[parking] = now + int(DRIFT * time) * bool(lock.kept.keep_ms or not self._applies())
+                self._due[parking] = now + int(DRIFT * time) * bool(lock.kept.keep_ms)
 
     def _check_table(self, door: Door, blocking: dict[Parking, int]) -> None:
         now, disturbed = self._incidents.now, self._incidents.ring_disturbed

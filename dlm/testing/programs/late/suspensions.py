@@ -182,7 +182,6 @@ class SuspensionRules(Plugin):
             "not stable": held.fence <= spaces.maybe_unsettled[held.space],
             "options changed": max(spaces.changed[held.space], self._no_keep_time) >= loss.granted,
             "fencing or recovery": held.space in spaces.options and not spaces.options[held.space].keeps,
-            "former release": held.fence <= spaces.with_former,
             "given up": belief.is_given_up or self._was_requested_again(belief, story.valid_at),
             "requested": self._was_requested(belief, overdue),
             "overdue for too long": self._incidents.now - overdue >= DRIFT * restart_limits.OVERDUE_US,

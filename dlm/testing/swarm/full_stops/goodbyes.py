@@ -33,7 +33,6 @@ class GoodbyeRule(Plugin):
         self._world, self._cluster, self._incidents = world, world.cluster, incidents
         self._last_view = NO_RING  # the newest primary one
         self._restored, self._wait_ends = NO_RING, 0  # the view of the table that was last restored
-        self._has_had_former = False
         self._returned: dict[RingId, dict[int, SavedSummary]] = {}  # by view: the nodes that came to it in time
         self._offered: set[_Failure] = set()
         self._seen: dict[int, set[_Failure]] = {}  # by node: those in its table after its last input
@@ -54,11 +53,10 @@ class GoodbyeRule(Plugin):
         view = event.view
         if not view.primary or view.transitional or view.id <= self._last_view:
             return
-        self._has_had_former |= any(node.former for node in self._cluster.nodes.values())
         rings = {self._last_view, self._restored if self._cluster.scheduler.now < self._wait_ends else NO_RING}
         returned = {node: saved for node, saved in saved_summaries(view).items() if saved.ring in rings}
         self._incidents.sample()
-        if self._incidents.unrecovered == NEVER and not self._has_had_former:
+        if self._incidents.unrecovered == NEVER:
             self._returned[view.id] = returned
             self._check_spared(returned, self._offered)
         late = saved_summaries(view).keys() - returned.keys()

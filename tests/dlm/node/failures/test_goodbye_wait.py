@@ -14,11 +14,6 @@ from vsync.testing.mutants import FIRST
 
 WAIT_S = KEEP_TIMES * KEEP_S
 NO_GOODBYE = reverted(Failures.withdraw, FIRST, "return None")
-IGNORES_FORMER = reverted(
-    saved_goodbyes._reports,
-    "sorted(view.entries.items()) if all_know_goodbyes(view) else ()",
-    "[each for each in view.entries.items() if GOODBYE_ASIDE in each[1].announcements]",
-)
 
 
 def with_recovery(nodes=3, at=None):
@@ -163,19 +158,6 @@ def test_a_goodbye_does_not_withdraw_an_earlier_failure_of_the_same_process():
     stage.until(lambda: len(stage.cluster[1].view.members) == 3 and stage.locks.lockers[3].replica.open)
     stop(stage, 1, 2, 3)
     stage.start(1, 2, 3)
-    assert not is_granted(stage)
-
-
-@fails_with(IGNORES_FORMER)
-def test_a_member_of_the_previous_release_ends_the_wait():
-    """It reports the failure to its applications."""
-    stage, *_ = with_recovery(5)
-    stop(stage, 1, 2, 3, 4, 5)
-    stage.start(1, 2, 3)
-    stage.cluster[4].former = True
-    stage.start(4)
-    stage.stop(4)
-    stage.start(5)
     assert not is_granted(stage)
 
 

@@ -135,18 +135,16 @@ def test_a_cluster_without_a_keep_time_gives_no_ticket():
     assert client.ticket() == "not_supported"
 
 
-def test_tickets_are_withdrawn_while_a_node_of_the_previous_release_is_a_member():
+def test_tickets_are_withdrawn_while_the_keep_time_is_zero():
     stage = stable_stage()
     client = Raw(stage, 1)
     assert gives_tickets(client)
     client.hold()
-    for is_former in (True, False):
-        stage.stop(2)
-        stage.cluster[2].former = is_former
-        stage.start(2)
+    for keep_s in (0, KEEP_US / 1e6):
+        stage.set_keep(keep_s)
         stage.until(lambda: not stage.kept() and client.pushes("unkept") == [{"h": 1}])
-        assert gives_tickets(client) == (not is_former)
-        assert (client.ticket(number=2) == "not_supported") == is_former
+        assert gives_tickets(client) == bool(keep_s)
+        assert (client.ticket(number=2) == "not_supported") == (not keep_s)
 
 
 def test_tickets_have_their_own_limits_and_leave_all_room_for_kept_locks(monkeypatch):

@@ -156,17 +156,6 @@ def test_many_waiters_at_busy_nodes_get_the_locks_of_a_dead_host_after_one_lease
     stage.until(lambda: asked <= waiter.results.keys(), LEASE_S + SOON_S)
 
 
-def test_it_expires_when_a_node_of_the_previous_release_joins():
-    """That node starts the timers again, so its tries would fail."""
-    stage = stable_stage()
-    parked_lock(stage)
-    until_overdue(stage)
-    stage.stop(2)
-    stage.cluster[2].former = True
-    stage.start(2)
-    stage.until(lambda: not stage.parked(2), SOON_S)
-
-
 # -- requests
 
 

@@ -32,12 +32,12 @@ class Cluster:
         self.processes = dict.fromkeys(self.node_list.nodes, 1)
         self.absences = rules.Absences()
         self.primary, self.overridden, self.now = True, False, 0
-        self.outdated = self.stopping = ()
+        self.stopping = ()
 
     @property
     def standing(self):
         present, processes = tuple(self.processes), tuple(self.processes.items())
-        more = 1, self.overridden, processes, (), self.outdated, self.stopping
+        more = 1, self.overridden, processes, (), self.stopping
         return Standing("1", self.primary, "", present, self.node_list, True, False, *more)
 
     @property

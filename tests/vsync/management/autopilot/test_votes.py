@@ -45,7 +45,7 @@ def set_votes(cluster, node, count):
 # ---------------------------------------------------------------- handover
 
 
-@fails_with(reverted(votes._patience, "if standing.outdated else HANDOVER_MS", ""))
+@fails_with(reverted(votes.next_change, "HANDOVER_MS", "store.autopilot.remove_after_ms or 1 << 40"))
 @pytest.mark.parametrize("remove_after_ms", [0, 600_000])
 def test_a_waiting_member_gets_the_vote_of_an_absent_node_within_seconds(remove_after_ms):
     cluster = with_newcomer(remove_after_ms=remove_after_ms)
@@ -76,34 +76,21 @@ def test_an_absent_voter_keeps_its_vote_while_no_member_is_waiting(nodes):
 
 
 @fails_with(reverted(votes._next_step, "if needs_successor", "if True"))
-@pytest.mark.parametrize("obstacle", ["override", "stop", "announced stop", "last release", "manual"])
+@pytest.mark.parametrize("obstacle", ["override", "stop", "announced stop", "manual"])
 def test_no_vote_is_handed_over(obstacle):
     cluster = with_newcomer()
     cluster.overridden = obstacle == "override"
     cluster.stopping = (2,) if obstacle == "stop" else ()
-    cluster.outdated = (3,) if obstacle == "last release" else ()
     cluster.node_list = cluster.node_list.under_policy(manual=obstacle == "manual")
     if obstacle == "announced stop":
         cluster.announce(2)
     assert voters_after(cluster) == [1, 2, 3]
 
 
-def test_beside_the_last_release_a_successor_gets_its_vote_with_the_removal():
-    cluster = with_newcomer()
-    cluster.outdated = (2,)
-    cluster.wait(AFTER_MS)
-    assert cluster.settle() == [
-        {1: 2, 2: 1, 3: 1, 4: 0},
-        {1: 2, 2: 1, 3: 1, 4: 1},
-        {1: 2, 2: 1, 4: 1},
-        {1: 1, 2: 1, 4: 1},
-    ]
-
-
 # ---------------------------------------------------------------- readiness
 
 
-@fails_with(reverted(votes.is_pending, "if _may_hand_over(soon, store)", "if False"))
+@fails_with(reverted(votes.is_pending, "if _may_take_votes(soon, store)", "if False"))
 def test_only_the_first_readiness_waits_for_a_handover():
     cluster, readiness = with_newcomer(), votes.Readiness(4)
 
@@ -271,22 +258,10 @@ def test_a_node_whose_vote_an_operator_has_taken_gets_none_until_the_operator_gi
     assert voters_after(cluster) == [1, 3, 4]
 
 
-# ---------------------------------------------------------------- the last release
+# ---------------------------------------------------------------- older hosts
 
 
-@pytest.mark.parametrize("obstacle", ["outdated", "absent"])
-def test_the_voters_are_limited_only_while_all_nodes_are_upgraded_members(obstacle):
-    cluster = Cluster()
-    rules.check_upgraded(cluster.standing)
-    if obstacle == "absent":
-        cluster.lose(2)
-    else:
-        cluster.outdated = (2,)
-    with pytest.raises(RequestFailed, match="n2"):
-        rules.check_upgraded(cluster.standing)
-
-
-def test_a_host_of_the_last_release_enters_only_if_it_can_read_the_key_store():
+def test_a_host_of_release_0_4_0_enters_only_if_it_can_read_the_key_store():
     assert Cluster().enter(at=4, reads=None)
     with pytest.raises(RequestFailed, match="upgrade the host"):
         Cluster(voters=3).enter(at=4, reads=None)

@@ -7,11 +7,11 @@ from unittest.mock import Mock
 from vsync.services.groups import last_claims
 from vsync.services.groups.epochs import Epoch
 from vsync.services.groups.last_claims import Claims, LastClaims
-from vsync.services.groups.messages import CLAIMS_ASIDE, pack
+from vsync.services.groups.messages import pack
 from vsync.types import RingId
 
 RING = RingId(8, 1)
-VIEW = Mock(transitional=False, nodes=(1, 2), entries={1: Mock(announcements={CLAIMS_ASIDE: b""})})
+VIEW = Mock(transitional=False, nodes=(1, 2))
 
 
 def after(*groups, living=("a", "b")):

@@ -49,7 +49,6 @@ class Ledger:
         self._generations: dict[str, _Generation] = {}
         self._newest = ""
         self.nodes_are_replaced = False  #: a removed node may continue to run, with a copy that nobody knows of
-        self.nodes_are_upgraded = False  #: nodes of a former release let a copy continue that was given up
         self._may_resume = False  # a call of ``resume`` may still begin a generation
         self._resumed_in = ""  # the newest generation that it may have begun
         self._seen: dict[Program, tuple[str, list[int]]] = {}  # generation and entries at the last look
@@ -240,7 +239,7 @@ class Ledger:
 
     def _check_generation_is_last(self, program: Program, request: Request) -> None:
         written = [name for name, length in request.confirmed.items() if length]
-        if program.generation in written and not (self.nodes_are_replaced or self.nodes_are_upgraded):
+        if program.generation in written and not self.nodes_are_replaced:
             last = max(written, key=generation_order)
             if last != program.generation:
                 raise Violation("DICT-KEPT", f"{program} continues {program.generation} after writes in {last}")

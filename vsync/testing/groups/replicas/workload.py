@@ -73,7 +73,6 @@ class ReplicaPlugin(SessionsPlugin):
         self.cluster = cluster
         self.hop, self.token = cluster.options.links.delay_high, cluster.options.timing.token
         self.ledger.nodes_are_replaced = bool(cluster.options.nodes_interval)
-        self.ledger.nodes_are_upgraded = bool(cluster.options.upgrade)
         self._watch_ordered_batches()
         self._keep_calling()
 
