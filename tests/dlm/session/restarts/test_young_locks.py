@@ -14,7 +14,7 @@ CLIENTS, LOCKS = 3, 1000
 
 
 async def until(condition):
-    while not condition():  # noqa: ASYNC110 - no event says so
+    while not condition():
         await asyncio.sleep(0.001)
 
 
