@@ -44,6 +44,8 @@ NEVER_PASSED = {
     ("released_74ccb8c2_libdlm_0.py", 6),
     ("released_74ccb8c2_migrating_1.py", 7),
     ("released_74ccb8c2_recipes_4.py", 7),
+    ("released_62f31b4c_libdlm_0.py", 6),
+    ("released_62f31b4c_recipes_2.py", 7),
 }
 
 
