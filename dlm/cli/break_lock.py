@@ -10,6 +10,7 @@ import dlm
 from dlm.cli.node_names import node_names
 from dlm.cli.output import in_space, json_option, print_json
 from dlm.cli.recipe_hints import break_hints, recipe_hints, recipes_in_use
+from dlm.cli.suspended import owner_of, suspended_locks
 from vsync.helpers.habits import url_option
 from vsync.helpers.text import as_word, process_text
 from vsync.helpers.text_table import say
@@ -49,13 +50,14 @@ def break_lock(url: str | None, name: str, space_name: str, fence: int | None, a
         nodes = node_names(locks.session.channel)
         parked = _parked(locks, name, fence)
         for one in parked:
-            whom = process_text(one.pid, as_word(one.program or "?"))
-            say(f"dlm: {name!r} is parked for {whom}: waiting until it is resumed or expires", err=True)
+            say(f"dlm: {name!r} is parked for {owner_of(one)}: waiting until it is resumed or expires", err=True)
+        suspended = [] if as_json else suspended_locks(locks, name)
         try:
             broken = locks.break_lock(name, fence=fence)
         except (dlm.PermissionDenied, dlm.NotSupported) as error:
             error.args = (REFUSED.sub(lambda found: found[1] + nodes.get(int(found[2]), found[2]), str(error)),)
             raise
+        ended = _ended(locks, name, suspended, broken)
         recipes = [] if broken or as_json else list(recipes_in_use(locks, name, fresh=False))
     if as_json:
         print_json(broken=[one.to_json() for one in broken])
@@ -68,9 +70,21 @@ def break_lock(url: str | None, name: str, space_name: str, fence: int | None, a
     elif recipes:
         for line in (f"dlm: {recipe_hints(recipes, nodes)}", *break_hints(recipes, nodes)):
             say(line, err=True)
-    else:
+    elif not ended:
         say(f"dlm: nobody holds {name!r}{f' with fence {fence}' if fence else ''}", err=True)
+    for one in ended:
+        say(f"dlm: the suspended lock of {owner_of(one)} on {name!r} is now lost", err=True)
     return 0 if broken else 1
+
+
+def _ended(
+    locks: dlm.Client, name: str, suspended: list[dlm.Holder], broken: tuple[dlm.Holder, ...]
+) -> list[dlm.Holder]:
+    """Return the suspended locks that a break has ended. Its result lists only locks that were held."""
+    if not suspended:
+        return []
+    remaining = {one.fence for one in (*suspended_locks(locks, name), *(locks.holders(name) or ()), *broken)}
+    return [one for one in suspended if one.fence not in remaining]
 
 
 def _parked(locks: dlm.Client, name: str, fence: int | None) -> list[dlm.Holder]:

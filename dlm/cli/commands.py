@@ -27,6 +27,7 @@ from dlm.cli.record import record, replay
 from dlm.cli.reset_once import reset_once
 from dlm.cli.run.locked_command import UNREACHABLE
 from dlm.cli.space import space
+from dlm.cli.suspended import describe, suspended_locks
 from dlm.session.replies import suggest_demo
 from vsync import __version__
 from vsync.helpers.habits import url_option, with_habits
@@ -92,12 +93,13 @@ def show(url: str | None, name: str, space_name: str, explain: bool, fresh: bool
     """Show the holders of the lock NAME and its queue of waiting requests.
 
     If NAME is a semaphore or an election, show who holds its permits or leads it, and who waits. The exit code is 1
-    if no lock with this name has a holder or a waiting request.
+    if no lock with this name has a holder or a waiting request. A suspended lock is named, but is not a holder.
     """
     with dlm.connect(url, space=space_name, create=False) as locks:
         info = locks.show(name, fresh=fresh)
         why = locks.why(name) if explain else None
         nodes = {} if as_json else node_names(locks.session.channel)
+        suspended = [] if as_json else suspended_locks(locks, name)
         recipes = list(recipes_in_use(locks, name, fresh)) if info is None else []
         states = [state_of(locks, info, fresh)] if info else [recipe.state for recipe in recipes]
         described = [state for state in states if state is not None]
@@ -113,13 +115,15 @@ def show(url: str | None, name: str, space_name: str, explain: bool, fresh: bool
     elif why is not None and (why.known or why.withheld):
         for line in why.lines(nodes):
             say(line)
-    elif info is None:
+    elif info is None and not suspended:
         say(f"dlm: nobody holds or waits for {name!r}", err=True)
-    else:
+    elif info is not None:
         print_lock(info, nodes)
         for state in described:
             command = RecipeInUse(state.kind, state.name, space_name, state).command("show", state.name)
             say(f"dlm: this is an internal lock of the {state.kind} {state.name!r}; see {command}", err=True)
+    for lock in suspended:
+        say(f"dlm: {describe(name, lock)}", err=True)
     return 1 if info is None else 0
 
 

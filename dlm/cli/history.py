@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Any
 
 import click
 
 import dlm
 from dlm.cli.node_names import node_names
 from dlm.cli.output import in_space, json_option, print_json, print_table, where_queues_are
+from dlm.session.flows import blocking
+from dlm.types.names import name_bytes
 from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import MAX_COUNT
 from vsync.helpers.text_table import say
@@ -49,20 +52,33 @@ def history(url: str | None, name: str, space_name: str, position: int | None, l
 
     The events private, handover and replicated say which nodes store the lock, and do not change its holder. After
     a failure, a program learns of its grant only when the previous holder's lease has expired.
+
+    The event suspended means that the lock was resumed later, or can still be. Otherwise the event reads lost, or
+    released if only the session ended. --json always uses these two words.
     """
     with dlm.connect(url, space=space_name, create=False) as locks:
         nodes = {} if as_json else node_names(locks.session.channel)
         if position is not None:
             return _print_held(locks.held_at(name, position), as_json, nodes)
-        found = locks.history(name, limit=limit)
+        answer = _events(locks, name_bytes(name), limit)
+    found = dlm.NameHistory.from_answer(answer)
     if as_json:
         print_json(history=found.to_json())
     elif found.events:
-        rows = [cells(event, WORDS.get(event.what, event.what), nodes) for event in found]
+        words = [
+            "suspended" if row.get("suspended") else WORDS.get(row["what"], row["what"]) for row in answer["events"]
+        ]
+        rows = [cells(event, word, nodes) for event, word in zip(found, words, strict=True)]
         print_table(COLUMNS, rows, spare=("FENCE", "POSITION"), wrap=("REMARK",))
     else:
         say(f"dlm: no events are recorded for {name!r} since position {found.since}", err=True)
     return 0 if found.events else 1
+
+
+@blocking
+async def _events(locks: dlm.Client, key: bytes, limit: int) -> Any:
+    """Return the node's reply, because a ``LockEvent`` does not tell a suspension from a loss."""
+    return await locks.call("history", {"name": key, "limit": limit}, key)
 
 
 def _print_held(past: dlm.HeldAt, as_json: bool, nodes: Mapping[int, str]) -> int:

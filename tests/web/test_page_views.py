@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from dlm.testing.clusters import MemoryCluster
 from tests.web.browser import MISSING, chromium
 from tests.web.scene import ODD_SHOWN, Programs, web
 
@@ -125,3 +126,19 @@ def test_a_dead_daemon_leaves_the_last_view_and_says_so(browser, address, cluste
     browser.wait("#node-history", "c left gracefully")
     browser.click("#back")
     assert "0 nodes" in browser.wait("#figures div", "the quorum needs every member")
+
+
+def test_a_suspended_lock_is_neither_free_nor_lost(browser):
+    with MemoryCluster(resume_locks=True) as cluster, web(cluster.url("b")) as address:
+        held = cluster.connect("a", name="worker").acquire("job")
+        cluster.advance(2)
+        cluster.kill("a")
+        cluster.settle()
+        browser.open(f"{address}/lock/default/job")
+        assert "Nobody" not in browser.wait("#summary", "suspended")
+        assert "worker" in browser.wait("#holders", "suspended")
+        assert "lost" not in browser.wait("#events", "suspended")
+        cluster.connect("c").acquire("job").release()
+        assert "suspended" not in browser.wait("#events", "lost")
+        browser.wait("#summary", "Nobody")
+        assert not held.valid

@@ -57,6 +57,7 @@ class NameSummary(TypedDict):
     holders: list[LockRow]  #: except those in NL
     waiting_sessions: int
     value: bytes
+    suspended: list[LockRow]  #: they hinder nobody, and their programs can still resume them
 
 
 class Party(TypedDict):

@@ -22,7 +22,7 @@ from vsync.status.recipes import (
 )
 from vsync.status.rows import LockRow, NameRow, SpaceRow, Wait, Waits
 from vsync.web.cluster import Row
-from vsync.web.one_lock import MAX_EVENTS, LockAddress, events, job, permit, queue, reasons, who
+from vsync.web.one_lock import MAX_EVENTS, LockAddress, events, job, permit, queue, reasons, suspended, who
 
 __all__ = ["LockReader", "Query"]
 
@@ -119,6 +119,7 @@ class LockReader:
             row = self._show(address)
             row = row and self._with_permits(row)
             why = self._channel.call("dlm", "why", args, SEARCH_S)
+            summary = self._channel.call("dlm", "summary", args, ANSWER_S)
             history = self._channel.call("dlm", "history", {**args, "limit": MAX_EVENTS}, ANSWER_S)
         except RequestFailed as error:
             if error.code in ("permission", "no_space"):
@@ -134,6 +135,7 @@ class LockReader:
         return {
             **queue(self._nodes, row),
             **reasons(self._nodes, why, spaces),
+            "suspended": suspended(self._nodes, summary),
             "events": events(self._nodes, history, first),
             **({"recipe": {"kind": recipe[0], "name": recipe[1]}} if recipe else {}),
             **_permits(row),

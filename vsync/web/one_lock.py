@@ -14,7 +14,18 @@ from vsync.status.jobs import is_job, is_pin, last_run
 from vsync.status.rows import Explained, LockRow, NameRow, WaitReason
 from vsync.web.cluster import Row
 
-__all__ = ["MAX_EVENTS", "LockAddress", "events", "job", "node_name", "permit", "queue", "reasons", "who"]
+__all__ = [
+    "MAX_EVENTS",
+    "LockAddress",
+    "events",
+    "job",
+    "node_name",
+    "permit",
+    "queue",
+    "reasons",
+    "suspended",
+    "who",
+]
 
 MAX_QUEUE = 100  #: holders that are shown, and as many waiting requests
 MAX_EVENTS = 50
@@ -94,6 +105,13 @@ def queue(nodes: Nodes, row: NameRow | None) -> Row:
         "held": len(holders),
         "waiting": len(waiters),
     }
+
+
+def suspended(nodes: Nodes, summary: Mapping[str, Any]) -> list[Row]:
+    """Return the locks that hinder nobody, and that their programs can still resume."""
+    return [
+        {**_lock(nodes, each, False), "remark": "suspended"} for each in summary.get("suspended", ())[:MAX_QUEUE]
+    ]
 
 
 def _lock(nodes: Nodes, lock: LockRow, converting: bool) -> Row:
@@ -208,7 +226,7 @@ def events(nodes: Nodes, history: Mapping[str, Any], first: int) -> list[Row]:
         rows.append({
             **row,
             **who(nodes, event, event["program"]),
-            "what": what,
+            "what": "suspended" if event.get("suspended") else what,
             "mode": event["asked"] if asks else event["mode"] or event["before"],
             "fence": str(event["fence"] or event["before_fence"] or ""),
             "remark": ", ".join(filter(None, (before, event["code"]))),

@@ -40,12 +40,15 @@ def local_row(table: Table, key: bytes) -> NameRow | None:
 def summary(table: Table, key: bytes) -> NameSummary:
     """Return what this table has about a name, in a size that does not depend on its queue."""
     _, resource = look(table, key)
+    entry = table.peek(key)
+    suspended = list(map(lock_row, table.waits.overdue.suspended(entry.resource if entry else None)))
     if resource is None:
-        return {"holders": [], "waiting_sessions": 0, "value": b""}
+        return {"holders": [], "waiting_sessions": 0, "value": b"", "suspended": suspended}
     return {
         "holders": [lock_row(lock) for lock in resource.locks.values() if lock.mode not in (NONE, NL)],
         "waiting_sessions": len({lock.key[:2] for lock in resource.waiting}),
         "value": resource.value,
+        "suspended": suspended,
     }
 
 

@@ -3,7 +3,8 @@
 A lock is lost if it ends while its program relies on it. A kept lock outlives its session and its node, so it is
 lost only when it is broken, expires, or is missing from a new table. A lock with only a ticket counts like an
 ordinary one, with one exception: after the cluster has continued without its node, the program has the keep time to
-resume it. The table cannot count such locks, because it also expires those of dead hosts.
+resume it. The table cannot count such locks, because it also expires those of dead hosts. A counted lock may
+therefore still be resumed, and the log then names it as ``suspended``.
 
 Two kinds of loss have no node left that could report them: a parked lock belongs to no node, and a node that stops
 takes its counters with it. Every member reports those, and one member adds them to its metric.
@@ -257,7 +258,18 @@ class Losses:
             for program, line in lines.items():
                 who = {"program": program[1], "pid": program[0]} if program else {"program": "(others)"}
                 names = [_name(key) for key in line.keys]
-                self._replica.host.event(event, cause=cause, why=why, count=line.count, **who, locks=names)
+                suspended = [_name(key) for key in line.keys if self._is_suspended(key, program, cause)]
+                more = {"suspended": suspended} if suspended else {}
+                self._replica.host.event(event, cause=cause, why=why, count=line.count, **who, locks=names, **more)
+
+    def _is_suspended(self, key: bytes, program: Program | None, cause: str) -> bool:
+        """True if a program can still resume a lock. Only the named ones are looked up, to keep the turn short."""
+        waits, entry = self._replica.table.waits, self._replica.table.if_up_to_date(key)
+        resource = entry.resource if entry else None
+        locks = waits.overdue.suspended(resource)
+        if cause == "stopped" and resource is not None:  # the table parks them only when this node has left
+            locks += [lock for lock in resource.locks.values() if lock in waits.ticket_only]
+        return any((lock.pid, lock.program) == program for lock in locks)
 
 
 def _name(key: bytes) -> str:

@@ -67,6 +67,12 @@ class Overdue:
         """True if an overdue lock has to yield to a request for this mode."""
         return bool(self.held.get(resource, 0) & _YIELDING[mode])
 
+    def suspended(self, resource: Resource | None) -> list[Lock]:
+        """Return the overdue locks of a name that can still be resumed, as far as this node knows."""
+        if resource is None or resource not in self.held:
+            return []
+        return [lock for lock in resource.locks.values() if lock in self.since]
+
     def to_expire(self, resource: Resource, modes: Iterable[int]) -> Iterator[Lock]:
         """Yield the locks that have to yield to one of these modes, unless their EXPIRE has been sent."""
         yielding = 0

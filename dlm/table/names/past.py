@@ -55,14 +55,36 @@ def _before(past: Past, event: Event) -> Past:
 
 def recent(table: TableState, key: bytes, upto: int, limit: int) -> dict[str, Any]:
     """Return the last ``limit`` events of a name up to a position, msgpack-able."""
-    events = [event for event in table.history.events(key) if event.row[0] <= upto]
+    known = table.history.events(key)
+    events, suspensions = [event for event in known if event.row[0] <= upto], _suspensions(table, key, known)
+    rows = [
+        {**plain(event), "suspended": True} if index in suspensions else plain(event)
+        for index, event in enumerate(events)
+        if index >= len(events) - limit
+    ]
     return {
         "position": table.applied,
         "since": table.history.since,
         "own_since": table.history.own_since,
         "now_us": table.now,
-        "events": [plain(event) for event in events[max(0, len(events) - limit) :]],
+        "events": rows,
     }
+
+
+def _suspensions(table: TableState, key: bytes, events: list[Event]) -> set[int]:
+    """Return the indexes of the events that ended a lock which has been resumed since, or can still be.
+
+    Such a lock had only a ticket, so its parking is recorded like the end of an ordinary lock (M26).
+    """
+    entry, found = table.peek(key), set()
+    fences = {lock.fence for lock in table.waits.overdue.suspended(entry.resource if entry else None)}
+    for index in reversed(range(len(events))):
+        _, _, what, _, _, _, fence, _, fence_before, *_ = events[index].row
+        if what == "resumed":
+            fences.add(fence)
+        elif what in ("lost", "released") and fence_before in fences:
+            found.add(index)
+    return found
 
 
 def past(table: TableState, key: bytes, position: int) -> dict[str, Any]:

@@ -5,7 +5,7 @@ import { lockLink, permitsInUse, program, waitTone } from "./locks.js";
 
 const MAX_BESIDE = 5;
 const TONES = { granted: "ok", converted: "ok", waiting: "warning", refused: "critical", lost: "critical",
-  broken: "critical", expired: "critical", orphaned: "critical" };
+  broken: "critical", expired: "critical", orphaned: "critical", suspended: "warning" };
 const RECIPES = {
   semaphore: { wanted: "permit", reason: "Each request waits until any of the holders releases its permit." },
   election: { held: "leader", wanted: "leadership", reason: "The candidates are on standby until the leader's term ends." },
@@ -37,11 +37,13 @@ export function showLock(lock, { cluster: { node: seenFrom }, locks }) {
   show("summary", !lock ? "Asking the daemon…" : lock.problem ?? lock.missing ?? summary(lock));
   if (!lock?.events) return;
   byId("why").hidden = !lock.waiting && lock.withheld.length === 0;
-  byId("queue").hidden = !lock.held && !lock.waiting;
+  byId("queue").hidden = !lock.held && !lock.waiting && lock.suspended.length === 0;
   show("reasons", reasons(lock, locks.waits ?? []));
   const held = (row) => lock.permits ? `permit ${row.permit}` : recipe?.held ?? row.mode;
-  show("holders", remarked(["Program", "Mode", "Held for", "Fence"], lock.holders.map((row) =>
-    [program(row), chip("ok", held(row)), row.since, fence(row), row.remark])) || none("No holders."),
+  show("holders", remarked(["Program", "Mode", "Held for", "Fence"], [
+    ...lock.holders.map((row) => [program(row), chip("ok", held(row)), row.since, fence(row), row.remark]),
+    ...lock.suspended.map((row) => [program(row), chip("warning", row.mode), null, fence(row), row.remark]),
+  ]) || none("No holders."),
   more(lock.held, lock.holders));
   show("waiters", remarked(["Program", "Position", "Wants", "Waited"], merged(lock.waiters).map((row) => [
     program(row), row.first === row.last ? row.first : `${row.first}–${row.last}`,
@@ -59,7 +61,7 @@ export function showLock(lock, { cluster: { node: seenFrom }, locks }) {
     : `The latest events recorded by ${seenFrom}. None are recorded while the name is private to another node.`);
 }
 
-function summary({ known, owner, held, waiting, holders, recipe, permits, job }) {
+function summary({ known, owner, held, waiting, holders, suspended, recipe, permits, job }) {
   if (!known) return `Only ${owner} knows the locks on this name, and it cannot be queried.`;
   if (job) {
     const isRunning = holders.some((row) => row.mode === "EX");
@@ -67,6 +69,9 @@ function summary({ known, owner, held, waiting, holders, recipe, permits, job })
       chip(isRunning ? "ok" : "unknown", isRunning ? "running" : "not running"),
       chip(job.succeeded ? "ok" : isRunning ? "unknown" : "warning", job.text), job.started && small(job.started),
     ];
+  }
+  if (!held && !waiting && suspended.length > 0) {
+    return [chip("warning", "suspended"), " Its program can resume it until a conflicting request arrives."];
   }
   if (!held && !waiting) return "Nobody holds this name or waits for it.";
   if (recipe?.kind === "election") {

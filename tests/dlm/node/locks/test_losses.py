@@ -7,6 +7,7 @@ from dlm.node.transitions import Transitions
 from tests.dlm.bus import LEASE, Bus
 from tests.dlm.caching import done, idle
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
+from tests.dlm.raw_sessions import Raw, stable_stage
 from tests.mutation import fails_with, reverted
 from vsync.service import Credentials
 from vsync.testing.simulator.host import SESSION
@@ -211,3 +212,33 @@ def test_a_remote_program_that_leaves_a_node_without_a_lease_has_lost_its_lock(s
     holder.reset(goes_to=None)
     stage.until(lambda: stage.account.logged(1))
     assert stage.account.logged(1) == [("no_lease", 1, ["r"])]
+
+
+def close_by_node(stage, client):
+    stage.cluster[1].interrupted(client.end.number, "slow")
+    stage.cluster[1].close_session(client.end.number)
+    Raw(stage, 2).lock(name=b"other")
+
+
+def stall_with_rival(stage, client):
+    stage.cluster[1].pause()
+    Raw(stage, 2).lock(name=b"other")
+    stage.cluster[1].resume()
+
+
+def stop_unanswered(stage, client):
+    stage.stop(1)
+
+
+@pytest.mark.parametrize("end", [close_by_node, stall_with_rival, stop_unanswered])
+def test_the_log_says_which_of_the_locks_can_still_be_resumed(end):
+    stage = stable_stage()
+    account, client = Account(stage.locks.lockers), Raw(stage, 1)
+    fence = client.hold()
+    client.lock(2, b"other")
+    if end is stall_with_rival:
+        client.ticket(2, 2)
+    end(stage, client)
+    stage.cluster.advance(KEEP_S + 6 * LEASE_S)
+    assert [(line["count"], line.get("suspended")) for line in account.lines(1)] == [(2, ["r"])]
+    assert Raw(stage, 2).resume()["fence"] == fence
