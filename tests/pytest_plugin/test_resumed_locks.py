@@ -9,6 +9,7 @@ import pytest
 
 import dlm
 from dlm.restart_limits import OVERDUE_US
+from dlm.session.keeping.verdicts import FORGOTTEN_AFTER_US
 from dlm.testing.clusters import DaemonCluster, MemoryCluster
 
 REPAIRS = {"kill": "restart", "stop": "restart", "pause": "resume", "partition": "heal"}
@@ -155,3 +156,20 @@ def test_the_lock_of_another_process_is_resumed(cluster):
         cluster.settle()
         child.communicate(b"\n", timeout=60)
     assert child.returncode == 0
+
+
+@pytest.mark.parametrize("fault", ["kill", "pause", "partition", "no quorum"])
+def test_a_forgotten_handle_is_released_by_the_clock_of_the_cluster(cluster, fault, caplog):
+    forgotten, watched = (cluster.connect("a").acquire(name) for name in ("forgotten", "watched"))
+    cluster.advance(TICKET_S)
+    cluster.partition("a", "b") if fault == "no quorum" else getattr(cluster, fault)("a")
+    cluster.advance(3600 if fault == "no quorum" else 120)  # the time of a suspension does not count
+    assert (forgotten.valid, watched.valid) == (False, False)
+    repair(cluster, "partition" if fault == "no quorum" else fault)
+    cluster.advance(FORGOTTEN_AFTER_US / 1e6 - 5)
+    holders = cluster.connect("b").holders  # a request from this thread would give the lock up
+    assert (len(holders("forgotten")), watched.valid) == (1, True)
+    cluster.advance(10)
+    assert (len(holders("forgotten")), len(holders("watched"))) == (0, 1)
+    assert forgotten.lost.reason == "forgotten"
+    cluster.wait_until(lambda: "'forgotten'" in caplog.text)

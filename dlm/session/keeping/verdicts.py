@@ -89,6 +89,12 @@ class Verdicts:
         self._is_reviewing = True
         return rest_s * (1 + len(notes) // LOCKS_PER_REVIEW)
 
+    def release_forgotten(self) -> None:
+        """Do not wait for the next review, because an in-memory test cluster has moved its clock."""
+        for note in self._doubted.copy().values():
+            if (held := note()) is not None and self._is_open(note, held):
+                self._release_if_forgotten(note, held)
+
     def _release_if_forgotten(self, note: Registration, held: LockHandle) -> None:
         """Only the time for which the lock has been valid counts. The end of a block releases its lock anyway."""
         if note.holder is not None or note.is_exempt or held.loss_now():
