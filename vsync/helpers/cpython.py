@@ -147,12 +147,14 @@ def actions_of(parser: ArgumentParser) -> list[Action]:
 
 
 def from_c(error: BaseException) -> bool:
-    """True if a builtin that the catching function called has raised ``error``, and not a signal handler.
+    """True if a builtin that the catching function called has raised ``error``, and not an interrupt.
 
-    Why: both can raise the same type. Only the handler leaves a frame in the traceback.
+    Why: both can raise the same type. A signal handler leaves a frame in the traceback. Another thread leaves none,
+    but ``PyThreadState_SetAsyncExc`` takes only a class, so its exception has no arguments or a type of its own.
     If it breaks: an error that the library would handle, such as that of a closed socket, reaches the program.
     """
-    return error.__traceback__ is not None and error.__traceback__.tb_next is None
+    has_no_frame = error.__traceback__ is not None and error.__traceback__.tb_next is None
+    return has_no_frame and bool(error.args) and type(error).__module__ in ("builtins", "ssl")
 
 
 def has_tls_state(sock: object) -> bool:
@@ -164,14 +166,20 @@ def has_tls_state(sock: object) -> bool:
     return getattr(sock, "_sslobj", None) is not None
 
 
+# Before adding a version, run tests/vsync/ipc/remote/test_shared_tls.py on it, and add it to ``.ci/run``.
+_TLS_WRITE_VERSIONS = (3, 11), (3, 12), (3, 13), (3, 14), (3, 15)
+
+
 def tls_write_of(sock: object) -> Callable[[memoryview], int] | None:
     """Return the builtin behind ``SSLSocket.send``. It holds its buffer, and runs signal handlers only at its end.
 
     Why: ``vsync.ipc.remote.shared_tls`` must know which Python function is running while OpenSSL writes.
-    If it breaks: this returns ``None``, as it does without the GIL, and a thread sends all remote requests.
+    If it breaks: two threads could be in OpenSSL together, because neither behaviour is documented. So this returns
+    ``None`` on an untested version, as it does without the GIL, and a thread sends all remote requests.
     """
     write = getattr(getattr(sock, "_sslobj", None), "write", None)
-    is_usable = isinstance(write, BuiltinFunctionType) and has_gil()
+    is_tested = sys.implementation.name == "cpython" and sys.version_info[:2] in _TLS_WRITE_VERSIONS
+    is_usable = is_tested and isinstance(write, BuiltinFunctionType) and has_gil()
     return write if is_usable and hasattr(sys, "_current_frames") else None
 
 

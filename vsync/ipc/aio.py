@@ -165,18 +165,31 @@ class SocketLoopChannel(ipc.SocketBase, LoopChannel):
 
     def _send(self, frame: bytes) -> None:
         waiting = bool(self._unsent)
-        self._unsent += frame
-        if not waiting and not self._write():
-            self._sent.clear()
-            self.loop.add_writer(self._socket, self._writable)
+        try:
+            self._unsent += frame
+            if not waiting and not self._write():
+                self._write_later()
+        except BaseException:
+            if self._unsent and not self.loop.is_closed():  # later frames would wait behind it forever
+                self._write_later()
+            raise
+
+    def _write_later(self) -> None:
+        self._sent.clear()
+        self.loop.add_writer(self._socket, self._writable)
 
     def _write(self) -> bool:
         """Send what the socket takes. Return whether nothing is left."""
+        unsent = self._unsent
         try:
-            del self._unsent[: self._socket.send(self._unsent)]
+            # This is ``del unsent[: send(unsent)]`` in a single builtin call. An interrupt between the two steps
+            # would leave bytes in the queue that have been sent.
+            next(map(unsent.__delitem__, map(slice, map(self._socket.send, [unsent]))))
         except BlockingIOError:
             pass
-        except OSError:
+        except OSError as error:
+            if error.errno is None:  # an interrupt, such as a timeout
+                raise
             # ``_readable`` notices the end, too. Close handlers must not run in the middle of a call.
             self._unsent.clear()
             hang_up(self._socket)

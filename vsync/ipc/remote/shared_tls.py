@@ -21,8 +21,9 @@ import select
 import ssl
 import threading
 from collections.abc import Callable
+from types import CodeType
 
-from vsync.helpers.cpython import from_c, running_code, tls_write_of
+from vsync.helpers.cpython import from_c, get_frame, running_code, tls_write_of
 from vsync.helpers.polling import new_poll
 from vsync.ipc.reply import Signal, wait_until
 from vsync.ipc.reply_socket import has_native_threads
@@ -39,17 +40,19 @@ _TUNNEL = None  # its entry in the line
 class _Turn:
     """A caller's entry in the line."""
 
-    __slots__ = ("thread", "view")
+    __slots__ = ("code", "thread", "view")
 
     def __init__(self, data: bytes) -> None:
         self.view, self.thread = memoryview(data), threading.get_ident()
+        #: Of the function that calls OpenSSL, which notes it itself, because a tool may have wrapped or rewritten it.
+        self.code: CodeType | None = None
 
     def revoke(self) -> bool:
         """Return ``False`` if its thread may be in OpenSSL now. Otherwise this turn never gets there again."""
         try:
             self.view.release()
         except BufferError:
-            return running_code(self.thread) not in (None, SharedTls._write.__code__)
+            return self.code is not None and running_code(self.thread) not in (None, self.code)
         return True
 
 
@@ -89,7 +92,7 @@ class SharedTls:
             wait_until(lambda: line[:2] != [_TUNNEL, turn], TURN_S, self._line_moved)
         is_taken = False
         if line[:1] == [turn] and not self.unsent and (write := self._tls_write) and self._has_room():
-            is_taken = (is_current is None or is_current()) and self._write(write, turn.view, data)
+            is_taken = (is_current is None or is_current()) and self._write(write, turn, data)
         self._leave(turn)
         return is_taken
 
@@ -98,9 +101,10 @@ class SharedTls:
         poll.register(self.descriptor, select.POLLOUT)
         return poll.poll(0) == [(self.descriptor, select.POLLOUT)]
 
-    def _write(self, write: Callable[[memoryview], int], view: memoryview, data: bytes) -> bool:
+    def _write(self, write: Callable[[memoryview], int], turn: _Turn, data: bytes) -> bool:
+        turn.code = get_frame().f_code
         try:
-            write(view)
+            write(turn.view)
         except (OSError, ValueError) as error:
             if not from_c(error):
                 raise

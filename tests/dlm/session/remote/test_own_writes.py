@@ -111,7 +111,7 @@ def test_a_handler_that_interrupts_a_write_for_three_leases_costs_no_lock(site):
     def handler(_, frame):
         if frame.f_code is SharedTls._write.__code__:
             with contextlib.suppress(BufferError):  # it shows that the builtin is running
-                frame.f_locals["view"].release()
+                frame.f_locals["turn"].view.release()
                 return
             signal.setitimer(signal.ITIMER_REAL, 0)
             end = boot_us() + 3 * channel.pace.answer.lease

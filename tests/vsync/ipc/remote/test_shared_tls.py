@@ -1,12 +1,11 @@
 """Callers and the tunnel take turns with a real TLS connection."""
 
 import contextlib
-import fcntl
 import itertools
 import os
-import signal
 import socket
 import ssl
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -14,6 +13,7 @@ import pytest
 
 from tests.dlm.session.scenarios.steps import Stepper, strike
 from tests.mutation import fails_with, reverted
+from tests.vsync.ipc.interrupts import JobTimeout, asynchronous, on_arrival
 from tests.waiting import until
 from vsync.ipc.remote import shared_tls
 from vsync.ipc.remote.shared_tls import SHORT, SharedTls, _Turn
@@ -38,25 +38,17 @@ class Link:
                 data += self.node.recv(1 << 16)
         return data
 
-    @contextlib.contextmanager
     def signal_inside_the_write(self, handler):
-        """The kernel sends SIGIO while it delivers the bytes, so the handler runs before the call returns."""
-        flags = fcntl.fcntl(self.node, fcntl.F_GETFL)
+        signals = itertools.count()
 
         def once(*_):
-            fcntl.fcntl(self.node, fcntl.F_SETFL, flags)
+            if next(signals):
+                return
             with pytest.raises(BufferError):
                 self.tls._line[0].view.release()
             handler()
 
-        previous = signal.signal(signal.SIGIO, once)
-        fcntl.fcntl(self.node, fcntl.F_SETOWN, os.getpid())
-        fcntl.fcntl(self.node, fcntl.F_SETFL, flags | os.O_ASYNC)
-        try:
-            yield
-        finally:
-            fcntl.fcntl(self.node, fcntl.F_SETFL, flags)
-            signal.signal(signal.SIGIO, previous)
+        return on_arrival(self.node, once)
 
 
 @pytest.fixture
@@ -121,8 +113,27 @@ def test_an_exception_inside_the_write_reaches_the_program_and_repeats_nothing(l
     assert link.received() == b"caller lease"
 
 
-@fails_with(reverted(_Turn.revoke, "(None, SharedTls._write.__code__)", "()"))
-def test_a_turn_is_not_revoked_while_its_thread_is_in_the_builtin(link, monkeypatch):
+@pytest.mark.parametrize("error", [TimeoutError, ValueError, ssl.SSLWantWriteError, JobTimeout])
+def test_an_exception_from_another_thread_reaches_the_program_and_repeats_nothing(link, error):
+    with on_arrival(link.node, asynchronous(error)), pytest.raises(error):
+        link.send(b"caller")
+    link.tunnel_sends(b" lease")
+    assert link.received() == b"caller lease"
+
+
+def test_callers_queue_their_frames_on_an_untested_python(tls_pair, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "version_info", (3, 99, 0))
+        tls = SharedTls(tls_pair[0])
+    assert not tls.try_write(b"caller")
+
+
+@pytest.mark.parametrize("is_wrapped", [False, True])
+@fails_with(reverted(_Turn.revoke, "(None, self.code)", "()"))
+def test_a_turn_is_not_revoked_while_its_thread_is_in_the_builtin(link, monkeypatch, is_wrapped):
+    if is_wrapped:  # as by a tool that traces functions
+        write = SharedTls._write
+        monkeypatch.setattr(SharedTls, "_write", lambda *args: write(*args))
     monkeypatch.setattr(shared_tls, "SHORT", size := 1 << 22)
     near, far = socket.socketpair()
     link.tls._tls_write = near.sendall
