@@ -75,6 +75,15 @@ install_newest() {  # the newest Python, without optional packages
   uv_install "$PWD/.venv/newest/bin/python" -e '.[test]'
 }
 
+install_between() {  # the Pythons between the oldest and the newest, for what depends on CPython's internals
+  need venv
+  local version
+  for version in "${BETWEEN[@]}"; do
+    conda_install "python$version" "python=$version"
+    uv_install "$PWD/.venv/python$version/bin/python" -e '.[test]'
+  done
+}
+
 install_kubernetes() {
   need venv
   conda_install kubernetes kubernetes-{server,client}=1.34

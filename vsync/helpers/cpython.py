@@ -26,7 +26,8 @@ if TYPE_CHECKING:
 __all__ = [
     "LOOKUP_HELPERS", "LOOP_GETTER", "THREAD_CONTEXT", "GeneratorManager", "NativeRLock", "actions_of",
     "call_after_joining_threads", "from_c", "get_frame", "has_gil", "has_tls_state", "is_last_turn",
-    "loop_or_none", "referenced_context", "running_code", "sha256", "starting_threads", "tls_write_of",
+    "loop_or_none", "plain_signal", "referenced_context", "running_code", "sha256", "starting_threads",
+    "tls_write_of",
 ]  # fmt: skip
 
 # Why: only the stack tells which statement, generator or job is calling. ``inspect.currentframe`` costs a call.
@@ -200,6 +201,14 @@ def running_code(thread: int) -> CodeType | None:
             gc.enable()
     return None if frame is None else frame.f_code
 
+
+# Why: each TLS write asks whether SIGPIPE is ignored. ``signal`` has the same functions, but converts their results
+# to enums, which takes several times as long as the calls, and slows the start of a client.
+# If it breaks: importing the client fails.
+if TYPE_CHECKING:
+    import signal as plain_signal
+else:
+    import _signal as plain_signal
 
 # Why: ``hashlib`` loads OpenSSL, which slows the start of a client that only hashes a few short values.
 # If it breaks: ``hashlib`` computes the same digests.

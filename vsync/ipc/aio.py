@@ -23,7 +23,7 @@ from vsync.ipc import socket_channel as ipc
 from vsync.ipc.channel import Channel
 from vsync.ipc.framing import encode
 from vsync.ipc.local import LocalBase
-from vsync.ipc.portability import refuse_windows
+from vsync.ipc.portability import NO_SIGPIPE, refuse_windows
 from vsync.ipc.sessions import LocalHost
 from vsync.ipc.socket_writer import hang_up
 
@@ -118,7 +118,7 @@ class SocketLoopChannel(ipc.SocketBase, LoopChannel):
                 await self._connect()
                 greeted = boot_us()
                 with contextlib.suppress(BrokenPipeError):  # the daemon has said why, or there is nothing to read
-                    await self.loop.sock_sendall(self._socket, ipc.hello(name))
+                    self._socket.sendall(ipc.hello(name), NO_SIGPIPE)  # a new socket has room for it
                 await self._await_welcome(greeted)
         self._begin_reading()
 
@@ -184,7 +184,7 @@ class SocketLoopChannel(ipc.SocketBase, LoopChannel):
         try:
             # This is ``del unsent[: send(unsent)]`` in a single builtin call. An interrupt between the two steps
             # would leave bytes in the queue that have been sent.
-            next(map(unsent.__delitem__, map(slice, map(self._socket.send, [unsent]))))
+            next(map(unsent.__delitem__, map(slice, map(self._socket.send, [unsent], [NO_SIGPIPE]))))
         except BlockingIOError:
             pass
         except OSError as error:

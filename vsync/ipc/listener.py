@@ -11,6 +11,7 @@ from pathlib import Path
 
 from vsync.errors import TransportError
 from vsync.helpers.polling import PollSet
+from vsync.ipc.portability import NO_SIGPIPE
 
 __all__ = ["Listener", "listen", "second_socket"]
 
@@ -45,7 +46,7 @@ class Listener:
         spare, self._spare = self._spare, -1
         os.close(spare)
         with contextlib.suppress(OSError), self.socket.accept()[0] as client:
-            client.send(last_frame)
+            client.send(last_frame, NO_SIGPIPE)
         self.take_spare()
 
     def take_spare(self) -> None:

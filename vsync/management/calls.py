@@ -12,6 +12,7 @@ from typing import Any
 
 from vsync.errors import RequestFailed
 from vsync.helpers.url import host_and_port
+from vsync.ipc.portability import without_sigpipe
 from vsync.ipc.remote.key_exchange import ClientContexts
 from vsync.ipc.remote.tls import reason
 from vsync.keystore import contents
@@ -93,7 +94,7 @@ def _open(port: str, deadline: float, server_name: str | None) -> ssl.SSLSocket:
 
 def _handshake(context: ssl.SSLContext, plain: socket.socket, port: str, server_name: str | None) -> ssl.SSLSocket:
     try:
-        return context.wrap_socket(plain, server_hostname=server_name)
+        return without_sigpipe(lambda: context.wrap_socket(plain, server_hostname=server_name))
     except TimeoutError:
         raise HandshakeTimedOut("unreachable", f"{port} does not respond (timed out)") from None
     except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError):  # the node has closed the connection

@@ -11,6 +11,7 @@ import msgpack
 
 from vsync.errors import RequestFailed
 from vsync.helpers.shapes import COUNT, PAIR, either, fits, unpacked
+from vsync.ipc.portability import without_sigpipe
 from vsync.keystore import contents
 
 __all__ = [
@@ -104,7 +105,7 @@ def send(connection: socket.socket, data: bytes, deadline: float) -> None:
     rest = memoryview(len(data).to_bytes(4, "big") + data)
     while rest:  # with TLS, ``sendall`` begins the timeout again for each piece
         connection.settimeout(time_left(deadline))
-        rest = rest[connection.send(rest) :]
+        rest = rest[without_sigpipe(connection.send, rest) :]
 
 
 def receive(connection: socket.socket, limit: int, deadline: float) -> bytes:
@@ -119,7 +120,7 @@ def _exactly(connection: socket.socket, length: int, deadline: float) -> bytes:
     data = bytearray()
     while len(data) < length:
         connection.settimeout(time_left(deadline))
-        if not (more := connection.recv(length - len(data))):
+        if not (more := without_sigpipe(connection.recv, length - len(data))):
             raise ConnectionAbortedError("the connection was closed")
         data += more
     return bytes(data)

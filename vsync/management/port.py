@@ -15,6 +15,7 @@ from vsync.errors import NotConnected, RequestFailed, VsyncError
 from vsync.helpers.forked import close_in_child
 from vsync.helpers.url import host_and_port, host_text
 from vsync.ipc.bounded_server import BoundedServer
+from vsync.ipc.portability import without_sigpipe
 from vsync.ipc.remote.tls import reason
 from vsync.keystore.ports import join_address
 from vsync.management import messages
@@ -62,7 +63,7 @@ class _Listener(BoundedServer):
             deadline = time.monotonic() + CALL_S
             plain.settimeout(CALL_S)
             plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            with self._context().wrap_socket(plain, server_side=True) as connection:
+            with without_sigpipe(lambda: self._context().wrap_socket(plain, server_side=True)) as connection:
                 data = messages.receive(connection, messages.MAX_REQUEST, deadline)
                 unused = messages.time_left(deadline)
                 reply = messages.encode_reply(self._result(data, client_address[0]))

@@ -29,6 +29,7 @@ from vsync.errors import ConfigError, VsyncError
 from vsync.helpers.logs import configure, get_logger
 from vsync.ipc import socket_channel as ipc
 from vsync.ipc.channel import Channel
+from vsync.ipc.portability import without_sigpipe
 from vsync.ipc.reply import Reply, wait_until
 from vsync.runtime.process_setup import set_up_process
 from vsync.runtime.thread import STOP_S, LaunchSettings, NodeThread, leave_limit_s
@@ -114,12 +115,12 @@ class NodeProcess:
 
     def _order(self, *words: str) -> None:
         with self._lock, contextlib.suppress(OSError):  # it has ended
-            self._control.send(words)
+            without_sigpipe(self._control.send, words)
 
     def _started(self, settings: LaunchSettings) -> Any:
         """Return the configuration that the child reports. Raises what the child failed with."""
         try:
-            self._control.send((settings, os.getpid(), str(self._folder), _log_level()))
+            without_sigpipe(self._control.send, (settings, os.getpid(), str(self._folder), _log_level()))
             if not self._control.poll(START_S):
                 raise VsyncError(f"the node's process did not start within {START_S:g} s")
             answer = self._control.recv()

@@ -31,7 +31,7 @@ def on_arrival(receiver, handler):
 
 
 def asynchronous(error):
-    """Return a handler that raises ``error`` as another thread would. It has no frame, and ignores its arguments."""
+    """Return a handler that raises ``error`` as another thread would. It has no frame of its own."""
     prototype = ctypes.PYFUNCTYPE(ctypes.c_int, ctypes.c_ulong, ctypes.py_object, ctypes.c_int, ctypes.py_object)
     set_exception = prototype(("PyThreadState_SetAsyncExc", ctypes.pythonapi))
     return functools.partial(set_exception, threading.get_ident(), error)

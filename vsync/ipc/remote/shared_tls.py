@@ -25,6 +25,7 @@ from types import CodeType
 
 from vsync.helpers.cpython import from_c, get_frame, running_code, tls_write_of
 from vsync.helpers.polling import new_poll
+from vsync.ipc.portability import ignores_sigpipe, without_sigpipe
 from vsync.ipc.reply import Signal, wait_until
 from vsync.ipc.reply_socket import has_native_threads
 from vsync.ipc.socket_channel import RECEIVE
@@ -44,7 +45,7 @@ class _Turn:
 
     def __init__(self, data: bytes) -> None:
         self.view, self.thread = memoryview(data), threading.get_ident()
-        #: Of the function that calls OpenSSL, which notes it itself, because a tool may have wrapped or rewritten it.
+        #: What is running while OpenSSL writes. ``_write`` notes it, because a tool may have wrapped that method.
         self.code: CodeType | None = None
 
     def revoke(self) -> bool:
@@ -83,7 +84,8 @@ class SharedTls:
         # gevent may have replaced the threads. A child that was forked without Python's hooks has a copy of the
         # TLS state, and would reuse its parent's nonces.
         is_same_program = threading.Lock is self._lock_type and os.getpid() == self._pid
-        may_write = is_same_program and self._tls_write is not None
+        # A caller does not block SIGPIPE for its write, because an interrupt could leave it blocked.
+        may_write = is_same_program and self._tls_write is not None and ignores_sigpipe()
         if len(data) > SHORT or not may_write:
             return False
         turn, line = _Turn(data), self._line
@@ -128,7 +130,7 @@ class SharedTls:
         """Read once. Return ``None`` if nothing has arrived. Raises ``OSError``."""
         self._take_turn()
         try:
-            return self.socket.recv(RECEIVE)
+            return without_sigpipe(self.socket.recv, RECEIVE)
         except _NOT_NOW:
             return None
         finally:
@@ -138,7 +140,7 @@ class SharedTls:
         """Send a part of ``unsent``. Raises ``OSError``."""
         self._take_turn()
         try:
-            count = self.socket.send(bytes(self.unsent[:RECEIVE]))
+            count = without_sigpipe(self.socket.send, bytes(self.unsent[:RECEIVE]))
         except _NOT_NOW:
             count = 0
         except ConnectionError:  # reading finds the end, after the last frames
@@ -171,4 +173,4 @@ class SharedTls:
                 has_revoked = True
                 self._leave(first)
         if has_revoked and not self.is_congested:  # else the unfinished record is the tunnel's own
-            self.socket.send(b"")  # OpenSSL refuses a write that is shorter than an unfinished one
+            without_sigpipe(self.socket.send, b"")  # OpenSSL refuses a write that is shorter than an unfinished one
