@@ -167,7 +167,7 @@ def has_tls_state(sock: object) -> bool:
     return getattr(sock, "_sslobj", None) is not None
 
 
-# Before adding a version, run tests/vsync/ipc/remote/test_shared_tls.py on it, and add it to ``.ci/run``.
+# Before adding a version, make the group ``pythons`` of ``.ci/run`` run test_shared_tls.py on it.
 _TLS_WRITE_VERSIONS = (3, 11), (3, 12), (3, 13), (3, 14), (3, 15)
 
 

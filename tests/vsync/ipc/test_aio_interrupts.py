@@ -9,7 +9,7 @@ import pytest
 
 from tests.dlm.session.scenarios.steps import Stepper
 from tests.in_loop import in_loop, turns
-from tests.vsync.ipc.interrupts import asynchronous, on_arrival
+from tests.vsync.ipc.interrupts import on_arrival
 from vsync.ipc.aio import SocketLoopChannel
 
 
@@ -49,8 +49,11 @@ async def test_a_frame_arrives_at_most_once_after_an_exception_at_any_step(is_qu
 
 
 @in_loop
-async def test_a_timeout_from_another_thread_reaches_the_program_and_the_session_continues():
+async def test_a_timeout_from_a_signal_handler_reaches_the_program_and_the_session_continues():
+    def time_out(*_):
+        raise TimeoutError
+
     with connected() as (channel, far):
-        with on_arrival(far, asynchronous(TimeoutError)), pytest.raises(TimeoutError):
+        with on_arrival(far, time_out), pytest.raises(TimeoutError):
             channel._send(b"frame")
         assert await received_with_a_later_frame(channel, far) == b"frame."
