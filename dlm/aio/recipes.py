@@ -156,8 +156,12 @@ class _Terms:
         entry = self._entry
         try:
             if entry.value is not None:
-                with suppress(LockLost):
+                try:
                     await entry.value.resign()
+                except LockLost as lost:
+                    lost.__traceback__ = (
+                        None  # its cycle would keep this iterator, and the next term, after `break`
+                    )
             entry.clear()
             term: AsyncTerm | None = await self._loop.next_term(entry)
             entry.value = term

@@ -97,7 +97,7 @@ class Verdicts:
 
     def _release_if_forgotten(self, note: Registration, held: LockHandle) -> None:
         """Only the time for which the lock has been valid counts. The end of a block releases its lock anyway."""
-        if note.holder is not None or note.is_exempt or held.loss_now():
+        if note.holder is not None or note.is_exempt or held._waiters or held.loss_now():
             note.returned_at = 0
             return
         now = note.session.clock_us()

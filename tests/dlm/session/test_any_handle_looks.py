@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import gc
 
 import pytest
 
@@ -106,6 +107,39 @@ def test_a_thread_releases_a_forgotten_lock_and_then_exits(channel, locks):
     assert held.lost.reason == "forgotten"
     until(lambda: not locks.connection.keeper.verdicts._is_reviewing)
     assert held not in [each() for each in verdicts.DOUBTED.get(b"x", {}).values()]
+
+
+@pytest.fixture
+def no_collector():
+    gc.disable()
+    yield
+    gc.enable()
+
+
+def test_the_exception_of_a_check_does_not_keep_a_dropped_handle_alive(channel, locks, no_collector):
+    def work():
+        held = locks.acquire("x")
+        with suspension(channel):
+            try:
+                held.check()
+            except dlm.LockSuspended:
+                return
+
+    work()
+    channel.wait_sent("unlock")
+
+
+@in_loop
+async def test_a_break_ends_the_term_also_after_a_lost_term(dlm_cluster, no_collector):
+    async with dlm.AsyncClient() as locks:
+        terms = []
+        async for term in locks.election("e"):
+            terms.append(term)
+            if len(terms) == 2:
+                break
+            await asyncio.to_thread(dlm_cluster.break_lock, term.held.name)
+            assert await term.lost.wait(30)
+        assert terms[1].released
 
 
 def test_a_lock_of_our_own_code_is_never_forgotten(channel, locks):

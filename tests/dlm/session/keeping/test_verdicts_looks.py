@@ -371,6 +371,19 @@ def test_the_time_counts_from_the_latest_return():
         assert holder.would_be_valid()
 
 
+def test_no_part_of_a_multi_lock_is_forgotten_while_the_program_waits_for_another_part(monkeypatch):
+    holder = Holder("all")
+    end = crash(holder.stage)
+    assert not holder.held.valid
+    waiting = holder.stage.begin(holder.program, holder.held.wait_valid)
+    with monkeypatch.context() as patch:
+        patch.setattr(holder.held["s"]._kept, "needs_resume", bool)
+        end()
+        holder.stage.cluster.advance(2 * FORGOTTEN_S)
+        assert (would_be_valid(holder.held["r"]), would_be_valid(holder.held["s"])) == (True, False)
+    assert holder.stage.result(waiting) is True
+
+
 def test_a_valid_look_ends_the_effects_of_an_earlier_suspension():
     holder = Holder()
     holder.go_through(crash)
