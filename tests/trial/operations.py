@@ -29,7 +29,6 @@ def upgrade(site, chance):
         site.install_current_code(host)
         _restart(site, host)
         assert vsync.__version__ in _started_versions(host), f"{host} does not run the current code"
-    site.start_sole_holders()
 
 
 def _started_versions(host):

@@ -30,8 +30,8 @@ class Site:
 
     A program never releases its own lock, which shows needless losses. A rival waits for all these locks, so a
     premature grant shows as two holders. In addition, all programs take turns with one lock, except
-    the ``HOLDERS``, which are remote and have only their own lock. After the upgrade, each place also has a program
-    whose lock has no rival.
+    the ``HOLDERS``, which are remote and have only their own lock. Each place also has a program whose lock has no
+    rival.
     """
 
     def __init__(self, rig, directory, monitor):
@@ -70,6 +70,7 @@ class Site:
         for place in REMOTE_PLACES:
             self._start_programs(remote, place)
         self._start_holders(remote)
+        self._start_sole_holders()
         self.wait_for_programs()
         wanted = {f"own-{place}-{library}": RIVAL_S for place in (*NAMES, *REMOTE_PLACES) for library in LIBRARIES}
         self._start_program(remote, "rival", "new", wanted | dict.fromkeys(HOLDERS, RIVAL_S))
@@ -132,8 +133,8 @@ class Site:
         arguments = json.dumps([str(self.directory), name, is_old, holds | {"turns": TURN_S}])
         self._spawn(machine, name, library, "tests.trial.program", arguments)
 
-    def start_sole_holders(self):
-        """Their guarantee needs upgraded nodes, and a lockspace that ``answer_change`` does not affect."""
+    def _start_sole_holders(self):
+        """Their guarantee needs a lockspace that ``answer_change`` does not affect."""
         self.hosts[0].must(f"dlm space create {UNCONTENDED} --answer stable --mode 666")
         for place, machine in (self._hosts | dict.fromkeys(REMOTE_PLACES, self.rig[REMOTE])).items():
             self._start_sole_holder(machine, place)
