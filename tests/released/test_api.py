@@ -67,7 +67,7 @@ def test_every_metric_of_every_release_has_its_type_and_labels(mixed: Cluster) -
             found |= {(name, label) for label in re.findall(r'(\w+)="', labels)}
         return sorted(promised - found)
 
-    with exporter(mixed.url("b")) as port:
+    with exporter(mixed.url("b"), jobs=["nightly"]) as port:
         becomes(lambda: get(port, "/readyz"), (200, "ok\n"))
         becomes(lambda: missing(get(port, "/metrics")[1]), [])  # a link has no round trip before its first ping
 

@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.live, pytest.mark.long]
 IMPORT_FEED = "import_feed('news', 0); print(open('news.log').read().split())"
 REQUEST = """
 async def request():
-    async with lifespan(app):
+    async with app.router.lifespan_context(app):
         print(await new_invoice())
 asyncio.run(request())
 """

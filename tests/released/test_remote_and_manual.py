@@ -23,6 +23,7 @@ STORED_FENCE = {
     "62f31b4c": 407899529501736961,
 }
 STORED_KEEP_MS = {"4fc77d6": 0, "68a3f4d": 12000, "e4889033": 12000, "74ccb8c2": 12000, "62f31b4c": 90000}
+STORED_LEASE_MS = {"62f31b4c": 7000}
 
 
 @pytest.mark.parametrize("daemons", ["today", "old"])
@@ -36,7 +37,7 @@ def test_stored_keys_serve_clients_of_both_releases(
         assert [status["votes"] for status in cluster.together("ab")] == [3, 3]
         with vsync.connect(cluster.url("b")) as session:
             settings = session.settings()["settings"]
-        assert settings["timing.lease_ms"] == 3000
+        assert settings["timing.lease_ms"] == STORED_LEASE_MS.get(release.name, 3000)
         assert settings.get("timing.keep_ms", 0) == STORED_KEEP_MS[release.name]
         fences = [STORED_FENCE[release.name]]
         for client in (old, today):

@@ -6,6 +6,7 @@ import pytest
 
 import dlm
 import vsync
+from tests.in_loop import in_loop
 from tests.released.cluster import LIMIT_S, SIXTH, for_releases
 from tests.released.stored_hosts import StoredHosts
 
@@ -33,7 +34,9 @@ def hosts(release):
         hosts.check_logs()
 
 
+@in_loop
 async def test_overdue_locks_are_resumed_with_their_tokens_and_watermarks(hosts):
+    """Send RESUME as their paused program would."""
     async with dlm.AsyncClient(hosts.url("p")) as client:
         for h, (space, name, fence, secret) in enumerate(OVERDUE, 1):
             if space != "default":
