@@ -233,8 +233,11 @@ class BarrierBase(Portable):
         claims, session, deadline = passage._claims, passage.seat._session, Deadline(self.timeout)
         if session.foreign:
             return
-        lost = passage.seat.loss_error()
-        passage.seat.abandon()
+        seat = passage.seat
+        lost = seat.loss_error(is_final=True) or (
+            seat._interruption() if seat._is_doubted and error is None else None
+        )
+        seat.abandon()
         for number in range(self.parties if error is None and lost is None else 0):
             asked = self._ask(claims, session, self._seat(passage.generation, number), Mode.CR, deadline)
             (await asked.granted()).abandon()

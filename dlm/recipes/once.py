@@ -408,7 +408,7 @@ async def once_per_in_thread(
         LockTimeout: The lock was not granted, and this period's run is not known to be in progress. For example,
             the holder has lost its connection, or its run has outlasted its period.
         LockLost: The lock was lost, so the run may not have been recorded. Or the program has last seen the lock
-            invalid when the job returns, and the job remains due.
+            invalid when the job returns, so the run counts as failed.
         NotConnected: The daemon is unavailable. If the job has run, the run may not have been recorded.
         InvalidRequest: The last recorded run is in the future (code ``clock``), the value block contains other data
             (code ``mismatch``), or the lockspace's ``value_limit`` is too small for the record.

@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable
 from types import FrameType
 from typing import NamedTuple, Self
+from weakref import WeakSet
 
 from tooz import ToozError, locking, utils
 
@@ -48,6 +49,7 @@ class VsyncLock(locking.Lock):
     def _reset(self) -> None:
         self._mutex = threading.RLock()
         self._holds: list[_Hold] = []
+        self._doubted: WeakSet[Held] = WeakSet()  #: ``is_still_owner`` was last false for the thread that holds it
 
     @at_hub
     def acquire(self, blocking: bool | float = True, shared: bool = False, timeout: float | None = None) -> bool:
@@ -88,8 +90,12 @@ class VsyncLock(locking.Lock):
     @at_hub
     def is_still_owner(self) -> bool:
         """True if the lock is certainly held at this moment. That takes no message."""
-        hold = self._meant()
-        return hold is not None and hold.held.valid
+        if (hold := self._meant()) is None:
+            return False
+        is_valid = hold.held.valid
+        if hold.thread is caller():
+            (self._doubted.discard if is_valid else self._doubted.add)(hold.held)
+        return is_valid
 
     @property
     @at_hub
@@ -119,8 +125,11 @@ class VsyncLock(locking.Lock):
         hold, valid = self._end(self._own if entered else self._meant)
         if hold and not entered and hold.thread in self._blocks:  # a generator has moved to this thread
             self._blocks.remove(hold.thread)
-        if hold and not valid and error is None and hold.backend.options.raises_if_lost:
-            raise ToozError(f"lock {name_text(self._key)!r} was lost before the end of its block")
+        if hold and error is None and hold.backend.options.raises_if_lost:
+            if not valid:
+                raise ToozError(f"lock {name_text(self._key)!r} was lost before the end of its block")
+            if hold.held in self._doubted:
+                raise ToozError(f"lock {name_text(self._key)!r} was suspended when its block last looked")
 
     def _own(self) -> _Hold | None:
         thread, generator, holds = caller(), running_generator(), self._holds[::-1]

@@ -32,7 +32,7 @@ __all__ = ["DOUBTED", "FORGOTTEN_AFTER_US", "Verdicts"]
 FORGOTTEN = "forgotten"  #: the reason of a doubted lock that has returned, and that the library has released
 FORGOTTEN_AFTER_US = 90_000_000  #: long enough for a program that looks once a minute
 REVIEWS_PER_LEASE = 4
-LOCKS_PER_REVIEW = 250  #: on average; more locks are reviewed less often
+LOCKS_PER_REVIEW = 1000  #: on average; more locks are reviewed less often
 LONG_WAIT_US = 5_000_000  #: a wait for a suspended lock is logged after this time
 WAIT_LOG_PAUSE_US = 30_000_000  #: between two such lines of a client
 
@@ -97,7 +97,7 @@ class Verdicts:
 
     def _release_if_forgotten(self, note: Registration, held: LockHandle) -> None:
         """Only the time for which the lock has been valid counts. The end of a block releases its lock anyway."""
-        if note.holder is not None or note.is_exempt or held._waiters or held.loss_now():
+        if note.holder is not None or held._waiters or held.converting or held.loss_now():
             note.returned_at = 0
             return
         now = note.session.clock_us()
@@ -105,10 +105,15 @@ class Verdicts:
         if now >= returned_at + FORGOTTEN_AFTER_US:
             self.give_up(note, FORGOTTEN)
 
+    def close(self) -> None:
+        """The client has ended, and its event loop may run no further review."""
+        for key, note in self._doubted.copy().items():
+            _unlist(note.name, key)
+
     def dropped(self, note: Registration) -> None:
         """The program has dropped a handle that it does not rely on, or that it has last seen invalid."""
         reason = note.lapse
-        if not reason and note.doubted and not (note.is_exempt or note.is_lost):
+        if not reason and note.doubted and not note.is_lost:
             kept = self._keeper.locks.get(note.serial)
             reason = (kept.place.over if kept is not None else note.session.closed) or FORGOTTEN
         if reason:
@@ -207,7 +212,9 @@ def _unlist(name: bytes, key: int) -> None:
 
 
 def _starts_over(new: LockHandle, held: LockHandle, note: Registration) -> bool:
-    """True if the thread or task that acquired ``held`` would wait for it through another client."""
+    """True if the thread or task that acquired and stored ``held`` would wait for it through another client."""
+    if note.holder is not None:
+        return False
     ours, theirs = new._session.channel.welcome, held._session.channel.welcome
     lineages = {ours.get("lineage"), theirs.get("lineage")} - {None}  # many clusters have the default name
     is_same_cluster = ours.get("cluster") == theirs.get("cluster") and len(lineages) <= 1

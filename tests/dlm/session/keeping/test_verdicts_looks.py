@@ -189,6 +189,21 @@ def test_the_next_use_of_a_cached_lock_inherits_no_doubt():
     assert (second.serial, second.user > first.user) == (first.serial, True)
 
 
+def test_a_part_that_has_been_released_leaves_no_doubt_about_the_others():
+    holder = Holder("all", in_block=True)
+    holder.go_through(crash, task=holder.other)
+    holder.acquirer(holder.held["r"].release)
+    assert holder.acquirer(lambda: holder.held["s"].valid)
+    assert holder.leave() is None
+
+
+def test_the_block_of_a_barrier_that_has_stopped_raises():
+    holder = Holder(in_block=True, lock=lambda client: client.barrier("r", 1))
+    holder.held, passage = holder.held.seat, holder.held
+    holder.go_through(blip, lambda _: passage.lost.is_set())
+    assert isinstance(holder.leave(), dlm.LockLost)
+
+
 # -- who can undo a look
 
 
@@ -272,6 +287,52 @@ def test_an_inner_block_that_has_stopped_raises_and_leaves_the_lock_to_the_outer
     assert isinstance(holder.acquirer(inner.aclose), dlm.LockLost)
     assert holder.acquirer(holder.held.wait_valid) is True
     assert holder.leave() is None
+
+
+# -- calls that a program repeats until the lock is back
+
+
+async def reenter(holder):
+    async with holder.lock:
+        pass
+
+
+CALLS = {"convert": lambda holder: holder.held.convert("EX"), "re-entry": reenter}
+
+
+@pytest.mark.parametrize("call", CALLS)
+def test_a_call_that_has_raised_and_now_succeeds_is_a_valid_look(call):
+    holder = Holder("reentrant", in_block=True)
+    holder.go_through(crash, lambda _: CALLS[call](holder))
+    assert holder.held._is_doubted
+    assert holder.acquirer(lambda: CALLS[call](holder)) is None
+    assert holder.leave() is None
+
+
+def test_a_clean_up_that_converts_the_lock_undoes_no_doubt():
+    holder = Holder(in_block=True)
+    holder.go_through(crash)
+    assert holder.acquirer(lambda: holder.held.convert("PR")) is None
+    assert isinstance(holder.leave(), dlm.LockLost)
+
+
+@pytest.mark.parametrize("call", CALLS)
+def test_a_stored_lock_that_the_program_uses_again_is_not_forgotten(call):
+    holder = Holder("reentrant")
+    holder.go_through(crash)
+    assert holder.acquirer(lambda: CALLS[call](holder)) is None
+    holder.stage.cluster.advance(2 * FORGOTTEN_S)
+    assert holder.would_be_valid()
+
+
+def test_a_lock_is_not_forgotten_while_its_conversion_waits():
+    holder = Holder(lock=lambda client: client.lock("r", "PR"))
+    reader, theirs = holder.stage.holder(remote=False, mode="PR", keep=None, node=3)
+    holder.go_through(crash)
+    conversion = holder.stage.begin(holder.program, lambda: holder.held.convert("EX"))
+    holder.stage.cluster.advance(2 * FORGOTTEN_S)
+    holder.stage.call(reader, theirs.release)
+    assert holder.stage.result(conversion) is None
 
 
 # -- jobs
@@ -402,6 +463,23 @@ def test_a_valid_look_prevents_a_release_that_has_already_been_decided():
     assert not holder.is_free()
 
 
+def test_a_valid_look_undoes_a_doubt_that_a_slow_thread_records_late():
+    holder = Holder()
+    holder.client.connection.keeper.verdicts.doubt(holder.held._kept.note, holder.held)
+    assert holder.held.valid
+    holder.stage.cluster.advance(2 * FORGOTTEN_S)
+    assert holder.would_be_valid()
+
+
+def test_a_closed_client_leaves_no_doubted_handle_in_the_process():
+    holder = Holder()
+    holder.go_through(crash)
+    key = id(holder.held._kept.note)
+    assert key in verdicts.DOUBTED[b"r"]
+    holder.client.connection.keeper.end_all("session_closed")  # its event loop may never run again
+    assert key not in verdicts.DOUBTED.get(b"r", ())
+
+
 def test_a_persistent_lock_is_never_forgotten():
     stage = KeepStage(stable=True)
     task = Steps(stage, program := stage.program(1))
@@ -474,9 +552,9 @@ def test_the_acquirer_can_start_over_with_another_client(has_returned):
     assert not holder.held.valid
 
 
-@pytest.mark.parametrize("who", ["another task", "a probe", "another cluster", "a forked child"])
+@pytest.mark.parametrize("who", ["another task", "a probe", "a block", "another cluster", "a forked child"])
 def test_no_other_request_through_another_client_gives_a_lock_up(who, monkeypatch):
-    holder = Holder()
+    holder = Holder(in_block=who == "a block")
     holder.go_through(crash)
     client = holder.second_client()
     holder.other(lambda: client.acquire("connects"))

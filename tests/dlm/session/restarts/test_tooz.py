@@ -1,5 +1,6 @@
 """Services that use tooz, while their daemon or they themselves restart."""
 
+import contextlib
 import signal
 import subprocess
 import sys
@@ -60,3 +61,21 @@ def test_a_suspended_lock_is_never_released_as_forgotten(site, monkeypatch):
         site.cluster.cont(name)
     until(lambda: control.lost_reason == "forgotten")
     assert lock.is_still_owner()
+
+
+@pytest.mark.parametrize("has_stopped", [False, True])
+def test_a_block_that_has_stopped_at_a_suspension_raises_if_it_is_asked_to(site, has_stopped):
+    def work():
+        with lock:
+            (held,) = service._backend.held
+            for name in "abc":
+                site.cluster.stop(name)
+            until(lambda: held._is_doubted and not (has_stopped and lock.is_still_owner()))
+            for name in "abc":
+                site.cluster.cont(name)
+            until(lambda: held.loss_now() is None)
+
+    service = started(site, f"vsync://{site.cluster['a'].socket}?on_lost=raise", b"service")
+    lock = service.get_lock(b"stops")
+    with pytest.raises(sys.modules["tooz"].ToozError) if has_stopped else contextlib.nullcontext():
+        work()
