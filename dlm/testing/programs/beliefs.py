@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from dlm.session.handle import LockHandle
+from dlm.testing.programs.late.looks import Looks
 from dlm.testing.simulated_clients import join_name
 
 if TYPE_CHECKING:
@@ -68,8 +69,10 @@ class Belief:
         self.kept_until = 0  #: The latest end of its keep time that was seen, by the program's clock.
         self.asked_to_keep = held._wants_keeping() and self.may_be_kept()
         self.is_given_up = self.name.endswith(b"/leader")  #: The program takes a suspension for a loss.
+        self.ends_with: list[Belief] = []  #: Parts of its multi-lock, for whose loss ``wait_valid`` has raised.
         self.revived_at = 0  #: When a late RESUME last made it valid again.
         self.may_have_seen_suspension = False  #: Its keep time ended in a stall, during which no rule looks at it.
+        self.looks = Looks(program.process.current)
         self._counted: set[str] = set()
         self.loss = _loss_now(held)  #: As of the last call of ``new_loss``.
 

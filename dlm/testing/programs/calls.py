@@ -75,7 +75,9 @@ class RandomCalls:
                     self._spaces.clear()
                 if isinstance(error, errors.LockLost) and self.call.startswith("convert"):  # as from ``check()``
                     for belief in self.program.beliefs:
-                        belief.is_given_up |= belief.held.fence == error.fence
+                        if (belief.held.name, belief.held.fence) == (error.name, error.fence):
+                            belief.is_given_up = True
+                            self.program.saw(belief.held, False)
             except errors.InvalidRequest as error:
                 if error.code not in REFUSALS and not (self.call == CAMPAIGN and error.rule == "E7"):
                     raise
@@ -104,7 +106,8 @@ class RandomCalls:
         if self._happens(habits.end):
             await self._end()
             return
-        for held in [held for held in self.held if rng.random() < 0.3 and not held.valid and rng.random() < 0.7]:
+        invalid = (held for held in self.held if rng.random() < 0.3 and not self._look(held))
+        for held in [held for held in invalid if rng.random() < 0.7]:
             await self._release(held)
         if self._happens(habits.breaking):
             await self._break()
@@ -182,8 +185,11 @@ class RandomCalls:
             raise Violation("UNBROKEN", f"{self.program}: the release of {held!r} has succeeded after {rival}")
 
     def _rival_of(self, held: AsyncHandle) -> str:
-        beliefs = [belief for belief in self.program.beliefs if belief.held in held._parts]
-        return next(filter(None, map(self._world.holders.rival_of, beliefs)), "")
+        return next(filter(None, map(self._world.holders.rival_of, self.program.beliefs_of(held))), "")
+
+    def _look(self, held: AsyncHandle) -> bool:
+        """Return whether it is valid. The rules have to know of each look."""
+        return self.program.saw(held, held.valid)
 
     def _moment(self) -> int:
         """Draw a time in µs: often so short that it ends while a reply is on its way."""
@@ -375,6 +381,8 @@ class RandomCalls:
         if self._happens(self._habits.stop_at_loss):  # the cluster acts on the conversion before it reads the reply
             self.program.stop(self._rng.randint(1, self._world.cluster.options.timing.lease // 2))
         await self._make(f"convert({held.name!r})", held.convert(new, timeout, flags=flags, **args))
+        for belief in self.program.beliefs_of(held):
+            belief.looks.was_invalid = False  # a handle whose conversion succeeds is not forgotten
         self._world.met.update(["converted", *(str(flag.name).lower() for flag in (*flags, *held.outcome))])
         if held.fence > fence and old not in WRITERS and held.value_valid:
             self._world.values.reads(_AsNow(self.program, held), held.value)
@@ -416,6 +424,7 @@ class RandomCalls:
 
     def _on_lost(self, held: AsyncHandle, reason: str) -> None:
         self._world.met[f"on_lost {reason}"] += 1
+        self.program.saw(held, False)
 
     def _on_blocking(self, held: AsyncHeld, mode: Mode) -> None:
         async def give_way() -> None:

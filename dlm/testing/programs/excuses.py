@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from dlm.session.keeping.verdicts import FORGOTTEN
 from dlm.testing.programs.beliefs import Belief
 from dlm.testing.programs.channels import SimChannel
 from dlm.testing.programs.incidents import Incidents
@@ -63,9 +64,13 @@ class Loss:
         return self._held.space in self._incidents.forced or not self._names.isdisjoint(self._incidents.broken)
 
     def was_given_up(self) -> bool:
-        """The program has not noticed a late RESUME, and has requested the name again."""
+        """The program has not noticed the lock's return, and has requested the name again or has forgotten it."""
         was_suspended = bool(self._belief.revived_at) or self._belief.may_have_seen_suspension
-        return was_suspended and self._belief.is_given_up and self._reason != "lease"
+        return (was_suspended and self._belief.is_given_up and self._reason != "lease") or self.was_forgotten()
+
+    def was_forgotten(self) -> bool:
+        """The program has last seen a stored handle invalid, and has not looked in time after its return."""
+        return self._reason == FORGOTTEN and self._belief.looks.may_be_forgotten(self._incidents.now)
 
     def awaits_confirmation(self) -> bool:
         """The node holds back the lease of a slow program, from which another lock was taken."""

@@ -33,7 +33,7 @@ class Holding(RandomCalls):
             await self._take()
             return
         held, state = self.held[0], self.program.client.connection.state()[0]
-        if not held.valid or self._happens({"suspended": 0.15, "offline": 0.03}.get(state, 0.01)):
+        if not self._look(held) or self._happens({"suspended": 0.15, "offline": 0.03}.get(state, 0.01)):
             if held.kept and state != "open":
                 self._world.met[f"kept lock released while {state}"] += 1
             await self._give_up(held)

@@ -55,6 +55,7 @@ class Periodic(RandomCalls):
             await self._make("reset_once()", program.client.reset_once(SPARE_JOB))
             return
         name, fences, rivals = SPARE_JOB if self._happens(0.2) else JOB, [], []
+        looks: list[bool] = []
         at_most_once = period % 3 == 1
         timeout = 0 if period % 4 == 3 else None
 
@@ -67,6 +68,8 @@ class Periodic(RandomCalls):
                     world.runs.confirmed(period, held.fence)
             await program.process.sleep(self._moment())
             rivals.append(self._rival_of(held))
+            if period % 2:
+                looks.append(self._look(held))
 
         call = program.client.once_per(
             name, 1, job, timeout=timeout, keep=self._keep(), clock=self._period, at_most_once=at_most_once
@@ -74,6 +77,8 @@ class Periodic(RandomCalls):
         has_run = await self._make("once_per()", call)
         if any(rivals):
             raise Violation("UNBROKEN", f"{program} has recorded a run of {name!r} after {rivals[0]}")
+        if not all(looks):
+            raise Violation("UNFINISHED", f"{program} has recorded a run of {name!r} that saw its lock invalid")
         world.met["periodic job ran" if has_run else "periodic job skipped"] += 1
         world.met["period skipped with a restored table"] += world.is_restored and not has_run
         for fence in fences:

@@ -10,6 +10,7 @@ from dlm.aio.connections import LoopConnection
 from dlm.client.base import ClientBase
 from dlm.errors import NotConnected
 from dlm.keep_secrets import SECRET_BYTES
+from dlm.session.any_handle import AnyHandle
 from dlm.session.connection import USUAL_PATIENCE
 from dlm.session.handle import LockHandle
 from dlm.testing.programs.beliefs import Belief
@@ -72,6 +73,12 @@ class Program:
         connection.keeper.keeps.batches.size = connection.keeper.moves.batches.size = world.habits.batch
         self.client = AsyncClient.__new__(AsyncClient)  # its own constructor would choose asyncio and a socket
         ClientBase.__init__(self.client, connection, "default", True)
+
+    def with_new_client(self) -> Program:
+        """Return another client of this process. It has sessions of its own, so the rules see another program."""
+        other = self.world.start(self.home, remote=self.node is None, uid=self.uid)
+        other.process = self.process
+        return other
 
     def clock(self) -> int:
         """Return its boot-time clock in µs."""
@@ -156,6 +163,16 @@ class Program:
         self.beliefs.append(belief)
         self.world.judge(belief)
         return belief
+
+    def beliefs_of(self, held: AnyHandle) -> list[Belief]:
+        """Return one for each lock of this handle."""
+        return [belief for belief in self.beliefs if belief.held in held._parts]
+
+    def saw(self, held: AnyHandle, is_valid: bool, has_waited: bool = False) -> bool:
+        """The current task has looked at a handle, and so at all its locks. Return ``is_valid``."""
+        for belief in self.beliefs_of(held):
+            belief.looks.saw(self.process.current, self.process.scheduler.now, is_valid, has_waited)
+        return is_valid
 
     def judge(self) -> None:
         """Show the rules all handles as they are now. Raises ``Violation``."""

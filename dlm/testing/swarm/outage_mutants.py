@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dlm.aio.held import AsyncHandle
 from dlm.node.inspection import listing
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.parked_locks import ParkedLocks
@@ -11,7 +12,7 @@ from dlm.replication import saved_table
 from dlm.replication.state_transfer import Donor
 from dlm.session.any_handle import AnyHandle
 from dlm.session.handle import LockHandle
-from dlm.session.keeping import keeps
+from dlm.session.keeping import keeps, verdicts
 from dlm.session.keeping.keeps import Keeps
 from dlm.session.keeping.kept import Kept
 from dlm.session.keeping.verdicts import Verdicts
@@ -47,6 +48,33 @@ OF_OUTAGES = (
         (Verdicts.give_up, FIRST, "if note() is None: return")),
     Mutant("late: a lock returns although its name is requested again", "FORSAKEN",
         (Verdicts.make_way, FIRST, "return")),
+    # M27: what the program last saw
+    Mutant("look: a block that last saw its lock invalid succeeds", "UNFINISHED",
+        (AsyncHandle.__aexit__, "if is_unfinished and not self._session.foreign:", "if False:")),
+    Mutant("look: a block that last saw its lock invalid waits for the verdict", "UNFINISHED",
+        (AsyncHandle.__aexit__, " and not is_unfinished", "")),
+    Mutant("look: a job that last saw its lock invalid is recorded", "UNFINISHED",
+        (once._run, "if held._is_doubted:", "if False:")),
+    Mutant("look: any task undoes what the acquirer saw", "UNFINISHED",
+        (LockHandle._saw_valid, "self._acquirer_doubts &= is_bystander", "self._acquirer_doubts = False")),
+    Mutant("look: wait_valid() in another task does not undo what the acquirer saw", "CALL",
+        (AnyHandle._wait_valid, "part._acquirer_doubts = False", "pass")),
+    Mutant("look: a forgotten handle stays", "FORGOTTEN",
+        (Verdicts._release_if_forgotten, FIRST, "return")),
+    Mutant("look: a forgotten handle is lost, but not released", "FORSAKEN",
+        (Verdicts._release_if_forgotten, "self.give_up(note, FORGOTTEN)", "held._lose(FORGOTTEN)")),
+    Mutant("look: a handle counts as forgotten too early", "HELD",
+        (Verdicts._release_if_forgotten, "+ FORGOTTEN_AFTER_US", "+ FORGOTTEN_AFTER_US // 2")),
+    Mutant("look: a handle in a block counts as forgotten", "HELD",
+        (Verdicts._release_if_forgotten, "note.holder is not None or ", "")),
+    Mutant("look: a handle that was seen valid again counts as forgotten", "HELD",
+        (LockHandle._saw_valid, "note.told = note.doubted =", "note.told =")),
+    Mutant("look: a dropped handle stays if its session has survived", "FORSAKEN",
+        (Verdicts.dropped, " or FORGOTTEN", "")),
+    Mutant("look: a request through another client gives nothing up", "FORSAKEN",
+        (verdicts._starts_over, FIRST, "return False")),
+    Mutant("look: any task gives a lock up through another client", "HELD",
+        (verdicts._starts_over, " and held._is_called_by_acquirer(note)", "")),
     # M23: the watermark
     Mutant("late: a reply counts without proof", "PROOF",
         (Kept.is_proof, FIRST, "return True")),

@@ -12,7 +12,10 @@ from dlm import restart_limits
 from dlm.testing.programs.beliefs import Belief
 from dlm.testing.programs.channels import RemoteChannel
 from dlm.testing.programs.incidents import Incidents
-from dlm.testing.programs.late.tasks import STYLES, VISITS, Judges, Outlasting, Visitor
+from dlm.testing.programs.late.blocks import Working
+from dlm.testing.programs.late.holders import Outlasting
+from dlm.testing.programs.late.stored import Storing
+from dlm.testing.programs.late.tasks import VISITS, Judges, Visitor
 from dlm.testing.programs.plugin import Programs
 from dlm.testing.programs.program import Program
 from dlm.testing.swarm.episodes import Episodes, Steps
@@ -24,6 +27,7 @@ __all__ = ["Outages"]
 
 _PROGRAMS = 2  #: with holders, for each outage
 _HOLDERS = 3  #: in each of them
+_STYLES = (*((Working, each) for each in Working.STYLES), *((Storing, each) for each in Storing.STYLES))
 
 
 class Outages(Episodes):
@@ -64,7 +68,8 @@ class Outages(Episodes):
             for _ in range(_HOLDERS):
                 self._names += 1
                 space, name = rng.choice(self._plan.spaces), b"long%d" % self._names
-                self._holders.append(Outlasting(program, self._judges, rng.choice(STYLES), space, name))
+                kind, style = rng.choice(_STYLES)
+                self._holders.append(kind(program, self._judges, style, space, name))
                 world.add_task(self._holders[-1])
 
     def _programs(self) -> list[Program]:
@@ -142,6 +147,14 @@ class Outages(Episodes):
         node.pause()
         yield from self._meanwhile(self._length(), node)
         node.resume()
+
+    def _outage_stall_all(self, node: SimNode) -> Steps:
+        """No node can evict another, so the local sessions survive with their locks."""
+        for each in self._nodes:
+            each.pause()
+        yield self._length()
+        for each in self._nodes:
+            each.resume()
 
     def _outage_partition(self, node: SimNode) -> Steps:
         self._cluster.partition([node.id], [other.id for other in self._others(node)])

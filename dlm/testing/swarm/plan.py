@@ -35,7 +35,9 @@ _OPERATIONS = ("restart", "rolling_restart", "drain_and_undo", "drain_and_restar
 _MOVES = ("rolling_restart", "crash", "crash_after_confirmation", "lose_disk", "lose_disk")
 _DISASTERS = ("break_kept", "break_kept", "lose_all_disks", "lose_quorum", "stall_after_grant", "strand_holder")
 #: Each is a method of ``Outages``.
-_OUTAGES = ("stall", "partition", "crash", "crash_majority", "stop", "reboot", "freeze", "cut", "full_stop")
+_OUTAGES = (
+    "stall", "stall_all", "partition", "crash", "crash_majority", "stop", "reboot", "freeze", "cut", "full_stop",
+)  # fmt: skip
 _PROGRAMS_ALONE = 0.06  #: the share of seeds that have only programs
 _KEPT = 0.15  #: the share of seeds that have a keep time
 _LIMITED = 0.2  #: the share of all seeds in which programs use ``max_hold``

@@ -5,22 +5,24 @@ VERDICT   Such a lock is valid or lost soon after its program can reach a node a
           and the record of its job, wait for that for the keep time, unless the program last saw it invalid.
 PROOF     A lock does not become valid again if its lockspace has had ``answer = "delivery"`` since the grant.
 FORSAKEN  A lock that its program has given up does not return to a session for good, where it would block others.
+FORGOTTEN A stored handle that was last seen invalid is given up if no task sees it valid in time after its return.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from dlm import restart_limits
-from dlm.session.keeping import keeps
+from dlm.session.keeping import keeps, verdicts
 from dlm.table.grants.lock import NOBODY
 from dlm.table.messages import key_of
 from dlm.testing.programs.beliefs import Belief
 from dlm.testing.programs.excuses import Loss
 from dlm.testing.programs.incidents import NEVER, Incidents
 from dlm.testing.programs.late.lockspaces import LockspaceRecord
+from dlm.testing.programs.late.looks import DRIFT
 from dlm.testing.programs.late.requests import Requests, yields
 from dlm.testing.programs.plugin import Programs
 from dlm.testing.programs.program import Program
@@ -31,11 +33,11 @@ from vsync.testing.simulator.host import SimNode
 from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.violation import Violation
 
-__all__ = ["SuspensionRules"]
+__all__ = ["FORGETTING_LEASES", "SuspensionRules"]
 
 SAMPLES_PER_LEASE = 4
 NOTICE_LEASES = 3  #: A remote program may need this long to give up a silent node.
-DRIFT = 0.97  #: Of a time that another clock measures.
+FORGETTING_LEASES = 1.5  #: The library may need this long to notice a return, and then the end of the time.
 
 
 @dataclass(slots=True)
@@ -117,14 +119,19 @@ class SuspensionRules(Plugin):
             if story.adrift_since is not None or story.suspended_in not in (None, belief.held._session.root):
                 self._check_proof(belief, story)
             story.valid_at, story.suspended_in, story.adrift_since = now, None, None
+            belief.looks.is_valid_at(now)
             self._update_cover(belief, story)
         elif loss == "lease":
+            belief.looks.is_suspended_at(now, belief.is_between_sessions())
             story.suspended_in = story.suspended_in or belief.held._session.root
             if story.adrift_since is None and belief.is_between_sessions():
                 story.adrift_since = now
                 self._world.met["suspended between two sessions"] += 1
         elif not belief.over:
             story.is_judged = True
+            if loss == verdicts.FORGOTTEN:
+                self._expect_free(belief)
+                self._world.met["forgotten handle given up" + " within its session" * (not belief.revived_at)] += 1
             self._check_loss(belief, story, loss)
 
     def _update_cover(self, belief: Belief, story: _Story) -> None:
@@ -160,12 +167,18 @@ class SuspensionRules(Plugin):
         met["resumed late beside a compatible request"] += bool(self._requests.since(belief.name, story.valid_at))
 
     def _check_loss(self, belief: Belief, story: _Story, reason: str) -> None:
-        if not story.is_covered:
+        if not story.is_covered or not all(map(self._is_protected, belief.ends_with)):
             return
         if not (excuse := self._excuse(belief, story, reason)):
             lock = f"{'kept lock' if story.had_keep_time else 'default local lock'} {belief.name!r}"
             raise Violation("UNWANTED", f"{belief} has lost the {lock} ({reason}), which nobody has requested")
         self._world.met[f"final loss: {excuse}"] += 1
+
+    def _is_protected(self, belief: Belief) -> bool:
+        """True if the guarantee covers a lock, and nothing would excuse its loss."""
+        story, reason = self._stories.get(belief), belief.held.lost_reason
+        excusable = reason if reason in ("max_hold", verdicts.FORGOTTEN) else None
+        return story is not None and story.is_covered and not self._excuse(belief, story, excusable or "lease")
 
     def _excuse(self, belief: Belief, story: _Story, reason: str) -> str:
         """Return why the guarantee does not protect a kept or aged lock, or nothing."""
@@ -183,6 +196,7 @@ class SuspensionRules(Plugin):
             "options changed": max(spaces.changed[held.space], self._no_keep_time) >= loss.granted,
             "fencing or recovery": held.space in spaces.options and not spaces.options[held.space].keeps,
             "given up": belief.is_given_up or self._was_requested_again(belief, story.valid_at),
+            "forgotten": loss.was_forgotten(),
             "requested": self._was_requested(belief, overdue),
             "overdue for too long": self._incidents.now - overdue >= DRIFT * restart_limits.OVERDUE_US,
             "too many overdue": self._too_many_parked >= overdue,
@@ -208,14 +222,17 @@ class SuspensionRules(Plugin):
         modes = {belief.mode, *(each.mode for each in conversions[-2:] if len(conversions) > 1)}
         return any(yields(mode, each.mode) for each in requests if each.lock not in own for mode in modes)
 
+    def has_requested(self, program: Program, name: bytes) -> bool:
+        """True if a request of this program for the name has ever reached a node."""
+        return any(each.lock[0] in program.sessions for each in self._requests.since(name, NEVER))
+
     # -- what a task reports
 
-    def block_failed(self, belief: Belief, began: int) -> None:
-        """The normal end of a block, or the record of a job, has raised for a lock that was suspended all along."""
-        story, waited = self._stories.get(belief), self._incidents.now - began
-        reason = "max_hold" if belief.held.lost_reason == "max_hold" else "lease"
-        if story is None or not story.is_covered or self._excuse(belief, story, reason):
+    def block_failed(self, beliefs: Sequence[Belief], began: int) -> None:
+        """The normal end of a block, or the record of a job, has raised for a suspension that it had not seen."""
+        if not all(map(self._is_protected, beliefs)):
             return
+        belief, waited = beliefs[0], self._incidents.now - began
         if waited < DRIFT * belief.held._session.root.keep_us:
             raise Violation("VERDICT", f"{belief} has waited only {waited // 1000} ms for {belief.name!r}")
         self._world.met["block ended without a verdict"] += 1
@@ -224,11 +241,19 @@ class SuspensionRules(Plugin):
         """The program gives up a lock. That counts only between two sessions."""
         belief.is_given_up = True
         if belief.is_between_sessions():
-            held = belief.held
-            self._forsaken.append(
-                _Forsaken(belief.program, key_of(*split_name(belief.name)), held.fence, self._incidents.now)
-            )
+            self._expect_free(belief)
             self._world.met["suspended lock given up"] += 1
+
+    def dropped(self, belief: Belief) -> None:
+        """The program drops a handle that it has last seen invalid. That counts also within a session."""
+        belief.is_given_up = True
+        self._expect_free(belief)
+        has_survived = belief.valid() and not belief.revived_at
+        self._world.met["handle dropped within its session" if has_survived else "suspended handle dropped"] += 1
+
+    def _expect_free(self, belief: Belief) -> None:
+        key = key_of(*split_name(belief.name))
+        self._forsaken.append(_Forsaken(belief.program, key, belief.held.fence, self._incidents.now))
 
     # -- what takes too long
 
@@ -236,12 +261,22 @@ class SuspensionRules(Plugin):
         self._stories = {belief: story for belief, story in self._stories.items() if not belief.over}
         for belief, story in self._stories.items():
             self._update_age(belief, story)
+            self._check_forgotten(belief)
             is_open = story.is_covered and not story.is_judged and story.adrift_since is not None
             is_late = is_open and self._has_had_time(belief.program, story.adrift_since or 0)
             if is_late and not self._excuse(belief, story, "lease"):
                 raise Violation("VERDICT", f"{belief} of {belief.name!r} is still suspended")
         self._forsaken = [each for each in self._forsaken if not self._is_free(each)]
         self._world.cluster.scheduler.after(self._lease // SAMPLES_PER_LEASE, self._sample)
+
+    def _check_forgotten(self, belief: Belief) -> None:
+        if belief.held.converting:  # the program waits for that call, so the time begins again
+            belief.looks.valid_since = None
+        if belief.loss is None and belief.looks.is_unattended and (since := belief.looks.valid_since) is not None:
+            valid_for = self._incidents.now - max(since, self._troubled(belief.program))
+            if valid_for > verdicts.FORGOTTEN_AFTER_US + FORGETTING_LEASES * self._lease:
+                text = f"was last seen invalid, and has been valid for {valid_for // 1000} ms"
+                raise Violation("FORGOTTEN", f"{belief} of {belief.name!r} {text}")
 
     def _has_had_time(self, program: Program, since: int, more: int = 0) -> bool:
         span = program.time_to_resume() + (NOTICE_LEASES * self._lease if program.node is None else 0)

@@ -15,9 +15,9 @@ from vsync.testing.tools.spread import spread
 
 
 def test_the_command_counts_late_resumes(capsys):
-    assert main(["--outages", "--seeds", "1..2"]) == 0
+    assert main(["--outages", "--seeds", "1..3"]) == 0
     counts = {line[9:]: int(line[:8]) for line in capsys.readouterr().out.splitlines()[:-1]}
-    assert counts[OUTAGE_SEED] == 2
+    assert counts[OUTAGE_SEED] == 3
     assert counts["resumed late"] > 0
 
 
