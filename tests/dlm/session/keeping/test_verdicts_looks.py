@@ -197,6 +197,13 @@ def test_a_part_that_has_been_released_leaves_no_doubt_about_the_others():
     assert holder.leave() is None
 
 
+def test_releasing_a_part_does_not_undo_what_the_acquirer_has_seen_of_it():
+    holder = Holder("all", in_block=True)
+    holder.go_through(crash, lambda held: held["r"].valid)
+    holder.acquirer(holder.held["r"].release)
+    assert isinstance(holder.leave(), dlm.LockLost)
+
+
 def test_the_block_of_a_barrier_that_has_stopped_raises():
     holder = Holder(in_block=True, lock=lambda client: client.barrier("r", 1))
     holder.held, passage = holder.held.seat, holder.held
@@ -289,7 +296,7 @@ def test_an_inner_block_that_has_stopped_raises_and_leaves_the_lock_to_the_outer
     assert holder.leave() is None
 
 
-# -- calls that a program repeats until the lock is back
+# -- conversions and re-entries
 
 
 async def reenter(holder):
@@ -297,32 +304,45 @@ async def reenter(holder):
         pass
 
 
-CALLS = {"convert": lambda holder: holder.held.convert("EX"), "re-entry": reenter}
+CLEAN_UPS = {"convert": lambda holder: holder.held.convert("CR"), "re-entry": reenter}
 
 
-@pytest.mark.parametrize("call", CALLS)
-def test_a_call_that_has_raised_and_now_succeeds_is_a_valid_look(call):
-    holder = Holder("reentrant", in_block=True)
-    holder.go_through(crash, lambda _: CALLS[call](holder))
+@pytest.mark.parametrize("in_block", [False, True])
+def test_a_conversion_to_a_stronger_mode_is_a_look(in_block):
+    holder = Holder(in_block=in_block, lock=lambda client: client.lock("r", "PR"))
+    holder.go_through(crash, lambda held: held.convert("EX") if in_block else held.valid)
     assert holder.held._is_doubted
-    assert holder.acquirer(lambda: CALLS[call](holder)) is None
+    assert holder.acquirer(lambda: holder.held.convert("EX")) is None
+    holder.stage.cluster.advance(2 * FORGOTTEN_S)
+    assert holder.would_be_valid()
     assert holder.leave() is None
 
 
-def test_a_clean_up_that_converts_the_lock_undoes_no_doubt():
-    holder = Holder(in_block=True)
-    holder.go_through(crash)
-    assert holder.acquirer(lambda: holder.held.convert("PR")) is None
+@pytest.mark.parametrize("call", CLEAN_UPS)
+def test_a_clean_up_undoes_no_doubt_even_after_a_refusal(call):
+    holder = Holder("reentrant", in_block=True)
+    holder.go_through(crash, lambda _: CLEAN_UPS[call](holder))
+    assert holder.acquirer(lambda: CLEAN_UPS[call](holder)) is None
     assert isinstance(holder.leave(), dlm.LockLost)
 
 
-@pytest.mark.parametrize("call", CALLS)
-def test_a_stored_lock_that_the_program_uses_again_is_not_forgotten(call):
+@pytest.mark.parametrize("call", CLEAN_UPS)
+def test_a_stored_lock_is_forgotten_only_when_the_program_has_stopped_using_it(call):
     holder = Holder("reentrant")
     holder.go_through(crash)
-    assert holder.acquirer(lambda: CALLS[call](holder)) is None
-    holder.stage.cluster.advance(2 * FORGOTTEN_S)
+    for _ in range(3):
+        assert holder.acquirer(lambda: CLEAN_UPS[call](holder)) is None
+        holder.stage.cluster.advance(FORGOTTEN_S - LEASE_S)
     assert holder.would_be_valid()
+    holder.stage.cluster.advance(LEASE_S)
+    assert holder.is_free()
+
+
+def test_a_program_can_request_the_name_again_after_a_clean_up():
+    holder = Holder()
+    holder.go_through(crash)
+    assert holder.acquirer(lambda: holder.held.convert("PR")) is None
+    assert holder.acquirer(lambda: holder.client.acquire("r")).valid
 
 
 def test_a_lock_is_not_forgotten_while_its_conversion_waits():
