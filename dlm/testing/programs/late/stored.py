@@ -102,6 +102,7 @@ class Storing(Outlasting):
         if belief.looks.was_invalid and held.loss_now() in (None, "lease"):
             self._judges.suspensions.dropped(belief)
             belief.drop_handle()
+            self.program.process.signal(bool)  # a real process sweeps the handle without another reason to run
         else:
             held.abandon()
 
