@@ -33,6 +33,7 @@ Parts register their timed work with ``dlm.replication.schedule``, which also de
 Each part imports only those above it:
 
 ==================  ===========================================================================================
+``stop_phase``      how far a graceful stop has come, and which requests are still accepted
 ``jobs``            runs long work in the background, a little in each turn
 ``locks/``          handles, operations, replies, private names, cached locks, and how locks end
 ``failures/``       recovery and node fencing
@@ -44,8 +45,7 @@ Each part imports only those above it:
 ``node``            owns all these parts, and gives them the effects of the table
 ``transitions``     takes the table into the next view: continuing, catching up, joining or freezing
 ``ordered_inputs``  views and messages that wait while the table is busy
-``goodbye``         ends all handles of a node that leaves, then tells the other members
-``departure``       the steps of a graceful stop
+``departure``       the work in each phase of a graceful stop, up to the goodbye
 ``announcements``   what the node writes into the commit token
 ``requests/``       a function for each verb
 ``service``         what the ring calls

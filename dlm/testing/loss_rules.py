@@ -33,7 +33,7 @@ def check_losses(node: int, service: DlmService, clients: Iterable[Client]) -> N
     """LOSS: check that the table has every lock in which the clients of this node believe. The node is in a primary
     view. Raises ``Violation``.
     """
-    if service.leaving_now:
+    if service.stop.is_leaving:
         return
     for client in clients:
         if client.node.id != node or not client.connected or client.inbox:
@@ -76,7 +76,8 @@ def watch_freezes(node: int, locker: DlmService) -> None:
             primary = NO_RING  # it has granted nothing, as CHAIN-K8 checks
         life = locker.replica.outbox.ring
         inner(view, now)
-        has_lost_locks = locker.replica.outbox.ring != life and not locker.leaving_now  # a goodbye has ended them
+        # A node that is leaving has released its locks with its goodbye.
+        has_lost_locks = locker.replica.outbox.ring != life and not locker.stop.is_leaving
         if view.primary and primary != NO_RING and has_lost_locks:
             _check_new_membership(node, primary, view)
         frozen = not view.primary

@@ -24,8 +24,8 @@ from typing import Any
 from dlm import idle_page
 from dlm.modes import EX, MODES
 from dlm.node import announcements
+from dlm.node.departure import Departure
 from dlm.node.failures.node_fencing import Fencing
-from dlm.node.goodbye import Goodbye
 from dlm.node.locks import deferred_replies
 from dlm.node.locks.confirmations import Confirmations
 from dlm.node.locks.parked_locks import ParkedLocks
@@ -269,7 +269,7 @@ MUTANTS = (
     _mutant("a new life has the old generation", "D9",
         (Lease.new_generation, "self.generation += 1", "pass"), stress=AWAY, plugins=reading_late),
     _mutant("the goodbye comes before the handles end", "K11",
-        (Goodbye.begin, "node.fencing.leaving()", "self.due = True; return"), stress=LEAVES),
+        (Departure.leave, "node.fencing.leaving()", "self._stop.phase = Phase.GOODBYE_DUE; return"), stress=LEAVES),
     _mutant("a purge takes what is held, at its delivery", "K11, D7",
         (Table._on_purge, FIRST, """
     node, _ = body

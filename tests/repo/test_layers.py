@@ -148,8 +148,8 @@ def test_imports_run_downwards(path: Path) -> None:
 
 #: The parts of ``dlm.node``. Each imports only those before it.
 NODE = (
-    "jobs", "holders", "locks", "hold_limits", "failures", "lockspaces", "inspection", "operators", "restarts",
-    "memory_guard", "notices", "node", "transitions", "ordered_inputs", "goodbye", "departure", "announcements",
+    "stop_phase", "jobs", "holders", "locks", "hold_limits", "failures", "lockspaces", "inspection", "operators",
+    "restarts", "memory_guard", "notices", "node", "transitions", "ordered_inputs", "departure", "announcements",
     "requests", "service",
 )  # fmt: skip
 

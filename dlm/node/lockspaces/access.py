@@ -29,6 +29,7 @@ from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.owners import creation
 from dlm.node.lockspaces.refusals import refusal, refuse
 from dlm.node.lockspaces.revocation import Revocation
+from dlm.node.stop_phase import Stop
 from dlm.replication.replica import Replica
 from dlm.replication.schedule import Stage
 from dlm.table import bodies
@@ -88,7 +89,9 @@ class LockspaceAccess:
         parked: ParkedLocks,
         jobs: PacedJobs,
         configured: Configured,
+        stop: Stop,
     ) -> None:
+        self._stop = stop
         self._jobs = jobs
         self._taken = taken
         self._kept = kept
@@ -105,7 +108,6 @@ class LockspaceAccess:
         self._forced: dict[bytes, int] = {}  #: by prefix: until when a forced release lets no further lock be kept
         self.repeats: deque[tuple[int, Callable[[], None]]] = deque()  #: requests that wait for locks, with a time
         self._ticket = 0
-        self.leaving = False  #: this node's locks have no handles any more, but they last until its goodbye
         self._view: RingId | None = None  #: the last primary view
         replica.schedule.add(Stage.LOCKS, self, "repeats", self.next_deadline, self.run)
 
@@ -235,7 +237,8 @@ class LockspaceAccess:
         return "" if may_set else "permission"
 
     def _own_locks(self, space: Space) -> bool:
-        return self.leaving or self._has_handles(space.prefix, lambda handle: not handle.ending)
+        """The locks of a node that is leaving have no handles any more, but they last until its goodbye."""
+        return self._stop.is_leaving or self._has_handles(space.prefix, lambda handle: not handle.ending)
 
     def _has_handles(self, prefix: bytes, counts: Callable[[Handle], bool]) -> bool:
         """True if this node has an orphan in the lockspace, a packed handle, or another one that ``counts``."""
@@ -271,7 +274,7 @@ class LockspaceAccess:
         elif isinstance(effect, TicketsInTheWay):
             self._kept.clear_tickets(Space(effect.space).prefix, may_break=effect.is_release)
         elif isinstance(effect, AskForLocks):
-            if self._replica.me in effect.nodes and not self.leaving:  # else the goodbye is the answer
+            if self._replica.me in effect.nodes and not self._stop.is_leaving:  # else the goodbye is the answer
                 self._jobs.start(self._answer(effect))
         elif effect.node == self._replica.me:
             self._deferred.append(effect)

@@ -20,6 +20,7 @@ from dlm.node.locks.lockspace_visibility import may_see
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.replies import Replies
 from dlm.node.operators.restart_size import restart_warnings
+from dlm.node.stop_phase import BY_STOP, Stop
 from dlm.replication.replica import Replica
 from dlm.table.budget import ITEM_COST
 from dlm.table.messages import LOCK, split_key
@@ -28,11 +29,8 @@ from vsync.quorum.policy import evaluate_without
 from vsync.status.locks import Draining
 from vsync.status.rows import HeldRow
 
-__all__ = ["STOP", "Drain"]
+__all__ = ["Drain"]
 
-STOP = "a stop"  #: who has begun the drain of a node that stops
-STOPS = "this node is leaving"
-REFUSAL = "this node is draining for a restart and grants no new locks; vsync drain --undo cancels the drain"
 MAX_ROWS = 50  #: in one reply
 PER_SESSION = 3
 
@@ -42,7 +40,7 @@ class Drain:
 
     def __init__(
         self, replica: Replica, sessions: Sessions, replies: Replies, operations: Operations, cached: CachedLocks,
-        jobs: PacedJobs,
+        jobs: PacedJobs, stop: Stop,
     ) -> None:  # fmt: skip
         self._jobs = jobs
         self._replica = replica
@@ -50,35 +48,33 @@ class Drain:
         self._replies = replies
         self._operations = operations
         self._cached = cached
-        self.by = ""  #: who began it; empty if the node does not drain
+        self._stop = stop
         self._since = 0
 
     def switch(self, on: bool, by: str) -> None:
         """Begin or undo it."""
-        if on != bool(self.by) and self.by != STOP:
-            self.by, self._since = by if on else "", self._replica.now
+        if on != bool(self._stop.drained_by) and self._stop.drained_by != BY_STOP:
+            self._stop.drained_by, self._since = by if on else "", self._replica.now
             self._replica.host.event("dlm.draining" if on else "dlm.drain_undone", by=by)
 
     def stop(self) -> Iterator[int]:
         """A job: the node is about to stop. Withdraw the requests that wait, and take the cached locks back."""
-        self.by, self._since = STOP, self._replica.now
+        self._stop.drained_by, self._since = BY_STOP, self._replica.now
         yield from self._withdraw_requests()
         yield from self._cached.of_lockspace()
 
-    @property
-    def _refusal(self) -> str:
-        return STOPS if self.by == STOP else REFUSAL
-
     def status(self) -> Draining | None:
         """Return how long ago it began, and who began it."""
-        return {"since_us": self._replica.now - self._since, "by": self.by} if self.by else None
+        by = self._stop.drained_by
+        return {"since_us": self._replica.now - self._since, "by": by} if by else None
 
     def check(self, session: int, verb: str, args: Mapping[str, Any]) -> None:
-        """Raise ``BadArgument`` for a request that would make a new holder."""
+        """Refuse a request that would make a new holder, before its other arguments are checked."""
         handle = self._sessions.find(session, arguments.number(args, "h", 1)) if verb == "convert" else None
         new = verb == "lock" or (handle is not None and handle.mode == NL)
-        if verb == "lock_all" or (new and (arguments.mode(args) != NL or (verb == "lock" and self.by == STOP))):
-            raise arguments.BadArgument(self._refusal, code="lost")
+        including_nl = verb == "lock" and self._stop.drained_by == BY_STOP
+        if verb == "lock_all" or (new and (arguments.mode(args) != NL or including_nl)):
+            self._stop.admit(verb)
 
     def report(self, session: int, rid: int) -> None:
         """End what needs no holder's consent. Then reply with the locks that are left."""
@@ -87,7 +83,7 @@ class Drain:
     def _report(self, session: int, rid: int) -> Iterator[int]:
         rows: list[HeldRow] = []
         more = False
-        if self.by:
+        if self._stop.drained_by:
             yield from self._withdraw_requests()
             yield from self._cached.of_lockspace()
             more = yield from self._find_holders(self._sessions.get(session), rows)
@@ -124,9 +120,10 @@ class Drain:
             for each in session.handles.busy():
                 yield ITEM_COST
                 first = each.multilock.first if each.multilock else each
-                is_refused = self.by and _wants_new_lock(each, including_nl=self.by == STOP)
+                by = self._stop.drained_by
+                is_refused = by and _wants_new_lock(each, including_nl=by == BY_STOP)
                 if is_refused and self._sessions.find(each.session, each.h) is each:
-                    self._replies.refuse(first, "lost", self._refusal)
+                    self._replies.refuse(first, "lost", self._stop.refusal("lock"))
                     self._operations.unlock(first, 0, 0, None)
 
     def _find_holders(self, caller: Session | None, rows: list[HeldRow]) -> Generator[int, None, bool]:

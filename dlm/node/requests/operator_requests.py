@@ -40,7 +40,6 @@ def _drain(service: LockNode, session: int, rid: int, args: Args) -> None:
         raise arguments.BadArgument(who.operators_only("drain a node"), code="permission")
     if isinstance(on, bool):
         service.drain.switch(on, caller_text(service.host, who))
-        service.kept.draining = on
         service.kept.tell()
     elif on is not None:
         raise arguments.BadArgument("the argument 'on' must be true, false or omitted")

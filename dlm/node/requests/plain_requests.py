@@ -39,7 +39,7 @@ def _lock(service: LockNode, session: int, rid: int, args: Mapping[str, Any]) ->
     space = caller.spaces.get(space_name)
     if space is None or space.shut or not 0 < len(name) <= MAX_NAME or h in caller.handles:
         return False
-    if service.leaving_now or service.drain.by:
+    if service.stop.refusal("lock"):
         return False
     if not service.host.config.quorum.excludes and service.fencing.uncovered():
         return False
@@ -65,7 +65,7 @@ def _lock(service: LockNode, session: int, rid: int, args: Mapping[str, Any]) ->
 
 def _unlock(service: LockNode, session: int, rid: int, args: Mapping[str, Any]) -> bool:
     h, caller = args.get("h"), service.sessions.get(session)
-    if type(h) is not int or len(args) != 1 or caller is None or service.drain.by:
+    if type(h) is not int or len(args) != 1 or caller is None or service.stop.drained_by:
         return False
     if service.taken.used and service.taken.concerns(session):
         return False

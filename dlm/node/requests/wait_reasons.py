@@ -50,11 +50,11 @@ def _node(service: LockNode) -> Iterator[WaitReason]:
     elif state == "joining":
         text = f"joining for {_span(since)}: this node is still receiving the lock table"
         yield _row("transfer", text, "no action needed: the other nodes are sending it", since)
-    elif service.replica.now >= lease.deadline and not service.leaving_now:
+    elif service.replica.now >= lease.deadline and not service.stop.is_leaving:
         since = service.replica.now - max(lease.deadline, lease.entered)
         text = f"no lease for {_span(since)}: this node has no contact with the ring, so grants are delayed"
         yield _row("lease", text, "see vsync status: a member does not respond, or this host is overloaded", since)
-    if service.leaving_now:
+    if service.stop.is_leaving:
         yield _row("leaving", "this node is leaving the cluster: no new locks", "use another node")
     elif drain := service.drain.status():
         text = f"draining for {_span(drain['since_us'])}, requested by {drain['by']}: this node grants no new locks"

@@ -11,12 +11,11 @@ STOP has no serial number, so a view may drop it. Each member therefore repeats 
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from dlm.node.locks.cached_locks import CachedLocks
 from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.restarts.graceful_stop import GracefulStop
 from dlm.node.restarts.pause import Pause
+from dlm.node.stop_phase import Stop
 from dlm.replication.replica import Replica
 from dlm.replication.surviving_state import decide_view, summaries_of
 from dlm.table import bodies
@@ -38,14 +37,14 @@ class FullStop:
         kept: KeptLocks,
         cached: CachedLocks,
         pause: Pause,
-        has_begun_goodbye: Callable[[], bool],
+        own_stop: Stop,
     ) -> None:
         self._replica = replica
         self._graceful_stop = graceful_stop
         self._kept = kept
         self._cached = cached
         self._pause = pause
-        self._has_begun_goodbye = has_begun_goodbye
+        self._own_stop = own_stop
         #: The members that stop, including this node. A stop cannot be undone, so this outlasts a view.
         #: Otherwise each view would end the pause for a moment, and clients would stop keeping their locks.
         self.stopping: set[Member] = set()
@@ -111,7 +110,7 @@ class FullStop:
     def _clients_are_ready(self) -> bool:
         if self._replica.host.me not in self.stopping:
             return self._pause.clients_are_ready()
-        return self._has_begun_goodbye() or self._graceful_stop.is_prepared()
+        return self._own_stop.is_leaving or self._graceful_stop.is_prepared()
 
     def _review_pause(self) -> None:
         replica, view = self._replica, self._view

@@ -40,7 +40,6 @@ class GracefulStop:
         self._replica = replica
         self._sessions = sessions
         self._replies = replies
-        self.deadline = 0  #: When the node stops waiting even if there is progress; 0 if it is not stopping.
         self.moving_together = MOVING_TOGETHER  #: The simulator draws other values.
         self._silence = 0  #: For how long the clients could have made progress, and have not.
         self._counted_until = 0
@@ -53,9 +52,9 @@ class GracefulStop:
         self._queued: dict[int, int] = {}  #: By session, the request that waits for its turn to move.
         self._moving: set[int] = set()
 
-    def begin(self, deadline: int) -> None:
+    def begin(self) -> None:
         """The node has been asked to stop."""
-        self.deadline, self._had_quorum = deadline, self._replica.state is not State.NO_QUORUM
+        self._had_quorum = self._replica.state is not State.NO_QUORUM
         self._note_progress()
 
     def wait_for(self, sessions: Iterable[int]) -> None:
@@ -125,7 +124,7 @@ class GracefulStop:
 
     def is_prepared(self) -> bool:
         """True if the clients are ready and have their replies, or if waiting for that is pointless."""
-        if not self.deadline or not self._may_keep_locks():
+        if not self._may_keep_locks():
             return True
         self._count_silence()
         if self._silence >= self._patience():

@@ -134,7 +134,7 @@ class Operators:
 
     def _wind_up(self) -> None:
         for node in self._cluster.nodes.values():
-            if node.up and self._swarm.lockers[node.id].drain.by:
+            if node.up and self._swarm.lockers[node.id].stop.drained_by:
                 self._ask(node, "drain", {"on": False})
         for session_key, session in list(self._present.items()):
             if all(verb in _MAY_WAIT for verb, _ in session.pending.values()):

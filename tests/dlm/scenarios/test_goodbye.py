@@ -2,7 +2,7 @@
 
 import pytest
 
-from dlm.node.goodbye import Goodbye
+from dlm.node import departure
 from dlm.table.failures import Failures
 from dlm.testing.workload import LockOptions, LockPlugin
 from tests.mutation import fails_with, reverted
@@ -65,7 +65,13 @@ def test_a_program_that_keeps_sending_does_not_delay_the_stop():
     assert not cluster[3].up
 
 
-@fails_with(reverted(Goodbye.may_leave, "self.due = True", "return not self.due"))
+@fails_with(
+    reverted(
+        departure.Departure._is_goodbye_done,
+        "self._stop.advance(Event.NEED_GOODBYE)",
+        "return self._stop.phase is not Phase.GOODBYE_DUE",
+    )
+)
 def test_a_node_that_a_view_admits_again_during_its_stop_repeats_its_goodbye(monkeypatch):
     failed, begin = [], Failures.begin
 

@@ -330,7 +330,7 @@ class FullStop(Episodes):
     def _during_crash_at_save(self) -> Steps:
         """A node dies among the last outputs of its process: before its record, or before or after its file."""
         node = self._rng.choice(self._nodes)
-        yield from self._soon(lambda: not node.up or self._world.doors[node.id].locker.leaving_now)
+        yield from self._soon(lambda: not node.up or self._world.doors[node.id].locker.stop.is_leaving)
         node.crash_soon()
 
     def _during_partition(self) -> Steps:
@@ -346,7 +346,7 @@ class FullStop(Episodes):
     def _during_traffic(self) -> Steps:
         """Operations follow SAFE messages, which delay their delivery. So nodes leave with undelivered messages."""
         doors, stops = self._world.doors, sum(node.stops for node in self._nodes)
-        yield from self._soon(lambda: any(door.locker.leaving_now for door in doors.values()))
+        yield from self._soon(lambda: any(door.locker.stop.is_leaving for door in doors.values()))
         staying = [node for node in self._nodes if node.up and not node.leaving]
         program = self._world.start(staying[0]) if staying else None
 
@@ -365,7 +365,7 @@ class FullStop(Episodes):
 
     def _during_traffic_and_partition(self) -> Steps:
         self._play_aside(self._during_traffic())
-        yield from self._soon(lambda: any(door.locker.leaving_now for door in self._world.doors.values()))
+        yield from self._soon(lambda: any(door.locker.stop.is_leaving for door in self._world.doors.values()))
         yield from self._during_partition()
 
     def _during_full_disk(self) -> None:

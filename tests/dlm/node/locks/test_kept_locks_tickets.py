@@ -406,10 +406,10 @@ def waits_for_the_keep_time(stopping):
     for node in stopping:
         stage.cluster[node].leave()
     stage.cluster.advance(LEASE_S * 3 / 4)
-    assert not stage.locks.lockers[stopping[0]].leaving_now
+    assert not stage.locks.lockers[stopping[0]].stop.is_leaving
     assert client.call("keep", h=1, secret=secret(2))["keep_us"] == KEEP_US
     client.send("ready")
-    stage.until(lambda: stage.locks.lockers[stopping[0]].leaving_now, LEASE_S / 2)
+    stage.until(lambda: stage.locks.lockers[stopping[0]].stop.is_leaving, LEASE_S / 2)
 
 
 @pytest.mark.parametrize("stopping", [(1,), (2, 3)], ids=["stop", "pause"])

@@ -4,7 +4,6 @@ import re
 from pathlib import Path
 
 from dlm.node.jobs import WINDOW
-from dlm.node.operators.drain import Drain
 from dlm.node.restarts.graceful_stop import GracefulStop
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
@@ -139,7 +138,6 @@ def test_a_stalled_program_delays_the_stop_by_two_leases_at_most():
     stage.until(lambda: not stage.cluster[1].up, 2.5 * LEASE_S)
 
 
-@fails_with(reverted(GracefulStop._count_silence, "self._delays_clients()", "self._has_work_in_flight()"))
 def test_programs_that_keep_converting_their_locks_do_not_prolong_the_stop():
     stage = KeepStage()
 
@@ -156,7 +154,6 @@ def test_programs_that_keep_converting_their_locks_do_not_prolong_the_stop():
     stage.until(lambda: not stage.cluster[1].up, 1.5 * LEASE_S)
 
 
-@fails_with(reverted(Drain._withdraw_requests, "self.by == STOP", "False"))
 def test_a_waiting_request_for_an_nl_lock_does_not_prolong_the_stop():
     stage = KeepStage()
     stage.holder(remote=False, node=2)

@@ -1,0 +1,116 @@
+"""How far the graceful stop of a node has come, and which requests the node still accepts.
+
+``dlm.node.departure`` does the work of each phase, and reports the events. All other parts only ask::
+
+                PREPARE            ANNOUNCE
+    RUNNING ─────────────▶ ASKED ───────────▶ KEEPING
+       │                     │ LEAVE             │ LEAVE
+       │                     ▼                   ▼      NEED_GOODBYE                SEND_GOODBYE
+       │                 OVERTAKEN ─────────▶ CLOSING ───────────────▶ GOODBYE_DUE ─────────────▶ GOODBYE_SENT
+       │                           ANNOUNCE      ▲                          ▲                          │
+       └─────────────────────────────────────────┘                          └──────────────────────────┘
+              LEAVE, without a keep time                                            NEED_GOODBYE
+
+* A stop cannot be undone. Only the goodbye is repeated, because a view may admit the node again.
+* ANNOUNCE and the closing of the handles wait in the backlog, in this order, so that they overtake no request.
+* From LEAVE on the node gives no lease and accepts no new lock. The goodbye is due only when every handle is
+  closed, because the other members then grant this node's locks without waiting for its leases.
+
+Two states are independent of the phase:
+
+* A *drain* (``drained_by``). An operator begins and undoes it while the node runs. ANNOUNCE starts a job that
+  replaces it with a permanent one. A stop without a keep time does not drain.
+* A *pause* (``Replica.paused``). It follows from the stops of all members (``restarts.full_stop``), so a node that
+  keeps running pauses too, and a view can resume it. It refuses no request, but defers the grants.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, IntEnum, auto
+
+from dlm.arguments import BadArgument
+from dlm.modes import EX, NL
+
+__all__ = ["BY_STOP", "Event", "Phase", "Stop"]
+
+BY_STOP = "a stop"  #: Who has begun the drain of a node that stops.
+LEAVES = "this node is leaving"
+DRAINS = "this node is draining for a restart and grants no new locks; vsync drain --undo cancels the drain"
+
+
+class Phase(IntEnum):
+    """Only ``RUNNING`` is false."""
+
+    RUNNING = 0
+    ASKED = auto()  #: The announcement waits in the backlog.
+    KEEPING = auto()  #: Clients and members know of the stop. The clients have their locks kept, or move away.
+    OVERTAKEN = auto()  #: Like ``CLOSING``, but the announcement still waits in the backlog.
+    CLOSING = auto()  #: The handles are being closed.
+    GOODBYE_DUE = auto()  #: The goodbye waits until the holders know of their loss, and for a primary view.
+    GOODBYE_SENT = auto()  #: The node stays until it is delivered, and while stopping members need its vote.
+
+
+class Event(Enum):
+    """What moves a stop forward."""
+
+    PREPARE = auto()  #: The node is asked to stop, and locks can be kept.
+    ANNOUNCE = auto()  #: The backlog has reached that request.
+    LEAVE = auto()  #: The clients and the members are ready, or the node does not wait for them any longer.
+    NEED_GOODBYE = auto()  #: All handles are closed, and the table has no goodbye of this membership.
+    SEND_GOODBYE = auto()
+
+
+_TRANSITIONS = {
+    (Phase.RUNNING, Event.PREPARE): Phase.ASKED,
+    (Phase.RUNNING, Event.LEAVE): Phase.CLOSING,
+    (Phase.ASKED, Event.ANNOUNCE): Phase.KEEPING,
+    (Phase.ASKED, Event.LEAVE): Phase.OVERTAKEN,
+    (Phase.KEEPING, Event.LEAVE): Phase.CLOSING,
+    (Phase.OVERTAKEN, Event.ANNOUNCE): Phase.CLOSING,
+    (Phase.CLOSING, Event.NEED_GOODBYE): Phase.GOODBYE_DUE,
+    (Phase.GOODBYE_DUE, Event.SEND_GOODBYE): Phase.GOODBYE_SENT,
+    (Phase.GOODBYE_SENT, Event.NEED_GOODBYE): Phase.GOODBYE_DUE,
+}
+
+
+class Stop:
+    """The phase and the drain of one node."""
+
+    def __init__(self) -> None:
+        self.phase = Phase.RUNNING  #: Only ``advance`` writes it.
+        self.deadline = 0  #: Set once, with PREPARE: when the node leaves even if its clients make progress.
+        self.drained_by = ""  #: Who has begun the drain, or empty. Only ``operators.drain`` writes it.
+
+    def advance(self, event: Event) -> None:
+        """Make a transition. An event without an arrow in the diagram, such as a repeated one, changes nothing."""
+        self.phase = _TRANSITIONS.get((self.phase, event), self.phase)
+
+    @property
+    def is_announced(self) -> bool:
+        """True from ANNOUNCE on, so never in a stop without a keep time."""
+        return bool(self.deadline) and self.phase not in (Phase.ASKED, Phase.OVERTAKEN)
+
+    @property
+    def is_leaving(self) -> bool:
+        """True from LEAVE on."""
+        return self.phase >= Phase.OVERTAKEN
+
+    def refusal(self, verb: str, mode: int = EX) -> str:
+        """Return why a request for a new lock is refused now, or an empty string if it is accepted.
+
+        An operator's drain accepts NL locks, which exclude nobody, and resumed locks, which are held already.
+        """
+        if not self.phase and not self.drained_by:
+            return ""
+        if verb == "resume":
+            return LEAVES if self.is_announced or self.is_leaving else ""
+        if self.drained_by == BY_STOP:
+            return LEAVES
+        if self.drained_by and mode != NL:
+            return DRAINS
+        return LEAVES if self.is_leaving else ""
+
+    def admit(self, verb: str, mode: int = EX) -> None:
+        """Raise the ``refusal``, if there is one. Clients treat the daemon as away, and try again."""
+        if text := self.refusal(verb, mode):
+            raise BadArgument(text, code="lost")
