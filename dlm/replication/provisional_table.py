@@ -13,13 +13,13 @@ from typing import Any
 from dlm.replication.lease import Lease
 from dlm.replication.provisional import PROVISIONAL_ASIDE, Provisional
 from dlm.replication.surviving_state import ViewDecision, decide_view
+from dlm.table import bodies
 from dlm.table.messages import Kind
 from vsync.service import Host
 from vsync.types import View
 
 __all__ = ["ProvisionalTable"]
 
-#: Their bodies begin with the lockspace, a session and a ticket. The ticket is 0 unless a client awaits a reply.
 _LOCKSPACE_CHANGES = frozenset({
     Kind.SPACE_CREATE, Kind.SPACE_SET, Kind.SPACE_SET_IN_VIEW, Kind.SPACE_RELEASE, Kind.SPACE_RELEASE_IN_VIEW,
 })  # fmt: skip
@@ -65,7 +65,7 @@ class ProvisionalTable:
 
     def holds_back(self, kind: Kind, body: tuple[Any, ...]) -> bool:
         """Keep a message if it is a client's change of a lockspace, which an older table would undo."""
-        if kind not in _LOCKSPACE_CHANGES or not body[2]:
+        if kind not in _LOCKSPACE_CHANGES or not bodies.read(bodies.SpaceChange, body).ticket:
             return False
         self._held.append((kind, body))
         return True

@@ -10,10 +10,10 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple, TypeVar
 
 __all__ = [
-    "Answer", "Break", "Broken", "CancelAll", "CatchUp", "Cause", "Chunk", "Cleared", "ClearedUpTo", "End",
-    "FenceTried", "GiveBack", "LockAll", "Look", "Mark", "Operation", "Ownership", "Pin", "Publish", "Purge",
-    "Question", "RefillSome", "SpaceAnswer", "SpaceCreate", "SpaceRelease", "SpaceSet", "Stop", "UnlockAll",
-    "read",
+    "KEY", "MODE", "Answer", "Batch", "Break", "Broken", "CancelAll", "CatchUp", "Cause", "Chunk", "Cleared",
+    "ClearedUpTo", "End", "FenceTried", "GiveBack", "Goodbye", "LockAll", "Look", "Mark", "Operation", "Ownership",
+    "Pin", "Publish", "Purge", "Question", "RefillSome", "SpaceAnswer", "SpaceChange", "SpaceCreate",
+    "SpaceRelease", "SpaceSet", "Stop", "UnlockAll", "read",
 ]  # fmt: skip
 
 Body = TypeVar("Body", bound=NamedTuple)
@@ -48,6 +48,16 @@ class Operation(NamedTuple):
     program: str = ""
     xid: int = 0
     owner: int = 0
+
+
+#: For hot paths, which read one field of an ``Operation`` as ``body[KEY]``. ``Publish`` has its key there too.
+KEY, MODE = Operation._fields.index("key"), Operation._fields.index("mode")
+
+
+class Batch(NamedTuple):
+    """BATCH."""
+
+    payloads: Sequence[bytes]
 
 
 class End(NamedTuple):
@@ -134,6 +144,14 @@ class GiveBack(NamedTuple):
 
 
 # -- lockspaces
+
+
+class SpaceChange(NamedTuple):
+    """How the bodies of SPACE_CREATE, SPACE_SET and SPACE_RELEASE begin."""
+
+    space: str
+    session: int
+    ticket: int  #: 0 unless a client awaits a reply
 
 
 class SpaceCreate(NamedTuple):
@@ -280,6 +298,12 @@ class Answer(NamedTuple):
     ticket: int
     time: int  #: by the sender's clock
     answers: Any  #: key, row or nil, times; deflated while they travel
+
+
+class Goodbye(NamedTuple):
+    """GOODBYE: the sender leaves, and has released its locks. The table does not read this body."""
+
+    lost: object = 0  #: how many locks the stop has cost; omitted if none. ``decode`` does not check its type
 
 
 class Stop(NamedTuple):

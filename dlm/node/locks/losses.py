@@ -211,9 +211,9 @@ class Losses:
         if lock.by == self._replica.me:
             self.total += 1
 
-    def said_goodbye(self, node: int, body: Sequence[object]) -> None:
+    def said_goodbye(self, node: int, count: object) -> None:
         """Note how many locks the stop of another node has cost. That node's log names them."""
-        replica, count = self._replica, body[0] if body else 0
+        replica = self._replica
         if node == replica.me:
             self.in_stop = 0  # a repeated goodbye must not count them again
         if node == replica.me or type(count) is not int or not 0 < count < 1 << 32:

@@ -322,7 +322,8 @@ class LockspaceAccess:
         if pending.kind is Kind.SPACE_RELEASE:
             self.release(pending.session, pending.rid, pending.name, *pending.body)
         else:
-            self.set_options(pending.session, pending.rid, pending.name, pending.body[0], pending.until)
+            (changes,) = pending.body
+            self.set_options(pending.session, pending.rid, pending.name, changes, pending.until)
 
     def repeat_later(self, code: str, request: Callable[[], None]) -> None:
         """Repeat a request that the table has refused with this code. Tickets go sooner than kept locks."""

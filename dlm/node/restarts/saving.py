@@ -9,6 +9,7 @@ import msgpack
 from dlm.node.locks.handles import Sessions
 from dlm.replication.replica import Replica, State
 from dlm.replication.saved_table import SavedTable, table_pieces
+from dlm.table import bodies
 from dlm.table.messages import BATCHABLE_STARTS, Kind, Message, decode
 from dlm.table.table import Table
 from vsync.service import Undelivered
@@ -86,5 +87,6 @@ def _operations(payload: bytes) -> list[Message]:
     except (ValueError, TypeError, msgpack.exceptions.UnpackException):
         return []
     if message.kind == Kind.BATCH:
-        return [inner for part in message.body[0] if part[:3] in BATCHABLE_STARTS for inner in _operations(part)]
+        parts = bodies.read(bodies.Batch, message.body).payloads
+        return [inner for part in parts if part[:3] in BATCHABLE_STARTS for inner in _operations(part)]
     return [message] if message.serial else []

@@ -37,6 +37,8 @@ EXAMPLES = [
     (Kind.BREAK, bodies.Break(1, b"\0x", (2, 3, 4), 5, 6, "who")),
     (Kind.BROKEN, bodies.Broken(1, 2, 3, "broken", None)),
     (Kind.STOP, bodies.Stop(1, 2, True, True, False)),
+    (Kind.BATCH, bodies.Batch((b"payload",))),
+    (Kind.GOODBYE, bodies.Goodbye(3)),
 ]
 
 
@@ -46,7 +48,14 @@ def test_a_body_arrives_as_it_was_made(kind, body):
 
 
 def test_each_class_has_an_example():
-    assert {type(body).__name__ for _, body in EXAMPLES} == set(bodies.__all__) - {"read"}
+    no_bodies = {"read", "KEY", "MODE", "SpaceChange"}
+    assert {type(body).__name__ for _, body in EXAMPLES} == set(bodies.__all__) - no_bodies
+
+
+def test_fields_that_several_bodies_share_are_in_the_same_place():
+    for each in (bodies.SpaceCreate, bodies.SpaceSet, bodies.SpaceRelease):
+        assert each._fields[: len(bodies.SpaceChange._fields)] == bodies.SpaceChange._fields
+    assert bodies.Operation._fields[bodies.KEY] == bodies.Publish._fields[bodies.KEY] == "key"
 
 
 def test_fields_of_a_later_release_are_left_out():
