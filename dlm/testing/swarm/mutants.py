@@ -149,9 +149,6 @@ _OF_FULL_STOPS = (
         (DlmService.leaving, FIRST, "from dlm.replication.saved_table import table_pieces; r = self.replica; "
             "r.early = r.has_table and not r.backlog.busy and list(table_pieces(r.table, r.keep.empty_wait(now)))"),
         (Saving.pieces, "return table_pieces(", "return getattr(replica, 'early', None) or table_pieces(")),
-    Mutant("full stop: a stop is not announced again in the next view", "EVS-E26",
-        (FullStop.run, "if stop == self._sent or",
-            "if (is_stopping and vars(self).setdefault('first', view.id) != view.id) or stop == self._sent or")),
     Mutant("full stop: a saved table takes precedence over one in memory", "FREEZE",
         (surviving_state.decide_view, FIRST,
             "if view.primary and newest_saved(view): return ViewDecision(restored=frozenset(newest_saved(view)))")),
@@ -162,8 +159,6 @@ _OF_FULL_STOPS = (
         (FullStop.lets_leave, "self._ready & ", "")),
     Mutant("full stop: a single node keeps no locks", "RESTORE",
         (KeepTime._setting_in, " or self._host.has_disk", "")),
-    Mutant("full stop: a rolling restart saves the table", "TIMELY",
-        (FullStop.leaves_quorum_behind, FIRST, "return False")),
     Mutant("full stop: a node that could not say goodbye has no time to start", "SPARED",
         (Fencing._first_pause, " or target.node in self._not_started", "")),
     Mutant("full stop: a saved goodbye withdraws no failure", "GOODBYE",

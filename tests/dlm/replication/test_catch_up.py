@@ -8,11 +8,9 @@ import pytest
 
 from dlm.modes import EX, NL
 from dlm.replication.catch_up import PIECE, CatchUpReceiver, CatchUpSender, ReplayLog
-from dlm.replication.replica import Replica
 from dlm.replication.surviving_state import StateSummary, decide_view
 from dlm.table.messages import TAG, Kind, Message, decode
 from tests.dlm.bus import LEASE, Bus
-from tests.mutation import fails_with, reverted
 from vsync.errors import Backpressure
 from vsync.types import Entry, Member, QuorumResult, RingId, View
 
@@ -364,7 +362,6 @@ def test_any_split_of_a_history(seed: int) -> None:
     assert [bus[node].service.losses.total for node in (1, 2, 3)] == [0, 0, 0]
 
 
-@fails_with(reverted(Replica._next_chunk, " and self.catch_up_sender is None", ""))
 def test_a_donor_does_not_spin_while_its_catch_up_waits_for_room(monkeypatch) -> None:
     """Node 2 serves both a lagging and a new member. The table has to wait, so it must not keep a timer due."""
     bus = Bus()

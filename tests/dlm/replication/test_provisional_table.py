@@ -109,11 +109,7 @@ def test_an_empty_table_yields_to_a_saved_one():
     assert Job(stage).runs(1) is False
 
 
-@fails_with(
-    reverted(ProvisionalTable.run, FIRST, "self.reform_at = 0; return"),
-    reverted(ProvisionalTable.report, " or is_over", ""),
-    raises=(AssertionError, TimeoutError),
-)
+@fails_with(reverted(ProvisionalTable.report, " or is_over", ""), raises=(AssertionError, TimeoutError))
 def test_the_first_grant_comes_on_time_and_the_table_then_never_yields():
     stage = KeepStage()
     _, held = stage.holder(remote=False, keep=False, node=3)

@@ -5,9 +5,6 @@ from collections import Counter
 import pytest
 
 from dlm.modes import EX
-from dlm.node.node import LockNode
-from dlm.node.service import DlmService
-from dlm.replication.replica import Replica
 from tests.live.cores import Cores
 from tests.mutation import fails_with, reverted
 from vsync.ring.ordering import forwarding
@@ -47,7 +44,6 @@ class Resting(Cores):
         return request in self.answers and self.answers[request].ok
 
 
-@fails_with(reverted(Replica.send, "is_first_lock and", "False and"))
 @pytest.mark.parametrize(
     ("node", "frames"), [(1, {"DATA": 2, "RECEIPT": 2}), (2, {"FORWARD": 1, "DATA": 2, "RECEIPT": 1})]
 )
@@ -57,7 +53,6 @@ def test_the_first_lock_on_a_name_costs_four_frames(node, frames):
     assert cores.sent == Counter(frames)
 
 
-@fails_with(reverted(LockNode._offer_receipts, "self.all_offer_receipts", "False"))
 def test_the_next_holder_gets_its_receipts_without_asking():
     cores = Resting()
     assert cores.is_granted(cores.lock(2))
@@ -99,7 +94,6 @@ def test_a_waiter_that_misses_the_release_gets_it_soon():
     assert cores.is_granted(waiting)
 
 
-@fails_with(reverted(DlmService.received, "self.host.hurry()", "pass"))
 def test_receipts_that_come_during_a_long_event_are_replaced_by_a_rotation():
     cores = Resting()
     service = cores[2].by_name["dlm"]

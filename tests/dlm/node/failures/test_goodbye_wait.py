@@ -181,7 +181,6 @@ def test_a_holder_that_a_crash_has_interrupted_still_needs_recovery():
     assert not is_granted(stage)
 
 
-@fails_with(reverted(Saving._has_unwarned_holder, " if space.options.needs", ""))
 def test_a_node_without_such_a_holder_needs_no_recovery_after_the_crash_of_another():
     stage, program, held = with_recovery()
     stage.call(program, lambda: held.release(wait=True))

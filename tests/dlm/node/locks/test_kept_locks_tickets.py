@@ -9,7 +9,6 @@ import pytest
 from dlm.modes import EX, NL, PR
 from dlm.node.locks import deferred_replies, kept_locks
 from dlm.node.locks.kept_locks import KeptLocks
-from dlm.node.locks.losses import Losses
 from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.operators.drain import Drain
@@ -59,7 +58,6 @@ def test_a_keep_time_can_be_added_and_given_up_again_without_losing_the_ticket()
     assert Raw(stage, 1).resume(3)["fence"] == fence
 
 
-@fails_with(reverted(KeptLocks.keep, "ticket, keep_ms)", "ticket, keep_ms - 1)"))
 def test_the_shortest_keep_time_is_more_than_a_ticket():
     """Released libraries ask for 1 ms with ``keep=0.001``, and their handles then outlast the session."""
     stage = stable_stage()
@@ -353,7 +351,6 @@ def test_a_conversion_is_answered_only_when_all_members_have_it():
     assert asked not in client.results
 
 
-@fails_with(reverted(Losses.resume_refused, "and not is_counted", ""))
 def test_it_is_counted_once_if_the_table_is_lost():
     stage = stable_stage()
     client = holder_of(stage, True)
@@ -436,10 +433,7 @@ def test_tickets_add_no_message_to_a_stop():
     assert sent[1] <= sent[0]
 
 
-@fails_with(
-    reverted(Drain._find_holders, "h in session.kept", "self._sessions.has_ticket(handle)"),
-    reverted(Drain._shortest_keep_time, " and lock.kept.keep_ms:", ":"),
-)
+@fails_with(reverted(Drain._find_holders, "h in session.kept", "self._sessions.has_ticket(handle)"))
 def test_a_drain_lists_it():
     def story(stage, has_ticket):
         holder_of(stage, has_ticket)

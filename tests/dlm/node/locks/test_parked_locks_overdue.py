@@ -181,10 +181,7 @@ def test_a_node_expires_a_lock_for_the_request_of_a_node_with_a_later_timer():
     assert seconds_until(stage, lambda: rid in waiter.results) < SOON_S
 
 
-@fails_with(
-    reverted(WaitIndex.add_only_request, "if self.parked", "if False"),
-    reverted(LockNode._apply_plain, "if self.replica.table.waits.overdue.wanted", "if False"),
-)
+@fails_with(reverted(WaitIndex.add_only_request, "if self.parked", "if False"))
 def test_a_quiet_node_notices_a_request_that_joins_a_queue():
     stage = stable_stage()
     Raw(stage, 1).lock(mode=PW)

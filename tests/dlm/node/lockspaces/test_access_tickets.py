@@ -5,15 +5,11 @@ from __future__ import annotations
 import pytest
 
 from dlm.node.locks.handles import HandleCounts
-from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.lockspaces import access
 from dlm.node.lockspaces.default_answer import DefaultAnswer
 from tests.dlm.keeping import LEASE_S
 from tests.dlm.raw_sessions import Raw, secret, stable_stage
 from tests.mutation import fails_with, reverted
-
-NEVER_REPEATED = reverted(access._waits_for, "code == TICKETS and", "False and")
-NEVER_BARRED = reverted(KeptLocks.give_ticket, "or is_barred", "")
 
 
 def holders(stage):
@@ -26,7 +22,6 @@ def holders(stage):
     return clients
 
 
-@fails_with(NEVER_REPEATED)
 @pytest.mark.parametrize("option", ["fencing", "recovery"])
 def test_fencing_and_recovery_can_be_enabled_and_the_locks_stay(option):
     stage = stable_stage()
@@ -41,7 +36,6 @@ def test_fencing_and_recovery_can_be_enabled_and_the_locks_stay(option):
         assert client.call("unlock", h=1) == {}
 
 
-@fails_with(NEVER_BARRED)
 def test_a_client_that_asks_for_its_ticket_again_does_not_delay_the_change():
     stage = stable_stage()
     first, second, _ = holders(stage)

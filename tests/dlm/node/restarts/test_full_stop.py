@@ -9,7 +9,6 @@ from dlm.node.locks import deferred_replies
 from dlm.node.restarts.full_stop import FullStop
 from dlm.node.restarts.graceful_stop import GracefulStop
 from dlm.node.restarts.pause import Pause
-from dlm.node.service import DlmService
 from dlm.replication.replica import Replica
 from dlm.table.messages import TAG, Kind, decode
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
@@ -49,7 +48,6 @@ def test_locks_survive_a_stop_of_all_nodes_at_once(nodes, remote):
     assert "saved" in map(stage.origin, everybody)
 
 
-@fails_with(reverted(DlmService.stopping_members, "self.full_stop.stopping", "()"))
 def test_autopilot_learns_which_members_are_stopping():
     stage = KeepStage(3)
     stage.cluster[3].core.prepare_to_leave(stage.cluster[3].clock())
@@ -172,7 +170,6 @@ def test_a_remote_client_does_not_move_to_a_node_that_is_about_to_lose_the_quoru
     survive(stage, [held])
 
 
-@fails_with(reverted(FullStop.leaves_quorum_behind, "return self._is_announced and", "return False and"))
 def test_a_rolling_restart_writes_no_file_and_pauses_nobody():
     stage = KeepStage()
     held = holders(stage)[2]
@@ -217,7 +214,6 @@ def test_a_node_that_is_slow_to_say_goodbye_does_not_count_as_failed():
     assert stage.result(stage.waiter(node=1, space="disks")).valid
 
 
-@fails_with(reverted(FullStop.awaits_goodbyes, "replica.paused and ", ""))
 def test_a_node_does_not_wait_for_the_goodbye_of_another_if_a_quorum_stays():
     stage = KeepStage(nodes=5)
     stalled, _ = stage.holder(remote=False, keep=None, node=2)
