@@ -27,10 +27,9 @@ from dlm.recipes import Recipes, once
 from dlm.recipes.lock_object import check_plain_number
 from dlm.session import breaking, inspection, replies
 from dlm.session.connection import USUAL_PATIENCE, Connection, Dropped
-from dlm.session.deadline import Timeout
+from dlm.session.deadline import Keep, Timeout
 from dlm.session.flows import async_call
 from dlm.session.handle_group import NameAndMode, merged
-from dlm.session.keeping.kept import Keep
 from dlm.session.requests import WhenNoQuorum
 from dlm.session.session import Session
 from dlm.types.locks import Mode

@@ -14,11 +14,13 @@ from typing import Self
 from weakref import WeakKeyDictionary
 
 from dlm.aio.loop_end import notify_at_end
-from dlm.session.connection import FLUSH_S, RETRY_S, Connection
+from dlm.session.connection import FLUSH_S, Connection
+from dlm.session.core.dialer import RETRY_S
+from dlm.session.core.record import Record
 from dlm.session.deadline import Deadline
 from dlm.session.flows import Driver
 from dlm.session.keeping.keeper import SETTLE_S
-from dlm.session.session import Registration, Session
+from dlm.session.session import Session
 from vsync.helpers.cpython import loop_or_none
 from vsync.helpers.forked import close_in_child
 
@@ -73,16 +75,18 @@ class LoopConnection(Connection):
         if self.loop is None or not self.loop.is_closed():  # a forked child has closed the loop of its parent
             return
         self.table.stranded_blocks += [None] * self.blocks
-        notes = [note for session in self.sessions() if session.connection is self for note in _notes(session)]
-        needed = {note.serial for note in notes if note.is_needed()}
+        records = [
+            record for session in self.sessions() if session.connection is self for record in _records(session)
+        ]
+        needed = {record.serial for record in records if record.is_needed()}
         if self.table.closed or not needed:
             self.table.end(self)
             return
-        for note in notes:
-            if note.serial not in needed and (held := note()) is not None and held._matters():
-                held.mark_lost("session_closed")
+        for record in records:
+            if record.serial not in needed and not record.is_dropped and record.matters():
+                record.mark_lost("session_closed")
                 with contextlib.suppress(RuntimeError):  # a full socket would need the event loop
-                    held.abandon()
+                    record.unlock(False)
 
     def seems_dropped(self) -> bool:
         """True if its loop has no task and no lock, and no other thread is about to run that loop."""
@@ -145,8 +149,8 @@ class Connections:
             return
         if not connection.closed:
             for session in connection.sessions():
-                for note in _notes(session):
-                    note.told = note.told or note.holder is not None  # only a task of that loop relied on it
+                for record in _records(session):
+                    record.told = record.told or record.holder is not None  # only a task of that loop relied on it
                 if _has_untold_locks(session):
                     self._lost.add(session)
         connection.end_without_loop()
@@ -224,9 +228,9 @@ async def _close(connection: LoopConnection) -> None:
     _reopen(connection)  # if the client was opened meanwhile
 
 
-def _notes(session: Session) -> list[Registration]:
+def _records(session: Session) -> list[Record]:
     return list(session.registered.copy().values())
 
 
 def _has_untold_locks(session: Session) -> bool:
-    return any(note.relied_on and not note.told for note in _notes(session))
+    return any(record.relied_on and not record.told for record in _records(session))

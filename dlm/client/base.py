@@ -10,11 +10,10 @@ from dlm.client import pickling
 from dlm.client.lock import G, LockAllBase
 from dlm.recipes.copying import Copyable
 from dlm.recipes.lock_object import none_if_taken
-from dlm.session.deadline import Timeout
+from dlm.session.deadline import Keep, Timeout
 from dlm.session.flows import Claims
 from dlm.session.handle import H
 from dlm.session.handle_group import NameAndMode, merged
-from dlm.session.keeping.kept import Keep
 from dlm.session.lock_client import LockClient
 from dlm.session.requests import WhenNoQuorum
 from dlm.types.locks import Mode

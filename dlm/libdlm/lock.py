@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from enum import Enum
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -12,6 +12,8 @@ from dlm.libdlm.callbacks import Callbacks
 from dlm.libdlm.status import Lksb, Status, status_of
 from dlm.modes import COMPATIBLE, PR
 from dlm.session import replies
+from dlm.session.core.record import Record, Unlock
+from dlm.session.core.states import FORKED, GRANTED
 from dlm.session.handle import LockHandle
 from dlm.types.locks import Flag, Mode, Outcome
 from vsync.errors import RequestFailed
@@ -19,7 +21,8 @@ from vsync.errors import RequestFailed
 if TYPE_CHECKING:
     from threading import RLock
 
-    from dlm.session.session import Registration, Session
+    from dlm.session.core.base_session import BaseSession
+    from dlm.session.session import Session
 
 __all__ = ["UNCHANGED", "Ast", "Bast", "CallbackLock", "OnLost", "Unchanged"]
 
@@ -52,6 +55,37 @@ class BlockingCallback:
             self._bast(self._arg, mode)
 
 
+class _CallbackRecord(Record):
+    """Passes what the session does to the lock, which queues callbacks."""
+
+    __slots__ = ()
+
+    keeps_block = True  # every lock of this interface belongs to the program
+
+    def _lock(self) -> CallbackLock | None:
+        return lock if isinstance(lock := self.handle(), CallbackLock) else None
+
+    def needs_lease(self) -> bool:
+        """Also while it waits: the completion of a grant is not delayed until the session has renewed its lease."""
+        return not (self.released or self.is_dropped)
+
+    def ends_with_block(self) -> bool:
+        return (lock := self._lock()) is not None and self.is_in_use() and lock._announced and not lock.persistent
+
+    def unlock(self, wait: bool) -> Sequence[Unlock]:
+        if (lock := self._lock()) is not None:
+            lock.abandon()
+        return ()
+
+    def note_blocking(self, mode: int) -> None:
+        if (lock := self._lock()) is not None:
+            lock.note_blocking(mode)
+
+    def mark_lost(self, reason: str, session: BaseSession | None = None) -> None:
+        if (lock := self._lock()) is not None:
+            lock.mark_lost(reason, session)
+
+
 class CallbackLock(LockHandle):
     """A lock handle that reports by callbacks.
 
@@ -59,7 +93,7 @@ class CallbackLock(LockHandle):
     caller wakes those who wait for them, with ``announce``, after it has left ``guard``.
     """
 
-    _keep = False  # its status blocks belong to one session
+    _record_class = _CallbackRecord
     _announced = False  #: the completion of its grant has been queued
 
     def __init__(
@@ -67,6 +101,7 @@ class CallbackLock(LockHandle):
     ) -> None:
         self._guard = guard
         super().__init__(session, name, mode)
+        self._record.keep = False  # its status blocks belong to one session
         self.operation: Lksb | None = None  #: the one in progress
         self.last = Lksb(self.serial, name)  #: the latest status block
         self.unlocking: Lksb | None = None  #: the status block of the unlock in progress
@@ -84,11 +119,7 @@ class CallbackLock(LockHandle):
     @property
     def over(self) -> bool:
         """True if the lock has ended and no operation on it is in progress."""
-        return self._released and self.operation is None and (self.unlocking is None or self.unlocking.done)
-
-    def _needs_lease(self) -> bool:
-        """Also while it waits: the completion of a grant is not delayed until the session has renewed its lease."""
-        return not self._released
+        return self.released and self.operation is None and (self.unlocking is None or self.unlocking.done)
 
     # -- operations
 
@@ -106,7 +137,7 @@ class CallbackLock(LockHandle):
 
     def limit_mode(self, lksb: Lksb, mode: Mode) -> None:
         """Give up at the call what the new mode does not allow: others may get it before the reply comes."""
-        self._mode = lksb.mode = mode
+        self._record.mode = lksb.mode = mode
 
     def interrupted(self, lksb: Lksb) -> None:
         """End a conversion whose call has failed. It may have been sent, so the mode stays what is certain."""
@@ -117,12 +148,12 @@ class CallbackLock(LockHandle):
         """Complete a request or conversion that was granted."""
         if lksb.done:
             return []  # an unlock has ended it first
-        if not self._granted:
+        if self._record.life is not GRANTED:
             self.mark_granted(result)
         elif self.operation in (lksb, None):  # else a later conversion has limited the mode
-            self._mode = Mode(result.get("mode", self._mode))
-            self._take(result, written=False)
-        lksb.flags, lksb.fence = self.outcome, self._fence
+            self._record.mode = Mode(result.get("mode", self._record.mode))
+            self._record.take(result, written=False)
+        lksb.flags, lksb.fence = self.outcome, self.fence
         if result.get("value_read"):
             lksb.value = bytes(result.get("value") or b"")
         blocks = self._complete(lksb, Status.OK)
@@ -144,7 +175,7 @@ class CallbackLock(LockHandle):
         if old is None:
             self.mark_withdrawn()
         elif self.operation in (lksb, None):
-            self._mode = Mode.NL if lksb.flags & Outcome.DEMOTED else old
+            self._record.mode = Mode.NL if lksb.flags & Outcome.DEMOTED else old
         if status is Status.ECANCEL:
             self.cancel = None  # the reply to the cancel follows at once
             if self.unlocking is not None:
@@ -166,8 +197,8 @@ class CallbackLock(LockHandle):
         if lksb is self.operation:
             self.operation = None
             self.deadlocked = False
-        holds = self._granted and status is not Status.EUNLOCK and self.lost_reason is None
-        lksb.mode = self._mode if holds else None
+        holds = self._record.life is GRANTED and status is not Status.EUNLOCK and self.lost_reason is None
+        lksb.mode = self._record.mode if holds else None
         lksb.status = status
         self.reported_mode = lksb.mode
         self._callback = None
@@ -201,18 +232,11 @@ class CallbackLock(LockHandle):
 
     def _stale(self, mode: int) -> bool:
         """True if the lock does not block ``mode`` any more: it was converted or has ended."""
-        if self.reported_mode is None or self._released or self.lost_reason is not None:
+        if self.reported_mode is None or self.released or self.lost_reason is not None:
             return True
         return COMPATIBLE[self.reported_mode][mode]
 
     # -- loss
-
-    def _matters(self) -> bool:
-        """Every lock of this interface belongs to the program."""
-        return True
-
-    def _ends_with_block(self, note: Registration) -> bool:
-        return self._announced and not self.persistent
 
     def abandon(self) -> None:
         """End the lock without a completion callback, as ``Lockspace.close`` does."""
@@ -220,19 +244,19 @@ class CallbackLock(LockHandle):
             self.mark_withdrawn()
             self._session.post("unlock", {"h": self.serial})
 
-    def mark_lost(self, reason: str, session: Session | None = None) -> None:
-        """Note the loss and queue ``on_lost``; see ``LockHandle.mark_lost``."""
-        if reason == "forked":  # another thread of the parent may have had the guard
+    def mark_lost(self, reason: str, session: BaseSession | None = None) -> None:
+        """Note the loss and queue ``on_lost``; see ``Record.mark_lost``."""
+        if reason == FORKED:  # another thread of the parent may have had the guard
             return
         with self._guard:
-            super().mark_lost(reason, session)
+            Record.mark_lost(self._record, reason, session)
             if self.lost_reason is not None:
                 self.report_loss(self.lost_reason)
 
     @property
     def watched(self) -> bool:
         """True if the program has been told of the grant, and has neither unlocked nor been told of a loss."""
-        return self._announced and not self._released and self._on_lost is not None
+        return self._announced and not self.released and self._on_lost is not None
 
     def report_loss(self, reason: str) -> None:
         """Queue ``on_lost`` if the lock is ``watched``; afterwards it is not."""

@@ -31,10 +31,11 @@ from dlm.modes import CANCEL, FORCEUNLOCK, IVVALBLK, VALBLK, VALUE_DIRECTION, WR
 from dlm.session import replies
 from dlm.session.any_handle import POLL_S
 from dlm.session.callbacks import fitted
-from dlm.session.conversion import WRITERS, certain_mode
+from dlm.session.conversion import certain_mode
+from dlm.session.core.base_session import SERVICE
+from dlm.session.core.record import WRITERS
 from dlm.session.deadline import GRACE_S, Deadline
 from dlm.session.flows import run
-from dlm.session.session import SERVICE
 from dlm.session.transaction import checked_xid
 from dlm.types.locks import NO_FLAGS, Flag, Holder, LockInfo, Mode
 from dlm.types.names import name_bytes
@@ -226,7 +227,7 @@ class Lockspace:
             if lock.operation is not None or lock.unlocking is not None:
                 raise LockBusy(f"lock {lkid}: an operation is in progress", name=lock.name, rule="E10")
             if lock.lost_reason is not None:
-                raise lock._error_for(lock.lost_reason)
+                raise lock._record.error_for(lock.lost_reason)
             old, new = lock.mode, Mode(mode)
             with replies.refusing(lock.name):
                 arguments.check_convert(args, old, new, arguments.flags(args))

@@ -18,9 +18,8 @@ from dlm.recipes.semaphore import Permit, Semaphore
 from dlm.recipes.synchronized import synchronized
 from dlm.recipes.term import Term
 from dlm.session import inspection
-from dlm.session.deadline import Timeout
+from dlm.session.deadline import Keep, Timeout
 from dlm.session.flows import blocking, blocking_call
-from dlm.session.keeping.kept import Keep
 from dlm.types.locks import Mode
 
 __all__ = [

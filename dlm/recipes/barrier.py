@@ -218,7 +218,9 @@ class BarrierBase(Portable):
                 return
         except (LockTimeout, LockBusy):  # busy: the last conversion has no outcome yet
             pass
-        await seat._released_by(None, seat._unlock(wait=gate.mode is Mode.EX))  # before the gate lets the next in
+        await seat._released_by(
+            None, seat._record.unlock(wait=gate.mode is Mode.EX)
+        )  # before the gate lets the next in
         raise self._too_late(deadline)
 
     def _too_late(self, deadline: Deadline) -> LockTimeout:

@@ -19,10 +19,10 @@ from dlm.recipes.copying import ProcessBound
 from dlm.recipes.mistakes import needs_client
 from dlm.session.any_handle import POLL_S
 from dlm.session.blocks import Block
+from dlm.session.core.states import RESUMABLE_REASONS
 from dlm.session.deadline import FOREVER, TRY_PATIENCE_S, Deadline, Timeout
 from dlm.session.flows import Claims, blocking_call, run
 from dlm.session.handle import LockHandle
-from dlm.session.keeping.kept import RESUMABLE_REASONS
 from dlm.session.lock_client import LockClient
 from dlm.session.replies import recipe_name, too_late
 from dlm.session.requests import LockRequest
@@ -61,13 +61,13 @@ class CounterBase(ProcessBound):
         """Take the NL locks. That of the number comes first, so an id never outlives its number."""
         anchor = await self._request(claims, session, Mode.NL, deadline)
         pair = [anchor, await self._request(claims, session, Mode.NL, deadline, self._life_key)]
-        if anchor._wants_keeping():
-            await session.keeper.keep_now(pair, deadline)
+        if anchor._record.keep:
+            await pair[0]._keep_now(deadline, *pair[1:])
         return pair
 
     def _hold(self, pair: list[LockHandle]) -> None:
         self._anchors += pair
-        pair[0]._protect_value_block()
+        pair[0]._record.keeps_block = True
         self._watch(pair[0])
 
     def _watch(self, anchor: LockHandle) -> None:

@@ -28,10 +28,9 @@ from dlm.recipes.summary import summary_of
 from dlm.recipes.term import LEADER_HEAD, Term, TermBase, TermEnd, TermEndBase
 from dlm.session import inspection
 from dlm.session.blocks import Block
-from dlm.session.deadline import FOREVER, Deadline, Timeout
+from dlm.session.deadline import FOREVER, Deadline, Keep, Timeout, checked_keep
 from dlm.session.flows import Cancellation, Claims, Flow, blocking, blocking_call, run
 from dlm.session.handle import LockHandle
-from dlm.session.keeping.kept import Keep, checked_keep
 from dlm.session.lock_client import LockClient
 from dlm.session.replies import recipe_name, with_holders
 from dlm.session.requests import LockRequest

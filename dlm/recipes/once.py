@@ -31,11 +31,10 @@ from dlm.recipes.deferred_bodies import (
     wrapped_code,
 )
 from dlm.session import inspection, replies
-from dlm.session.deadline import TRY_PATIENCE_S, Deadline, Timeout
+from dlm.session.deadline import TRY_PATIENCE_S, Deadline, Keep, Timeout
 from dlm.session.flows import Claims
 from dlm.session.handle import H, LockHandle
 from dlm.session.held import Held
-from dlm.session.keeping.kept import Keep
 from dlm.session.lock_client import LockClient
 from dlm.types.locks import Flag, Mode
 from dlm.types.names import name_text
@@ -232,7 +231,7 @@ async def write_and_release(held: LockHandle) -> None:
     deadline = Deadline(None if patience is None else max(patience, session.root.keep_us / 1e6))
     await held._wait_for_verdict(deadline.rest())
     lost, unlocks = held._release(True, False)
-    if lost is None and (kept := held._kept) is not None and kept.has_proof:
+    if lost is None and (kept := held._record.kept) is not None and kept.has_proof:
         await session.driver.wait(lambda: kept.is_released is not None, deadline.rest(), session.changed)
         if kept.is_released:
             return
@@ -333,7 +332,7 @@ async def _run(attempt: Attempt, held: H, job: Callable[[H], object], awaits: bo
         if awaits and inspect.isawaitable(result):  # a plain function has already done its work
             result = await result
     finally:
-        held._discard_value()  # a value that the job has set must not replace the record
+        held._record.value_dirty = False  # a value that the job has set must not replace the record
     if (body := body_in(result)) is not None:
         is_own = body.code in wrapped_code(job)
         if is_own or not (body.has_started or body.is_standard):

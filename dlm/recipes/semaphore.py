@@ -30,13 +30,13 @@ from dlm.recipes.gate_watch import GateWatch
 from dlm.recipes.lock_object import none_if_taken
 from dlm.recipes.mistakes import ExplainsMissing, NoDecorator, needs_client, warn
 from dlm.session import inspection
-from dlm.session.any_handle import AnyHandle, Released
+from dlm.session.any_handle import AnyHandle
 from dlm.session.blocks import Block
-from dlm.session.deadline import Deadline, Timeout, checked_max_hold, checked_timeout
+from dlm.session.core.record import Released
+from dlm.session.deadline import Deadline, Keep, Timeout, checked_keep, checked_max_hold, checked_timeout
 from dlm.session.flows import Claims, blocking, blocking_call, run
 from dlm.session.handle import H, LockHandle
 from dlm.session.held import BlockingHandle, Held
-from dlm.session.keeping.kept import Keep, checked_keep
 from dlm.session.lock_client import LockClient
 from dlm.session.replies import recipe_name, with_holders
 from dlm.session.requests import LockRequest, first_answered
@@ -191,8 +191,8 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
         if gate.mode is Mode.EX:
             gate = await self._leave_gate(claims, gate, deadline.patient())
         gate._choose_keep(self._keep)
-        if gate._wants_keeping() and not gate.loss_now():  # its value block has the number of permits
-            await session.keeper.keep_now([gate], deadline)
+        if gate._record.keep and not gate.loss_now():  # its value block has the number of permits
+            await gate._keep_now(deadline)
         if slot.loss_now():  # while it left the gate
             await slot._wait_for_lease(deadline)
         number = self._last = self._slots.index(slot.name)

@@ -10,7 +10,8 @@ from weakref import ref
 
 from dlm.errors import DLMError, LockLost
 from dlm.recipes.notifier import Notifier
-from dlm.session.any_handle import AnyHandle, LossBase, Released, Unlock
+from dlm.session.any_handle import AnyHandle, LossBase
+from dlm.session.core.record import Released, Unlock
 from dlm.session.deadline import FOREVER, GRACE_S, Timeout
 from dlm.session.flows import Cancellation, Claims, blocking
 from dlm.session.handle import H, LockHandle
@@ -81,7 +82,7 @@ class TermBase(AnyHandle, Generic[H]):
             if (found := term()) is not None:
                 found._session.driver.spawn(found._announce_again)
 
-        held._call_after_move(moved)
+        held._record.on_moved = moved
 
     async def _announce(self, timeout: float | None) -> None:
         """Write who leads into the value block, and wake the observers."""
@@ -128,9 +129,9 @@ class TermBase(AnyHandle, Generic[H]):
 
     def abandon(self) -> None:
         certain = self.held.loss_now() is None  # after a loss the node may not answer
-        self.held._set_value(b"")
+        self.held._record.set_value(b"")
         # It does not matter whether the block is written: the end of the session marks it as not valid.
-        self._unlocks = [(reply, False) for reply, _ in self.held._unlock(wait=certain)] or self._unlocks
+        self._unlocks = [(reply, False) for reply, _ in self.held._record.unlock(wait=certain)] or self._unlocks
         self._election.ended(self, self._notifier, certain)
 
     def __repr__(self) -> str:

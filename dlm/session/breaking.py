@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Any
 
 from dlm.errors import DLMError, NotSupported, PermissionDenied
-from dlm.session.connection import RETRY_S
+from dlm.session.core.dialer import RETRY_S
 from dlm.session.inspection import show
 from dlm.session.lock_client import LockClient
 from dlm.types.locks import Holder, Mode

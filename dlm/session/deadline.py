@@ -12,15 +12,15 @@ from typing import SupportsFloat
 from vsync.helpers.timeouts import MAX_SECONDS
 
 __all__ = [
-    "CLOCK", "FOREVER", "GRACE_S", "MAX_HOLD", "TRY_PATIENCE_S", "Deadline", "Timeout", "checked_max_hold",
-    "checked_timeout",
+    "CLOCK", "FOREVER", "GRACE_S", "TRY_PATIENCE_S", "Deadline", "Keep", "Timeout", "checked_keep",
+    "checked_max_hold", "checked_timeout",
 ]  # fmt: skip
 
 Timeout = SupportsFloat | timedelta | None  #: seconds; ``None``: no limit
+Keep = bool | float | timedelta | None  #: see ``dlm.connect``
 
 TRY_PATIENCE_S = 5.0  #: how long a request with a time-out of 0 waits for a daemon that runs
 GRACE_S = 1.0  #: how long a reply may take that waits for no other holder
-MAX_HOLD = "max_hold"  #: the reason for the loss of a lock whose hold limit has expired
 
 #: The clock of the deadlines that a task makes, in seconds, if its driver does not wait by ``time.monotonic``.
 CLOCK: ContextVar[Callable[[], float] | None] = ContextVar("dlm-clock", default=None)
@@ -58,6 +58,17 @@ def checked_max_hold(max_hold: Timeout) -> float | None:
     if seconds == 0:
         raise ValueError(text)
     return seconds
+
+
+def checked_keep(keep: Keep) -> bool | float | None:
+    """Return the argument ``keep`` with a time in seconds. Raises ``TypeError`` or ``ValueError``."""
+    if keep is None or isinstance(keep, bool):
+        return keep
+    try:
+        seconds = checked_timeout(keep)
+    except (TypeError, ValueError) as error:
+        raise type(error)(f"keep must be None, True, False or a number of seconds, not {keep!r}") from None
+    return True if seconds is None else seconds or False
 
 
 class Deadline:

@@ -59,7 +59,7 @@ class Owner:
         self.number = number
         self.holds: dict[tuple[str, bytes], Sequence[Any]] = {}  #: its reentrant locks, by lockspace and name
 
-    def track(self, claims: Claims, held: Any) -> None:
+    def track(self, claims: Claims, record: Any) -> None:
         """Note that it requests this lock, or enters a block for it."""
 
     def thread(self) -> Any:

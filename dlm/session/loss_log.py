@@ -11,30 +11,35 @@ import contextlib
 import logging
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple, Protocol
 
-from dlm.session import replies
+from dlm.session.flows import Driver
 from dlm.types.names import name_text
 from vsync.helpers.forked import call_in_child
 
-if TYPE_CHECKING:
-    from dlm.session.connection import Connection
-    from dlm.session.session import Registration
-
-__all__ = ["LossLog", "forget_unwritten", "keep_off_stderr"]
+__all__ = ["Loss", "LossLog", "forget_unwritten", "keep_off_stderr"]
 
 PAUSE_US = 1_000_000
 NAMES_PER_LINE = 10
 _WAKING = 8  #: So many queued losses wake the worker. One would not do, as an interrupt may prevent its call.
-_OWN_ACTS = frozenset({"session_closed", "space_closed", "purged", "forked"})
 
 _log = logging.getLogger("dlm.losses")
 _no_output = logging.NullHandler()
 _unwritten: set[LossLog] = set()
 
 
-class _Loss(NamedTuple):
-    note: Registration
+class _Lock(Protocol):
+    name: bytes
+    is_loss_logged: bool
+
+    @property
+    def space(self) -> str: ...
+
+
+class Loss(NamedTuple):
+    """One entry of the queue."""
+
+    lock: _Lock
     fence: int  #: 0 if the program has dropped the handle
     reason: str
     cause: str
@@ -43,37 +48,28 @@ class _Loss(NamedTuple):
 class LossLog:
     """The losses of one client that are not written yet. Any thread may add one."""
 
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
-        self._queue: deque[_Loss] = deque()
+    def __init__(self, clock_us: Callable[[], int]) -> None:
+        self._clock_us = clock_us
+        self._queue: deque[Loss] = deque()
         self._quiet_until = 0
         self._wake: Callable[[], None] | None = None
 
-    def add(self, note: Registration | None, reason: str, was_kept: bool = False) -> None:
+    def add(self, loss: Loss, driver: Driver) -> None:
         """Queue a loss. Each lock is written once, however often it is added."""
-        if note is None or reason in _OWN_ACTS:
-            return
-        held, session, note.is_lost = note(), note.session, True
-        self._queue.append(_Loss(note, held.fence if held else 0, reason, replies.cause(reason, session, was_kept)))
+        self._queue.append(loss)
         _unwritten.add(self)
         if len(self._queue) <= _WAKING:
-            session.driver.later(self._start)
+            driver.later(lambda: self._start(driver))
 
-    def add_dropped(self, note: Registration | None, reason: str) -> None:
-        """Queue the loss of an ordinary lock if the program holds it without a handle."""
-        has_no_handle = note is not None and note() is None and note.relied_on
-        if note is not None and has_no_handle and note.serial not in note.session.keeper.locks:
-            self.add(note, reason)
-
-    def _start(self) -> None:
-        self._wake = self._wake or self._connection.watch.driver.worker("dlm-loss-log", self._write_due)
+    def _start(self, driver: Driver) -> None:
+        self._wake = self._wake or driver.worker("dlm-loss-log", self._write_due)
         self._wake()
 
     def _write_due(self) -> float | None:
         """Write the queue, unless that was just done. Return the seconds until the next call, if one is needed."""
         if not self._queue:
             return None
-        now = self._connection.clock_us()
+        now = self._clock_us()
         if now >= self._quiet_until:
             self._quiet_until = now + PAUSE_US
             self.write()
@@ -82,12 +78,12 @@ class LossLog:
     def write(self) -> None:
         """Write one line for each cause."""
         _unwritten.discard(self)
-        by_cause: dict[str, list[_Loss]] = {}
+        by_cause: dict[str, list[Loss]] = {}
         with contextlib.suppress(IndexError):  # another thread may take the last one
             while self._queue:
                 loss = self._queue.popleft()
-                if not hasattr(loss.note, "logged"):
-                    loss.note.logged = True
+                if not loss.lock.is_loss_logged:
+                    loss.lock.is_loss_logged = True
                     by_cause.setdefault(loss.cause, []).append(loss)
         for cause, losses in by_cause.items():
             names = ", ".join([_describe(loss) for loss in losses[:NAMES_PER_LINE]])
@@ -110,10 +106,10 @@ def forget_unwritten() -> None:
     _unwritten.clear()
 
 
-def _describe(loss: _Loss) -> str:
-    space = "" if loss.note.space == "default" else f" of lockspace {loss.note.space!r}"
+def _describe(loss: Loss) -> str:
+    space = "" if loss.lock.space == "default" else f" of lockspace {loss.lock.space!r}"
     fence = f" (fence {loss.fence})" if loss.fence else ""
-    return f"{name_text(loss.note.name)!r}{space}{fence}"
+    return f"{name_text(loss.lock.name)!r}{space}{fence}"
 
 
 @atexit.register

@@ -43,9 +43,10 @@ from dlm.replication.outbox import Outbox
 from dlm.replication.replica import Replica
 from dlm.replication.surviving_state import StateSummary
 from dlm.session import conversion
-from dlm.session.cache.cache_policy import CachedLocks
+from dlm.session.core import states
+from dlm.session.core.kept import Kept
+from dlm.session.core.lock_cache import CachedLocks
 from dlm.session.keeping.keeper import Keeper
-from dlm.session.keeping.kept import Kept
 from dlm.table import lockspace_messages, lockspace_options
 from dlm.table.deadlocks.waits import WaitIndex
 from dlm.table.grants import kept_locks
@@ -358,11 +359,10 @@ KEPT = (
     Mutant("RESUME is answered before all members have it", "M6",
         (Replies.outcome, "handle.after = self.", "handle.after = 0 if handle.resuming else self.")),
     Mutant("leases count from a place that has the lock no longer", "M7",
-        (Kept.refresh_validity, "leases_count and last_lease",
-            "self.keep_us and not self.lost and (last_lease := deadline)")),
+        (Kept.check, "last_lease, keep_us, has_left", "deadline, keep_us, bool(self.lost)")),
     Mutant("a kept handle outlives the socket that its client has closed", "M7",
-        (Kept.refresh_validity, "in self.hang_ups", "in ()")),
-    Mutant("a handle whose time has run out is resumed", "M8", (Kept.is_proof, FIRST, "return True")),
+        (states.validity, "if has_hung_up:", "if False:")),
+    Mutant("a handle whose time has run out is resumed", "M8", (states.is_proof, FIRST, "return True")),
     Mutant("a break waits for no keep time", "M9", (TakenLocks._seal, "stretched(keep)", "0")),
     Mutant("the end of the session ends a break", "M9",
         (TakenLocks.close, "self._forget(which)", "self._release(which)")),

@@ -12,6 +12,7 @@ from tooz.coordination import OperationTimedOut, ToozConnectionError
 
 from dlm.client.client import Client
 from dlm.errors import DLMError, LockLost, LockTimeout, NotConnected, SessionLost
+from dlm.session.core.states import Event
 from dlm.session.deadline import Deadline
 from dlm.session.flows import run
 from dlm.session.held import Held
@@ -77,7 +78,7 @@ class Backend:
                 for lost in error.handles:
                     lost.lost.is_set()
             else:
-                held._never_forget()
+                held._apply(Event.EXEMPTED)
                 return held
 
     def hold(self, name: bytes, mode: Mode, timeout: float | None) -> Held | None:
@@ -115,7 +116,7 @@ class Backend:
         """Release locks, and wait until a try at another node would get them. The wait ends with the lease."""
         self.held.difference_update(handles)
         deadline = Deadline(self.options.timeout)
-        replies = [reply for held in handles for reply, _ in held._unlock(wait=held.valid)]
+        replies = [reply for held in handles for reply, _ in held._record.unlock(wait=held.valid)]
         for reply in replies:
             while not reply.done() and not deadline.over and self.client.state == "open":
                 run(self.client.session.driver.wait(reply.done, POLL_S, reply))

@@ -12,7 +12,7 @@ from weakref import WeakSet
 from tooz import ToozError, locking, utils
 
 from dlm.errors import LockLost, NotConnected
-from dlm.session.connection import RETRY_S
+from dlm.session.core.dialer import RETRY_S
 from dlm.session.deadline import Deadline
 from dlm.session.held import Held
 from dlm.session.owners.surroundings import running_generator

@@ -131,7 +131,7 @@ def validity(
 
 
 def kept_until(until: int, last_lease: int, keep_us: int, has_left: bool) -> int:
-    """Return the new end of a keep time (M1). The leases of a session that no longer has the lock add nothing (M7)."""
+    """Return the new end of a keep time (M1). Leases add nothing once the lock has left their session (M7)."""
     return max(until, last_lease + keep_us) if keep_us and last_lease and not has_left else until
 
 
@@ -183,9 +183,9 @@ NEW, REQUESTED, GRANTED, ENDED = Life  # a member of an enumeration is slow to l
 class Protection(IntEnum):
     """The state of a lock that has a ticket, or has asked for one::
 
-        ordinary --KEEP--> ASKING <-----> HELD --session over--> PARKED --RESUME--> ASKING
-           ^                 |             |
-           +-----refused-----+--no need----+                any state --> LOST, RELEASING
+    ordinary --KEEP--> ASKING <-----> HELD --session over--> PARKED --RESUME--> ASKING
+       ^                 |             |
+       +-----refused-----+--no need----+                any state --> LOST, RELEASING
     """
 
     ASKING = auto()  #: KEEP or RESUME is in flight, or the first KEEP has failed together with the session
@@ -250,9 +250,9 @@ def release_step(
 # -- what the program has seen (M27)
 #
 # A *look* tells the program whether the lock is valid: ``valid``, ``suspended``, ``check()``, ``lost``, the end of
-# ``wait_valid()`` or ``wait_lost()``, the call of ``on_lost``, and a conversion to a stronger mode. ``repr`` is none.
-# A program that has seen its lock invalid may have stopped its work, and may never release the lock. But a program
-# that polls makes the same looks, until it looks once more.
+# ``wait_valid()`` or ``wait_lost()``, the call of ``on_lost``, and a conversion to a stronger mode. ``repr`` is
+# none. A program that has seen its lock invalid may have stopped its work, and may never release the lock. But a
+# program that polls makes the same looks, until it looks once more.
 
 
 class Event(IntEnum):
@@ -334,12 +334,12 @@ def is_wanted(interest: Interest, is_dropped: bool, relied_on: bool, was_told: b
     return relied_on and not was_told if is_dropped else interest is Interest.WANTED
 
 
-def ignored_since(since: int, now: int, is_valid: bool, in_block: bool, is_in_call: bool) -> int:
+def ignored_since(since: int, now: int, is_valid: bool, is_in_use: bool) -> int:
     """Return since when an unattended lock has been valid without a use; 0 if it is not.
 
-    The end of a block releases its lock anyway. ``is_in_call``: the program waits for the lock, or converts it.
+    ``is_in_use``: the program waits for the lock or converts it, or is in its block, whose end will release it.
     """
-    return (since or now) if is_valid and not (in_block or is_in_call) else 0
+    return (since or now) if is_valid and not is_in_use else 0
 
 
 def is_forgotten(since: int, now: int) -> bool:
@@ -359,7 +359,9 @@ def on_drop(releases_dropped: bool, relied_on: bool, was_told: bool, attention: 
     """``releases_dropped``: the client has the option ``dropped="release"``."""
     if releases_dropped:
         return DropStep.RELEASE
-    return DropStep.HOLD if relied_on and not was_told and attention is not Attention.UNATTENDED else DropStep.GIVE_UP
+    return (
+        DropStep.HOLD if relied_on and not was_told and attention is not Attention.UNATTENDED else DropStep.GIVE_UP
+    )
 
 
 def reason_to_give_up(lapse: str, attention: Attention, is_lost: bool, over: str | None) -> str:

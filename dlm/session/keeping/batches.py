@@ -7,12 +7,10 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
+from dlm.session.core.base_session import BaseSession
 from vsync.ipc.reply import Reply, Signal
-
-if TYPE_CHECKING:
-    from dlm.session.session import Session
 
 __all__ = ["BATCH", "Batches"]
 
@@ -27,7 +25,7 @@ class Batches(Generic[T]):
         self.size = BATCH  #: The simulator draws other values.
         self.queue: OrderedDict[T, None] = OrderedDict()
         self.in_flight: set[T] = set()
-        self._unsent: dict[Session, list[tuple[Mapping[str, Any], Reply]]] = {}
+        self._unsent: dict[BaseSession, list[tuple[Mapping[str, Any], Reply]]] = {}
         self._wake = wake
         self._changed = changed
 
@@ -47,7 +45,7 @@ class Batches(Generic[T]):
                 return
             yield self.queue.popitem(last=False)[0]
 
-    def request(self, item: T, session: Session, args: Mapping[str, Any], reply: Reply) -> None:
+    def request(self, item: T, session: BaseSession, args: Mapping[str, Any], reply: Reply) -> None:
         """Add the request for an item to the current batch."""
         self.in_flight.add(item)
         self._unsent.setdefault(session.root, []).append((args, reply))

@@ -5,11 +5,11 @@ The tunnel's thread calls these functions, so they only read.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import Any
 
-if TYPE_CHECKING:
-    from dlm.session.keeping.kept import Kept
-    from dlm.session.session import Session
+from dlm.session.core.base_session import BaseSession
+from dlm.session.core.dialer import Dialer
+from dlm.session.core.kept import Kept
 
 __all__ = ["needs_lease", "worth_until"]
 
@@ -17,27 +17,24 @@ __all__ = ["needs_lease", "worth_until"]
 RESTING_KEEP_LEASES = 2
 
 
-def needs_lease(session: Session) -> bool:
+def needs_lease(session: BaseSession, connection: Dialer[Any]) -> bool:
     """True if the session holds a lock that is not kept, or only briefly. A waiting request needs no lease.
 
     A shorter delay suffices to suspend or close a session that rests. So one with locks or requests does not rest
     if the program would notice that: through ``on_state``, or because its client does not reconnect.
     """
     assert session.channel.pace is not None
-    if session.registered and (session.connection.on_state or not session.connection.reconnect):
+    if session.registered and (connection.on_state or not connection.reconnect):
         return True
     least_keep_us = RESTING_KEEP_LEASES * session.channel.pace.answer.lease
-    for serial, note in session.registered.copy().items():
+    for serial, record in session.registered.copy().items():
         kept = session.keeper.locks.get(serial)
-        if kept is not None and kept.keep_us >= least_keep_us:
-            continue
-        held = note()
-        if note.relied_on if held is None else held._needs_lease():
+        if (kept is None or kept.keep_us < least_keep_us) and record.needs_lease():
             return True
     return False
 
 
-def worth_until(session: Session) -> int | None:
+def worth_until(session: BaseSession) -> int | None:
     """Return when the next kept lock expires, or else when one would. ``None``: there is no lock and no request."""
     keeper, now = session.keeper, session.clock_us()
     if not (session.registered or keeper.locks or keeper.releasing):

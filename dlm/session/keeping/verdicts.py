@@ -1,11 +1,7 @@
-"""What a program's looks and new requests mean for its suspended locks (docs/design/kept-locks.md, M27).
+"""Frees the locks that a program believes to be lost, and lets new requests wait for their verdicts (M27).
 
-A lock that is suspended between two sessions awaits a *verdict*: the reply to its RESUME. A lock is *doubted* while
-the program's last look at it has found it invalid. Such a program may take the lock for lost, so the lock must not
-block anybody forever when it returns. But a program that polls makes the same looks, until it looks once more.
-
-So a doubted lock returns, and is given up only if the program drops its handle, requests its name again, or stores
-the handle for ``FORGOTTEN_AFTER_US`` without seeing it valid. ``LockHandle._told`` records the looks.
+A lock that is suspended between two sessions awaits a *verdict*: the reply to its RESUME. ``states.py`` says when a
+lock is *unattended*, and what the library does about that.
 """
 
 from __future__ import annotations
@@ -13,31 +9,30 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import Any
 from weakref import ref
 
-from dlm.errors import NoQuorum
+from dlm.errors import LockLost, NoQuorum
 from dlm.modes import COMPATIBLE
 from dlm.session import replies
+from dlm.session.core import states
+from dlm.session.core.base_session import BaseSession
+from dlm.session.core.dialer import Dialer
+from dlm.session.core.kept import KeptLocks
+from dlm.session.core.record import Record
+from dlm.session.core.states import FORGOTTEN, Attention, Event
 from dlm.session.deadline import GRACE_S, Deadline
+from dlm.session.keeping.moves import Moves
 
-if TYPE_CHECKING:
-    from dlm.session.any_handle import AnyHandle
-    from dlm.session.handle import LockHandle
-    from dlm.session.keeping.keeper import Keeper
-    from dlm.session.session import Registration, Session
+__all__ = ["UNATTENDED", "Verdicts"]
 
-__all__ = ["DOUBTED", "FORGOTTEN_AFTER_US", "Verdicts"]
-
-FORGOTTEN = "forgotten"  #: the reason of a doubted lock that has returned, and that the library has released
-FORGOTTEN_AFTER_US = 90_000_000  #: long enough for a program that looks once a minute
 REVIEWS_PER_LEASE = 4
 LOCKS_PER_REVIEW = 1000  #: on average; more locks are reviewed less often
 LONG_WAIT_US = 5_000_000  #: a wait for a suspended lock is logged after this time
 WAIT_LOG_PAUSE_US = 30_000_000  #: between two such lines of a client
 
-#: The doubted handles of all clients of this process, by name and by the id of their note. Some may be out of date.
-DOUBTED: dict[bytes, dict[int, ref[LockHandle]]] = {}
+#: Who has the unattended locks of this process, by name and by the id of their record. Some may be out of date.
+UNATTENDED: dict[bytes, dict[int, ref[Verdicts]]] = {}
 
 _log = logging.getLogger("dlm")
 
@@ -45,124 +40,123 @@ _log = logging.getLogger("dlm")
 class Verdicts:
     """Those of one keeper. Any thread may use it."""
 
-    def __init__(self, keeper: Keeper) -> None:
-        self._keeper = keeper
+    def __init__(self, keeper: KeptLocks, moves: Moves, connection: Dialer[Any]) -> None:
+        self._keeper, self._moves, self._connection = keeper, moves, connection
         self._pid = os.getpid()
-        self._doubted: dict[int, Registration] = {}  #: by id. Only ``_review`` removes one
+        self._unattended: dict[int, Record] = {}  #: by id. Only ``_review`` removes one
         self._wake: Callable[[], None] | None = None
         self._is_reviewing = False
         self._quiet_until = 0
 
-    # -- doubted locks
+    # -- unattended locks
 
-    def doubt(self, note: Registration, held: LockHandle) -> None:
+    def saw_suspended(self, record: Record) -> None:
         """The program has seen invalid a lock that is not lost."""
-        note.returned_at, note.doubted = 0, True
-        self._list(note, held)
+        record.ignored_since = 0
+        record.apply(Event.SAW_SUSPENDED)
+        if record.attention is Attention.EXEMPT:
+            return
+        self._list(record)
         if not self._is_reviewing:
-            self._wake = self._wake or note.session.driver.worker("dlm-doubted", self._review)
+            self._wake = self._wake or record.session.driver.worker("dlm-doubted", self._review)
             self._wake()
 
-    def _list(self, note: Registration, held: LockHandle) -> None:
-        self._doubted[id(note)] = note
-        DOUBTED.setdefault(note.name, {})[id(note)] = ref(held)
+    def _list(self, record: Record) -> None:
+        self._unattended[id(record)] = record
+        UNATTENDED.setdefault(record.name, {})[id(record)] = ref(self)
 
-    def _is_open(self, note: Registration, held: LockHandle) -> bool:
-        """True if the lock is doubted, and the table may have it."""
-        return note.doubted and not held.released and (not held.lost_reason or note.serial in self._keeper.locks)
+    def _is_open(self, record: Record) -> bool:
+        """True if the lock is unattended and has a handle, and the table may have it."""
+        is_stored = record.attention is Attention.UNATTENDED and not (record.released or record.is_dropped)
+        return is_stored and (not record.lost or record.serial in self._keeper.locks)
 
     def _review(self) -> float | None:
         """Release the forgotten locks. No push tells of a lease that is back, so this polls."""
         self._is_reviewing, rest_s = True, GRACE_S
-        notes = self._doubted.copy()
-        for key, note in notes.items():
-            if (held := note()) is None or not self._is_open(note, held):
-                self._doubted.pop(key, None)
-                _unlist(note.name, key)
-            if held is not None and self._is_open(note, held):  # again, because a look may have come in between
-                self._list(note, held)
-                self._release_if_forgotten(note, held)
-                rest_s = note.session.channel.welcome.get("lease_us", 0) / 1e6 / REVIEWS_PER_LEASE or rest_s
-        self._is_reviewing = False  # first: either a new doubt reads this, or this finds the doubt
-        if not self._doubted:
+        records = self._unattended.copy()
+        for key, record in records.items():
+            if not self._is_open(record):
+                self._unattended.pop(key, None)
+                _unlist(record.name, key)
+            if self._is_open(record):  # again, because a look may have come in between
+                self._list(record)
+                self._release_if_forgotten(record)
+                rest_s = record.session.channel.welcome.get("lease_us", 0) / 1e6 / REVIEWS_PER_LEASE or rest_s
+        self._is_reviewing = False  # first: either a new look reads this, or this finds its lock
+        if not self._unattended:
             return None
         self._is_reviewing = True
-        return rest_s * (1 + len(notes) // LOCKS_PER_REVIEW)
+        return rest_s * (1 + len(records) // LOCKS_PER_REVIEW)
 
     def release_forgotten(self) -> None:
-        """Do not wait for the next review, because an in-memory test cluster has moved its clock."""
-        for note in self._doubted.copy().values():
-            if (held := note()) is not None and self._is_open(note, held):
-                self._release_if_forgotten(note, held)
+        """Do not wait for the next review, because the clock has jumped."""
+        for record in self._unattended.copy().values():
+            if self._is_open(record):
+                self._release_if_forgotten(record)
 
-    def _release_if_forgotten(self, note: Registration, held: LockHandle) -> None:
-        """Only the time for which the lock has been valid counts. The end of a block releases its lock anyway."""
-        if note.holder is not None or held._waiters or held.converting or held.loss_now():
-            note.returned_at = 0
-            return
-        now = note.session.clock_us()
-        note.returned_at = returned_at = note.returned_at or now
-        if now >= returned_at + FORGOTTEN_AFTER_US:
-            self.give_up(note, FORGOTTEN)
+    def _release_if_forgotten(self, record: Record) -> None:
+        is_in_use = record.holder is not None or bool(record.waiters) or record.converting
+        is_valid, now = not (is_in_use or record.loss_now()), record.session.clock_us()
+        since = record.ignored_since = states.ignored_since(record.ignored_since, now, is_valid, is_in_use)
+        if states.is_forgotten(since, now):
+            self.give_up(record, FORGOTTEN)
 
     def close(self) -> None:
         """The client has ended, and its event loop may run no further review."""
-        for key, note in self._doubted.copy().items():
-            _unlist(note.name, key)
+        for key, record in self._unattended.copy().items():
+            _unlist(record.name, key)
 
-    def dropped(self, note: Registration) -> None:
+    def dropped(self, record: Record) -> None:
         """The program has dropped a handle that it does not rely on, or that it has last seen invalid."""
-        reason = note.lapse
-        if not reason and note.doubted and not note.is_lost:
-            kept = self._keeper.locks.get(note.serial)
-            reason = (kept.place.over if kept is not None else note.session.closed) or FORGOTTEN
-        if reason:
-            self.give_up(note, reason)
+        kept = self._keeper.locks.get(record.serial)
+        over = kept.place.over if kept is not None else record.session.closed
+        if reason := states.reason_to_give_up(record.lapse, record.attention, record.is_loss_noticed, over):
+            self.give_up(record, reason)
 
-    def make_way(self, new: LockHandle) -> None:
+    def make_way(self, new: Record) -> None:
         """The program is about to request a name. Give up the locks on it that this caller believes to be lost.
 
         Only a lock that has left its session is given up. Within a session, the request meets its own lock.
         """
-        for key, reference in DOUBTED.get(new.name, {}).copy().items():
-            held = reference()
-            if held is None or held._session.keeper.verdicts._pid != os.getpid():  # that of a parent process
+        for key, reference in UNATTENDED.get(new.name, {}).copy().items():
+            verdicts = reference()
+            record = None if verdicts is None else verdicts._unattended.get(key)
+            if verdicts is None or record is None or verdicts._pid != os.getpid():  # that of a parent process
                 _unlist(new.name, key)
                 continue
-            note, verdicts = held._session.registered.get(held.serial), held._session.keeper.verdicts
-            if note is None or not verdicts._is_open(note, held) or held.space != new.space or held._waiters:
+            if not verdicts._is_open(record) or record.space != new.space or record.waiters:
                 continue
-            if note.belongs_to(*new._session.identity(None)) if verdicts is self else _starts_over(new, held, note):
-                if held._kept is not None and held.loss_now():
-                    held._end_at_suspension()
-                if note.lapse:
-                    verdicts.give_up(note, note.lapse)
+            if record.belongs_to(*new.session.identity(None)) if verdicts is self else _starts_over(new, record):
+                if record.kept is not None and record.loss_now():
+                    record.apply(Event.STOPS_AT_SUSPENSION)
+                if record.lapse:
+                    verdicts.give_up(record, record.lapse)
 
-    def give_up(self, note: Registration, reason: str) -> None:
-        """End a doubted lock, and free it. Its work is unfinished, so its value block becomes invalid."""
-        held, session = note(), note.session
-        if held is not None and not held._lose_if_doubted(note, reason):  # first: invalid before others get it
+    def give_up(self, record: Record, reason: str) -> None:
+        """End an unattended lock, and free it. Its work is unfinished, so its value block becomes invalid."""
+        is_dropped, session = record.is_dropped, record.session
+        if not (is_dropped or record.lose_if_unattended(reason)):  # first: invalid before others get it
             return
-        args = {"h": note.serial, "ivvalblk": True}
-        if (kept := self._keeper.locks.get(note.serial)) is not None:
+        args = {"h": record.serial, "ivvalblk": True}
+        if (kept := self._keeper.locks.get(record.serial)) is not None:
             kept.lose(reason)
             kept.release(args)
-        elif session.registered.get(note.serial) is note and (held is None or held._kept is None):
-            session.connection.losses.add_dropped(note, reason)
-            session.cache.locks.end(note.serial, dropped=held is None)
+        elif record.is_registered and (is_dropped or record.kept is None):
+            record.report_if_dropped(reason)
+            session.cache.end(record.serial, dropped=is_dropped)
             session.post("unlock", args)
 
-    def log_if_long(self, held: AnyHandle) -> None:
+    def log_if_long(self, first: Record, loss_error: Callable[[], LockLost | None]) -> None:
         """The program waits for a suspended lock, perhaps in many short calls. Say why, now and then."""
-        first, now = held._parts[0], held._session.clock_us()
-        first._awaited_since = since = first._awaited_since or now
-        if now >= max(since + LONG_WAIT_US, self._quiet_until) and (why := held.loss_error()):
+        now = first.session.clock_us()
+        first.awaited_since = since = first.awaited_since or now
+        if now >= max(since + LONG_WAIT_US, self._quiet_until) and (why := loss_error()):
             self._quiet_until = now + WAIT_LOG_PAUSE_US
             _log.warning("wait_valid() has waited for %d s, because %s", (now - since) // 1_000_000, why)
 
     # -- new requests
 
-    async def wait(self, session: Session, deadline: Deadline, name: bytes, needs_quorum: bool) -> None:
+    async def wait(self, session: BaseSession, deadline: Deadline, name: bytes, needs_quorum: bool) -> None:
         """Wait until a new request can neither overtake a release, nor a verdict that the caller has to learn.
 
         With ``needs_quorum``, raise ``NoQuorum`` as the node would for the request itself.
@@ -170,7 +164,7 @@ class Verdicts:
         keeper, patient = self._keeper, deadline.patient()
 
         def is_ready() -> bool:
-            return bool(session.closed) or (self._has_moved_releases() and self._are_known(session))
+            return bool(session.closed) or (self._has_moved_releases() and self._are_known())
 
         while not is_ready():
             keeper.wake()
@@ -193,10 +187,10 @@ class Verdicts:
                 return False
         return True
 
-    def _are_known(self, session: Session) -> bool:
+    def _are_known(self) -> bool:
         """True if no lock awaits a verdict, and the keeper has dealt with those that it has resumed in vain."""
-        moves = self._keeper.moves
-        may_be_moving = session.connection.former or not moves.batches.idle
+        moves = self._moves
+        may_be_moving = self._connection.former or not moves.batches.idle
         for kept in reversed(self._keeper.locks.copy().values()) if may_be_moving else ():
             is_undecided = kept.awaits_verdict() or (kept.lost and kept in moves.batches.in_flight)
             if is_undecided and kept.unlock is None:
@@ -205,17 +199,17 @@ class Verdicts:
 
 
 def _unlist(name: bytes, key: int) -> None:
-    handles = DOUBTED.get(name, {})
+    handles = UNATTENDED.get(name, {})
     handles.pop(key, None)
     if not handles:  # if another thread adds one just now, its next review lists it again
-        DOUBTED.pop(name, None)
+        UNATTENDED.pop(name, None)
 
 
-def _starts_over(new: LockHandle, held: LockHandle, note: Registration) -> bool:
+def _starts_over(new: Record, held: Record) -> bool:
     """True if the thread or task that acquired and stored ``held`` would wait for it through another client."""
-    if note.holder is not None:
+    if held.holder is not None:
         return False
-    ours, theirs = new._session.channel.welcome, held._session.channel.welcome
+    ours, theirs = new.session.channel.welcome, held.session.channel.welcome
     lineages = {ours.get("lineage"), theirs.get("lineage")} - {None}  # many clusters have the default name
     is_same_cluster = ours.get("cluster") == theirs.get("cluster") and len(lineages) <= 1
-    return is_same_cluster and not COMPATIBLE[held.mode][new.mode] and held._is_called_by_acquirer(note)
+    return is_same_cluster and not COMPATIBLE[held.mode][new.mode] and held.is_called_by_acquirer()

@@ -7,17 +7,13 @@ have ended. Any other block *borrows* the client. It leaves it open, and release
 from __future__ import annotations
 
 import logging
-from contextvars import ContextVar
-from typing import TYPE_CHECKING
+from typing import Any
 
-from dlm.session.owners.surroundings import running_generator
+from dlm.session.core.dialer import Dialer
+from dlm.session.core.record import Record
+from dlm.session.core.states import Attention
+from dlm.session.owners.surroundings import ENCLOSING, ClientBlock, running_generator
 from dlm.types.names import name_text
-
-if TYPE_CHECKING:
-    from dlm.session.connection import Connection
-    from dlm.session.session import Registration
-
-__all__ = ["ENCLOSING", "ClientBlock", "ClientBlocks"]
 
 _log = logging.getLogger("dlm")
 _TAKEN = (
@@ -30,23 +26,10 @@ _TAKEN_FROM_CALLER = (
 )
 
 
-class ClientBlock:
-    """One pass through a block."""
-
-    def __init__(self, key: object) -> None:
-        self.key = key  #: of its ``ClientBlocks``, or ``None`` after its end
-        self.generator = id(running_generator())  #: only an id, so that a context keeps no frame alive
-        self.ended_while_owned = False  #: then the close of the client is to release the locks that it has left
-
-
-#: The blocks around the running code, the innermost last. Each lock notes them when it is requested.
-ENCLOSING: ContextVar[tuple[ClientBlock, ...]] = ContextVar("dlm-client-blocks", default=())
-
-
 class ClientBlocks:
     """The open blocks of a connection, or of its clients for the lockspace ``space``."""
 
-    def __init__(self, connection: Connection, space: str | None) -> None:
+    def __init__(self, connection: Dialer[Any], space: str | None) -> None:
         self._connection = connection
         self._space = space
         self._key = object()  #: contexts refer to this, so that they keep no connection alive
@@ -58,7 +41,7 @@ class ClientBlocks:
         owns = (
             may_own
             and not (self._connection.is_lent or self._open)
-            and all(note.caller is note.session.caller() for note in self._notes() if note.is_in_use())
+            and all(record.caller is record.session.caller() for record in self._records() if record.is_in_use())
         )
         stale = None if self._open else self._key  # blocks that have ended in another context still have their key
         self._open.append(None)
@@ -81,9 +64,9 @@ class ClientBlocks:
             self._warn_of_taken_locks(block)
             return True
         if releases or not self._is_owned:
-            for note in self._notes():
-                if block in note.blocks and note.ends_with_block() and not self._has_inner_block(note, block):
-                    note.take_back("session_closed" if self._space is None else "space_closed")
+            for record in self._records():
+                if block in record.blocks and record.ends_with_block() and not self._has_inner_block(record, block):
+                    record.take_back("session_closed" if self._space is None else "space_closed")
         return False
 
     def _ending_block(self) -> ClientBlock | None:
@@ -92,26 +75,27 @@ class ClientBlocks:
         own = [each for each in blocks if each.generator == generator] or blocks
         return own[-1] if own else None
 
-    def _has_inner_block(self, note: Registration, block: ClientBlock | None) -> bool:
+    def _has_inner_block(self, record: Record, block: ClientBlock | None) -> bool:
         """A task inherits the blocks of its creator, and its own block may outlast them."""
-        return any(each.key is self._key for each in note.blocks[note.blocks.index(block) + 1 :])
+        return any(each.key is self._key for each in record.blocks[record.blocks.index(block) + 1 :])
 
     def _warn_of_taken_locks(self, ending: ClientBlock | None) -> None:
         """Released programs stop their workers by leaving the block, so it closes the client under them too."""
-        for note in self._notes():
-            if not (note.relied_on and note.is_in_use()):
+        for record in self._records():
+            if not (record.relied_on and record.is_in_use()):
                 continue
-            is_from_block = any(block.ended_while_owned for block in note.blocks)
-            if note.caller is not note.session.caller():
-                text = "" if is_from_block and note.holder is None else _TAKEN
+            is_from_block = any(block.ended_while_owned for block in record.blocks)
+            if record.caller is not record.session.caller():
+                text = "" if is_from_block and record.holder is None else _TAKEN
             else:  # without ``ending``, the locks of the block are unknown
-                text = "" if is_from_block or note.is_exempt or ending is None else _TAKEN_FROM_CALLER
+                is_exempt = record.attention is Attention.EXEMPT
+                text = "" if is_from_block or is_exempt or ending is None else _TAKEN_FROM_CALLER
             if text:
-                _log.warning(text, name_text(note.name))
+                _log.warning(text, name_text(record.name))
                 return
 
-    def _notes(self) -> list[Registration]:
+    def _records(self) -> list[Record]:
         connection = self._connection
         sessions = connection.former | ({connection.session} if connection.session else set())
-        notes = [note for each in sessions if not each.foreign for note in each.registered.copy().values()]
-        return [note for note in notes if self._space in (None, note.space)]
+        records = [record for each in sessions if not each.foreign for record in each.registered.copy().values()]
+        return [record for record in records if self._space in (None, record.space)]

@@ -11,12 +11,12 @@ be copied to other threads and outlive this one.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextvars import ContextVar
-from typing import TYPE_CHECKING
 from weakref import ref
 
 from dlm.session.blocks import enclosing_owners
+from dlm.session.core.record import Record
 from dlm.session.flows import Claims, Owner
 from dlm.session.owners.surroundings import (
     context_of,
@@ -27,10 +27,6 @@ from dlm.session.owners.surroundings import (
     is_of_asgiref,
     running_job,
 )
-
-if TYPE_CHECKING:
-    from dlm.session.handle import LockHandle
-    from dlm.session.session import Registration
 
 __all__ = ["ThreadOwners"]
 
@@ -60,7 +56,7 @@ class _ContextOwner(Owner):
         self._token = _probe.set(None)
         self.context = context_of(self._token)
         self.is_initial = is_initial_context(self.context)
-        self._locks: list[tuple[ref[LockHandle], Mapping[int, Registration], int]] = []
+        self._locks: list[ref[Record]] = []
         self._compact_at = 16
 
     def is_current(self) -> bool:
@@ -75,20 +71,20 @@ class _ContextOwner(Owner):
     def is_busy(self) -> bool:
         """True if it has a request, or a lock that the program has not released."""
         locks = self._locks
-        while locks and not _is_unreleased(*locks[-1]):
+        while locks and not _is_unreleased(locks[-1]()):
             locks.pop()
         return bool(locks)
 
-    def track(self, claims: Claims, held: LockHandle) -> None:
+    def track(self, claims: Claims, record: Record) -> None:
         if not self.is_busy():
             self.period = _Period()
             _periods.set([*filter(ref.__call__, _periods.get()), ref(self.period)])
             self.in_event_loop = in_event_loop()
         elif len(self._locks) >= self._compact_at:
-            self._locks = [lock for lock in self._locks if _is_unreleased(*lock)]
+            self._locks = [lock for lock in self._locks if _is_unreleased(lock())]
             self._compact_at = 2 * len(self._locks) + 16
         claims.owner = ref(self)
-        self._locks.append((ref(held), held._session.registered, held.serial))
+        self._locks.append(ref(record))
 
     def thread(self) -> ThreadOwners:
         thread = self._thread()
@@ -158,8 +154,7 @@ class ThreadOwners:
         return next(self._numbers)
 
 
-def _is_unreleased(handle: ref[LockHandle], registered: Mapping[int, Registration], serial: int) -> bool:
-    if (held := handle()) is not None:
-        return not held._released or held._at_node  # another thread may be about to send the release
-    note = registered.get(serial)  # a dropped handle keeps its lock
-    return note is not None and note() is None  # a live handle is a later use of the same cached lock
+def _is_unreleased(record: Record | None) -> bool:
+    if record is None or record.is_dropped:  # a dropped handle keeps its lock
+        return record is not None and record.is_registered
+    return not record.released or record.is_at_node  # another thread may be about to send the release

@@ -1,4 +1,4 @@
-"""Where the calling code runs: in which greenlet, task, job of a thread pool, generator and context.
+"""Where the calling code runs: in which greenlet, task, job of a thread pool, generator, context and block.
 
 Modules such as ``asyncio`` and ``greenlet`` are only looked up: a program that has not imported them cannot be
 running under them, and importing them is slow.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 import threading
 import warnings
-from contextvars import Context, Token
+from contextvars import Context, ContextVar, Token
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from types import FrameType
 from typing import Any
@@ -17,9 +17,9 @@ from typing import Any
 from vsync.helpers.cpython import LOOP_GETTER, THREAD_CONTEXT, get_frame, referenced_context
 
 __all__ = [
-    "context_of", "entered_contexts", "in_child_greenlet", "in_event_loop", "in_plain_pool",
-    "is_initial_context", "is_of_asgiref", "is_of_dlm", "running_generator", "running_job", "running_loop",
-    "running_task", "spawned_greenlet", "warn",
+    "ENCLOSING", "ClientBlock", "context_of", "entered_contexts", "in_child_greenlet", "in_event_loop",
+    "in_plain_pool", "is_initial_context", "is_of_asgiref", "is_of_dlm", "running_generator", "running_job",
+    "running_loop", "running_task", "spawned_greenlet", "warn",
 ]  # fmt: skip
 
 #: The modules of pools that run a job in the thread's initial context, unless the job brings its own.
@@ -152,3 +152,16 @@ def is_initial_context(current: Context | None) -> bool:
         return current is not None and current.run(bool, True)
     except RuntimeError:  # it has been entered; since Python 3.14, Thread enters the initial one itself
         return current is getattr(threading.current_thread(), THREAD_CONTEXT, None)
+
+
+class ClientBlock:
+    """One pass through a ``with client`` block."""
+
+    def __init__(self, key: object) -> None:
+        self.key = key  #: of its ``ClientBlocks``, or ``None`` after its end
+        self.generator = id(running_generator())  #: only an id, so that a context keeps no frame alive
+        self.ended_while_owned = False  #: then the close of the client is to release the locks that it has left
+
+
+#: The blocks around the running code, the innermost last. Each lock notes them when it is requested.
+ENCLOSING: ContextVar[tuple[ClientBlock, ...]] = ContextVar("dlm-client-blocks", default=())

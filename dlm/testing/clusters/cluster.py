@@ -17,8 +17,7 @@ import dlm
 from dlm.cli.recipe_hints import recipes_in_use
 from dlm.cli.recipe_state import RecipeState
 from dlm.session.connection import Dropped
-from dlm.session.deadline import Timeout
-from dlm.session.keeping.kept import Keep
+from dlm.session.deadline import Keep, Timeout
 from dlm.testing.clusters.init_settings import with_init_settings
 from dlm.types.names import name_bytes
 from vsync.config.file import load

@@ -6,6 +6,8 @@ from copy import copy
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
+from dlm.session.core.record import Record
+from dlm.session.core.states import GRANTED
 from dlm.session.handle import LockHandle
 from dlm.testing.programs.late.looks import Looks
 from dlm.testing.simulated_clients import join_name
@@ -16,12 +18,12 @@ if TYPE_CHECKING:
 __all__ = ["Belief", "would_be_valid"]
 
 _NO_KEEPER: Any = SimpleNamespace(attend=bool)
-_NO_LOG: Any = SimpleNamespace(add=lambda *_: None)
+_FIELDS = [name for name in Record.__slots__ if not name.startswith("__")]
 
 
 def would_be_valid(held: LockHandle) -> bool:
     """Return what ``held.valid`` would say now."""
-    return held._granted and not held.released and _loss_now(held) is None
+    return held._record.life is GRANTED and not held.released and _loss_now(held) is None
 
 
 def _loss_now(held: LockHandle) -> str | None:
@@ -35,21 +37,30 @@ def _look_at(held: LockHandle) -> tuple[str | None, int]:
     A handle remembers a loss that it sees. A program that does not look has no such help, so the rules ask a copy.
     """
     twin = _copy_of(held)
-    if held._kept is not None:
-        twin._kept = kept = copy(held._kept)
-        kept.place, kept.keeper = copy(kept.place), _NO_KEEPER
-    connection = held._session.connection
-    log, connection.losses = connection.losses, _NO_LOG
-    try:
-        return twin.loss_now(), twin.kept_until()
-    finally:
-        connection.losses = log
+    return twin.loss_now(), twin.kept_until()
+
+
+class _Twin(Record):
+    """A copy of a record, whose checks change nothing outside it."""
+
+    __slots__ = ()
+
+    def report_loss(self, reason: str, was_kept: bool = False) -> None:
+        """Log nothing."""
 
 
 def _copy_of(held: LockHandle) -> LockHandle:
-    twin = object.__new__(type(held))
-    vars(twin).update(vars(held), observed=False)
-    return twin
+    record, twin = held._record, object.__new__(_Twin)
+    for name in _FIELDS:
+        setattr(twin, name, getattr(record, name))
+    vars(twin).update(vars(record))
+    twin.observed, twin.handle = False, bool  # it never counts as dropped
+    if record.kept is not None:
+        kept = twin.kept = copy(record.kept)
+        kept.record, kept.place, kept.keeper = twin, copy(kept.place), _NO_KEEPER
+    handle = object.__new__(type(held))
+    handle._record = twin
+    return handle
 
 
 class Belief:
@@ -67,7 +78,7 @@ class Belief:
         self.got_at = program.clock()
         self.limit = 0  #: Its ``max_hold`` in µs, as the program has passed it.
         self.kept_until = 0  #: The latest end of its keep time that was seen, by the program's clock.
-        self.asked_to_keep = held._wants_keeping() and self.may_be_kept()
+        self.asked_to_keep = bool(held._record.keep) and self.may_be_kept()
         self.is_given_up = self.name.endswith(b"/leader")  #: The program takes a suspension for a loss.
         self.ends_with: list[Belief] = []  #: Parts of its multi-lock, for whose loss ``wait_valid`` has raised.
         self.revived_at = 0  #: When a late RESUME last made it valid again.
@@ -78,20 +89,20 @@ class Belief:
 
     def is_kept(self) -> bool:
         """True if the handle counts on a keep time, or did so when it was lost."""
-        return self.held._kept is not None and bool(self.held._kept.keep_us)
+        return self.held._record.kept is not None and bool(self.held._record.kept.keep_us)
 
     def has_default_keep(self) -> bool:
         """True if the program has left it to the library when to keep the lock, which is not persistent."""
         held = self.held
-        return held._keep is None and not held._wants_keeping() and held not in self.program.world.persistent
+        return held._record.keep is None and held not in self.program.world.persistent
 
     def has_ticket(self) -> bool:
         """True if the program has read the reply to its latest KEEP."""
-        return (kept := self.held._kept) is not None and kept.has_ticket and not kept.asking
+        return (kept := self.held._record.kept) is not None and kept.has_ticket and not kept.asking
 
     def is_between_sessions(self) -> bool:
         """True if the handle's session has ended, or has lost the lock, and no other one has it yet."""
-        held, kept = self.held, self.held._kept
+        held, kept = self.held, self.held._record.kept
         has_ended = held._session.closed or held._session.lease()[0] > held.generation
         return bool(has_ended or (kept is not None and kept.place.over))
 
@@ -106,7 +117,7 @@ class Belief:
 
     def may_be_kept(self) -> bool:
         """False if the program or the cluster's settings rule that out."""
-        return self.held._keep is not False and bool(self.held._session.root.keep_us)
+        return self.held._record.keep is not False and bool(self.held._session.root.keep_us)
 
     def new_loss(self) -> str | None:
         """Return the reason if the handle has been suspended or lost since the last call."""
@@ -115,7 +126,7 @@ class Belief:
             return None
         loss, until = held.lost_reason, held.kept_until()
         end = until or held._session.lease()[1]
-        is_doubtful = self.loss or (held._kept is not None and not until and self.is_between_sessions())
+        is_doubtful = self.loss or (held._record.kept is not None and not until and self.is_between_sessions())
         if is_doubtful or program.clock() >= min(end, held.hold_until() or end):  # a resting keeper lacks leases
             loss, until = _look_at(held)
         self.kept_until = until or self.kept_until
@@ -124,7 +135,7 @@ class Belief:
 
     def news(self) -> list[str]:
         """Return what has happened to a kept lock for the first time, for the counts of a run."""
-        kept = self.held._kept
+        kept = self.held._record.kept
         if kept is None:
             state = "ordinary again" if self._counted else ""
         else:

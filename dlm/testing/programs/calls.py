@@ -15,9 +15,10 @@ from dlm.aio.client import AsyncClient
 from dlm.aio.held import AsyncHandle, AsyncHeld
 from dlm.aio.recipes import AsyncElection, AsyncPermit, AsyncTerm
 from dlm.modes import QUECVT_FROM
-from dlm.session.cache.cache_policy import MODES as CACHED
+from dlm.session.core.lock_cache import MODES as CACHED
+from dlm.session.core.record import WRITERS
 from dlm.session.flows import Flow
-from dlm.session.handle import WRITERS, LockHandle
+from dlm.session.handle import LockHandle
 from dlm.testing.programs.beliefs import Belief
 from dlm.testing.programs.channels import RemoteChannel
 from dlm.testing.programs.names import has_recipes_value
@@ -167,7 +168,7 @@ class RandomCalls:
 
     async def _make_release(self, held: AsyncHandle, **args: bool) -> None:
         """Release a lock. The rule RETURN limits the call, unless it writes the value block of an ordinary lock."""
-        has_value = not isinstance(held, AsyncTerm) and any(part._value_dirty for part in held._parts)
+        has_value = not isinstance(held, AsyncTerm) and any(each.value_dirty for each in held._records)
         if not (has_value or "invalidate" in args) or all(part.kept_until() for part in held._parts):
             self.release_began = self._world.cluster.scheduler.now
         try:

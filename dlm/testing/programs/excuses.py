@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from dlm.session.keeping.verdicts import FORGOTTEN
+from dlm.session.core.states import FORGOTTEN
 from dlm.testing.programs.beliefs import Belief
 from dlm.testing.programs.channels import SimChannel
 from dlm.testing.programs.incidents import Incidents

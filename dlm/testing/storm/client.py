@@ -21,7 +21,7 @@ from types import FrameType
 from typing import Any, NamedTuple
 
 import dlm
-from dlm.session.handle import WRITERS
+from dlm.session.core.record import WRITERS
 from dlm.testing.calls import BUSY, PASSING, Notebook, Result, Verb, What
 from dlm.testing.storm.losses import KEPT, MOVED
 from dlm.testing.storm.registers import (

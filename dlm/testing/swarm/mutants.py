@@ -36,10 +36,10 @@ from dlm.replication.former_holders import FormerHolders
 from dlm.replication.keep_time import KeepTime
 from dlm.replication.replica import Replica
 from dlm.session import conversion
+from dlm.session.core import states
+from dlm.session.core.kept import Kept
 from dlm.session.handle import LockHandle
-from dlm.session.keeping.keeper import Keeper
 from dlm.session.keeping.keeps import Keeps
-from dlm.session.keeping.kept import Kept
 from dlm.session.keeping.moves import Moves
 from dlm.table.failures import Failures
 from dlm.table.state import TableState
@@ -80,13 +80,12 @@ _OF_KEPT_LOCKS = (
         (Keeps.queue_if_longer, FIRST, "return"),
         (Drain._shortest_keep_time, "min(shortest, 1000 * lock.kept.keep_ms)", "shortest")),
     Mutant("kept: a remote lock outlasts a stall for only a fifth of its keep time", "HELD",
-        (Kept.refresh_validity, "last_lease + keep_us",
-            "last_lease + keep_us // (5 if session.channel.remote else 1)")),
+        (Kept.check, "last_lease, keep_us,", "last_lease, keep_us // (5 if session.is_remote else 1),")),
     Mutant("kept: a ticket that is refused during a stop costs the lock", "HELD",
         (KeptLocks.asks_to_keep, FIRST, "return False"),
-        (Keeps._was_refused, FIRST, "if (note.serial, False) in self.refused: return True")),
+        (Keeps._was_refused, FIRST, "if (record.serial, False) in self.refused: return True")),
     Mutant("kept: a release waits until the quorum returns", "RETURN",
-        (Keeper._advance_release, "has_expired and now >= place.session.lease()[1]", "False")),
+        (states.release_step, "REPORT_NO_QUORUM if has_expired", "REPORT_NO_QUORUM if False")),
     Mutant("kept: a node does not help a stalled remote program", "HELD",
         (StalledHolders.granted, FIRST, "return")),
     Mutant("kept: a remote holder stays at a node that has no lease", "HELD",
@@ -94,7 +93,7 @@ _OF_KEPT_LOCKS = (
     Mutant("hold limit: the handle counts from when the reply is read", "GRANT-Q2",
         (LockHandle._start_hold_limit, FIRST, "return")),
     Mutant("hold limit: a RESUME gives the node half of the rest", "HELD",
-        (Moves._resume, "note.hold_until - session.clock_us()", "(note.hold_until - session.clock_us()) // 2")),
+        (Moves._resume, "record.hold_until - session.clock_us()", "(record.hold_until - session.clock_us()) // 2")),
 )  # fmt: skip
 #: Their seeds run as with ``--full-stops``.
 _OF_FULL_STOPS = (
@@ -193,7 +192,7 @@ MUTANTS = (
     Mutant("hold limit: the node frees the lock too early", "HELD",
         (HoldLimits.granted, "handle.hold_until + delay", "handle.hold_until + delay - request.hold_us // 10")),
     Mutant("hold limit: the handle counts from the request", "HELD",
-        (LockHandle._start_hold_limit, "asked_at - self._requested_at > SHORTFALL * limit", "False")),
+        (LockHandle._start_hold_limit, "asked_at - requested_at > SHORTFALL * limit", "False")),
     Mutant("hold limit: the node waits for the holder", "LIMIT",
         (HoldLimits._free, FIRST, "return")),
     *_OF_KEPT_LOCKS,

@@ -11,10 +11,12 @@ from dlm.recipes import once
 from dlm.replication import saved_table
 from dlm.replication.state_transfer import Donor
 from dlm.session.any_handle import AnyHandle
+from dlm.session.core import states
+from dlm.session.core.kept import Kept
+from dlm.session.core.record import Record
 from dlm.session.handle import LockHandle
 from dlm.session.keeping import keeps, verdicts
 from dlm.session.keeping.keeps import Keeps
-from dlm.session.keeping.kept import Kept
 from dlm.session.keeping.verdicts import Verdicts
 from dlm.table import lockspace_messages
 from dlm.table.grants.overdue import Overdue
@@ -26,7 +28,7 @@ __all__ = ["OF_OUTAGES"]
 OF_OUTAGES = (
     # M8 and M27: the library
     Mutant("late: a lock is lost when its time runs out", "UNWANTED",
-        (Kept._may_resume_late, FIRST, "return False")),
+        (states.resume_until, FIRST, "return 0")),
     Mutant("late: a suspended lock is not resumed", "VERDICT",
         (Kept.needs_resume, FIRST, "if self.awaits_verdict() and self.unlock is None: return False")),
     Mutant("late: check() accepts a suspended lock", "CALL",
@@ -40,12 +42,12 @@ OF_OUTAGES = (
     Mutant("late: a lock returns after on_lost", "FORSAKEN",
         (AnyHandle._watch, "self._end_at_suspension()", "pass")),
     Mutant("late: a lock returns after check() has raised outside a block", "FORSAKEN",
-        (LockHandle._write_off, FIRST, "return")),
+        (AnyHandle._require_valid, "record.apply(Event.CHECK_RAISED)", "pass")),
     Mutant("late: check() gives a lock up inside a block", "UNWANTED",
-        (LockHandle._write_off, " and note.holder is None", "")),
+        (AnyHandle._require_valid, "record.holder is None and ", "")),
     Mutant("late: a lock returns after its handle was dropped", "FORSAKEN",
-        (Kept._may_resume_late, " and not note.told", ""),
-        (Verdicts.give_up, FIRST, "if note() is None: return")),
+        (states.is_wanted, " and not was_told", ""),
+        (Verdicts.give_up, FIRST, "if record.is_dropped: return")),
     Mutant("late: a lock returns although its name is requested again", "FORSAKEN",
         (Verdicts.make_way, FIRST, "return")),
     # M27: what the program last saw
@@ -56,28 +58,29 @@ OF_OUTAGES = (
     Mutant("look: a job that last saw its lock invalid is recorded", "UNFINISHED",
         (once._run, "if held._is_doubted:", "if False:")),
     Mutant("look: any task undoes what the acquirer saw", "UNFINISHED",
-        (LockHandle._saw_valid, "self._acquirer_doubts &= is_bystander", "self._acquirer_doubts = False")),
+        (LockHandle._saw_valid, "Event.BYSTANDER_SAW_VALID", "Event.ACQUIRER_SAW_VALID")),
     Mutant("look: wait_valid() in another task does not undo what the acquirer saw", "CALL",
-        (AnyHandle._wait_valid, "part._acquirer_doubts = False", "pass")),
+        (AnyHandle._wait_valid, "self._apply(Event.WAIT_SUCCEEDED)", "pass")),
     Mutant("look: a forgotten handle stays", "FORGOTTEN",
-        (Verdicts._release_if_forgotten, FIRST, "return")),
+        (states.is_forgotten, FIRST, "return False")),
     Mutant("look: a forgotten handle is lost, but not released", "FORSAKEN",
-        (Verdicts._release_if_forgotten, "self.give_up(note, FORGOTTEN)", "held._lose(FORGOTTEN)")),
+        (Verdicts._release_if_forgotten, "self.give_up(record, FORGOTTEN)", "record._lose(FORGOTTEN)")),
     Mutant("look: a handle counts as forgotten too early", "HELD",
-        (Verdicts._release_if_forgotten, "+ FORGOTTEN_AFTER_US", "+ FORGOTTEN_AFTER_US // 2")),
+        (states.is_forgotten, "+ FORGOTTEN_AFTER_US", "+ FORGOTTEN_AFTER_US // 2")),
     Mutant("look: a handle in a block counts as forgotten", "HELD",
-        (Verdicts._release_if_forgotten, "note.holder is not None or ", "")),
+        (Verdicts._release_if_forgotten, "record.holder is not None or ", "")),
     Mutant("look: a handle that was seen valid again counts as forgotten", "HELD",
-        (LockHandle._saw_valid, "note.told = note.doubted =", "note.told =")),
+        (Record.apply, "ATTENTION[event][self.attention]", "max(ATTENTION[event][self.attention], self.attention)"),
+        (LockHandle._told, " or record.attention is _UNATTENDED", "")),
     Mutant("look: a dropped handle stays if its session has survived", "FORSAKEN",
-        (Verdicts.dropped, " or FORGOTTEN", "")),
+        (states.reason_to_give_up, "over or FORGOTTEN", "over")),
     Mutant("look: a request through another client gives nothing up", "FORSAKEN",
         (verdicts._starts_over, FIRST, "return False")),
     Mutant("look: any task gives a lock up through another client", "HELD",
-        (verdicts._starts_over, " and held._is_called_by_acquirer(note)", "")),
+        (verdicts._starts_over, " and held.is_called_by_acquirer()", "")),
     # M23: the watermark
     Mutant("late: a reply counts without proof", "PROOF",
-        (Kept.is_proof, FIRST, "return True")),
+        (states.is_proof, FIRST, "return True")),
     Mutant("late: a lockspace with delivery has a watermark", "PROOF",
         (Spaces.watermark, "not self.options(key).settles", "False")),
     Mutant("late: a change to stable does not raise the watermark", "PROOF",
@@ -112,8 +115,7 @@ OF_OUTAGES = (
     Mutant("late: a default local lock gets no ticket", "UNWANTED",
         (keeps._wants_ticket, FIRST, "return False")),
     Mutant("late: a lock with only a ticket is valid between two sessions", "GRANT-Q2",
-        (Kept.refresh_validity, "late = bool(place.over) or generation != place.generation or now >= deadline",
-            "late = not place.over and (generation != place.generation or now >= deadline)")),
+        (states.validity, "    # Without a keep time", "    if over and kept_until is None: return None\n    #")),
     Mutant("late: a lock with only a ticket is overdue only after a lease", "OVERDUE",
         (ParkedLocks._time_over, "if not lock.kept.keep_ms:", "if False:"),
         (Overdue.add, FIRST, "if since == NOT_TIMED: return")),

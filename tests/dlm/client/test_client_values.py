@@ -67,7 +67,7 @@ def test_every_conversion_and_the_value_block(
             writer.value = b"seed"
         with one.acquire(name, old) as held:
             assert held.value == b"seed"
-            held._value = b"caller's"  # L8: only an R may touch it
+            held._record.value = b"caller's"  # L8: only an R may touch it
             if what == "plain":
                 held.convert(new)
                 assert held.value == (b"seed" if direction == "R" else b"caller's")

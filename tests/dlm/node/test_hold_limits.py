@@ -8,6 +8,7 @@ from dlm.node.locks.handles import OPEN
 from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.locks.request_timeouts import SLACK
 from dlm.node.requests.known_arguments import DLM
+from dlm.session.core.record import Record
 from dlm.session.handle import LockHandle
 from dlm.session.keeping.moves import Moves
 from dlm.table.messages import key_of
@@ -91,7 +92,6 @@ def test_the_handle_expires_by_its_own_clock():
     assert (held.valid, held.suspended, held.remaining_hold) == (False, False, 0)
 
 
-@fails_with(reverted(LockHandle._lose, "self._hold_until and self._has_expired()", "False"))
 def test_the_limit_stays_the_reason_if_the_session_ends_before_anybody_looks():
     stage = KeepStage()
     _, held, _ = limited(stage)
@@ -109,7 +109,7 @@ def test_a_lock_has_no_limit_by_default():
     stage.outlives(held, stage.waiter(), at=1)
 
 
-@fails_with(reverted(LockHandle._start_hold_limit, "asked_at - self._requested_at > SHORTFALL * limit", "False"))
+@fails_with(reverted(LockHandle._start_hold_limit, "asked_at - requested_at > SHORTFALL * limit", "False"))
 @local_and_remote
 def test_the_limit_counts_from_the_grant(remote):
     stage = KeepStage()
@@ -174,7 +174,7 @@ def test_all_locks_of_a_multilock_expire():
     assert stage.call(holder, lambda: holder.client.try_lock("q")).valid
 
 
-@fails_with(reverted(LockHandle.begin_release, " or self.lost_reason == MAX_HOLD", ""))
+@fails_with(reverted(Record.begin_release, " or self.lost == MAX_HOLD", ""))
 @pytest.mark.parametrize("keep", [None, True])
 def test_only_a_release_within_the_limit_writes_the_value_block(keep):
     for in_time in (True, False):
@@ -223,7 +223,7 @@ def test_the_node_counts_the_loss():
 # -- kept locks
 
 
-@fails_with(reverted(Moves._resume, "if note.hold_until", "if False"))
+@fails_with(reverted(Moves._resume, "if record.hold_until", "if False"))
 @local_and_remote
 def test_a_resumed_lock_has_the_rest_of_its_limit(remote):
     stage = KeepStage()

@@ -229,7 +229,7 @@ def test_resume_at_an_empty_table_succeeds_if_the_old_table_continues():
     for holder, _ in holders.values():
         holder.cut_off()
     start_empty(stage, 3)
-    calls = [resume(stage, held._kept.secret, space) for space, (_, held) in holders.items()]
+    calls = [resume(stage, held._record.kept.secret, space) for space, (_, held) in holders.items()]
     stage.cluster.advance(LEASE_S)
     assert not any(call.ended() for call in calls)
     heal(stage)

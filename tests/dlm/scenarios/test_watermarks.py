@@ -42,7 +42,7 @@ class Story(KeepStage):
 
     def park(self, space="a"):
         holder, self.held = self.holder(mode="PR", space=space)  # the loss of a writer would delay the next grant
-        self.space, self.secret, self.moves = space, self.held._kept.secret, 0
+        self.space, self.secret, self.moves = space, self.held._record.kept.secret, 0
         holder.reset(goes_to=None)
         self.until(self.parked)
 

@@ -7,6 +7,7 @@ import gc
 import pytest
 
 import dlm
+from dlm.session.core import states
 from dlm.session.keeping import verdicts
 from tests.dlm.client.fakes import InThread
 from tests.dlm.client.loop_fake import opened
@@ -42,8 +43,8 @@ def pass_time(channel, has_happened):
     """Let 90 s pass again and again, because the library notices the return of a lock in its own time."""
 
     def step():
-        channel.now += verdicts.FORGOTTEN_AFTER_US
-        channel.page = channel.page[0], channel.now + verdicts.FORGOTTEN_AFTER_US * 2
+        channel.now += states.FORGOTTEN_AFTER_US
+        channel.page = channel.page[0], channel.now + states.FORGOTTEN_AFTER_US * 2
         return has_happened()
 
     until(step)
@@ -106,7 +107,7 @@ def test_a_thread_releases_a_forgotten_lock_and_then_exits(channel, locks):
     assert channel.last("unlock") == {"h": held.serial, "ivvalblk": True}
     assert held.lost.reason == "forgotten"
     until(lambda: not locks.connection.keeper.verdicts._is_reviewing)
-    assert held not in [each() for each in verdicts.DOUBTED.get(b"x", {}).values()]
+    assert held not in [each() for each in verdicts.UNATTENDED.get(b"x", {}).values()]
 
 
 @pytest.fixture
@@ -145,7 +146,7 @@ async def test_a_break_ends_the_term_also_after_a_lost_term(dlm_cluster, no_coll
 def test_a_lock_of_our_own_code_is_never_forgotten(channel, locks):
     """tooz and ``dlm run`` look at their locks, also for a program that has noticed nothing."""
     ours, theirs = locks.acquire("ours"), locks.acquire("theirs")
-    ours._never_forget()
+    ours._apply(states.Event.EXEMPTED)
     channel.welcome["lease_us"] = 10_000
     with suspension(channel):
         assert (ours.valid, theirs.valid) == (False, False)

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import dlm
 from dlm.session.conversion import Conversion
-from dlm.session.keeping.keeper import Keeper
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
-from tests.mutation import fails_with, reverted
 
 
 def blocked_conversion(stage, remote):
@@ -25,7 +23,7 @@ def refused_conversion(stage):
     stage.cluster.partition({2, 3})
     stage.until(stage.parked)
     stage.cluster.heal()
-    stage.until(lambda: held._kept.asking)
+    stage.until(lambda: held._record.kept.asking)
     let_go = stage.delay_messages(1)
     conversion = stage.begin(holder, lambda: held.convert("PR"))
     stage.cluster.advance(LEASE_S / 4)
@@ -33,7 +31,6 @@ def refused_conversion(stage):
     return holder, held, conversion, let_go
 
 
-@fails_with(reverted(Conversion.follow, "self.send(held, self._args, self._deadline)", "self._finish(None, error)"))
 def test_a_conversion_is_repeated_if_it_meets_a_resume_in_the_same_session():
     stage = KeepStage()
     _, held, conversion, let_go = refused_conversion(stage)
@@ -43,7 +40,6 @@ def test_a_conversion_is_repeated_if_it_meets_a_resume_in_the_same_session():
     assert held.mode.name == "PR"
 
 
-@fails_with(reverted(Conversion.settle, "self._meets_resume", "False"))
 def test_a_conversion_that_meets_a_resume_is_not_called_busy_if_the_lock_is_released():
     """The program must not get ``LockBusy`` because of an operation that it never began."""
     stage = KeepStage()
@@ -52,12 +48,11 @@ def test_a_conversion_that_meets_a_resume_is_not_called_busy_if_the_lock_is_rele
     assert isinstance(stage.result(conversion), dlm.NotConnected)
 
 
-@fails_with(reverted(Conversion.settle, "self.follow(held, kept)", "pass"))
 def test_a_conversion_fails_if_its_refusal_is_read_after_the_lock_was_lost():
     """The keeper has dropped the lock by then, so the call would wait for it forever."""
     stage = KeepStage()
     holder, held, conversion = blocked_conversion(stage, remote=False)
-    keeper = held._kept.keeper
+    keeper = held._record.kept.keeper
     holder.channel.cut = True  # the program reads its lease page, but no frames
     stage.cluster.partition({2, 3})
     stage.cluster.advance(KEEP_S + 2 * LEASE_S)
@@ -71,7 +66,6 @@ def test_a_conversion_fails_if_its_refusal_is_read_after_the_lock_was_lost():
     assert not held.valid
 
 
-@fails_with(reverted(Keeper._drop, "held.follow(kept)", "pass"))
 def test_a_conversion_fails_if_the_lock_is_lost_just_after_the_keeper_has_checked_it(monkeypatch):
     """Another thread notices the loss. The keeper drops the lock in the same pass, and never checks it again."""
     stage = KeepStage()
@@ -86,6 +80,6 @@ def test_a_conversion_fails_if_the_lock_is_lost_just_after_the_keeper_has_checke
         kept.lose("daemon_gone")
 
     monkeypatch.setattr(Conversion, "follow", follow_then_lose)
-    holder.client.connection.keeper.attend(held._kept)  # it does not poll a lock that waits for its RESUME
+    holder.client.connection.keeper.attend(held._record.kept)  # it does not poll a lock that waits for its RESUME
     assert isinstance(stage.result(conversion), dlm.LockLost)
     assert not held.valid

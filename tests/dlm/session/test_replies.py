@@ -19,7 +19,7 @@ def timeout_of(call, *args, **options):
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
     """On a busy machine the client would give up before the node's refusal arrives."""
-    monkeypatch.setattr("dlm.session.session.GRACE_S", 30)
+    monkeypatch.setattr("dlm.session.core.base_session.GRACE_S", 30)
 
 
 @pytest.mark.parametrize("node", "ab")

@@ -24,8 +24,8 @@ CALLERS = ("dlm.session.lock_client", "dlm.client.client", "dlm.recipes.lock_obj
 FIELDS = ("name", "space", "mode", "fence", "generation", "value", "value_valid", "valid", "lost_reason", "user")
 
 
-def general_path_only(client, claims, name, mode, timeout, cache):
-    return client._cached(claims, name, mode, cache)
+def general_path_only(kind, session, claims, name, mode, timeout, cache):
+    return requests.take_cached(kind, session, claims, name, mode, cache)
 
 
 class Play:
@@ -103,8 +103,8 @@ def in_new_thread(function):
 
 
 @fails_with(
-    reverted(requests._accept_grant, " or held._doubt() is not None", ""),
-    reverted(requests._accept_grant, "held.generation > session.root.generation or ", ""),
+    reverted(requests._accept_grant, " or record.check() is not None", ""),
+    reverted(requests._accept_grant, "record.generation > session.root.generation or ", ""),
     reverted(requests.acquire_plain, " or in_transaction()", ""),
 )
 def test_both_paths_send_and_return_the_same(monkeypatch):

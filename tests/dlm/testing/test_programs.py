@@ -157,7 +157,7 @@ def test_the_rule_for_holders_judges_the_mode_that_the_handle_claims() -> None:
     stage.acquire(first, mode="PR")
     held = stage.acquire(second, mode="PR")
     second.judge()
-    held._mode = dlm.Mode.EX
+    held._record.mode = dlm.Mode.EX
     with pytest.raises(Violation, match="GRANT-Q2"):
         second.judge()
 

@@ -9,7 +9,7 @@ import pytest
 
 from dlm.recipes.counter import CounterBase
 from dlm.session import breaking
-from dlm.session.keeping.keeper import Keeper
+from dlm.session.core import states
 from dlm.session.keeping.keeps import Keeps
 from dlm.session.keeping.moves import Moves
 from dlm.testing.programs.excuses import EXCUSES
@@ -74,7 +74,7 @@ def hold_another_lock_for_too_long(stage, holder):
 
 def report_a_damaged_table(stage, holder):
     stage.rules.incidents.table_damaged = True
-    holder.beliefs[0].held._lose("diverged")
+    holder.beliefs[0].held._record._lose("diverged")
 
 
 def request_again_after_a_late_resume(stage, holder):
@@ -129,7 +129,7 @@ def test_the_crash_of_another_node_excuses_no_loss(keep):
     stage = JudgedStage()
     _, held = stage.holder(remote=False, keep=keep)
     stage.crash(2)
-    held._lose("evicted")
+    held._record._lose("evicted")
     with pytest.raises(Violation, match="HELD"):
         stage.excuses()
 
@@ -162,7 +162,7 @@ def test_a_quick_restart_excuses_no_loss(crashes):
     assert not stage.excuses()
 
 
-@fails_with(reverted(Keeper._advance_release, "elif has_expired and", "elif False and"), raises=Violation)
+@fails_with(reverted(states.release_step, "NO_QUORUM if has_expired", "NO_QUORUM if False"), raises=Violation)
 @pytest.mark.parametrize("leads", [False, True], ids=["release", "resign"])
 def test_the_release_of_a_kept_lock_must_return_without_a_quorum(leads):
     stage = JudgedStage()

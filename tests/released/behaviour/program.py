@@ -78,9 +78,9 @@ def finish():
 
 def hurry():
     """Shorten the time after which the current library releases a forgotten handle."""
-    from dlm.session.keeping import verdicts
+    from dlm.session.core import states
 
-    verdicts.FORGOTTEN_AFTER_US = SHORT_US
+    states.FORGOTTEN_AFTER_US = SHORT_US
 
 
 try:

@@ -7,7 +7,7 @@ from typing import Any
 from dlm import errors
 from dlm.aio.client import AsyncClient
 from dlm.aio.held import AsyncHandle, AsyncHeld
-from dlm.session.keeping import verdicts
+from dlm.session.core import states
 from dlm.testing.programs.beliefs import would_be_valid
 from dlm.testing.programs.calls import PERMITS
 from dlm.testing.programs.late.suspensions import FORGETTING_LEASES
@@ -127,7 +127,7 @@ class Outlasting(Once):
 
     async def _poll_through_suspension(self, held: AsyncHandle) -> None:
         """Pause the work until a look finds the lock valid. Some look too seldom for a stored handle."""
-        pause = int(self._rng.choice([0.1, 0.1, 0.5, 0.9, 1.8]) * verdicts.FORGOTTEN_AFTER_US)
+        pause = int(self._rng.choice([0.1, 0.1, 0.5, 0.9, 1.8]) * states.FORGOTTEN_AFTER_US)
         while await self._work(held):
             while not self._look(held):
                 if self._world.over or held.loss_now() != "lease":
@@ -169,7 +169,7 @@ class Outlasting(Once):
     async def _linger(self, held: AsyncHandle) -> None:
         """Keep the handle without a look, until it is lost, or has been valid for longer than a forgotten one."""
         beliefs, rest = self.program.beliefs_of(held), _LAST_LEASES * self._lease
-        span, began = verdicts.FORGOTTEN_AFTER_US + (FORGETTING_LEASES + 0.5) * self._lease, self._clock.now
+        span, began = states.FORGOTTEN_AFTER_US + (FORGETTING_LEASES + 0.5) * self._lease, self._clock.now
         while rest > 0 and (left := [each.looks for each in beliefs if each.loss in (None, "lease")]):
             if all(self._clock.now - max(each.valid_since or self._clock.now, began) > span for each in left):
                 return

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dlm.session.keeping import verdicts
+from dlm.session.core import states
 
 __all__ = ["DRIFT", "Looks"]
 
@@ -54,4 +54,4 @@ class Looks:
 
     def may_be_forgotten(self, now: int) -> bool:
         """True if the program has had its time to see that the lock has returned."""
-        return self.is_unattended and now - self._away_at >= DRIFT * verdicts.FORGOTTEN_AFTER_US
+        return self.is_unattended and now - self._away_at >= DRIFT * states.FORGOTTEN_AFTER_US

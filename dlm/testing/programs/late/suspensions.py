@@ -15,7 +15,8 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from dlm import restart_limits
-from dlm.session.keeping import keeps, verdicts
+from dlm.session.core import states
+from dlm.session.keeping import keeps
 from dlm.table.grants.lock import NOBODY
 from dlm.table.messages import key_of
 from dlm.testing.programs.beliefs import Belief
@@ -129,7 +130,7 @@ class SuspensionRules(Plugin):
                 self._world.met["suspended between two sessions"] += 1
         elif not belief.over:
             story.is_judged = True
-            if loss == verdicts.FORGOTTEN:
+            if loss == states.FORGOTTEN:
                 self._expect_free(belief)
                 self._world.met["forgotten handle given up" + " within its session" * (not belief.revived_at)] += 1
             self._check_loss(belief, story, loss)
@@ -177,7 +178,7 @@ class SuspensionRules(Plugin):
     def _is_protected(self, belief: Belief) -> bool:
         """True if the guarantee covers a lock, and nothing would excuse its loss."""
         story, reason = self._stories.get(belief), belief.held.lost_reason
-        excusable = reason if reason in ("max_hold", verdicts.FORGOTTEN) else None
+        excusable = reason if reason in ("max_hold", states.FORGOTTEN) else None
         return story is not None and story.is_covered and not self._excuse(belief, story, excusable or "lease")
 
     def _excuse(self, belief: Belief, story: _Story, reason: str) -> str:
@@ -274,7 +275,7 @@ class SuspensionRules(Plugin):
             belief.looks.valid_since = None
         if belief.loss is None and belief.looks.is_unattended and (since := belief.looks.valid_since) is not None:
             valid_for = self._incidents.now - max(since, self._troubled(belief.program))
-            if valid_for > verdicts.FORGOTTEN_AFTER_US + FORGETTING_LEASES * self._lease:
+            if valid_for > states.FORGOTTEN_AFTER_US + FORGETTING_LEASES * self._lease:
                 text = f"was last seen invalid, and has been valid for {valid_for // 1000} ms"
                 raise Violation("FORGOTTEN", f"{belief} of {belief.name!r} {text}")
 

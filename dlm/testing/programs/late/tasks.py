@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 from dlm.aio.client import AsyncClient
 from dlm.aio.held import AsyncHandle, AsyncHeld
-from dlm.session.handle import WRITERS
+from dlm.session.core.record import WRITERS
 from dlm.testing.programs.calls import EXPECTED, RandomCalls
 from dlm.testing.programs.late.overdue import OverdueRule
 from dlm.testing.programs.late.suspensions import SuspensionRules

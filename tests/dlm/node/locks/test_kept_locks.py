@@ -82,7 +82,7 @@ def test_a_lock_is_resumed_again_if_its_node_dies_before_the_reply_to_resume() -
     waiter = stage.waiter()
     holder.reset(goes_to=2)
     stage.until(lambda: stage.kept()[0].key[0] == 2)
-    assert held._kept.asking is not None
+    assert held._record.kept.asking is not None
     holder.goes_to = 4
     stage.crash(2)
     stage.outlives(held, waiter, at=4)
@@ -126,7 +126,7 @@ def test_the_reply_to_resume_waits_for_the_grace_period_of_any_node() -> None:
     stage.begin(holder, holder.client.open)  # sooner than its next attempt
     stage.until(lambda: not stage.parked(2))
     assert not stage.grants()
-    stage.until(lambda: held._kept.resumed)
+    stage.until(lambda: held._record.kept.resumed)
     assert stage.cluster[2].clock() >= stage.locks.lockers[2].replica.lease.grace_until
 
 

@@ -8,8 +8,6 @@ import pytest
 import dlm
 from dlm.keep_secrets import SECRET_BYTES
 from dlm.node.restarts.stalled_holders import STALL, StalledHolders
-from dlm.session.keeping.keeper import Keeper
-from dlm.session.keeping.kept import Kept
 from tests.dlm.bus import CLIENT, LEASE, Bus
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
@@ -105,7 +103,6 @@ def test_a_grant_to_a_waiter_on_a_dead_host_is_not_kept():
     stage.until(stage.waiter().ended, 2 * LEASE_S)
 
 
-@fails_with(reverted(Keeper.step_back_for_exit, "session.seed", "False"))
 def test_the_lock_of_a_program_that_is_slow_to_exit_is_not_kept():
     stage = KeepStage()
     holder, held = stage.holder(keep=None)
@@ -127,7 +124,6 @@ def test_a_client_may_ask_while_the_keep_of_its_node_is_in_flight():
     stage.outlives(held, stage.waiter(), at=2)
 
 
-@fails_with(reverted(Kept.is_in_transit, "self.refresh_validity()", "return False"))
 @pytest.mark.parametrize("releases", [True, False])
 def test_closing_a_client_frees_a_lock_that_is_between_two_sessions(releases):
     stage = KeepStage()
@@ -144,7 +140,6 @@ def test_closing_a_client_frees_a_lock_that_is_between_two_sessions(releases):
     stage.until(waiter.ended, LEASE_S)
 
 
-@fails_with(reverted(Keeper.make_ordinary, "session = held._session", "return"))
 @pytest.mark.parametrize("kept_by", ["client", "node", "move"])
 def test_a_lock_that_was_kept_by_default_can_become_persistent(kept_by):
     stage = KeepStage()

@@ -1,5 +1,4 @@
-"""Which locks a client keeps after their release, and with which fences (dlm/session/cache/cache_policy.py): pure.
-"""
+"""Which locks a client keeps after their release, and with which fences. This logic is pure."""
 
 from __future__ import annotations
 
@@ -10,7 +9,7 @@ import pytest
 from dlm import idle_page
 from dlm.idle_page import SLOTS
 from dlm.modes import EX, MAX_FENCES, PR
-from dlm.session.cache.cache_policy import FIRST_FENCES, CachedLocks, Entry, Key
+from dlm.session.core.lock_cache import FIRST_FENCES, CachedLocks, Entry, Key
 from vsync.service import SharedMemory
 
 GOOD = (1, 1_000_000_000)
@@ -144,7 +143,7 @@ def test_of_two_threads_that_ask_for_one_slot_only_one_gets_it(monkeypatch: pyte
         entries.append(cache.ask(key(owner=2), 1 + SLOTS, 2))
         return Entry(*args)
 
-    monkeypatch.setattr("dlm.session.cache.cache_policy.Entry", slow)
+    monkeypatch.setattr("dlm.session.core.lock_cache.Entry", slow)
     entries.append(cache.ask(key(), 1, 1))
     assert entries.count(None) == 1
 

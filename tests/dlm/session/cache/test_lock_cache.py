@@ -145,7 +145,7 @@ def test_a_lock_that_is_lost_in_use_is_told_and_not_kept(channel: Any, locks: dl
     with pytest.raises(dlm.LockLost):
         held.release()
     assert channel.verbs()[-1] == "unlock"
-    assert all(entry.dropped for entry in locks.session.cache.locks._slots.values())
+    assert all(entry.dropped for entry in locks.session.cache._slots.values())
 
 
 @pytest.mark.parametrize("page", [(1, 0), (2, 1 << 60)])
@@ -268,7 +268,7 @@ def test_a_lockspace_that_is_closed_keeps_nothing(channel: Any, locks: dlm.Clien
     assert channel.verbs() == ["space_close"]
     with pytest.raises(dlm.LockLost):
         used.release()
-    assert [key[0] for key, entry in locks.session.cache.locks.idle.items() if not entry.ending] == ["default"]
+    assert [key[0] for key, entry in locks.session.cache.idle.items() if not entry.ending] == ["default"]
 
 
 def test_a_child_of_the_process_has_nothing_of_it(locks: dlm.Client) -> None:
@@ -301,7 +301,7 @@ def test_a_request_that_fails_leaves_nothing(channel: Any, locks: dlm.Client, re
     assert locks.try_lock("x") is None
     with pytest.raises(dlm.LockTimeout):
         locks.acquire("x", timeout=0, cache=True)
-    assert all(entry.dropped for entry in locks.session.cache.locks._slots.values())
+    assert all(entry.dropped for entry in locks.session.cache._slots.values())
 
 
 def test_an_interrupt_leaves_no_lock_behind(
@@ -319,7 +319,7 @@ def test_an_interrupt_leaves_no_lock_behind(
     assert channel.verbs() == ["lock", "unlock"]
     again = locks.acquire("x", cache=True)
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-        patch.setattr(locks.session.cache.locks, "store", interrupted)
+        patch.setattr(locks.session.cache, "store", interrupted)
         again.release()
     assert again.released
     assert channel.verbs() == ["lock", "unlock"] * 2

@@ -24,7 +24,7 @@ LONG_S = 30.0
 KEEPER = """
 import dlm, sys
 locks = dlm.connect(sys.argv[1])
-while not locks.session.cache.locks.hits:
+while not locks.session.cache.hits:
     with locks.lock(sys.argv[2], cache=eval(sys.argv[3])) as held:
         pass
 print(held.fence, flush=True)
@@ -66,7 +66,7 @@ def test_clients_of_two_daemons_take_turns(cluster: LiveCluster) -> None:
                 with locks.lock("turns", timeout=LONG_S, cache=True) as held:
                     storage.write(held.fence, b"")
         assert not storage.refused
-        assert at_a.session.cache.locks.hits + at_b.session.cache.locks.hits > 1000
+        assert at_a.session.cache.hits + at_b.session.cache.hits > 1000
 
 
 @pytest.mark.parametrize(("node", "cache"), [("a", None), ("b", None), ("b", True)])
@@ -95,7 +95,7 @@ def test_threads_cache_by_default_and_exclude_each_other(cluster: LiveCluster, m
 
     with dlm.connect(cluster["a"].url) as locks, ThreadPoolExecutor(3) as pool:
         list(pool.map(work, range(3)))
-        assert locks.session.cache.locks.hits > 200
+        assert locks.session.cache.hits > 200
     assert fences == sorted(set(fences))
 
 
@@ -111,7 +111,7 @@ def test_tasks_cache_by_default_and_a_blocked_event_loop_keeps_nothing(cluster: 
     async def main() -> None:
         async with dlm.AsyncClient(cluster["a"].url) as locks:
             await asyncio.gather(*(work(locks, f"task/{number}") for number in range(3)))
-            assert locks.session.cache.locks.hits > 200
+            assert locks.session.cache.hits > 200
 
     with dlm.connect(cluster["b"].url) as other:
         asyncio.run(main())

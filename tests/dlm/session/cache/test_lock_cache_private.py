@@ -25,7 +25,7 @@ def name() -> bytes:
 
 def hits(locks: dlm.Client) -> int:
     """How often it has taken a lock without a word to its node."""
-    return locks.session.cache.locks.hits
+    return locks.session.cache.hits
 
 
 def private(locks: dlm.Client, name: bytes) -> int:

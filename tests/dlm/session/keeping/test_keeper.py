@@ -7,10 +7,10 @@ import pytest
 
 import dlm
 from dlm.session.conversion import Conversion
+from dlm.session.core.base_session import STOPPING
 from dlm.session.deadline import Deadline
-from dlm.session.keeping.keeper import STOPPING, Keeper
+from dlm.session.keeping.keeper import Keeper
 from dlm.session.keeping.keeps import oldest
-from dlm.session.keeping.kept import Kept
 from tests.dlm.keeping import FOREVER, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 from vsync.testing.violation import Violation
@@ -35,8 +35,8 @@ def test_the_program_may_take_a_lock_between_any_two_steps_of_a_look():
 
 def test_it_may_follow_a_conversion_that_has_not_begun():
     _, held = KeepStage().holder()
-    conversion = Conversion(held, dlm.Mode.PR)
-    conversion.follow(held, held._kept)
+    conversion = Conversion(held._record, dlm.Mode.PR)
+    conversion.follow(held._record, held._record.kept)
     assert not conversion.settled
 
 
@@ -75,7 +75,6 @@ def ends_without_a_loss(stage, holder):
     assert [locker.losses.total for locker in stage.locks.lockers.values()] == [0, 0, 0]
 
 
-@fails_with(reverted(Kept.is_at_remote_node, "self.unlock is None", "self.state is State.HELD"))
 def test_a_program_that_exits_before_it_has_read_the_reply_to_keep_steps_back():
     stage = KeepStage()
     holder, held = stage.holder(keep=None)
@@ -88,7 +87,6 @@ def test_a_program_that_exits_before_it_has_read_the_reply_to_keep_steps_back():
     ends_without_a_loss(stage, holder)
 
 
-@fails_with(reverted(Keeper.step_back_for_exit, "(asking := kept.asking)", "(asking := None)"))
 def test_a_program_that_exits_before_its_node_has_applied_keep_waits_and_steps_back():
     stage = KeepStage()
     holder, _ = stage.holder(keep=None)
@@ -101,7 +99,6 @@ def test_a_program_that_exits_before_its_node_has_applied_keep_waits_and_steps_b
     ends_without_a_loss(stage, holder)
 
 
-@fails_with(reverted(Keeper.keep_now, "not session.root.keep_us", "False"))
 def test_keep_true_costs_no_request_in_a_cluster_without_a_keep_time(monkeypatch):
     stage = KeepStage(keep_s=0)
     service, verbs = stage.locks.lockers[1], []

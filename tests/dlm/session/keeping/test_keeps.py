@@ -14,7 +14,7 @@ from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 
 
-@fails_with(reverted(Keeps.queue_if_longer, "self.batches.add(kept.note.serial)", "pass"))
+@fails_with(reverted(Keeps.queue_if_longer, "self.batches.add(kept.record.serial)", "pass"))
 @pytest.mark.parametrize(("remote", "keep"), [(False, True), (True, None), (False, 60)])
 def test_a_raised_keep_time_applies_to_locks_that_are_kept_already(remote, keep):
     stage = KeepStage()
@@ -52,7 +52,7 @@ def raise_without_a_reply(applied):
     stage = KeepStage()
     holder, held = stage.holder()
     stage.set_keep(2 * KEEP_S)
-    stage.until(lambda: held._kept.asking)
+    stage.until(lambda: held._record.kept.asking)
     if applied:
         stage.until(lambda: stage.kept()[0].kept.keep_ms > 1000 * KEEP_S)
     else:
@@ -113,7 +113,7 @@ def dropped_handle(stage, remote, keep):
     stage.cluster.advance(LEASE_S)
 
 
-@fails_with(reverted(Keeps.is_content, "_wants_keep_time(note,", "note() and _wants_keep_time(note,"))
+@fails_with(reverted(Keeps.is_content, "_wants_keep_time(record,", "record.handle() and _wants_keep_time(record,"))
 def test_keep_true_outlasts_a_handle_that_the_program_has_not_stored():
     stage = KeepStage()
     dropped_handle(stage, remote=False, keep=True)
@@ -130,7 +130,7 @@ def test_so_does_keep_false():
     assert not stage.kept()
 
 
-@fails_with(reverted(CounterBase._pair, "anchor._wants_keeping()", "False"))
+@fails_with(reverted(CounterBase._pair, "anchor._record.keep", "False"))
 def test_a_counter_of_a_client_with_keep_true_survives_a_crash():
     stage = KeepStage()
     program = stage.program(1)
@@ -175,7 +175,6 @@ def test_the_keeper_does_a_bounded_amount_of_work_for_each_lock(monkeypatch):
     assert count < len(advanced) < 30 * count
 
 
-@fails_with(reverted(Keeps.keep, "new.answered(None)", "pass"))
 def test_an_interrupt_before_the_request_to_keep_wakes_a_second_thread_that_waits_for_it(monkeypatch):
     stage = KeepStage()
     holder, held = stage.holder(keep=None)
@@ -187,6 +186,6 @@ def test_an_interrupt_before_the_request_to_keep_wakes_a_second_thread_that_wait
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-        patch.setattr(type(held), "begin_keeping", switch_threads_then_interrupt)
+        patch.setattr(type(note), "begin_keeping", switch_threads_then_interrupt)
         keeps.keep(note)
     assert [reply.done() for reply in awaited] == [True]

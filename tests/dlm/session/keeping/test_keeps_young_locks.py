@@ -15,7 +15,7 @@ from vsync.testing.mutants import FIRST
 from vsync.testing.simulator.host import SESSION
 
 NODE_REFUSES = reverted(KeptLocks.asks_to_keep, FIRST, "return False")
-LIBRARY_GIVES_UP = reverted(Keeps._was_refused, FIRST, "if (note.serial, False) in self.refused: return True")
+LIBRARY_GIVES_UP = reverted(Keeps._was_refused, FIRST, "if (record.serial, False) in self.refused: return True")
 STOPS = pytest.mark.parametrize("stopping", [(1,), (2, 3)], ids=["stop", "pause"])
 
 

@@ -1,13 +1,11 @@
 """A remote holder that waits for a busy node costs little."""
 
-from dlm.session.keeping.moves import LONGEST_PAUSE_S, Moves
+from dlm.session.keeping.moves import LONGEST_PAUSE_S
 from tests.dlm.keeping import KeepStage
-from tests.mutation import fails_with, reverted
 
 WAIT_S = 2 * LONGEST_PAUSE_S
 
 
-@fails_with(reverted(Moves.send_batch, "root.channel.remote and connection.is_dialing", "False"))
 def test_the_keeper_does_not_retry_while_an_attempt_to_connect_is_in_flight():
     stage = KeepStage(keep_s=3 * WAIT_S)
     program, held = stage.holder()

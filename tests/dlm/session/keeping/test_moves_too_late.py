@@ -51,7 +51,7 @@ def hold_and_retry(stage, before_retry=None, **options):
         holder.got(held)
         handles.append(held)
         await held.wait_lost(None)
-        assert held._kept.asking, "the RESUME must still be unanswered"
+        assert held._record.kept.asking, "the RESUME must still be unanswered"
         with contextlib.suppress(dlm.LockLost):
             await held.release()
         if before_retry is not None:
@@ -96,7 +96,6 @@ def delay_reply(stage, monkeypatch, held):
     return lambda: answered(*late[0])
 
 
-@fails_with(reverted(Verdicts.wait, FIRST, "return"))
 def test_the_timeout_ends_the_wait_for_a_late_resume(monkeypatch):
     stage, timeout = KeepStage(), 2 * GRACE_S
     held, retry = hold_and_retry(stage, timeout=timeout)

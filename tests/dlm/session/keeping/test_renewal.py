@@ -3,10 +3,9 @@
 import pytest
 
 import dlm
-from dlm.session.connection import Connection
+from dlm.session.core.dialer import Dialer
 from dlm.session.keeping import renewal
 from dlm.session.keeping.keeper import Keeper
-from dlm.session.session import Session
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 from vsync.ipc.remote.pace import Pace
@@ -83,7 +82,6 @@ def test_a_resting_keeper_reports_each_new_lease():
     assert renewals(stage, holder) == len(polls)
 
 
-@fails_with(reverted(Keeper._is_idle, " and kept.note.keep is not False", ""))
 def test_a_resting_keeper_lets_a_lock_become_persistent_when_the_lease_is_back():
     stage = KeepStage()
     holder, held = stage.holder(keep=None)
@@ -95,7 +93,6 @@ def test_a_resting_keeper_lets_a_lock_become_persistent_when_the_lease_is_back()
     assert (held.valid, held.kept) == (True, False)
 
 
-@fails_with(reverted(renewal.needs_lease, "session.connection.on_state or", "False or"))
 def test_a_brief_interruption_is_not_reported_to_a_holder_that_watches_its_state():
     stage, states = KeepStage(), []
     holder, _ = stage.holder()
@@ -109,7 +106,6 @@ def test_a_brief_interruption_is_not_reported_to_a_holder_that_watches_its_state
     assert states == ["open"]
 
 
-@fails_with(reverted(renewal.needs_lease, " or not session.connection.reconnect", ""))
 def test_a_waiter_that_cannot_reconnect_survives_an_interruption_of_almost_the_timeout():
     stage = KeepStage()
     first, held = stage.holder(remote=False, keep=False, node=2)
@@ -124,7 +120,6 @@ def test_a_waiter_that_cannot_reconnect_survives_an_interruption_of_almost_the_t
     assert isinstance(stage.result(call), dlm.AsyncHeld)
 
 
-@fails_with(reverted(Session.is_waking, "pace is not None", "False"))
 @pytest.mark.parametrize(
     "acquire",
     [lambda client: client.acquire("r"), lambda client: client.acquire_all("r", "s")],
@@ -197,7 +192,7 @@ def test_holders_and_candidates_retain_their_sessions_while_a_majority_stalls(st
     assert (held.valid, term.valid) == (True, True)
 
 
-@fails_with(reverted(Connection.search, "self._is_unserved(session)", "False"))
+@fails_with(reverted(Dialer.search, "self._is_unserved(session)", "False"))
 @pytest.mark.parametrize("fault", ["hangs", "minority", "cable"])
 def test_a_resting_holder_and_a_waiter_leave_a_failed_node(fault):
     stage = KeepStage()
@@ -217,7 +212,7 @@ def test_a_resting_holder_and_a_waiter_leave_a_failed_node(fault):
     assert stage.result(call).valid
 
 
-@fails_with(reverted(Connection._is_better, "has_lease or session.phase == STOPPING", "True"))
+@fails_with(reverted(Dialer._is_better, "has_lease or session.phase == STOPPING", "True"))
 def test_a_holder_does_not_leave_a_draining_node_for_one_without_a_lease():
     stage = KeepStage()
     holder, held = stage.holder()

@@ -7,11 +7,11 @@ import pytest
 import dlm
 from dlm.node.locks.losses import Losses
 from dlm.restart_limits import MAX_TICKETS_PER_SESSION, OVERDUE_US
-from dlm.session.any_handle import AnyHandle
+from dlm.session.core import states
+from dlm.session.core.kept import Kept
 from dlm.session.handle import LockHandle
-from dlm.session.keeping import keeps, kept
+from dlm.session.keeping import keeps
 from dlm.session.keeping.keeper import Keeper
-from dlm.session.keeping.kept import Kept
 from dlm.session.keeping.moves import Moves
 from dlm.session.keeping.verdicts import Verdicts
 from dlm.session.requests import acquire_plain
@@ -32,9 +32,6 @@ from tests.dlm.session.keeping.faults import (
 )
 from tests.mutation import fails_with, reverted
 from vsync.testing.mutants import FIRST
-
-ORDINARY_END = "bool(place.over) or generation != place.generation or now >= deadline"
-
 
 # -- the rule
 
@@ -72,10 +69,10 @@ def test_a_lock_survives_one_fault_after_another():
 
 
 def test_the_library_gives_up_after_its_limit(monkeypatch):
-    monkeypatch.setattr(kept, "OVERDUE_US", OVERDUE_US // 60)
+    monkeypatch.setattr(states, "OVERDUE_US", OVERDUE_US // 60)
     stage, _, held = holding()
     stage.crash(1)
-    stage.cluster.advance(kept.OVERDUE_US / 1e6 - 1)
+    stage.cluster.advance(states.OVERDUE_US / 1e6 - 1)
     assert held.suspended
     stage.cluster.advance(1 + KEEP_S + LEASE_S)
     assert held.lost.reason == "daemon_gone"
@@ -106,7 +103,7 @@ def test_a_late_reply_without_proof_does_not_count():
 
 
 @pytest.mark.parametrize("keep", [None, True])
-@fails_with(reverted(Kept.refresh_validity, "return self.refresh_validity()", "return self.lost"))
+@fails_with(reverted(Kept.check, "return self.check()", "return self.lost"))
 def test_a_check_that_overlaps_a_stale_late_reply_does_not_find_the_lock_valid(monkeypatch, keep):
     """The reply to RESUME stays unread while a rival gets the lock. Then the reader interrupts a check."""
     stage, _, held = holding(keep)
@@ -122,7 +119,7 @@ def test_a_check_that_overlaps_a_stale_late_reply_does_not_find_the_lock_valid(m
             handle_reply(*unread.pop())
         return False
 
-    held._kept.hang_ups.insert(0, switch_to_reader)
+    held._record.kept.hang_ups.insert(0, switch_to_reader)
     assert not held.valid
     assert not unread
 
@@ -130,7 +127,7 @@ def test_a_check_that_overlaps_a_stale_late_reply_does_not_find_the_lock_valid(m
 # -- locks with only a ticket
 
 
-@fails_with(reverted(Kept.refresh_validity, ORDINARY_END, "now >= last_lease"))
+@fails_with(reverted(Kept.check, "None if not keep_us", "noted if not keep_us"))
 def test_a_lock_with_only_a_ticket_is_invalid_as_soon_as_its_session_ends():
     stage, _, held = holding()
     assert stage.kept()
@@ -343,7 +340,6 @@ def test_a_conversion_raises_at_the_suspension():
 # -- locks that the program takes for lost
 
 
-@fails_with(reverted(Verdicts.make_way, FIRST, "return"))
 @pytest.mark.parametrize("fault", [crash, stall])
 def test_a_program_that_saw_the_suspension_can_request_the_name_again(fault):
     stage = KeepStage(stable=True)
@@ -420,7 +416,7 @@ def test_a_request_does_not_overtake_the_resume_of_its_own_name():
     async def work():
         held = await program.client.acquire("r")
         await held.wait_lost(None)
-        while not held._kept.moves:
+        while not held._record.kept.moves:
             await program.process.wait(lambda: False, 0.0005)
         return await program.client.acquire("r")
 
@@ -441,7 +437,6 @@ def test_another_task_does_not_take_a_lock_from_a_block_that_saw_its_suspension(
     assert block.held.valid
 
 
-@fails_with(reverted(LockHandle._write_off, FIRST, "return"))
 @pytest.mark.parametrize("fault", [crash, stall])
 def test_a_lock_whose_check_has_raised_outside_a_block_blocks_nobody(fault):
     stage, _, held = holding()
@@ -491,9 +486,9 @@ def test_a_handle_that_is_dropped_after_its_suspension_blocks_nobody(is_resumed)
     if is_resumed:
         end()
         stage.until(lambda: would_be_valid(handles[0]))
-    note = handles[0]._kept.note
+    record = handles[0]._record
     handles.clear()
-    assert note() is None
+    assert record.is_dropped
     if not is_resumed:
         end()
     stage.cluster.advance(LONG_S)
@@ -595,12 +590,12 @@ def test_an_addition_during_a_suspension_does_not_restart_the_counter(fault, kee
     assert stage.result(call) == 6
 
 
-@fails_with(reverted(Kept.is_proof, "held.fence or 1", "held.fence"))
+@fails_with(reverted(Kept.is_proof, "fence or 1", "fence"))
 def test_a_lock_that_the_node_keeps_before_its_caller_has_read_the_grant_has_the_proof():
     _, _, held = holding(keep=True)
-    held._fence = 0
-    assert held._kept.is_proof({"watermark": 0})
-    assert not held._kept.is_proof({"watermark": 1})
+    held._record.fence = 0
+    assert held._record.kept.is_proof({"watermark": 0})
+    assert not held._record.kept.is_proof({"watermark": 1})
 
 
 @fails_with(reverted(Kept._expects_proof, FIRST, "return self.is_proof(result)"))
@@ -632,7 +627,6 @@ def test_only_a_change_of_options_that_rules_out_tickets_costs_the_guarantee(cha
     assert (stage.call(program, held.wait_valid) is True) == continues
 
 
-@fails_with(reverted(AnyHandle._released_by, "lost.reason == MAX_HOLD", "False"))
 def test_the_release_of_an_expired_lock_returns_without_a_quorum():
     stage = KeepStage(stable=True)
     program = stage.program(1)

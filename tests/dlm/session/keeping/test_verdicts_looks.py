@@ -7,7 +7,8 @@ import logging
 import pytest
 
 import dlm
-from dlm.session.handle import LockHandle
+from dlm.session.core import states
+from dlm.session.core.record import Record
 from dlm.session.keeping import verdicts
 from dlm.testing.programs.beliefs import would_be_valid
 from tests.dlm.keeping import LEASE_S, KeepStage
@@ -53,7 +54,7 @@ LOOKS = {
 
 @pytest.fixture(autouse=True)
 def short_wait(monkeypatch):
-    monkeypatch.setattr(verdicts, "FORGOTTEN_AFTER_US", round(FORGOTTEN_S * 1e6))
+    monkeypatch.setattr(states, "FORGOTTEN_AFTER_US", round(FORGOTTEN_S * 1e6))
 
 
 class Holder:
@@ -215,7 +216,7 @@ def test_the_block_of_a_barrier_that_has_stopped_raises():
 
 
 @kinds
-@fails_with(reverted(LockHandle._is_called_by_acquirer, FIRST, "return False"))
+@fails_with(reverted(Record.is_called_by_acquirer, FIRST, "return False"))
 def test_a_health_endpoint_does_not_undo_what_the_acquirer_has_seen(kind):
     holder = Holder(kind, in_block=True)
     holder.go_through(crash)
@@ -458,7 +459,7 @@ def test_no_part_of_a_multi_lock_is_forgotten_while_the_program_waits_for_anothe
     assert not holder.held.valid
     waiting = holder.stage.begin(holder.program, holder.held.wait_valid)
     with monkeypatch.context() as patch:
-        patch.setattr(holder.held["s"]._kept, "needs_resume", bool)
+        patch.setattr(holder.held["s"]._record.kept, "needs_resume", bool)
         end()
         holder.stage.cluster.advance(2 * FORGOTTEN_S)
         assert (would_be_valid(holder.held["r"]), would_be_valid(holder.held["s"])) == (True, False)
@@ -478,14 +479,14 @@ def test_a_valid_look_prevents_a_release_that_has_already_been_decided():
     holder = Holder()
     holder.go_through(crash)
     assert holder.held.valid
-    holder.client.connection.keeper.verdicts.give_up(holder.held._kept.note, verdicts.FORGOTTEN)
+    holder.client.connection.keeper.verdicts.give_up(holder.held._record, states.FORGOTTEN)
     assert holder.held.valid
     assert not holder.is_free()
 
 
 def test_a_valid_look_undoes_a_doubt_that_a_slow_thread_records_late():
     holder = Holder()
-    holder.client.connection.keeper.verdicts.doubt(holder.held._kept.note, holder.held)
+    holder.client.connection.keeper.verdicts.saw_suspended(holder.held._record)
     assert holder.held.valid
     holder.stage.cluster.advance(2 * FORGOTTEN_S)
     assert holder.would_be_valid()
@@ -494,10 +495,10 @@ def test_a_valid_look_undoes_a_doubt_that_a_slow_thread_records_late():
 def test_a_closed_client_leaves_no_doubted_handle_in_the_process():
     holder = Holder()
     holder.go_through(crash)
-    key = id(holder.held._kept.note)
-    assert key in verdicts.DOUBTED[b"r"]
+    key = id(holder.held._record)
+    assert key in verdicts.UNATTENDED[b"r"]
     holder.client.connection.keeper.end_all("session_closed")  # its event loop may never run again
-    assert key not in verdicts.DOUBTED.get(b"r", ())
+    assert key not in verdicts.UNATTENDED.get(b"r", ())
 
 
 def test_a_persistent_lock_is_never_forgotten():

@@ -10,7 +10,7 @@ import pytest
 
 import dlm
 from dlm.client import pickling
-from dlm.session.owners.client_blocks import ENCLOSING
+from dlm.session.owners.surroundings import ENCLOSING
 from tests.waiting import until
 
 

@@ -287,7 +287,7 @@ def test_successive_jobs_share_the_cached_locks_of_their_thread(client, name, on
     for _ in range(3):
         one.job(use, client.lock(name, cache=True))
         one.job(use, client.all(f"{name}/x", f"{name}/y"))
-    assert client.session.cache.locks.hits > 0
+    assert client.session.cache.hits > 0
 
 
 def test_an_owner_that_is_never_idle_does_not_grow(locks, one):

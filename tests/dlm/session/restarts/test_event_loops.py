@@ -11,6 +11,7 @@ import pytest
 
 import dlm
 from dlm.session.connection import Connection
+from dlm.session.core.dialer import Dialer
 from tests.dlm.session.restarts.site import KEEP_MS, LONG_S
 from tests.waiting import until
 
@@ -71,7 +72,7 @@ def test_a_release_while_the_daemon_is_away_is_delivered_before_the_loop_ends(si
 def test_a_request_survives_a_node_that_stops_right_after_its_welcome(site, monkeypatch, place, client):
     """The session ends before the node has announced its stop there."""
     url = site.cluster["a"].url if place == "local" else site.url(*"abc")
-    begin, stops = Connection._begin, []
+    begin, stops = Dialer._begin, []
 
     def begin_after_the_stop(connection, channel):
         if not stops:

@@ -49,7 +49,7 @@ def test_a_remote_service_that_restarts_at_once_is_a_member_again(site):
 
 def test_a_suspended_lock_is_never_released_as_forgotten(site, monkeypatch):
     """The driver has a callback for each lock, so it sees suspensions that the service does not."""
-    monkeypatch.setattr("dlm.session.keeping.verdicts.FORGOTTEN_AFTER_US", 0)
+    monkeypatch.setattr("dlm.session.core.states.FORGOTTEN_AFTER_US", 0)
     service = started(site, f"vsync://{site.cluster['a'].socket}", b"service")
     lock, control = service.get_lock(b"unnoticed"), service._backend.client.acquire("control")
     assert lock.acquire()

@@ -195,7 +195,7 @@ class Trial:
 
     def review_and_close(self):
         """The keeper skips a lock that waits for its RESUME, unless something draws its attention to it."""
-        self.client.connection.keeper.attend(self.held._kept)
+        self.client.connection.keeper.attend(self.held._record.kept)
         self.close()
 
     # -- other events

@@ -19,7 +19,7 @@ MOST_POLLS = 100  #: of a worker that does not sleep in between
 _ROOT = Path(dlm.__file__).parent
 _MODULES = """
     session/session session/handle session/handle_group session/any_handle session/requests session/connection
-    session/conversion session/cache/lock_cache session/cache/cache_policy session/keeping/* libdlm/lockspace
+    session/conversion session/core/* session/keeping/* libdlm/lockspace
     libdlm/lock"""
 #: The files with state that threads share. Between two of their lines it does not matter where a thread stands.
 SHARED = {str(path) for name in _MODULES.split() for path in _ROOT.glob(f"{name}.py")}

@@ -14,13 +14,14 @@ from random import Random
 import pytest
 
 import dlm
-from dlm.session.connection import Connection
+from dlm.session import conversion
 from dlm.session.conversion import Conversion
-from dlm.session.handle import LockHandle
+from dlm.session.core.kept import Kept
+from dlm.session.core.record import Record
 from dlm.session.keeping.batches import Batches
 from dlm.session.keeping.keeper import Keeper, _run_at_exit_of_child
 from dlm.session.keeping.keeps import Keeps
-from dlm.session.keeping.kept import Kept
+from dlm.session.keeping.moves import Moves
 from dlm.session.session import Session
 from tests.dlm.client.fakes import InThread
 from tests.dlm.session.scenarios import kept_events
@@ -113,14 +114,14 @@ def test_an_end_and_a_request_leave_handles_and_node_in_agreement(stages, first,
 
 def test_a_conversion_does_not_reach_the_next_use_of_its_cached_lock(stages, monkeypatch):
     stage = stages()
-    block_for = stage.used._block_for
+    block_for = conversion._block_for
 
     def overtaken(*args):
         stage.used.release()
         stage.keep(stage.view.acquire("used", cache=True))
         return block_for(*args)
 
-    monkeypatch.setattr(stage.used, "_block_for", overtaken)
+    monkeypatch.setattr(conversion, "_block_for", overtaken)
     with pytest.raises(dlm.NotHeld):
         stage.used.convert(dlm.Mode.NL)
     assert stage.handles[-1].valid
@@ -194,25 +195,23 @@ def search(function, story, event):
 
 @fails_with(reverted(Kept.outlives, "place.session.root is not session.root", "False"))
 def test_a_slow_reader_does_not_end_a_lock_that_has_moved():
-    search(LockHandle.mark_lost, "remote acquire_kept: reset", "nothing")
+    search(Record.mark_lost, "remote acquire_kept: reset", "nothing")
 
 
-@fails_with(reverted(LockHandle.mark_lost, "if has_moved_on and", "if False and"))
+@fails_with(reverted(Record.mark_lost, "if has_moved_on and", "if False and"))
 def test_a_slow_reader_does_not_end_a_lock_that_has_moved_and_is_ordinary_again():
     search(Session.end_all, "local acquire: restart", "nothing")
 
 
-@fails_with(reverted(Keeper.forget, "kept.note.keep is False", "False"))
 def test_a_persistent_conversion_does_not_hang_if_it_overtakes_the_keeping_of_its_lock():
-    search(LockHandle.begin_keeping, "local acquire: drain", "persist")
+    search(Record.begin_keeping, "local acquire: drain", "persist")
 
 
-@fails_with(reverted(LockHandle._doubt, "session is not self._session", "False"))
+@fails_with(reverted(Record.check, "session is not self.session", "False"))
 def test_a_check_does_not_fail_because_a_whole_restart_overtakes_it():
-    search(LockHandle._doubt, "local acquire: check", "restart")
+    search(Record.check, "local acquire: check", "restart")
 
 
-@fails_with(reverted(Keeper.make_ordinary, "self.locks.get(held.serial)", "None"))
 def test_a_lock_may_become_persistent_while_the_keeper_is_busy_with_it():
     search(Keeps.queue_if_longer, "remote: acquire", "persist")
 
@@ -224,36 +223,30 @@ def test_a_release_may_overtake_the_news_that_the_node_has_kept_the_lock():
 
 @fails_with(reverted(Kept.arrive, "self.send_unlock()", "pass"))
 def test_a_release_may_overtake_the_reply_to_resume():
-    search(LockHandle._move_to, "remote acquire_kept: reset", "release")
+    search(Moves._resumed, "remote acquire_kept: reset", "release")
 
 
-@fails_with(reverted(Conversion._goes_on, "stops or moved", "stops or kept.place.over"))
 def test_a_conversion_may_meet_a_move():
     search(Conversion.send, "remote acquire_kept: convert", "reset")
 
 
-@fails_with(reverted(Conversion._goes_on, "stops or self._channel_ended", "stops"))
 def test_a_conversion_is_not_repeated_on_a_channel_that_has_ended():
     search(Session.end_all, "remote acquire_kept: reset", "convert")
 
 
-@fails_with(reverted(Conversion._goes_on, "= place if here", "= kept.place if here"))
 def test_a_conversion_continues_if_the_move_overtakes_its_failure():
     search(Conversion._goes_on, "remote acquire_kept: reset convert", "nothing")
 
 
-@fails_with(reverted(Kept.release, "may_write = ", "self.unlock = args\n    may_write = "))
 def test_closing_waits_for_a_release_that_another_thread_has_begun():
     search(Kept.release, "remote acquire_kept disconnect: release", "close")
     search(Kept.release, "remote acquire_kept disconnect: release", "review_and_close")
 
 
-@fails_with(reverted(Kept.is_release_delayed, " or place.is_arriving", ""))
 def test_a_request_does_not_overtake_the_release_that_has_waited_for_a_move():
     search(Kept.arrive, "remote acquire_kept disconnect: abandon", "retake")
 
 
-@fails_with(reverted(Kept.refresh_validity, "place.over or ended", "place.over or session.closed or ended"))
 def test_a_check_does_not_erase_the_refusal_of_a_release():
     search(Session.closed.fget, "remote acquire_kept: break_lock", "release")
 
@@ -288,8 +281,7 @@ def test_a_waiting_request_does_not_check_every_delayed_release():
     assert len(checked) == 1
 
 
-@fails_with(reverted(Connection._dial, "self.keeper.news(self.session)", "pass"))
 def test_a_session_that_ends_before_its_attempt_to_connect_does_not_delay_the_next_one():
     story = "remote acquire_kept: reset"
-    *_, place = (each for each in kept_events.places_of(story, "nothing") if each.function == "Connection._begin")
+    *_, place = (each for each in kept_events.places_of(story, "nothing") if each.function == "Dialer._begin")
     assert kept_events.faults_of(story, "reset", place) == []

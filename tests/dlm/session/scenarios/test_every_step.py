@@ -7,14 +7,12 @@ import pytest
 
 import dlm
 from dlm.client.base import ClientBase
+from dlm.session.core.record import Record
 from dlm.session.flows import CANCEL_SCOPE
-from dlm.session.handle import LockHandle
-from dlm.session.keeping.keeps import Keeps
 from tests.dlm.session.scenarios.hosts import LONG_S, kinds_of_hosts
 from tests.dlm.session.scenarios.kept_events import Trial
 from tests.dlm.session.scenarios.steps import Stepper, Strike, strike
 from tests.effort import FRESH_SEED, effort
-from tests.mutation import fails_with, reverted
 from tests.waiting import until
 
 kind = kinds_of_hosts(remote=True)
@@ -220,9 +218,8 @@ def test_an_exception_at_every_step_with_a_kept_lock(work, moves):
     assert faults_of_interrupts(work, moves, range(1 + FRESH_SEED % stride, MOST_STEPS, stride)) == []
 
 
-@fails_with(reverted(Keeps.keep, "not (new.asked_us or note.serial in self.tickets)", "False"))
 def test_an_interrupt_before_the_request_to_keep_leaves_nothing_in_the_keeper(monkeypatch):
-    monkeypatch.setattr(LockHandle, "begin_keeping", lambda *_: strike())
+    monkeypatch.setattr(Record, "begin_keeping", lambda *_: strike())
     trial = Trial("remote:")
 
     async def acquire():

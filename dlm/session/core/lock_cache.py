@@ -8,12 +8,15 @@ Each use has a fencing token of its own: the node reserved a block of them at th
 holder are higher. When the block is used up the lock is requested anew, with a block of twice the size; with half
 the size if less than a quarter of the last block was used.
 
-Pure: the time is an argument, in µs. There is no mutex, and an interrupt may strike between any two steps. A use
+The time is an argument, in µs. There is no mutex, and an interrupt may strike between any two steps. A use
 writes ``user``, then reads ``ending``. Another thread writes ``ending``, then reads ``user``. So at least one sees
 the other. The same holds for ``storing`` and ``ending``.
 """
 
 from __future__ import annotations
+
+import itertools
+from os import getpid
 
 from dlm.idle_page import SLOTS, begin_use, end_use
 from dlm.modes import EX, MAX_FENCES, PR, PW
@@ -56,6 +59,8 @@ class CachedLocks:
         self.page = page
         self.idle: dict[Key, Entry] = {}  #: the node may have taken some of them back
         self.hits = 0  #: how often a cached lock was taken again
+        self.users = itertools.count(1)  #: the numbers of uses
+        self.pid = getpid()  #: a child that was forked without Python's hooks must not use its parent's locks
         self._slots: dict[int, Entry] = {}  #: the latest entry of each
         self._recent: dict[Key, None] = {}
 

@@ -1,1 +1,0 @@
-"""Cached locks: the library keeps a lock after its release, until another client asks for it."""
