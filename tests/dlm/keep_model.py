@@ -12,6 +12,9 @@ A late reply needs proof that the lockspace has had ``answer = "stable"`` ever s
 *watermark* for that, which is not part of the table: the highest fencing token that had been issued when a
 lockspace last became stable. It is copied with the table, and a node that gets none takes the highest token so far.
 
+The holder runs the library's own rules (``dlm.session.core.states``). To remove one, the model gives them a wrong
+fact.
+
 The model takes the worst case where that saves states: members always have a whole lease, and the holder reads each
 lease at once. It leaves out clock drift, several names, and how the ring agrees on a view.
 """
@@ -23,6 +26,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import chain
 from typing import Any, NamedTuple
+
+from dlm.modes import EX
+from dlm.session.core import states
 
 __all__ = ["NEEDLESS_LOSS", "PROGRESS_RULES", "RULES", "TWO_HOLDERS", "VALID_AGAIN", "Bounds", "Model", "Result"]
 
@@ -77,6 +83,7 @@ NEEDLESS_LOSS = "the holder cannot get back a lock that nobody else has asked fo
 FREE, PARKED = -2, -1  #: in place of the session that has the lock
 MEMBER, CUT, GONE = range(3)  #: a node that is cut off is gone with the next view
 NEVER = 99
+FENCE = 1  #: the holder's fencing token
 KEEP, UNKEEP, RESUME, UP, DOWN = "KEEP", "UNKEEP", "RESUME", "the conversion up", "the conversion down"
 SEAL, LIGHT = "the seal of a break", "KEEP without a keep time"
 
@@ -314,10 +321,11 @@ class Model:
     def _valid(self, state: State) -> bool:
         """An ordinary handle ends with its session: a node lets that last as long as its lease."""
         holder = state.holder
-        if holder.kept and not holder.light:
-            return holder.rest > 0
         outlasts_session = holder.kept and not self._obeys("light_ordinary")
-        return holder.rest > self.bounds.keep and (state.nodes[holder.place].serves or outlasts_session)
+        over = None if state.nodes[holder.place].serves or outlasts_session else states.DAEMON_GONE
+        lease = 0, holder.rest - self.bounds.keep  # the time is always 0, and so is the generation
+        kept_until = holder.rest if holder.kept and not holder.light else None
+        return states.validity(0, lease, 0, over, False, 0, holder.kept, kept_until) is None
 
     def _lost(self, state: State) -> bool:
         """True if the handle can never be valid again, so that nothing that follows matters."""
@@ -332,17 +340,18 @@ class Model:
     def _has_proof(self, state: State) -> bool:
         """True if no node can have granted the lock in secret. A node of 0.4.0 never says so."""
         is_stable = state.space.stable or not self._obeys("late_stable")
-        is_above = not state.space.below_watermark or not self._obeys("late_watermark")
-        return (is_stable and is_above and self._obeys("late_counts")) or not self._obeys("no_revival")
+        watermark = FENCE if state.space.below_watermark and self._obeys("late_watermark") else FENCE - 1
+        is_told = is_stable and self._obeys("late_counts")
+        return states.is_proof(FENCE, watermark if is_told else None) or not self._obeys("no_revival")
 
     def _renewed(self, state: State) -> State:
         holder = state.holder
         node = state.nodes[holder.place]
         lease = self.bounds.lease if node.state == MEMBER else node.lease
         counts = holder.place == holder.session or not self._obeys("one_source")
-        if counts and node.serves and node.breaks_in == NEVER and lease and lease + self.bounds.keep > holder.rest:
-            return _with_holder(state, rest=lease + self.bounds.keep)
-        return state
+        has_left = not (counts and node.serves and node.breaks_in == NEVER)
+        rest = states.kept_until(holder.rest, lease, self.bounds.keep, has_left)
+        return state if rest == holder.rest else _with_holder(state, rest=rest)
 
     def _send(self, state: State, message: Message, **changes: Any) -> State:
         """The holder sends a request in its latest session, and changes its handle."""
@@ -392,7 +401,7 @@ class Model:
             return
         if state.grace and (kind == UP or (kind == RESUME and self._obeys("resume_grace"))):
             return
-        if kind == RESUME and not self._valid(state) and not node.has_proof:
+        if kind == RESUME and states.loss_on_resume(states.EVICTED, not self._valid(state), node.has_proof, EX, EX):
             return
         changes = {
             KEEP: {"kept": True, "light": False}, LIGHT: {"kept": True, "light": True}, UNKEEP: {"kept": False},
