@@ -75,7 +75,7 @@ PURE = (
     "vsync.ipc.remote.admission", "vsync.presets",
     "dlm.idle_page", "dlm.restart_limits", "dlm.keep_secrets", "vsync.ipc.remote.lease", "vsync.helpers.arguments",
     "dlm.modes", "dlm.types", "dlm.errors", "dlm.arguments", "dlm.table", "dlm.replication", "dlm.node",
-    "vsync.ipc.remote.pace",
+    "vsync.ipc.remote.pace", "dlm.session.core.states",
 )  # fmt: skip
 FORBIDDEN = {
     "asyncio", "io", "multiprocessing", "os", "pathlib", "random", "secrets", "select", "selectors", "signal",
@@ -217,3 +217,23 @@ def test_the_rules_bite() -> None:
     assert folders <= MAY_IMPORT["vsync"].keys()
     assert len(PURE_FILES) > 100
     assert imported(ROOT / "vsync/helpers/clock.py") & FORBIDDEN
+
+
+def test_no_circle_of_imports_in_the_library_has_more_than_three_files() -> None:
+    """Imports for types count. A file that is in a larger circle cannot be understood without all the others."""
+    paths = {module_of(path): path for path in FILES if package_of(module_of(path)) == ("dlm", "session")}
+
+    def used(path: Path) -> set[str]:
+        froms = [node for node in nodes_of(path) if isinstance(node, ast.ImportFrom)]
+        return paths.keys() & {
+            *imported(path),
+            *(f"{node.module}.{one.name}" for node in froms for one in node.names),
+        }
+
+    reached = {module: used(path) for module, path in paths.items()}
+    for between in paths:
+        for others in reached.values():
+            others |= reached[between] if between in others else set()
+    circles = {frozenset(other for other in reached[module] if module in reached[other]) for module in paths}
+    assert not [sorted(circle) for circle in circles if len(circle) > 3]
+    assert reached["dlm.session.core.states"] == set()
