@@ -37,13 +37,14 @@ PAIRS = 64
 TEN = [b"account/%d" % n for n in range(10)]
 
 
-def steps(act: Callable[[], object]) -> int:
-    """How many there are in ``act``."""
+def steps(act: Callable[[], object], on_name: Callable[[str], object] = id) -> int:
+    """How many there are in ``act``. ``on_name`` gets the names of the functions that run."""
     count = 0
 
     def seen(frame: FrameType, event: str, arg: Any) -> None:
         nonlocal count
         count += event in ("call", "c_call") and frame.f_code.co_filename.startswith(HOMES)
+        on_name(frame.f_code.co_name)
 
     gc.collect()  # or the finalizers of other tests' objects would count
     before = sys.getprofile()
@@ -272,6 +273,22 @@ def test_steps_of_a_pair_in_the_program() -> None:
 
 def test_steps_of_a_pair_of_a_lock_that_is_kept() -> None:
     assert 5 < steps(client_pairs(100, cache=True)) / 100 <= 36
+
+
+def test_a_block_that_has_seen_no_suspension_pays_no_step_for_the_rule_of_looks() -> None:
+    """A call that looks for unfinished work would cost each block a tenth of the time of a cached lock."""
+    channel = CachingChannel()
+    locks, called = dlm.Client.over(channel, clock_us=lambda: channel.now), set()
+
+    def blocks() -> None:
+        for _ in range(100):
+            with locks.lock("x", cache=True):
+                pass
+
+    blocks()
+    assert 5 < steps(blocks, called.add) / 100 <= 60
+    assert "release" in called
+    assert called.isdisjoint({"_interruption", "_is_doubted", "_is_undecided", "loss_now"})
 
 
 def test_steps_of_a_message_in_the_program() -> None:
