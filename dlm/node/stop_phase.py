@@ -13,13 +13,14 @@
 
 * A stop cannot be undone. Only the goodbye is repeated, because a view may admit the node again.
 * ANNOUNCE and the closing of the handles wait in the backlog, in this order, so that they overtake no request.
-* From LEAVE on the node gives no lease and accepts no new lock. The goodbye is due only when every handle is
-  closed, because the other members then grant this node's locks without waiting for its leases.
+* From LEAVE on the node gives no lease, accepts no new lock, and closes its *handles*, the locks of its clients.
+* The *goodbye* lets the other members grant this node's locks immediately. So this node sends it only when each
+  holder's library has confirmed its loss, which takes milliseconds, or else when the last lease has expired.
 
 Two states are independent of the phase:
 
-* A *drain* (``drained_by``). An operator begins and undoes it while the node runs. ANNOUNCE starts a job that
-  replaces it with a permanent one. A stop without a keep time does not drain.
+* A *drain* (``drained_by``). An operator begins and undoes it while the node runs. From ANNOUNCE on, the stop
+  drains the node itself, permanently and also for NL locks. A stop without a keep time does not drain.
 * A *pause* (``Replica.paused``). It follows from the stops of all members (``restarts.full_stop``), so a node that
   keeps running pauses too, and a view can resume it. It refuses no request, but defers the grants.
 """
@@ -98,7 +99,8 @@ class Stop:
     def refusal(self, verb: str, mode: int = EX) -> str:
         """Return why a request for a new lock is refused now, or an empty string if it is accepted.
 
-        An operator's drain accepts NL locks, which exclude nobody, and resumed locks, which are held already.
+        An operator's drain accepts NL locks, which exclude nobody, and resumed locks, which are held already. In a
+        drain, a conversion from NL counts as a new lock. All other conversions, and all releases, are accepted.
         """
         if not self.phase and not self.drained_by:
             return ""

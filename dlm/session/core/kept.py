@@ -149,11 +149,13 @@ class Kept:
             resume_until = states.resume_until(
                 self.last_chance(), self.has_proof, is_wanted, self.unlock is not None
             )
-        until = None if not keep_us else 0 if self.is_cut_short(place) else place.until
+        until = 0 if self.is_cut_short(place) else place.until
         has_hung_up = True in [hung_up() for hung_up in self.hang_ups]
         reason = states.validity(
-            now, lease, place.generation, over, is_marked, record.hold_until, True, until, resume_until, has_hung_up
-        )
+            now, lease, place.generation, over, is_marked, record.hold_until,
+            may_move=True, kept_until=until if keep_us else None, resume_until=resume_until,
+            has_hung_up=has_hung_up,
+        )  # fmt: skip
         if place is not self.place:  # the reply to RESUME may have been unread for so long that it proves nothing
             return self.check()
         if reason and reason != SUSPENDED:

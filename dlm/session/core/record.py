@@ -311,7 +311,7 @@ class Record:
         return reason
 
     def check(self) -> str | None:
-        """Ask ``states.validity``, and store a loss. The node's push about that loss may not be read yet."""
+        """Ask ``states.validity``, and store a loss. Unlike the handle's ``check``, this is no look."""
         if (kept := self.kept) is not None and kept.has_ticket:
             reason = kept.check()
             return self._lose(reason) if reason and reason not in (SUSPENDED, FORKED) else reason

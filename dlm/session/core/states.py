@@ -17,16 +17,35 @@ What the program sees
 Only the loss and the release are stored. Whether the time has run out is computed at each check, by ``validity``.
 
 A lock belongs to a *session* with a node, which renews a *lease*. A session is *over* for the lock when it closes,
-or when its node is evicted, which raises the *generation* of the lease. There are three kinds of lock:
+or when its node is evicted, which raises the *generation* of the lease. A *ticket* is a secret in the cluster's
+lock table, with which the request RESUME moves the lock to another session. There are three kinds of lock:
 
-============ ================================= ============================================================
+============ ================================= ===================================================
 ordinary     valid until the lease expires     lost when its session is over
-ticket only  the same                          suspended when its session is over; a RESUME can bring it back
+ticket only  the same                          suspended when its session is over
 kept         valid for a *keep time* longer    still valid until that time, and then suspended
-============ ================================= ============================================================
+============ ================================= ===================================================
 
 A local lock gets a ticket after a second, and a keep time when its node drains or stops. A remote lock gets a keep
 time after a moment. ``keep=True`` asks for it with the grant, and ``keep=False`` makes the lock ordinary forever.
+
+Within its session, any suspended lock is valid again with the next lease. Without a session it stays suspended for
+up to ten minutes, but **only if** it has *proof*, which needs a lockspace with ``answer = "stable"``, and the
+program has ``Interest``. Otherwise it is lost as soon as its time has run out. ``on_lost`` ends that interest, and
+so does a ``check()`` that raises outside a ``with`` block; reading ``valid`` does not.
+
+================ ============ ============================================ =============
+call             valid        suspended                                    lost
+================ ============ ============================================ =============
+``check()``      returns      ``LockSuspended``, a kind of ``LockLost``    ``LockLost``
+``release()``    returns      the same; ``LockLost`` without a session     ``LockLost``
+``wait_valid()`` returns      waits                                        ``LockLost``
+``on_lost``      not called   called once, and is a bystander's look       called once
+================ ============ ============================================ =============
+
+A release frees the lock even if it raises, and a second one raises ``NotHeld``. The end of a block is a release,
+with two additions. If there is a ``Doubt``, it raises ``LockLost`` even for a valid lock, and ``once_per`` records
+nothing. If there is none and a RESUME may still succeed, it first waits for that, for at most the keep time.
 
 The state machines
 ------------------
@@ -38,6 +57,7 @@ value                  answers                          writer
 ``Doubt``              may the work count as finished?  the program's threads, by ``Event``
 ``Attention``          may the library give it up?      the same
 ``Interest``           is it resumed after its time?    the same
+``Record.told``        does the program know of a loss? the same
 ``Record.lost``        why was it lost?                 any thread
 ``Record.released``    has the program released it?     any thread
 ====================== ================================ ==========================================
@@ -53,8 +73,6 @@ Invariants
 3. A handle stops being valid before the message that frees its lock is sent.
 4. No thread takes a mutex, because a signal handler may raise at any step. A transition is one statement without
    a call, such as ``doubt = DOUBT[event][doubt]``, which CPython does not interrupt.
-5. If the program has last seen the lock invalid, the end of its block raises ``LockLost``, and ``once_per`` records
-   nothing. Otherwise the end of the block first waits for the reply to a RESUME that may still succeed.
 """
 
 from __future__ import annotations
@@ -124,7 +142,10 @@ def validity(
     if has_hung_up:
         return DAEMON_GONE
     # Without a keep time, others can get the lock as soon as its session is over (M26).
-    is_in_time = not over and lease[0] == generation and now < lease[1] if kept_until is None else now < kept_until
+    if kept_until is None:
+        is_in_time = not over and lease[0] == generation and now < lease[1]
+    else:
+        is_in_time = now < kept_until
     if over and not (over in RESUMABLE_REASONS and (is_in_time or now < resume_until)):
         return over
     return None if is_in_time else SUSPENDED
@@ -136,7 +157,10 @@ def kept_until(until: int, last_lease: int, keep_us: int, has_left: bool) -> int
 
 
 def last_chance(in_time_until: int, over_at: int) -> int:
-    """Return until when the table may still have a lock that has left its session at ``over_at`` (M24)."""
+    """Return until when the table may still have a lock that has left its session at ``over_at`` (M24).
+
+    It retains an expired lock for ``OVERDUE_US``, ten minutes, unless another client requests the name.
+    """
     return max(in_time_until, over_at) + OVERDUE_US
 
 
@@ -149,7 +173,11 @@ def resume_until(chance: int, has_proof: bool, is_wanted: bool, is_releasing: bo
 
 
 def is_proof(fence: int, watermark: int | None) -> bool:
-    """True if the lockspace has been stable since the grant, so that nobody had the lock in secret (M23)."""
+    """True if the lockspace has been stable since the grant, so that nobody had the lock meanwhile (M23).
+
+    A stable lockspace answers a grant only when all nodes have it. Its ``watermark`` is the highest fencing token
+    from before it became stable; any other lockspace has none.
+    """
     return watermark is not None and fence > watermark
 
 
@@ -209,12 +237,12 @@ def protection(is_releasing: bool, is_asking: bool, is_lost: bool, has_ticket: b
 
 
 class ReleaseStep(IntEnum):
-    """What the keeper does next about a release. Only ``GIVE_UP`` ends it; the others free a caller that waits."""
+    """What the keeper does next about a release. Only ``LET_EXPIRE`` ends it; the others free its caller."""
 
     WAIT = auto()
-    GIVE_UP = auto()  #: the table will let the lock expire
+    LET_EXPIRE = auto()
     RETURN = auto()
-    REPORT_SESSION_OVER = auto()
+    REPORT_SESSION_OVER = auto()  #: these three raise ``NotConnected`` in a caller that writes the value block
     REPORT_UNCONFIRMED = auto()
     REPORT_NO_QUORUM = auto()
 
@@ -236,7 +264,7 @@ def release_step(
     """
     if is_over:
         if not (is_worth_a_move or may_arrive):  # else a new request could overtake the release
-            return ReleaseStep.GIVE_UP
+            return ReleaseStep.LET_EXPIRE
         if is_lost or has_only_ticket:
             return ReleaseStep.REPORT_SESSION_OVER
         return ReleaseStep.REPORT_UNCONFIRMED if has_expired else ReleaseStep.WAIT
@@ -331,7 +359,7 @@ INTEREST = _complete(Interest, {
 
 def is_wanted(interest: Interest, is_dropped: bool, relied_on: bool, was_told: bool) -> bool:
     """True if the program has a use for the lock after a suspension, even if it has not stored the handle."""
-    return relied_on and not was_told if is_dropped else interest is Interest.WANTED
+    return (relied_on and not was_told) if is_dropped else interest is Interest.WANTED
 
 
 def ignored_since(since: int, now: int, is_valid: bool, is_in_use: bool) -> int:
@@ -365,7 +393,7 @@ def on_drop(releases_dropped: bool, relied_on: bool, was_told: bool, attention: 
 
 
 def reason_to_give_up(lapse: str, attention: Attention, is_lost: bool, over: str | None) -> str:
-    """Return the reason for the loss of a dropped lock; empty if nothing is to be freed.
+    """After ``DropStep.GIVE_UP``: return the reason for the loss; empty if nothing is to be freed.
 
     ``lapse`` is why a previous session has lost it, if the program has not seen it valid since its late RESUME.
     """
