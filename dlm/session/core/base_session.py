@@ -24,7 +24,7 @@ from dlm.session.transaction import checked_xid, current_xid
 from vsync import errors as vsync_errors
 from vsync.helpers.shared_words import SharedMemory
 from vsync.ipc.reply import Reply, Signal
-from vsync.ipc.socket_channel import SocketChannel
+from vsync.ipc.socket_channel import SocketChannel, clocks_of
 
 if TYPE_CHECKING:
     from dlm.session.core.kept import KeptLocks
@@ -55,7 +55,7 @@ class BaseSession:
         self.channel, self.driver, self.keeper, self.losses = channel, driver, keeper, losses
         self.is_remote = channel.remote  #: for each release; a default of the channel's class is slower to read
         self.caller = driver.callers()
-        self.clock_us, self.overdue_us = channel.clocks(clock_us)
+        self.clock_us, self.overdue_us = clocks_of(channel, clock_us)
         self.lease = channel.lease_deadline  #: returns the generation, and the deadline in µs of boot time
         self._exchange = channel.exchange if isinstance(channel, SocketChannel) else None
         self._client_key = client_key

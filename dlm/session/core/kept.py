@@ -301,6 +301,7 @@ class Kept:
             return
 
         def answered() -> None:
+            reply.listeners.clear()  # or the cycle would wait for the garbage collector
             if reply.error is None:
                 self.settle(True)
             else:

@@ -129,7 +129,7 @@ class Record:
     told = False  #: the program has had notice that the lock is not valid, so it needs no ``SessionLost``
     waiters: Collection[object] = ()  #: one for each call of ``wait_valid`` that has found it suspended
     awaited_since = 0  #: when the first of those calls began, since the program last saw it valid
-    ignored_since = 0  #: see the rule of that name
+    ignored_since = 0  #: see ``states.is_ignored``. The reviewer of ``keeping/verdicts.py`` writes it too
 
     # -- the acquirer writes these at the grant, and the reader or the keeper when a conversion finishes
     mode: Mode  #: during a conversion, the strongest mode that every possible result includes

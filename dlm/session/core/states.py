@@ -362,16 +362,16 @@ def is_wanted(interest: Interest, is_dropped: bool, relied_on: bool, was_told: b
     return (relied_on and not was_told) if is_dropped else interest is Interest.WANTED
 
 
-def ignored_since(since: int, now: int, is_valid: bool, is_in_use: bool) -> int:
-    """Return since when an unattended lock has been valid without a use; 0 if it is not.
+def is_ignored(is_valid: bool, is_in_use: bool) -> bool:
+    """True if the time runs after which an unattended lock is forgotten. Otherwise that time starts again.
 
     ``is_in_use``: the program waits for the lock or converts it, or is in its block, whose end will release it.
     """
-    return (since or now) if is_valid and not is_in_use else 0
+    return is_valid and not is_in_use
 
 
 def is_forgotten(since: int, now: int) -> bool:
-    """True if the library releases a lock that has been ``ignored_since`` that time."""
+    """True if the library releases a lock that has been ignored since that time; 0 if it is not ignored."""
     return since != 0 and now >= since + FORGOTTEN_AFTER_US
 
 

@@ -96,8 +96,9 @@ class Verdicts:
 
     def _release_if_forgotten(self, record: Record) -> None:
         is_in_use = record.holder is not None or bool(record.waiters) or record.converting
-        is_valid, now = not (is_in_use or record.loss_now()), record.session.clock_us()
-        since = record.ignored_since = states.ignored_since(record.ignored_since, now, is_valid, is_in_use)
+        is_ignored = states.is_ignored(not (is_in_use or record.loss_now()), is_in_use)
+        now = record.session.clock_us()
+        since = record.ignored_since = (record.ignored_since or now) if is_ignored else 0  # in one step
         if states.is_forgotten(since, now):
             self.give_up(record, FORGOTTEN)
 

@@ -10,7 +10,6 @@ from typing import Any
 
 from dlm import idle_page
 from vsync.errors import NotConnected
-from vsync.ipc.channel import Channel
 from vsync.service import SharedMemory
 
 PENDING = object()
@@ -50,8 +49,6 @@ class FakeChannel:
         self._close: Callable[[str], None] = lambda reason: None
 
     # what the client calls
-
-    clocks = Channel.clocks
 
     def call(self, service: str, verb: str, args: Mapping[str, Any], timeout: float | None = None) -> Any:
         if (service, verb) == ("node", "members"):

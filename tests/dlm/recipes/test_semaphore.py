@@ -10,7 +10,7 @@ import pytest
 
 import dlm
 from dlm.recipes.summary import summary_of
-from dlm.session.handle import LockHandle
+from dlm.session.core.record import Record
 from dlm.testing.clusters import MemoryCluster
 from tests.waiting import until
 
@@ -102,8 +102,8 @@ def test_names_that_cannot_be(three: Any) -> None:
 
 
 def test_a_client_that_is_closed_at_the_grant_has_lost_no_lock(three: Any, name: str, monkeypatch: Any) -> None:
-    locks, mark_granted = three.client("a"), LockHandle.mark_granted
-    monkeypatch.setattr(LockHandle, "mark_granted", lambda *args: (mark_granted(*args), locks.close()))
+    locks, mark_granted = three.client("a"), Record.mark_granted
+    monkeypatch.setattr(Record, "mark_granted", lambda *args: (mark_granted(*args), locks.close()))
     with pytest.raises(dlm.NotConnected):
         locks.semaphore(name, 1).acquire(LONG_S)
 
