@@ -116,7 +116,7 @@ def test_a_job_that_outlasts_its_limit_is_not_recorded(cluster, locks, rival, na
         if is_freed:
             hang(cluster, held)
         else:  # the handle expires first, and the job does not look
-            held._set_hold_until(held._session.clock_us() - 1)
+            held._record.hold_until = held._session.clock_us() - 1
 
     with expires():
         locks.once_per(name, YEAR, job, at_most_once=at_most_once, max_hold=LIMIT_S)
