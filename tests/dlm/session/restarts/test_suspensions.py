@@ -43,7 +43,7 @@ class Work:
         return self.held.loss_now() == "lease"
 
     def can_be_resumed(self):
-        return self.held._may_resume_late()
+        return self.held._record.may_resume_late()
 
 
 def stall(site):
@@ -107,7 +107,7 @@ def test_an_outage_beyond_the_keep_time_costs_no_lock_and_repeats_no_job(site):
 def test_a_program_that_took_a_suspension_for_a_loss_can_start_over(site):
     locks = site.local("a", patience=None)
     first = locks.acquire("again")
-    until(first._may_resume_late)
+    until(first._record.may_resume_late)
     end = crash(site)
     assert first.lost.wait(LONG_S)
     end()
@@ -126,7 +126,7 @@ def test_a_counter_continues_and_a_lock_of_libdlm_ends_with_its_session(site, fa
     with locks.counter(fault.__name__) as counter, locks.lock("younger") as held:
         counter.add(5)
         # Tickets for different names arrive in any order.
-        until(lambda: all(each._may_resume_late() for each in (held, *counter._anchors)))
+        until(lambda: all(each._record.may_resume_late() for each in (held, *counter._anchors)))
         end = fault(site)
         until(lambda: not rival.lock("younger").locked(), LONG_S)
         end()
@@ -139,7 +139,7 @@ def test_a_counter_continues_and_a_lock_of_libdlm_ends_with_its_session(site, fa
 
 def test_a_worker_that_starts_over_gives_its_lock_up_only_in_the_same_process_and_cluster(site):
     first = site.local("a", patience=None).acquire("worker")
-    until(first._may_resume_late)
+    until(first._record.may_resume_late)
     end = crash(site)
     assert first.lost.wait(LONG_S)
     end()
