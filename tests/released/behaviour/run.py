@@ -59,6 +59,13 @@ def idiom(kind, since=0, is_covered=True):
     return register
 
 
+def has_ticket(held):
+    """True if a lock could be resumed late, or if its library is too old for that."""
+    if hasattr(held, "_record"):
+        return held._record.may_resume_late()
+    return getattr(held, "_may_resume_late", lambda: True)()
+
+
 class Run:
     """What an idiom gets as its argument."""
 
@@ -130,7 +137,7 @@ class Run:
 
     def is_ready(self):
         """A library covers a lock only when it has been held for a while."""
-        young = [part for part in self._parts() if not getattr(part, "_may_resume_late", lambda: True)()]
+        young = [part for part in self._parts() if not has_ticket(part)]
         return self.has_ended or (self.attempts and not (young and self.idiom.is_covered))
 
     def has_reacted(self):
