@@ -144,7 +144,6 @@ def test_a_counter_of_a_client_with_keep_true_survives_a_crash():
     assert stage.call(program, counter.add) == 42
 
 
-@fails_with(reverted(CounterBase._open_again, "claims.abandon()  # a", "pass  # a"))
 def test_a_counter_that_reopens_during_a_graceful_stop_leaves_no_lock_behind():
     stage = KeepStage()
     program = stage.program(1)

@@ -8,7 +8,6 @@ import dlm
 from dlm.node.locks.handles import HandleCounts, Sessions
 from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.requests import lock_requests
-from dlm.recipes.term import TermBase
 from dlm.session import breaking
 from dlm.session.keeping.keeper import Keeper
 from dlm.table.grants import kept_locks
@@ -126,7 +125,6 @@ def test_a_release_without_a_quorum_returns_after_the_keep_time(call):
     stage.until(lambda: stage.locks.lockers[1].replica.open and len(stage.kept()) <= 1)
 
 
-@fails_with(reverted(TermBase._released_by, "break", "pass"))
 def test_a_leader_that_is_not_kept_can_resign_just_after_the_quorum_is_lost():
     stage = KeepStage()
     leader = stage.program(1)

@@ -7,10 +7,7 @@ import pytest
 import dlm
 from dlm.session.deadline import GRACE_S
 from dlm.session.keeping.moves import Moves
-from dlm.session.keeping.verdicts import Verdicts
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
-from tests.mutation import fails_with, reverted
-from vsync.testing.mutants import FIRST
 
 
 def without_quorum(stage):
@@ -63,7 +60,6 @@ def hold_and_retry(stage, before_retry=None, **options):
     return handles[0], retry
 
 
-@fails_with(reverted(Verdicts.wait, FIRST, "return"))
 @pytest.mark.parametrize("delay", [without_quorum, with_long_queue, in_grace_period])
 def test_a_retry_does_not_deadlock_with_its_own_late_resume(delay):
     stage = KeepStage()

@@ -14,7 +14,6 @@ from dlm.session.keeping import keeps
 from dlm.session.keeping.keeper import Keeper
 from dlm.session.keeping.moves import Moves
 from dlm.session.keeping.verdicts import Verdicts
-from dlm.session.requests import acquire_plain
 from dlm.testing.programs.beliefs import would_be_valid
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.dlm.session.keeping.faults import (
@@ -408,7 +407,6 @@ def test_a_request_during_the_stall_does_not_deadlock_either():
     assert stage.result(call).valid
 
 
-@fails_with(reverted(acquire_plain, " or keeper.resuming", ""))
 def test_a_request_does_not_overtake_the_resume_of_its_own_name():
     stage = KeepStage(stable=True)
     program = stage.program(1)

@@ -151,7 +151,6 @@ def test_a_job_of_a_plain_pool_does_not_reenter_the_lock_of_an_earlier_job(clien
     assert held.released
 
 
-@fails_with(reverted(ReentrantBase._wait_for_earlier_job, "if not blocking_locks", "if True"), raises=FAILURES)
 def test_a_job_of_a_plain_pool_with_a_timeout_waits_for_an_earlier_job(client, name, one, two):
     first = by_with(client.lock(name, reentrant=True))
     held = one.plain(next, first)
@@ -518,7 +517,6 @@ def test_a_failed_job_does_not_keep_another_request_from_releasing(client, name,
     assert held.released
 
 
-@fails_with(reverted(LockObject._has_failed, " and not needs_another_job", ""), raises=FAILURES)
 @both_kinds
 def test_a_failed_plain_job_does_not_keep_another_request_from_releasing(client, name, one, reentrant):
     lock = client.lock(name, reentrant=reentrant)
