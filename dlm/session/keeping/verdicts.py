@@ -194,7 +194,9 @@ class Verdicts:
         may_be_moving = self._connection.former or not moves.batches.idle
         for kept in reversed(self._keeper.locks.copy().values()) if may_be_moving else ():
             is_undecided = kept.awaits_verdict() or (kept.lost and kept in moves.batches.in_flight)
-            if is_undecided and kept.unlock is None:
+            # ``make_way`` may release a lock that has returned unnoticed, which it cannot do during a move.
+            may_make_way = kept.record.lapse and kept.place.over and self._is_open(kept.record) and not kept.lost
+            if (is_undecided or may_make_way) and kept.unlock is None:
                 return False
         return not moves.in_vain
 

@@ -424,6 +424,30 @@ def test_a_request_does_not_overtake_the_resume_of_its_own_name():
     assert not isinstance(stage.result(call), dlm.Deadlock)
 
 
+@pytest.mark.parametrize("keep", [None, True])
+def test_a_request_does_not_overtake_the_second_move_of_a_lock_that_it_gives_up(keep):
+    """The lock has returned unnoticed, and is valid while it moves through a graceful restart."""
+    stage = KeepStage(stable=True)
+    program, handles = stage.program(1), []
+
+    async def work():
+        handles.append(held := await program.client.acquire("r", keep=keep))
+        await held.wait_lost(None)
+        while not ((kept := held._record.kept) and kept.place.over == "leaving" and kept.asking):
+            await program.process.wait(lambda: False, 0.0005)
+        assert would_be_valid(held)
+        return await program.client.acquire("r")
+
+    call = stage.begin(program, work)
+    stage.cluster.advance(TICKET_S)
+    stall(stage)()
+    stage.until(lambda: would_be_valid(handles[0]))
+    stage.stop(1)
+    stage.start(1)
+    assert stage.result(call).valid
+    assert not handles[0].valid
+
+
 def test_another_task_does_not_take_a_lock_from_a_block_that_saw_its_suspension():
     block = InBlock()
     stage, client = block.stage, block.program.client
