@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import logging
 import os
+from collections import deque
 from collections.abc import Callable
 from typing import Any
 from weakref import ref
 
 from dlm.errors import LockLost, NoQuorum
 from dlm.modes import COMPATIBLE
+from dlm.restart_limits import MAX_TICKETS_PER_SESSION
 from dlm.session import replies
 from dlm.session.core import states
 from dlm.session.core.base_session import BaseSession
@@ -44,6 +46,8 @@ class Verdicts:
         self._keeper, self._moves, self._connection = keeper, moves, connection
         self._pid = os.getpid()
         self._unattended: dict[int, Record] = {}  #: by id. Only ``_review`` removes one
+        #: The numbers of the latest requests for which ``make_way`` has released a lock of this client.
+        self.made_way_for: deque[int] = deque(maxlen=MAX_TICKETS_PER_SESSION)
         self._wake: Callable[[], None] | None = None
         self._is_reviewing = False
         self._quiet_until = 0
@@ -131,6 +135,8 @@ class Verdicts:
                 if record.kept is not None and record.loss_now():
                     record.apply(Event.STOPS_AT_SUSPENSION)
                 if record.lapse:
+                    if verdicts is self:
+                        self.made_way_for.append(new.serial)
                     verdicts.give_up(record, record.lapse)
 
     def give_up(self, record: Record, reason: str) -> None:
@@ -194,9 +200,7 @@ class Verdicts:
         may_be_moving = self._connection.former or not moves.batches.idle
         for kept in reversed(self._keeper.locks.copy().values()) if may_be_moving else ():
             is_undecided = kept.awaits_verdict() or (kept.lost and kept in moves.batches.in_flight)
-            # ``make_way`` may release a lock that has returned unnoticed, which it cannot do during a move.
-            may_make_way = kept.record.lapse and kept.place.over and self._is_open(kept.record) and not kept.lost
-            if (is_undecided or may_make_way) and kept.unlock is None:
+            if is_undecided and kept.unlock is None:
                 return False
         return not moves.in_vain
 

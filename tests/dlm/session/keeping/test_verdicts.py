@@ -448,6 +448,32 @@ def test_a_request_does_not_overtake_the_second_move_of_a_lock_that_it_gives_up(
     assert not handles[0].valid
 
 
+@pytest.mark.parametrize("request_again", [dlm.AsyncClient.acquire, dlm.AsyncClient.acquire_all])
+def test_a_request_during_a_second_fault_does_not_deadlock_with_the_lock_that_it_gives_up(request_again):
+    """The release goes into a generation that is about to be evicted, but the request survives that."""
+    stage = KeepStage(stable=True)
+    program, handles, is_due = stage.program(1), [], []
+
+    async def work():
+        handles.append(held := await program.client.acquire("r", keep=True))
+        await held.wait_lost(None)
+        while not is_due:
+            await program.process.wait(lambda: False, LEASE_S / 20)
+        return await request_again(program.client, "r")
+
+    call = stage.begin(program, work)
+    stage.cluster.advance(TICKET_S)
+    stall(stage)()
+    stage.until(lambda: would_be_valid(handles[0]))
+    stage.cluster.advance(LEASE_S)
+    stage.cluster.partition({1}, {2, 3})
+    is_due.append(True)
+    stage.cluster.advance(2 * LEASE_S)
+    stage.cluster.heal()
+    assert stage.result(call).valid
+    assert not handles[0].valid
+
+
 def test_another_task_does_not_take_a_lock_from_a_block_that_saw_its_suspension():
     block = InBlock()
     stage, client = block.stage, block.program.client
