@@ -93,7 +93,7 @@ def keep_survives(members, hops):
     held._choose_keep(True)
 
     def keep():
-        return held._session.keeper.keep_now([held], Deadline(None))
+        return held._keep_now(Deadline(None))
 
     if confirmed := confirmed_before_a_crash(stage, program, keep, hops):
         stage.outlives(held, stage.waiter(node=1), at=2)
