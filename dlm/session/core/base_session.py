@@ -198,7 +198,7 @@ class BaseSession:
         return replies.result(reply, name, blocks=self.driver.blocks)
 
     async def outcome(self, reply: Reply, name: bytes, deadline: Deadline) -> Any:
-        """As ``answer``, for a request whose time-out the node counts. Raises ``LockTimeout`` if it does not."""
+        """As ``answer``, for a request whose timeout the node counts. Raises ``LockTimeout`` if it does not."""
         wait, trying = self.driver.wait, deadline.timeout == 0
         usual = 0 if reply.is_overdue else None if deadline.timeout is None else reply_wait_s(deadline)
         if not await wait(reply.done, usual, reply):
@@ -210,7 +210,7 @@ class BaseSession:
         return replies.result(reply, name, deadline.timeout, self.driver.blocks)
 
     def probe(self) -> Reply:
-        """Ask why the node defers replies. A daemon that runs answers that at once."""
+        """Ask why the node defers replies. A daemon that runs answers that immediately."""
         return self.request("waiting", {"space": self.space})
 
     async def wait(self, ready: Callable[[], object], timeout: Timeout, poll: Callable[[], float]) -> bool:

@@ -32,7 +32,7 @@ S = TypeVar("S", bound=BaseSession)
 OnState = Callable[[str, str], object]  #: with the state and the reason
 
 RETRY_S = 0.05  #: between attempts to reach a daemon that is away
-LONGEST_RETRY_S = 2.0  #: the pause grows to this for remote nodes, whose many clients all try at once
+LONGEST_RETRY_S = 2.0  #: the pause grows to this for remote nodes, whose many clients try simultaneously
 CROWD = 10  #: callers that pause together; more than that pause longer, in proportion to their number
 LASTING = 5  #: attempts that fail for the same cause, before the log names it
 QUIET_US = 2_000_000  #: a call waits so long for a local daemon before the log says why
@@ -149,7 +149,7 @@ class Dialer(ABC, Generic[S]):
         return self.session
 
     async def _try(self, dial: Callable[[], Flow[None]], deadline: Deadline) -> bool:
-        """Wait for the end of an attempt, this one or one that is under way. Return ``False`` at the deadline."""
+        """Wait for the end of an attempt, this one or one that is in flight. Return ``False`` at the deadline."""
         driver, attempts = self.background, self._attempts
         driver.spawn(dial)
         return await driver.wait(lambda: self._attempts != attempts, deadline.patient().rest(), self.dialed)
@@ -160,7 +160,7 @@ class Dialer(ABC, Generic[S]):
     async def leave_node(self, session: S, deadline: Deadline) -> bool:
         """A session has not served a request. Return True if a remote client has another one now.
 
-        Only that session is left. Else two threads would end each other's new sessions for ever.
+        Only that session is left. Else two threads would close each other's new sessions forever.
         """
         if not (session.channel.remote and self.moves):
             return False
@@ -220,7 +220,7 @@ class Dialer(ABC, Generic[S]):
         return self._dialing.locked()
 
     def dial_soon(self) -> None:
-        """Try to open a new session, beside the program."""
+        """Try to open a new session in the background."""
         if not self._dialing.locked():
             self.background.spawn(self._dial)
 
