@@ -3,6 +3,9 @@
 GOODBYE  If nothing fails, a node that returns in time for the table that it has saved has not failed: the table
          has no such failure, and no application was told to recover. A goodbye never withdraws a failure that any
          node has offered for recovery. ``FAILURE`` checks that a crash is not taken for a goodbye.
+
+The goodbye speaks for the process that has stopped. If a view interrupts the join of the new process, that
+membership ends without a goodbye (D10). Its failure must affect no name, so that nothing waits for it.
 """
 
 from __future__ import annotations
@@ -73,7 +76,11 @@ class GoodbyeRule(Plugin):
         if door.locker.replica.open and not door.locker.replica.backlog.busy:
             due = (each for space in table.spaces for each in recovery.recoveries(space.name))
             self._offered.update(each.name[1:] for each in due if recovery.ready(each))
-            self._check_spared(self._returned.get(table.ring, {}), self._seen[node.id])
+            members = {(each.node, each.incarnation) for each in table.members.values()}
+            counted = {
+                each.name[1:] for each in table.failures.all if each.affects_any or each.member not in members
+            }
+            self._check_spared(self._returned.get(table.ring, {}), counted)
 
     def _check_spared(self, returned: dict[int, SavedSummary], failures: set[_Failure]) -> None:
         for node, _, position in sorted(failures):

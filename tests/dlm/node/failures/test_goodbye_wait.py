@@ -11,6 +11,7 @@ from dlm.testing.programs.beliefs import would_be_valid
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 from vsync.testing.mutants import FIRST
+from vsync.testing.trace import Noted
 
 WAIT_S = KEEP_TIMES * KEEP_S
 NO_GOODBYE = reverted(Failures.withdraw, FIRST, "return None")
@@ -211,3 +212,24 @@ def test_a_holder_whose_lease_a_crash_has_ended_needs_recovery_although_the_stop
     stage.stop(3)
     stage.start(1, 2, 3)
     assert not is_granted(stage)
+
+
+def test_a_view_that_interrupts_the_join_of_a_returning_node_makes_nothing_wait():
+    """The new membership ends without a goodbye, but it has had no table, and so its failure affects no name."""
+    stage, *_ = with_recovery(5, at=4)
+    stop(stage, 1, 2, 3, 4, 5)
+    stage.start(1, 2, 3)
+    told, failed = recoverer(stage), []
+    stage.cluster.trace.subscribe(Noted, lambda event: event.name == "dlm.failed" and failed.append(event.fields))
+    stage.cluster.restart(4)
+    returning = stage.locks.lockers[4].replica
+    returning.on_chunk = lambda message: None
+    stage.until(lambda: returning.joiner is not None)
+    stage.cluster.restart(5)
+    stage.until(lambda: len(stage.cluster[4].view.members) == 5)
+    del returning.on_chunk
+    stage.until(lambda: all(locker.replica.open for locker in stage.locks.lockers.values()))
+    assert {each["target"] for each in failed} == {4}
+    assert is_granted(stage)
+    assert not told.ended()
+    assert not any(locker.table.failures for locker in stage.locks.lockers.values())
