@@ -23,6 +23,7 @@ from dlm.bench.locking import Locking
 from dlm.bench.matrix import matrix
 from dlm.bench.measuring import Bench
 from dlm.bench.memory import memory
+from dlm.bench.overload.phases import OVERLOAD, PEER, overload
 from dlm.bench.peers.services import ETCD, PEERS, TLS_PEERS, absent_peers
 from dlm.bench.pingpong import pingpong
 from dlm.bench.remote import CLIENTS, clients, remote
@@ -41,6 +42,7 @@ PAIRS = ("lock-private", "lock-cached", "lock-shared", "lock-multi")  #: rows wi
 OTHERS = (
     (contention, (CONTENDED,)),
     (crowded_semaphore, (SEMAPHORE,)),
+    (overload, (OVERLOAD,)),
     (waits, (BYSTANDER,)),
     (answers, (ANSWER,)),
     (pingpong, ("bast-pingpong",)),
@@ -61,6 +63,7 @@ COMPARED = (
     ((CONTENDED,), RIVALS),
     ((BYSTANDER, LOSS), (ETCD,)),
     ((CLIENTS,), TLS_PEERS),
+    ((OVERLOAD,), (PEER,)),
 )
 WHATS = (*PAIRS, *overview.WHATS, *(what for _, whats in OTHERS for what in whats), *LOSSES, *SIMULATED_WHATS, ALL)
 

@@ -49,6 +49,7 @@ def library_of(tree: Path) -> Iterator[None]:
     import from a directory of links, in which ``bench`` is ours and everything else belongs to ``tree``.
     """
     with tempfile.TemporaryDirectory(prefix="vsync-library-") as directory:
+        Path(directory).chmod(0o755)  # a worker may become another user
         for package in PACKAGES:
             links = Path(directory, package)
             links.mkdir()

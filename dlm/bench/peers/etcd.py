@@ -51,17 +51,19 @@ class Etcd:
     requests with it. That is harmless, because the key of a lock is made of its name and the lease.
     """
 
-    def __init__(self, address: Address, timeout_s: float = PATIENCE_S, tls: Tls | None = None) -> None:
+    def __init__(
+        self, address: Address, timeout_s: float = PATIENCE_S, tls: Tls | None = None, lease_s: int = LEASE_S
+    ) -> None:
         self._connection = http.client.HTTPConnection(*address, timeout=timeout_s)
         if tls:
             context = ssl.create_default_context(cafile=tls.certificate)
             context.load_cert_chain(*tls)
             self._connection = http.client.HTTPSConnection(*address, timeout=timeout_s, context=context)
-        self._lease = self._call("lease/grant", TTL=LEASE_S)["ID"]
+        self.lease = int(self._call("lease/grant", TTL=lease_s)["ID"])
 
     def acquire(self, name: str) -> Held:
         """Wait for the lock."""
-        reply = self._call("lock/lock", name=base64.b64encode(name.encode()).decode(), lease=self._lease)
+        reply = self._call("lock/lock", name=base64.b64encode(name.encode()).decode(), lease=self.lease)
         return Held(self, reply["key"])
 
     def release(self, key: str) -> None:
@@ -72,6 +74,10 @@ class Etcd:
         """True if this member is the leader."""
         status = self._call("maintenance/status")
         return bool(status.get("leader") == status["header"]["member_id"])
+
+    def term(self) -> int:
+        """Return the number that each election increases."""
+        return int(self._call("maintenance/status")["raftTerm"])
 
     def close(self) -> None:
         """Close the connection."""

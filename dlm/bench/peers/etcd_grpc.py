@@ -1,25 +1,26 @@
 """etcd at its fastest: gRPC to the leader, one lease per client, and one transaction per lock.
 
-The three messages are encoded here, so that no generated code is needed. The field numbers are those of etcd's
+The few messages are encoded here, so that no generated code is needed. The field numbers are those of etcd's
 ``rpc.proto``.
 """
 
 from __future__ import annotations
 
-import secrets
 import time
-from collections.abc import Sequence
-from contextlib import closing
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from dlm.bench.peers.certificate import Tls
-from dlm.bench.peers.etcd import LEASE_S, PATIENCE_S, Etcd
+from dlm.bench.peers.etcd import LEASE_S, RETRY_S, Etcd
 from vsync.errors import VsyncError
 
-__all__ = ["EtcdGrpc"]
+__all__ = ["AsyncEtcdGrpc", "EtcdGrpc", "keep_alive", "new_lease"]
 
 _CREATE = 1  # Compare.target: the revision that created the key, which is 0 if the key does not exist
+_TRANSACTION, _DELETE = "/etcdserverpb.KV/Txn", "/etcdserverpb.KV/DeleteRange"
+_OPTIONS = [("grpc.enable_http_proxy", 0)]
 
 
 class EtcdGrpc:
@@ -29,25 +30,22 @@ class EtcdGrpc:
         import grpc
 
         self._retry_s = retry_s
-        address, options = f"127.0.0.1:{_leader(ports, tls)}", [("grpc.enable_http_proxy", 0)]
+        port = _leader(ports, tls)
+        address = f"127.0.0.1:{port}"
         if tls:
             certificate, key = (Path(file).read_bytes() for file in tls)
             credentials = grpc.ssl_channel_credentials(certificate, key, certificate)
-            self._channel = grpc.secure_channel(address, credentials, options)
+            self._channel = grpc.secure_channel(address, credentials, _OPTIONS)
         else:
-            self._channel = grpc.insecure_channel(address, options)
-        self._transaction = self._channel.unary_unary("/etcdserverpb.KV/Txn")
-        self._delete = self._channel.unary_unary("/etcdserverpb.KV/DeleteRange")
-        self._lease = 1 + secrets.randbits(62)
-        grant = self._channel.unary_unary("/etcdserverpb.Lease/LeaseGrant")
-        grant(_field(1, LEASE_S) + _field(2, self._lease), timeout=PATIENCE_S)
+            self._channel = grpc.insecure_channel(address, _OPTIONS)
+        self._transaction = self._channel.unary_unary(_TRANSACTION)
+        self._delete = self._channel.unary_unary(_DELETE)
+        self._lease = new_lease(port, tls=tls)
 
     def acquire(self, name: str) -> Held:
         """Wait for the lock."""
         key = name.encode()
-        is_absent = _field(2, _CREATE) + _field(3, key) + _field(5, 0)
-        put = _field(2, _field(1, key) + _field(3, self._lease))
-        while not _succeeded(self._transaction(_field(1, is_absent) + _field(2, put))):
+        while not _succeeded(self._transaction(_creation(key, self._lease))):
             time.sleep(self._retry_s)
         return Held(self, key)
 
@@ -65,6 +63,51 @@ class Held(NamedTuple):
     def release(self) -> None:
         """Release it."""
         self.client.release(self.key)
+
+
+class AsyncEtcdGrpc:
+    """A client of one member for asyncio, and for names that nobody else uses."""
+
+    def __init__(self, port: int) -> None:
+        import grpc
+
+        self._channel, self._error = grpc.aio.insecure_channel(f"127.0.0.1:{port}", _OPTIONS), grpc.RpcError
+        self._transaction, self._delete = map(self._channel.unary_unary, (_TRANSACTION, _DELETE))
+        self._lease = new_lease(port)
+
+    async def lock(self, name: str, on_grant: Callable[[], None], timeout_s: float) -> None:
+        """Acquire the lock, call the function, and release the lock. A request that fails is not repeated."""
+        with suppress(self._error):
+            if _succeeded(await self._transaction(_creation(name.encode(), self._lease), timeout=timeout_s)):
+                on_grant()
+                await self._delete(_field(1, name.encode()))
+
+
+def new_lease(port: int, seconds: int = LEASE_S, tls: Tls | None = None) -> int:
+    """Return the id of a new lease."""
+    with closing(Etcd(("127.0.0.1", port), tls=tls, lease_s=seconds)) as member:
+        return member.lease
+
+
+def keep_alive(port: int, lease: int, seconds: int) -> None:
+    """Renew a new lease three times in its length, as etcd's client does. Return when it may have expired."""
+    import grpc
+
+    channel = grpc.insecure_channel(f"127.0.0.1:{port}", [*_OPTIONS, ("grpc.use_local_subchannel_pool", 1)])
+    renew, expiry = channel.stream_stream("/etcdserverpb.Lease/LeaseKeepAlive"), time.monotonic() + seconds
+    while (asked := time.monotonic()) < expiry:
+        with suppress(grpc.RpcError):
+            (reply,) = renew(iter([_field(1, lease)]), timeout=expiry - asked)
+            if not reply.endswith(_field(3, seconds)):
+                return
+            expiry = asked + seconds
+        time.sleep(max(expiry - seconds * 2 / 3 - time.monotonic(), RETRY_S))
+
+
+def _creation(key: bytes, lease: int) -> bytes:
+    """Return the transaction that creates a key unless it exists."""
+    is_absent = _field(2, _CREATE) + _field(3, key) + _field(5, 0)
+    return _field(1, is_absent) + _field(2, _field(2, _field(1, key) + _field(3, lease)))
 
 
 def _leader(ports: Sequence[int], tls: Tls | None) -> int:
