@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import resource
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
@@ -15,10 +16,13 @@ from vsync.bench.report.options import Options, Tell
 from vsync.bench.report.rounds import Measure, contest
 from vsync.bench.report.rows import Row, Sample, rows_of
 from vsync.bench.worker_processes import cpu_s
+from vsync.errors import VsyncError
 from vsync.settings import INIT_SETTINGS
 from vsync.testing.local_cluster import LocalCluster, LocalNode
 
-__all__ = ["Bench", "Daemons", "Spent", "wakeups", "wakeups_by_thread"]
+__all__ = ["Bench", "Daemons", "Spent", "allow_files", "views_at", "wakeups", "wakeups_by_thread"]
+
+SPARE_FILES = 200
 
 
 class Spent(NamedTuple):
@@ -78,6 +82,21 @@ class Daemons(NamedTuple):
 
     def _kernel_counters(self) -> tuple[float, int]:
         return sum(cpu_s(node.pid) for node in self.nodes), sum(wakeups(node.pid) for node in self.nodes)
+
+
+def allow_files(count: int) -> None:
+    """Let this process and its future children open so many more files. Raises ``VsyncError``."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if hard < (needed := count + SPARE_FILES):
+        raise VsyncError(f"so many clients need {needed} file descriptors (ulimit -Hn)")
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, needed), hard))
+
+
+def views_at(cluster: LocalCluster, node: str) -> int:
+    """Return how many views a node has installed. Raises ``VsyncError``."""
+    if (status := cluster.status(node)) is None:
+        raise VsyncError(f"node {node} gives no status")
+    return int(status["ring"]["counters"]["operational_entered"])
 
 
 def wakeups(pid: int) -> int:

@@ -13,13 +13,12 @@ from pathlib import Path
 from dlm.bench.faults.bystander import Bystander, Target
 from dlm.bench.faults.lossy_host import HEALTHY, LOSSY, losing
 from dlm.bench.lockers import until
-from dlm.bench.measuring import Bench
+from dlm.bench.measuring import Bench, views_at
 from dlm.bench.peers import etcd
 from dlm.bench.peers.services import ETCD, present_peers
 from vsync.bench.report.options import Options, Tell
 from vsync.bench.report.rounds import Measure, contest
 from vsync.bench.report.rows import Row, Sample, sample
-from vsync.errors import VsyncError
 from vsync.testing.local_cluster import start_child
 from vsync.testing.network_namespaces import NetnsCluster, Network
 
@@ -44,9 +43,9 @@ def loss(options: Options, tell: Tell) -> Iterator[Row]:
         bystander = stack.enter_context(Bystander())
 
         def ours(transport: str, cluster: NetnsCluster, percent: float) -> Sample:
-            before = _views(cluster)
+            before = views_at(cluster, HEALTHY)
             found = _turn(bystander, cluster[HEALTHY].url, cluster.network, percent)
-            views[transport] += _views(cluster) - before if percent else 0
+            views[transport] += views_at(cluster, HEALTHY) - before if percent else 0
             cluster.wait_view(HOSTS)
             return found
 
@@ -68,14 +67,6 @@ def _turn(bystander: Bystander, target: Target, network: Network, percent: float
     with losing(network, percent, HOSTS):
         seen = bystander.watch(target, partial(time.sleep, LOSSY_S if percent else CALM_S))
     return sample(seen.times_us, value=seen.rate)
-
-
-def _views(cluster: NetnsCluster) -> int:
-    """Return how many views the bystander's node has installed."""
-    status = cluster.status(HEALTHY)
-    if status is None:
-        raise VsyncError(f"node {HEALTHY} gives no status")
-    return int(status["ring"]["counters"]["operational_entered"])
 
 
 def _etcd(stack: contextlib.ExitStack) -> Measure:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import gc
 import multiprocessing
-import resource
 import threading
 import time
 from collections.abc import Iterator, Sequence
@@ -17,14 +16,14 @@ from typing import Any
 
 import dlm
 from dlm.bench.lockers import WAIT_S, until
+from dlm.bench.measuring import allow_files
 from vsync.bench.opened import Opened
 from vsync.bench.worker_processes import Handler, Workers
-from vsync.errors import VsyncError
 from vsync.testing.local_cluster import LocalCluster, die_with_parent
 
 __all__ = ["Programs", "lock_name"]
 
-FILES_PER_PROGRAM, SPARE_FILES = 4, 200
+FILES_PER_PROGRAM = 4
 POLL_S = 0.1
 SUSPENDED = "locks are still suspended"
 AT_ONCE = 2  #: programs that connect together. A client skips a node that is slow to accept it
@@ -44,7 +43,7 @@ class Programs(Opened):
     def __init__(self, urls: Sequence[str], locks: int) -> None:
         self._urls, self._locks = urls, locks
         self.pids: list[int] = []
-        _allow_files(FILES_PER_PROGRAM * len(urls) + SPARE_FILES)
+        allow_files(FILES_PER_PROGRAM * len(urls))
 
     def acquire(self) -> None:
         """Connect, and acquire all locks."""
@@ -85,13 +84,6 @@ class Programs(Opened):
     def _open(self, stack: contextlib.ExitStack) -> None:
         self._parent = stack.enter_context(Workers([(_fork_programs, (self._urls, self._locks))]))
         self.pids = self._parent.ask(0, "pids")
-
-
-def _allow_files(count: int) -> None:
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if hard < count:
-        raise VsyncError(f"so many programs need {count} file descriptors (ulimit -Hn)")
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, count), hard))
 
 
 class _Parent:

@@ -4,21 +4,20 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import resource
 import select
 import socket
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from dlm.bench.measuring import allow_files
 from vsync.errors import VsyncError
 from vsync.ipc.framing import Decoder, encode
 from vsync.ipc.socket_channel import RECEIVE, hello
 
-__all__ = ["SPARE", "Crowd", "Member", "request"]
+__all__ = ["Crowd", "Member", "request"]
 
 PATIENCE_S = 60.0
-SPARE = 200  #: file descriptors
 
 
 def request(verb: str, **args: Any) -> bytes:
@@ -59,10 +58,7 @@ class Crowd:
 
     def connect(self, path: Path, count: int) -> None:
         """Connect all at once, and wait for their welcomes."""
-        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        if hard < 2 * count + SPARE:
-            raise VsyncError(f"{count} clients need {2 * count + SPARE} file descriptors (ulimit -Hn)")
-        resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, count + SPARE), hard))
+        allow_files(2 * count)
         for member in map(Member, range(count)):
             self.members[member.socket.fileno()] = member
             member.socket.connect(str(path))

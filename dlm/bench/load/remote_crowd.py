@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import resource
 import select
 import socket
 import ssl
 from collections.abc import Callable
 from pathlib import Path
 
-from dlm.bench.load.crowd import SPARE, request
+from dlm.bench.load.crowd import request
+from dlm.bench.measuring import allow_files
 from dlm.modes import PR
 from vsync.errors import VsyncError
 from vsync.helpers.clock import boot_us
@@ -72,10 +72,7 @@ class RemoteCrowd:
     """Clients of one daemon on the loopback. One whose attempt fails tries again. Raises ``VsyncError``."""
 
     def __init__(self, key: Path, port: int, count: int) -> None:
-        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        if hard < count + SPARE:
-            raise VsyncError(f"{count} clients need {count + SPARE} file descriptors (ulimit -Hn)")
-        resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, count + SPARE), hard))
+        allow_files(count)
         self.attempts = self._tick_at = 0
         self._context = ClientContexts(lambda: client_context(str(key))).for_node(port)
         self._port, self._count = port, count
