@@ -16,7 +16,7 @@ from dlm.bench.compare.checkout import OWN_TREE, library_of
 from dlm.bench.faults.systems import NODES, EtcdCluster
 from dlm.bench.fleet.cpu_limit import cpu_limit
 from dlm.bench.fleet.scenarios import ANY_NODE
-from dlm.bench.measuring import Bench
+from dlm.bench.measuring import Bench, views_at
 from dlm.bench.overload import programs
 from dlm.bench.overload.programs import TIMEOUT_S, Call
 from dlm.bench.peers.etcd import Etcd
@@ -31,14 +31,14 @@ from vsync.testing.remote_access import RemoteAccess
 __all__ = ["OVERLOAD", "PEER", "USUAL", "Conditions", "overload", "recovery_s"]
 
 OVERLOAD, PEER = "overload", "etcd-grpc"
-CALLERS: Sequence[int] = (16, 48, 144)  #: the closed loops that search for the capacity
+CALLERS: Sequence[int] = (16, 64, 256)  #: the closed loops that search for the capacity
 MULTIPLES = (4, 10)
 NORMAL = 1 / 3  #: of the capacity
 SETTLE_S = TIMEOUT_S  #: the start of a phase does not count, because it serves the calls of the previous one
 SEARCH_S, BURST_S, NORMAL_S = 2.0, 5.0, 10.0
 STEP_S = 0.5  #: the resolution of the time to recover
 SERVED = 0.8  #: of the normal rate. The number of calls in one step varies
-COUNTS = ("changes", "clients")  #: figures in these units are summed over the rounds, so that none is hidden
+COUNTS = ("views", "clients")  #: figures in these units are summed over the rounds, so that none is hidden
 
 Figures = dict[tuple[str, str], float]  #: by case and unit
 
@@ -47,7 +47,7 @@ class Conditions(NamedTuple):
     """The first three describe the greedy program."""
 
     is_local: bool = False
-    processes: int = 1
+    processes: int = 2  #: one cannot offer ten times the capacity
     library: Path = OWN_TREE
     millicores: int = 100  #: of each daemon
 
@@ -95,14 +95,9 @@ def _start_ours(transport: str, stack: ExitStack, conditions: Conditions) -> _Si
     holders = stack.enter_context(Workers((programs.holders, (urls,)) for urls in places))
     stack.enter_context(library_of(conditions.library))
     job = programs.greedy, (cluster["a"].url if conditions.is_local else remote_url,)
-
-    def views(name: str) -> int:
-        if (status := cluster.status(name)) is None:
-            raise VsyncError(f"node {name} does not respond")
-        return int(status["ring"]["counters"]["operational_entered"])
-
     greedy = stack.enter_context(Workers([job] * conditions.processes))
-    return _Site([node.pid for node in cluster.nodes], greedy, holders, lambda: list(map(views, cluster.names)))
+    pids = [node.pid for node in cluster.nodes]
+    return _Site(pids, greedy, holders, lambda: [views_at(cluster, name) for name in cluster.names])
 
 
 def _start_etcd(stack: ExitStack, conditions: Conditions) -> _Site:
@@ -152,7 +147,7 @@ def _measure(site: _Site, millicores: int) -> Figures:
         figures[f"granted at {multiple}x, of capacity", "%"] = 100 * granted / capacity
     return figures | {
         (f"recovery, observed for {NORMAL_S:g} s", "s"): recovery_s(grants, burst_end, NORMAL * capacity),
-        ("view changes", "changes"): max(now - then for now, then in zip(site.views(), views_before, strict=True)),
+        ("view changes", "views"): max(now - then for now, then in zip(site.views(), views_before, strict=True)),
         ("interrupted, local", "clients"): local,
         ("interrupted, remote", "clients"): remote,
     }
