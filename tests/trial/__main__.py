@@ -1,6 +1,7 @@
 """The trial of a release candidate: five hosts under load go through an upgrade, maintenance and failures."""
 
 import argparse
+import contextlib
 import itertools
 import random
 import signal
@@ -12,6 +13,7 @@ from pathlib import Path
 
 from tests.machines.rig import MISSING, Rig
 from tests.released.cluster import LAST
+from tests.trial.control_group import control_group
 from tests.trial.monitor import Monitor, say
 from tests.trial.operations import REPEATED, upgrade
 from tests.trial.site import Site
@@ -59,6 +61,14 @@ def print_summary(verdict, minutes):
     print(f"{'FAILED' if verdict.violations else 'PASSED'} after {minutes:.1f} minutes")
 
 
+def group_for_holders(stack):
+    try:
+        return stack.enter_context(control_group())
+    except OSError as error:
+        say(f"WARNING: the holders have no control group, so they may starve the daemons: {error}")
+        return None
+
+
 def main():
     parser = argparse.ArgumentParser(prog="python -m tests.trial", description=__doc__)
     parser.add_argument("--minutes", type=float, default=60, help="how long the trial runs (default: 60)")
@@ -72,10 +82,12 @@ def main():
     began, deadline = time.monotonic(), Deadline(arguments.minutes)
     directory = Path(tempfile.mkdtemp(prefix="trial-"))
     say(f"seed {arguments.seed}, starting from {LAST.name}, logs in {directory}")
-    with Rig() as rig, Monitor(directory) as monitor:
+    with contextlib.ExitStack() as stack:
+        group = group_for_holders(stack)  # first, so that it is removed after the rig has killed the holders
+        rig, monitor = stack.enter_context(Rig()), stack.enter_context(Monitor(directory))
         site = Site(rig, directory, monitor)
         try:
-            site.create()
+            site.create(group)
             operate(site, operations, random.Random(arguments.seed), deadline)
         except Exception as error:  # noqa: BLE001 - the summary reports it
             traceback.print_exc()

@@ -49,7 +49,7 @@ class Site:
     def hosts(self):
         return list(self._hosts.values())
 
-    def create(self):
+    def create(self, holders_group):
         """Set the cluster up with the commands of the last release, and start the programs."""
         self._hosts = {name: self.rig.add(name) for name in NAMES}
         first, *others = self.hosts
@@ -69,7 +69,7 @@ class Site:
             self._start_programs(host, host.name)
         for place in REMOTE_PLACES:
             self._start_programs(remote, place)
-        self._start_holders(remote)
+        self._start_holders(remote, holders_group)
         self._start_sole_holders()
         self.wait_for_programs()
         wanted = {f"own-{place}-{library}": RIVAL_S for place in (*NAMES, *REMOTE_PLACES) for library in LIBRARIES}
@@ -149,16 +149,17 @@ class Site:
         machine.spawn(f"exec env {self._variables(library)} {command} > {self.directory / name}.log 2>&1")
         self._programs[name] = machine
 
-    def _start_holders(self, machine):
+    def _start_holders(self, machine, group):
         """The holders together get the CPU share of one daemon.
 
-        The kernel shares CPU time between sessions, and they are all in one. With the default priority, a hundred
-        holders would get as much as one other program, and would stall for seconds whenever the machine is busy.
+        With less, a hundred holders would stall for seconds whenever the machine is busy. Without a control group
+        they share the priority of their session, but that works only where the kernel groups processes by session.
         """
         for name in HOLDERS:
             self.record("", "started", name=name, host=machine.name, is_old=False, tasks=[name])
         command = shlex.join([sys.executable, "-m", "tests.trial.holders", str(self.directory), *HOLDERS])
-        script = shlex.quote(f"pid=$$; {PRIORITIZE} && exec {command}")
+        share = f"echo 0 > {shlex.quote(str(group))}" if group else f"pid=$$; {PRIORITIZE}"
+        script = shlex.quote(f"{share} && exec {command}")
         machine.spawn(f"exec setsid sh -c {script} > {self.directory}/holders.log 2>&1")
         self.count("remote holders", len(HOLDERS))
 

@@ -1,0 +1,51 @@
+"""The control group of the trial's holders exists only as long as the trial."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.machines.rig import ROOT
+from tests.trial import control_group as module
+from tests.trial.control_group import control_group
+from tests.waiting import until
+
+KILLED = """
+import os, signal
+from tests.trial.control_group import control_group
+with control_group() as members:
+    print(members.parent, flush=True)
+    os.kill(os.getpid(), signal.SIGKILL)
+"""
+
+
+@pytest.fixture
+def controller():
+    try:
+        with control_group():
+            pass
+    except OSError as error:
+        pytest.skip(f"no control group can be made here: {error}")
+
+
+def test_the_group_limits_its_members_to_one_cpu_and_is_removed(controller):
+    with control_group() as members:
+        group = members.parent
+        assert group.name in subprocess.check_output(
+            f"echo 0 > {members}; cat /proc/self/cgroup", shell=True, text=True
+        )
+        assert (group / "cpu.cfs_quota_us").read_text() == (group / "cpu.cfs_period_us").read_text()
+    assert not group.exists()
+
+
+def test_a_killed_trial_leaves_no_group(controller):
+    done = subprocess.run([sys.executable, "-c", KILLED], cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
+    group = module.CONTROLLER / done.stdout.strip()
+    assert group.name.startswith("vsync-trial-")
+    until(lambda: not group.exists(), "the removal of the group")
+
+
+def test_a_missing_controller_is_an_error(monkeypatch, tmp_path):
+    monkeypatch.setattr(module, "CONTROLLER", tmp_path / "missing")
+    with pytest.raises(OSError, match=r"missing|not mounted"), control_group():
+        pass
