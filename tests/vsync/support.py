@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any
 
+from vsync.core.admission import Admission
 from vsync.core.core import CoreOutput, Push, Reply
 from vsync.core.under_way import UnderWay
 from vsync.ring.outputs import LogEvent, Stopped
@@ -38,7 +39,7 @@ class FakeCore:
         self.view: View | None = None
         self.by_name: dict[str, Service] = {s.name: s for s in (*services, StatusService())}
         self.io_status: Callable[[], dict[str, Any]] = dict
-        self.under_way = UnderWay()
+        self.under_way, self.admission = UnderWay(), Admission()
         self.opened: dict[int, Credentials] = {}
         self.closed: list[int] = []
         self.hang_ups: list[int] = []

@@ -37,6 +37,9 @@ class NodeHost(Host, Protocol):
     def in_view(self) -> bool:
         """True if the ring is the one of the current view."""
 
+    def window(self) -> int:
+        """Return how many new requests a session should send before it asks again."""
+
     def apply_node_list(self, node_list: NodeList, keep: bool) -> None:
         """Form the next ring by ``node_list``. ``keep``: an operator's override holds for that one, too."""
 

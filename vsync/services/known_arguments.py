@@ -7,7 +7,7 @@ from vsync.helpers.arguments import Arguments
 __all__ = ["GROUP", "NODE", "NODES"]
 
 NODE = {
-    **dict.fromkeys(("members", "groups", "watch", "record", "invitations", "clients"), Arguments()),
+    **dict.fromkeys(("members", "groups", "watch", "window", "record", "invitations", "clients"), Arguments()),
     "status": Arguments(flags="brief"),
     "bootstrap": Arguments(flags="override"),
     "reload_keys": Arguments(flags="force"),

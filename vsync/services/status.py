@@ -27,7 +27,7 @@ MANAGEMENT_VERBS = (
     "adopt", "invite", "invitations", "revoke_invitation", "rotate_key", "clients", "add_client", "revoke_client",
     "backup", "autopilot", "set_autopilot", "resign", "conflict",
 )  # fmt: skip
-VERBS = ("status", "members", "groups", "watch", "bootstrap", "record", "reload_keys", *MANAGEMENT_VERBS)
+VERBS = ("status", "members", "groups", "watch", "window", "bootstrap", "record", "reload_keys", *MANAGEMENT_VERBS)
 TOO_EARLY = (
     "this node has just started and does not know yet which nodes are absent: check vsync status, and try again"
 )
@@ -73,6 +73,8 @@ class StatusService(Service):
         if verb == "status":
             most = BRIEF_GROUPS if args.get("brief") else None
             host.groups.list_for(session, partial(self._reply_status, session, rid), now, most=most)
+        elif verb == "window":
+            host.reply(session, rid, {"requests": host.window()})
         elif verb == "members":
             host.reply(session, rid, [self._node_row(peer.node) for peer in host.config.peers])
         elif verb == "groups":

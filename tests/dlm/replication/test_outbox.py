@@ -21,6 +21,9 @@ class Queue:
         self.room = room
         self.taken: list[int] = []
 
+    def admits(self, work: int) -> bool:
+        return True
+
     def forward(self, payload: bytes, wants_receipts: bool) -> None:
         if len(self.taken) == self.room:
             raise Backpressure("full")
@@ -99,7 +102,7 @@ def test_an_own_request_comes_back_as_it_was_made() -> None:
     outbox.add(Kind.LOCK, (key, 1, 1000, 5, 0, None, 7, "program", 0, 0), (key,))
     outbox.add(Kind.LOCK, (key, 1, 1001, 5, 0, None, 7, "program", 0, 0), (key,))
     payloads: list[bytes] = []
-    outbox.flush(SimpleNamespace(forward=lambda payload, wants_receipts: payloads.append(payload)))
+    outbox.flush(SimpleNamespace(forward=lambda payload, _: payloads.append(payload), admits=bool))
     first = outbox.as_sent(bytes(payloads[0]))
     assert first == decode(payloads[0])
     assert first is not None
@@ -113,5 +116,5 @@ def test_an_own_request_comes_back_as_it_was_made() -> None:
 def test_other_own_messages_are_read() -> None:
     outbox = filled(1)
     payloads: list[bytes] = []
-    outbox.flush(SimpleNamespace(forward=lambda payload, wants_receipts: payloads.append(payload)))
+    outbox.flush(SimpleNamespace(forward=lambda payload, _: payloads.append(payload), admits=bool))
     assert outbox.as_sent(payloads[0]) is None

@@ -32,6 +32,9 @@ class Queue:
         assert weight == len(inner)
         self.taken.append([decode(each).serial for each in inner])
 
+    def admits(self, work):
+        return True
+
     def forward(self, payload, wants_receipts):
         self.submit(payload)
 

@@ -1,0 +1,136 @@
+"""How much new work a node takes from its clients between two visits of the token. Pure.
+
+Every member has to deliver what a visit sends before it can handle the token again. A count that suits a fast CPU
+would stall a ring of slow ones for so long that the roll call excludes a healthy node. So the node measures what
+its clients' work costs, at whichever member that is, and derives an *allowance* from it:
+
+1. A service says how much new work a request brings (``Service.new_work``). Releases, and all that keeps or
+   recovers a lock, bring none. They wait only behind earlier requests of their own session. A request that has
+   needed no message costs nothing, because the token never waits for more than one turn of the event loop.
+2. When the allowance is spent, new work waits here. Each visit renews the allowance. The users that wait take
+   turns, and so do the sessions of each user. A stalled ring renews it too, so that timeouts and tries get answers.
+3. If the time between two visits exceeds the target, the allowance shrinks to what would have fitted, but never
+   below ``LEAST``. If it is spent in less time, it grows. An idle ring rests for longer than the target, so every
+   burst begins with short visits. That matters, because the roll call forgives only a few long ones.
+
+The quickest rotation of the ring counts as the delay of the network, which less work would not shorten.
+``under_way`` limits how many requests wait here.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import NamedTuple
+
+from vsync.ring import Engine
+
+__all__ = ["Admission", "Waiting"]
+
+LEAST = 16
+#: Of ``Timing.hold``. The roll call tolerates the delays of an idle ring, but the work is known only afterwards,
+#: and the kernel stops a daemon with a CPU limit for up to 100 ms at a time.
+TARGET = 1 / 3
+#: The range of ``window``. A larger one would delay the releases behind it if the node suddenly became slow.
+LEAST_WINDOW, MOST_WINDOW = 4, 256
+_UNKNOWN = 1 << 62
+
+
+class Waiting(NamedTuple):
+    """A request, or the end of a session, that the services have not seen yet."""
+
+    user: int
+    work: int
+    handle: Callable[[int], None]  #: takes the time
+
+
+class Admission:
+    """The allowance of one node, and the requests that wait for it.
+
+    A session in ``waiting`` has at least one entry. It is in ``_exempt`` if the first brings no work, and otherwise
+    in ``_turns``.
+    """
+
+    def __init__(self) -> None:
+        self.allowance = LEAST
+        self.left = LEAST  #: until the next visit. The core subtracts the work that it passes on
+        self.waiting: dict[int, deque[Waiting]] = {}  #: by session
+        self._exempt: deque[int] = deque()
+        self._was_exempt = False  #: the entry that was taken last
+        self._turns: dict[int, deque[int]] = {}  #: by user, the next one first: its sessions
+        self._is_alone = True  #: a ring of one can exclude nobody, and its token visits only for messages
+        self._taken = 0  #: before the last visit. That visit has sent it, so the present rotation shows its cost
+        self._was_spent = False  #: at the last visit
+        self._visited_at = self._renewed_at = 0
+        self._quickest = _UNKNOWN
+
+    def has_allowance(self) -> bool:
+        """True if new work may be passed on."""
+        return self.left > 0 or self._is_alone
+
+    def must_wait(self, session: int, work: int) -> bool:
+        """Decide about a request while the allowance is spent, or while others wait."""
+        return session in self.waiting or (work > 0 and not self._is_alone)
+
+    def add(self, session: int, entry: Waiting) -> None:
+        """Let a request wait."""
+        queue = self.waiting.setdefault(session, deque())
+        queue.append(entry)
+        if len(queue) == 1:
+            self._line_up(session)
+
+    def is_due(self) -> bool:
+        """True if ``take`` may be called."""
+        return bool(self._exempt or (self._turns and self.has_allowance()))
+
+    def take(self) -> Waiting:
+        """Remove and return the entry whose turn it is."""
+        has_turn = self._turns and self.has_allowance()
+        self._was_exempt = bool(self._exempt) and not (has_turn and self._was_exempt)  # neither may starve
+        if self._was_exempt:
+            session = self._exempt.popleft()
+        else:
+            user = next(iter(self._turns))
+            sessions = self._turns.pop(user)
+            session = sessions.popleft()
+            if sessions:
+                self._turns[user] = sessions
+        entry = self.waiting[session].popleft()
+        if self.waiting[session]:
+            self._line_up(session)
+        else:
+            del self.waiting[session]
+        return entry
+
+    def _line_up(self, session: int) -> None:
+        first = self.waiting[session][0]
+        (self._turns.setdefault(first.user, deque()) if first.work else self._exempt).append(session)
+
+    def window(self) -> int:
+        """Return how many new requests a session may send before it asks again. Overload divides one visit."""
+        is_overloaded = (self.left <= 0 or self._was_spent) and not self._is_alone
+        share = self.allowance // (len(self.waiting) + 1) if is_overloaded else MOST_WINDOW
+        return min(max(share, LEAST_WINDOW), MOST_WINDOW)
+
+    def view_installed(self, is_alone: bool) -> None:
+        """Begin again, because a new member may be slower."""
+        self.allowance = self.left = LEAST
+        self._is_alone, self._quickest = is_alone, _UNKNOWN
+
+    def visit(self, engine: Engine, now: int) -> None:
+        """The token was here: adapt the allowance, and renew it."""
+        ring, taken = engine.ring, self.allowance - self.left
+        if engine.lease_basis is not None:
+            self._quickest = min(self._quickest, ring.last_accepted - engine.lease_basis)
+        took, target = max(now - self._visited_at - self._quickest, 1), int(TARGET * engine.timing.hold)
+        self._was_spent = self.left <= 0
+        if took > target or self._was_spent:
+            fits = max(taken, self._taken) * target // took
+            most = self.allowance if took > target or ring.alone else self.allowance + (self.allowance + 1) // 2
+            self.allowance = max(min(fits, most), LEAST)
+        self._taken, self.left, self._visited_at, self._renewed_at = taken, self.allowance, now, now
+
+    def renew_if_stalled(self, engine: Engine, now: int) -> None:
+        """Renew the allowance if no token comes. The ring's own timers fire often enough for that."""
+        if now - self._renewed_at >= engine.timing.token_retransmit:
+            self.left, self._renewed_at = self.allowance, now
