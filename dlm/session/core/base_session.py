@@ -17,6 +17,7 @@ from dlm.errors import ForkedProcess, InvalidRequest, NotConnected
 from dlm.session import replies
 from dlm.session.core.lock_cache import CachedLocks
 from dlm.session.core.states import DAEMON_GONE, EVICTED, FORKED, RESUMABLE_REASONS, SUSPENDED
+from dlm.session.core.window import Unsent, Window
 from dlm.session.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Timeout
 from dlm.session.flows import CANCEL_SCOPE, Claims, Driver
 from dlm.session.loss_log import LossLog
@@ -43,7 +44,7 @@ class BaseSession:
     # With 30 or more attributes in a dictionary, CPython reads each of them more slowly.
     __slots__ = (
         "__dict__", "__weakref__", "_closed", "_exchange", "cache", "caller", "changed", "channel", "clock_us",
-        "driver", "is_remote", "keeper", "lease", "marks", "registered", "root", "space",
+        "driver", "is_remote", "keeper", "lease", "marks", "registered", "root", "space", "window",
     )  # fmt: skip
 
     root: Self  #: the session of which this is a view; see ``within``
@@ -72,6 +73,8 @@ class BaseSession:
         self.registered: dict[int, Record] = {}  #: the locks that have not been released, by number
         self.cache = CachedLocks(channel.shared or SharedMemory())  #: locks that stay after their release
         self.marks = self.cache.page.words  #: the node marks broken locks there (``dlm.idle_page``)
+        self.window = Window(channel, driver, self.clock_us, SERVICE)
+        self._probes: dict[str, Reply] = {}  #: the latest one of each lockspace
         self._closed: str | None = None
 
     def within(self, space: str, value_limit: int = VALUE_LIMIT) -> Self:
@@ -164,6 +167,15 @@ class BaseSession:
             reply.settle(None, error)
         return reply
 
+    def request_locks(
+        self, verb: str, args: dict[str, Any], records: Sequence[Record], deadline: Deadline, waits: bool
+    ) -> Reply:
+        """Send a request for new locks, now or in its turn. ``waits``: the caller's next step is ``outcome``."""
+        if not self.window.has_room():
+            return self.window.add(Unsent(verb, args, records, deadline))
+        self.window.room -= 1
+        return self.request(verb, args, None, reply_wait_s(deadline) if waits else 0)
+
     def request_all(self, verb: str, requests: Sequence[tuple[Mapping[str, Any], Reply]]) -> None:
         """Send several requests together."""
         self.channel.request_all(SERVICE, verb, [(args, reply.settle) for args, reply in requests])
@@ -200,18 +212,28 @@ class BaseSession:
     async def outcome(self, reply: Reply, name: bytes, deadline: Deadline) -> Any:
         """As ``answer``, for a request whose timeout the node counts. Raises ``LockTimeout`` if it does not."""
         wait, trying = self.driver.wait, deadline.timeout == 0
-        usual = 0 if reply.is_overdue else None if deadline.timeout is None else reply_wait_s(deadline)
+        if isinstance(reply, Unsent) and not await wait(reply.done, _usual_s(reply.limit), reply):
+            if reply.records[0].serial in self.window.unsent:
+                raise replies.no_daemon(name, deadline.timeout, replies.UNREAD)
+            reply.is_overdue = True
+        usual = 0 if reply.is_overdue else _usual_s(deadline)
         if not await wait(reply.done, usual, reply):
-            probe = self.probe()
+            probe = self.probe(is_shared=not trying)  # a try must know that its own request has been read
             if not await wait(reply.done, GRACE_S, reply) and not probe.settled:
                 raise replies.no_daemon(name, deadline.timeout, replies.SILENT)
             if not await wait(reply.done, TRY_PATIENCE_S - 2 * GRACE_S if trying else 0, reply):
                 raise replies.explained(replies.too_late(name, deadline.timeout), probe)
         return replies.result(reply, name, deadline.timeout, self.driver.blocks)
 
-    def probe(self) -> Reply:
-        """Ask why the node defers replies. A daemon that runs answers that immediately."""
-        return self.request("waiting", {"space": self.space})
+    def probe(self, is_shared: bool = True) -> Reply:
+        """Ask why the node defers replies. A daemon that runs answers that immediately.
+
+        Callers share a question until it is answered, because an overloaded node makes thousands of them ask.
+        """
+        probe = self._probes.get(self.space)
+        if probe is None or probe.settled or not is_shared:
+            probe = self._probes[self.space] = self.request("waiting", {"space": self.space})
+        return probe
 
     async def wait(self, ready: Callable[[], object], timeout: Timeout, poll: Callable[[], float]) -> bool:
         """Wait until ``ready()``. It is checked after each change, and after ``poll()`` seconds: for the lease."""
@@ -233,6 +255,10 @@ class BaseSession:
             for record in records:
                 owner.track(claims, record)
         return current_xid(self._client_key) if xid is None else checked_xid(xid), owner.number
+
+
+def _usual_s(deadline: Deadline) -> float | None:
+    return None if deadline.timeout is None else reply_wait_s(deadline)
 
 
 def reply_wait_s(deadline: Deadline) -> float:

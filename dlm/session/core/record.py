@@ -494,6 +494,8 @@ class Record:
             due = session.cache.drop(entry, self.user) and self.life is not NEW
         else:
             due = self.life is GRANTED or self.life is REQUESTED
+        if self.life is REQUESTED and session.window.withdraw(self.serial):
+            due = False
         unlocks = session.send_unlock("unlock", args) if due and wait else ()
         if due and not wait:
             session.post("unlock", args)
@@ -503,6 +505,14 @@ class Record:
         if self.observed:
             session.changed.notify()
         return unlocks
+
+    def withdraw_if_given_up(self) -> None:
+        """Repeat the unlock of a request that has just left the window, in case that unlock has overtaken it.
+
+        After a grant the number may already belong to the next use of a cached lock.
+        """
+        if (self.released or not self.is_registered) and not self.held_since:
+            self.session.post("unlock", self.begin_release(False))
 
     def mark_withdrawn(self) -> None:
         """Note that the caller ends the lock or its request with a message of its own, or that none is needed."""

@@ -1,0 +1,151 @@
+"""Lets new lock requests wait in their own process while the node has not read the earlier ones.
+
+In the connection they would delay the releases and renewals behind them, and would cost the node work after their
+callers have given up. So a session sends only a *window* of them, and then asks the node for the size of the next
+one. The node answers when it has read all that came before. A request that waits for a holder has been read, so it
+does not count, however long its reply takes.
+
+Only the worker sends what waits here, in FIFO order. The program's threads add and remove entries in single steps,
+and ``room`` may be off by a few, so nothing needs a mutex.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Protocol
+
+from dlm.session.deadline import GRACE_S, Deadline
+from dlm.session.flows import Driver
+from vsync.errors import RequestFailed
+from vsync.ipc.channel import Channel
+from vsync.ipc.framing import encode
+from vsync.ipc.reply import Reply
+
+__all__ = ["Unsent", "Window"]
+
+FIRST_SIZE = 16  #: until the node has named one
+OLD_NODE_SIZE = 64  #: for a node of 0.5.0, which refuses the question
+#: A request needs about so many of the node's answers to be granted. One that has less time left is passed over.
+ANSWERS_PER_GRANT = 3
+_POLL_S = 1.0  # only keeps the worker's thread alive between two windows
+
+
+class Requester(Protocol):
+    """What the window needs of a ``Record``."""
+
+    serial: int
+
+    def withdraw_if_given_up(self) -> None:
+        """The worker has just sent the request, perhaps behind the unlock that was meant to withdraw it."""
+
+
+class Unsent(Reply):
+    """A request that had to wait, and its reply."""
+
+    is_passed_over = False  #: it will never be sent
+
+    def __init__(self, verb: str, args: dict[str, Any], records: Sequence[Requester], deadline: Deadline) -> None:
+        super().__init__()
+        self.verb, self.args, self.records = verb, args, records
+        #: A short timeout limits the wait for a holder, not that for a turn. A try waits for as long as
+        #: ``BaseSession.outcome`` lets a sent one remain unread.
+        self.limit = Deadline(2 * GRACE_S) if deadline.timeout == 0 else deadline.patient()
+
+    def has_less_time_than(self, seconds: float) -> bool:
+        """True if its caller gives up sooner. The first half of its time always counts as enough."""
+        return self.limit.timeout is not None and self.limit.within(seconds) < min(seconds, self.limit.timeout / 2)
+
+    def final_args(self) -> Mapping[str, Any]:
+        """Return the arguments with the time that is left now."""
+        if timeout_us := self.args.get("timeout_us"):
+            self.args["timeout_us"] = max(int(self.limit.within(timeout_us / 1e6) * 1e6), 1)
+        return self.args
+
+
+class Window:
+    """The new lock requests of one session."""
+
+    _wake: Callable[[], None]
+
+    def __init__(self, channel: Channel, driver: Driver, clock_us: Callable[[], int], service: str) -> None:
+        self.room = FIRST_SIZE  #: so many may be sent directly, unless others wait
+        self.unsent: dict[int, Unsent] = {}  #: by the number of their first lock, oldest first
+        self._channel, self._driver, self._clock_us, self._service = channel, driver, clock_us, service
+        self._size = FIRST_SIZE
+        # The worker writes the rest.
+        self._is_busy = False  #: it is sending, or waits for the node's answer
+        self._answer: Reply | None = None
+        self._asked_at = 0
+        self._delays = 0.0, 0.0  #: of the last two answers, in seconds. A single stall says nothing about the next
+
+    def has_room(self) -> bool:
+        """True if a request may be sent directly. The caller then reduces ``room``."""
+        if self.room <= 0 and not self._is_busy:
+            self.room = self._size - self._channel.unanswered()  # all others have been read
+        return self.room > 0 and not self.unsent
+
+    def add(self, request: Unsent) -> Unsent:
+        """Let a request wait for its turn."""
+        if not self._channel.local:
+            encode([request.args])  # the caller must get that error, not the worker
+        if "_wake" not in vars(self):  # few sessions need a worker, and none may get two
+            vars(self).setdefault("_wake", self._driver.worker("dlm-window", self._step))
+        self.unsent[request.records[0].serial] = request
+        if not self._is_busy:  # read last, as ``_step`` reads ``unsent`` last
+            self._wake()
+        return request
+
+    def withdraw(self, serial: int) -> bool:
+        """Remove the request for the locks from this number on. False if the node may have it."""
+        return self.unsent.pop(serial, None) is not None
+
+    def close_space(self, space: str) -> None:
+        """Refuse the requests in a lockspace, as the node refuses those that it has read."""
+        for serial, request in self.unsent.copy().items():
+            if request.args["space"] == space and self.withdraw(serial):
+                request.settle(None, RequestFailed("canceled", "the lockspace was closed"))
+
+    def _step(self) -> float | None:
+        if (answer := self._answer) is not None:
+            if not answer.settled:
+                return _POLL_S
+            self._is_busy, self._answer = True, None
+            self._delays = self._delays[1], (self._clock_us() - self._asked_at) / 1e6
+            offered = int(answer.result["requests"]) if answer.error is None else OLD_NODE_SIZE
+            self._size = min(offered, 2 * self._size) or 1  # many sessions may get the same large offer
+            room = len(self.unsent) if self._channel.end_reason else self._size  # each gets its error
+        else:
+            self._is_busy = True
+            room, self.room = self.room, 0
+        room -= self._send(room)
+        if room > 0 or not self.unsent:
+            self.room, self._is_busy = room, False
+            if all(request.is_passed_over for request in self.unsent.copy().values()):
+                return None
+            return 0
+        self._ask()
+        return _POLL_S
+
+    def _send(self, room: int) -> int:
+        """Send the first requests, and return how many. Those that would be late yield to enough others."""
+        waiting = [each for each in self.unsent.copy().values() if not each.is_passed_over]
+        needed, batch = ANSWERS_PER_GRANT * min(self._delays), list[Unsent]()
+        for behind, request in zip(range(len(waiting) - 1, -1, -1), waiting, strict=True):
+            if len(batch) >= room:
+                break
+            if request.limit.over or (behind >= room - len(batch) and request.has_less_time_than(needed)):
+                request.is_passed_over = True
+            elif self.withdraw(request.records[0].serial):
+                batch.append(request)
+        for verb, requests in itertools.groupby(batch, lambda each: each.verb):
+            self._channel.request_all(self._service, verb, [(each.final_args(), each.settle) for each in requests])
+        for request in batch:
+            for record in request.records:
+                record.withdraw_if_given_up()
+        return len(batch)
+
+    def _ask(self) -> None:
+        self._answer, self._asked_at = Reply(), self._clock_us()
+        self._answer.then(self._wake)
+        self._channel.request("node", "window", {}, self._answer.settle)
