@@ -90,7 +90,7 @@ class LockTimeout(LockError, TimeoutError):
             free.
         reason (str): Why the lock was not granted. ``held`` means that another owner holds it, ``no_quorum`` that
             the node has no quorum or no lease, ``recovery`` that grants are delayed after a failure, and
-            ``no_daemon`` that the daemon is unavailable.
+            ``no_daemon`` that the daemon is unavailable or overloaded.
         holders (tuple[dlm.Holder, ...]): Up to three locks that were held on the name when the request was refused.
             The message also names them. For a semaphore, this is the holder of one of its permits. Empty for
             barriers, and if the node reported no holders, for example because it has no quorum or is overloaded.

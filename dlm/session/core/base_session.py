@@ -213,7 +213,8 @@ class BaseSession:
         """As ``answer``, for a request whose timeout the node counts. Raises ``LockTimeout`` if it does not."""
         wait, trying = self.driver.wait, deadline.timeout == 0
         if isinstance(reply, Unsent) and not await wait(reply.done, _usual_s(reply.limit), reply):
-            if reply.records[0].serial in self.window.unsent:
+            if not reply.is_sent:
+                reply.give_up()
                 raise replies.no_daemon(name, deadline.timeout, replies.UNREAD)
             reply.is_overdue = True
         usual = 0 if reply.is_overdue else _usual_s(deadline)

@@ -11,10 +11,13 @@ and ``room`` may be off by a few, so nothing needs a mutex.
 
 from __future__ import annotations
 
+import contextlib
 import itertools
+from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
+from dlm.session.core.states import NEW, Life
 from dlm.session.deadline import GRACE_S, Deadline
 from dlm.session.flows import Driver
 from vsync.errors import RequestFailed
@@ -35,6 +38,7 @@ class Requester(Protocol):
     """What the window needs of a ``Record``."""
 
     serial: int
+    life: Life
 
     def withdraw_if_given_up(self) -> None:
         """The worker has just sent the request, perhaps behind the unlock that was meant to withdraw it."""
@@ -43,7 +47,8 @@ class Requester(Protocol):
 class Unsent(Reply):
     """A request that had to wait, and its reply."""
 
-    is_passed_over = False  #: it will never be sent
+    is_sent = False  #: or it is about to be
+    is_passed_over = False  #: it will never be sent, and its caller waits until its time is over
 
     def __init__(self, verb: str, args: dict[str, Any], records: Sequence[Requester], deadline: Deadline) -> None:
         super().__init__()
@@ -55,6 +60,11 @@ class Unsent(Reply):
     def has_less_time_than(self, seconds: float) -> bool:
         """True if its caller gives up sooner. The first half of its time always counts as enough."""
         return self.limit.timeout is not None and self.limit.within(seconds) < min(seconds, self.limit.timeout / 2)
+
+    def give_up(self) -> None:
+        """Its time is over. Make sure that no unlock follows a request that the node will never get."""
+        for record in self.records if self.is_passed_over else ():
+            record.life = NEW
 
     def final_args(self) -> Mapping[str, Any]:
         """Return the arguments with the time that is left now."""
@@ -70,7 +80,7 @@ class Window:
 
     def __init__(self, channel: Channel, driver: Driver, clock_us: Callable[[], int], service: str) -> None:
         self.room = FIRST_SIZE  #: so many may be sent directly, unless others wait
-        self.unsent: dict[int, Unsent] = {}  #: by the number of their first lock, oldest first
+        self.unsent: OrderedDict[int, Unsent] = OrderedDict()  #: by the number of their first lock, oldest first
         self._channel, self._driver, self._clock_us, self._service = channel, driver, clock_us, service
         self._size = FIRST_SIZE
         # The worker writes the rest.
@@ -107,37 +117,36 @@ class Window:
                 request.settle(None, RequestFailed("canceled", "the lockspace was closed"))
 
     def _step(self) -> float | None:
-        if (answer := self._answer) is not None:
-            if not answer.settled:
-                return _POLL_S
-            self._is_busy, self._answer = True, None
+        answer = self._answer
+        if answer is not None and not answer.settled:
+            return _POLL_S
+        self._is_busy, self._answer = True, None
+        room, self.room = self.room, 0
+        if answer is not None:
             self._delays = self._delays[1], (self._clock_us() - self._asked_at) / 1e6
             offered = int(answer.result["requests"]) if answer.error is None else OLD_NODE_SIZE
-            self._size = min(offered, 2 * self._size) or 1  # many sessions may get the same large offer
-            room = len(self.unsent) if self._channel.end_reason else self._size  # each gets its error
-        else:
-            self._is_busy = True
-            room, self.room = self.room, 0
-        room -= self._send(room)
-        if room > 0 or not self.unsent:
-            self.room, self._is_busy = room, False
-            if all(request.is_passed_over for request in self.unsent.copy().values()):
-                return None
-            return 0
-        self._ask()
-        return _POLL_S
+            room = self._size = min(offered, 2 * self._size) or 1  # many sessions may get the same large offer
+        room -= self._send(
+            len(self.unsent) if self._channel.end_reason else room
+        )  # at the end, each gets its error
+        if room <= 0 and self.unsent:
+            self._ask()
+            return _POLL_S
+        self.room, self._is_busy = room, False
+        return 0 if self.unsent else None
 
     def _send(self, room: int) -> int:
         """Send the first requests, and return how many. Those that would be late yield to enough others."""
-        waiting = [each for each in self.unsent.copy().values() if not each.is_passed_over]
         needed, batch = ANSWERS_PER_GRANT * min(self._delays), list[Unsent]()
-        for behind, request in zip(range(len(waiting) - 1, -1, -1), waiting, strict=True):
-            if len(batch) >= room:
-                break
-            if request.limit.over or (behind >= room - len(batch) and request.has_less_time_than(needed)):
-                request.is_passed_over = True
-            elif self.withdraw(request.records[0].serial):
-                batch.append(request)
+        with contextlib.suppress(KeyError):
+            while len(batch) < room:
+                _, request = self.unsent.popitem(last=False)
+                has_rivals = len(self.unsent) >= room - len(batch)
+                if request.limit.over or (has_rivals and request.has_less_time_than(needed)):
+                    request.is_passed_over = True
+                else:
+                    request.is_sent = True
+                    batch.append(request)
         for verb, requests in itertools.groupby(batch, lambda each: each.verb):
             self._channel.request_all(self._service, verb, [(each.final_args(), each.settle) for each in requests])
         for request in batch:

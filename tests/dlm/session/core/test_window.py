@@ -1,0 +1,225 @@
+"""Excess lock requests wait in their own process. The tests pause a node, so that it reads nothing."""
+
+import pytest
+
+import dlm
+from dlm.session.core import window
+from dlm.session.core.record import Record
+from dlm.session.core.window import FIRST_SIZE, OLD_NODE_SIZE
+from dlm.session.deadline import GRACE_S
+from dlm.session.flows import Cancellation
+from tests.dlm.keeping import KeepStage
+from tests.mutation import fails_with, reverted
+from tests.waiting import until
+from vsync.services import status
+from vsync.testing.mutants import FIRST
+
+CROWD = 10 * FIRST_SIZE
+
+
+class Crowd:
+    """One program on a ring of three, and all that it has sent."""
+
+    def __init__(self, remote=False, nodes=3):
+        self.stage = KeepStage(nodes)
+        self.program, self.node = self.stage.program(1, remote), self.stage.cluster[1]
+        self.client = self.program.client
+        self.own = self.stage.call(self.program, lambda: self.client.acquire("own", cache=False))
+        self.sent, channel = [], self.client.session.channel
+        transmit = channel._transmit
+        channel._transmit = lambda rid, *frame: (self.sent.append(frame[1:]), transmit(rid, *frame))
+
+    def begin(self, flow):
+        call = self.stage.begin(self.program, flow)
+        self.stage.cluster.advance(0.0001)
+        return call
+
+    def acquire(self, name, **options):
+        return self.begin(lambda: self.client.acquire(name, **options))
+
+    def fill_window(self):
+        self.node.pause()
+        return [self.acquire(f"first/{number}") for number in range(FIRST_SIZE)]
+
+    def names(self):
+        return [args.get("name") or args["locks"][0][0] for verb, args in self.sent if verb in ("lock", "lock_all")]
+
+    def count(self, *verbs):
+        return sum(verb in verbs for verb, _ in self.sent)
+
+    def finish(self, calls):
+        self.node.resume()
+        self.stage.until(lambda: all(call.ended() for call in calls), 20)
+        return [call.result for call in calls]
+
+
+@pytest.mark.parametrize("remote", [False, True])
+def test_excess_requests_wait_and_are_sent_in_their_order(remote):
+    crowd = Crowd(remote)
+    crowd.node.pause()
+    names = [b"r%d" % number for number in range(CROWD)]
+    calls = [
+        crowd.begin(lambda name=name: crowd.client.all(name, name + b"+").acquire())
+        if number % 3
+        else crowd.acquire(name)
+        for number, name in enumerate(names)
+    ]
+    assert crowd.names() == names[:FIRST_SIZE]
+    assert all(held.valid for held in crowd.finish(calls))
+    assert crowd.names() == names
+
+
+def test_a_request_whose_timeout_expires_costs_the_node_nothing():
+    crowd = Crowd(nodes=1)
+    calls = crowd.fill_window()
+    late = [crowd.acquire("late", timeout=1), crowd.begin(lambda: crowd.client.all("a", "b", timeout=1).acquire())]
+    crowd.stage.until(lambda: all(call.ended() for call in late))
+    assert [(type(call.result), call.result.reason) for call in late] == [(dlm.LockTimeout, "no_daemon")] * 2
+    crowd.finish(calls)
+    assert crowd.count("lock") == FIRST_SIZE
+    assert not crowd.count("lock_all", "unlock", "unlock_all", "waiting")
+
+
+def test_a_short_timeout_counts_from_the_moment_of_sending():
+    crowd = Crowd(nodes=1)
+    crowd.fill_window()
+    call = crowd.acquire("r", timeout=GRACE_S / 100)
+    crowd.stage.cluster.advance(GRACE_S / 10)
+    assert crowd.finish([call])[0].valid
+
+
+def test_a_cancellation_removes_an_unsent_request():
+    crowd, cancellation = Crowd(), Cancellation()
+    calls = crowd.fill_window()
+    driver = crowd.client.session.driver
+    cancelled = crowd.begin(lambda: cancellation.run(driver, lambda: crowd.client.acquire("cancelled")))
+    cancellation.set()
+    crowd.stage.until(cancelled.ended)
+    crowd.finish([*calls, crowd.acquire("next")])
+    assert crowd.names()[FIRST_SIZE:] == [b"next"]
+    assert not crowd.count("unlock")
+
+
+def test_a_release_does_not_wait_for_unsent_requests():
+    crowd = Crowd()
+    crowd.fill_window()
+    crowd.acquire("unsent")
+    crowd.begin(crowd.own.release)
+    assert (crowd.count("lock"), crowd.count("unlock")) == (FIRST_SIZE, 1)
+
+
+@pytest.mark.parametrize(
+    "attempt",
+    [
+        lambda client: client.acquire("free", timeout=0),
+        lambda client: client.try_lock("free"),
+        lambda client: client.semaphore("free", 2).try_acquire(),
+        lambda client: client.all("a", "b", timeout=0).acquire(),
+    ],
+    ids=["acquire", "try_lock", "semaphore", "all"],
+)
+def test_a_try_that_was_never_sent_does_not_report_the_name_as_taken(attempt):
+    crowd = Crowd(nodes=1)
+    crowd.fill_window()
+    crowd.client.connection.patience = 0
+    call = crowd.begin(lambda: attempt(crowd.client))
+    crowd.stage.until(call.ended)
+    assert type(call.result) is dlm.NotConnected
+
+
+def test_waiters_do_not_count_as_excess_and_stand_in_the_queue_in_their_order():
+    crowd, granted = Crowd(), []
+    holder, held = crowd.stage.holder(remote=False, keep=None, node=2)
+
+    async def take(number):
+        async with crowd.client.lock("r", cache=False):
+            granted.append(number)
+
+    calls = [crowd.begin(lambda number=number: take(number)) for number in range(3 * CROWD)]
+    crowd.stage.until(lambda: crowd.count("lock") == len(calls))
+    assert crowd.stage.result(crowd.acquire("other")).valid
+    observer = crowd.stage.program(3)
+    assert len(crowd.stage.call(observer, lambda: observer.client.show("r", fresh=True)).waiters) == len(calls)
+    crowd.stage.begin(holder, held.release)
+    crowd.finish(calls)
+    assert granted == list(range(len(calls)))
+
+
+def test_requests_that_would_be_late_yield_to_others_and_cost_the_node_nothing():
+    crowd = Crowd(nodes=1)
+    calls = crowd.fill_window()
+    late = crowd.acquire("late", timeout=1)
+    crowd.client.session.window._delays = 1.0, 1.0
+    crowd.stage.cluster.advance(0.7)
+    crowd.finish([*calls, late, *(crowd.acquire(f"r{number}", timeout=1) for number in range(CROWD))])
+    assert late.result.reason == "no_daemon"
+    assert b"late" not in crowd.names()
+    assert not crowd.count("unlock")
+
+
+def test_a_single_stall_passes_nobody_over():
+    crowd = Crowd(nodes=1)
+    calls = crowd.fill_window() + [crowd.acquire(f"r{number}", timeout=1) for number in range(CROWD)]
+    crowd.stage.cluster.advance(0.7)
+    assert all(isinstance(each, dlm.AsyncHeld) for each in crowd.finish(calls))
+
+
+def test_unsent_requests_continue_in_the_next_session():
+    crowd = Crowd()
+    crowd.stage.call(crowd.program, crowd.own.release)
+    calls = crowd.fill_window() + [crowd.acquire(f"r{number}") for number in range(CROWD)]
+    crowd.stage.crash(1)
+    crowd.stage.start(1)
+    assert all(held.valid for held in crowd.finish(calls))
+
+
+def test_closing_a_lockspace_cancels_its_unsent_requests():
+    crowd = Crowd()
+    crowd.stage.call(crowd.program, lambda: crowd.client.create_space("jobs"))
+    space = crowd.stage.open(crowd.program, "jobs")
+    crowd.fill_window()
+    call = crowd.begin(lambda: space.acquire("r"))
+    crowd.begin(space.close)
+    assert type(crowd.finish([call])[0]) is dlm.LockCancelled
+    assert b"r" not in crowd.names()
+
+
+def test_a_node_that_refuses_the_question_gets_windows_of_a_fixed_size(monkeypatch):
+    monkeypatch.setattr(status, "VERBS", ())
+    crowd = Crowd()
+    calls = crowd.fill_window() + [crowd.acquire(f"r{number}") for number in range(CROWD)]
+    assert all(held.valid for held in crowd.finish(calls))
+    assert crowd.client.session.window._size == OLD_NODE_SIZE
+
+
+@fails_with(reverted(Record.withdraw_if_given_up, FIRST, "return"))
+def test_an_unlock_that_overtakes_its_request_is_repeated():
+    """A thread can give up after the worker has taken its request from the window, and before the write."""
+    crowd = Crowd()
+    calls, channel = crowd.fill_window(), crowd.client.session.channel
+    crowd.acquire("r")
+    (record,) = (each for each in crowd.client.session.records() if each.name == b"r")
+    request_all = channel.request_all
+    channel.request_all = lambda *batch: (record.unlock(False), request_all(*batch))
+    crowd.finish(calls)
+    rival = crowd.stage.waiter()
+    crowd.stage.cluster.advance(1)
+    assert rival.ended()
+
+
+def test_threads_get_their_turns_through_the_worker(three, name, in_thread, monkeypatch):
+    monkeypatch.setattr(window, "FIRST_SIZE", 0)
+    with three.client("a") as locks:
+        held, granted, calls = locks.acquire(name), [], []
+
+        def take(number):
+            with locks.lock(name, cache=False):
+                granted.append(number)
+
+        for number in range(20):
+            calls.append(in_thread(lambda number=number: take(number)))
+            until(lambda: len(locks.show(name).waiters) == len(calls))
+        held.release()
+        for call in calls:
+            call.outcome()
+        assert granted == list(range(20))

@@ -1,0 +1,188 @@
+"""A node takes on as much new work as fits between two visits of the token."""
+
+import pytest
+
+from dlm.modes import EX, NL
+from tests.live.cores import Cores
+from vsync.core.admission import LEAST, LEAST_WINDOW, MOST_WINDOW, TARGET
+from vsync.service import Credentials
+
+GREEDY, OTHER = 7, 8  #: sessions of two users
+
+
+class SlowCores(Cores):
+    """Each message that node 2 delivers takes ``cost`` µs. ``visits`` has the time of each visit at node 1."""
+
+    cost = 0
+    is_cut = False
+
+    def __init__(self, count=2):
+        self.visits, self._delivered = [], 0
+        super().__init__(count)
+        for session in (GREEDY, OTHER):
+            self[1].open_session(session, Credentials(session, 1000 + session, 1), self.now)
+        self.admission, self._numbers = self[1].admission, iter(range(1, 1 << 20))
+
+    def is_lost(self, source, target, frame):
+        return self.is_cut
+
+    def _output(self, node, output):
+        super()._output(node, output)
+        delivered = self[len(self.cores)].engine.counters["delivered"]
+        self.now += self.cost * (delivered - self._delivered)
+        self._delivered, visited = delivered, self[1].engine.ring.last_accepted
+        if [visited] != self.visits[-1:]:
+            self.visits.append(visited)
+
+    def send(self, session, verb, service="dlm", **args):
+        """Hand in a request without carrying anything out, and return the key of its answer."""
+        self._rid += 1
+        self[1].request(session, self._rid, service, verb, args, self.now)
+        return 1, session, self._rid
+
+    def locks(self, session, count):
+        numbers = [next(self._numbers) for _ in range(count)]
+        return [self.send(session, "lock", h=h, name=b"r%d" % h, mode=EX) for h in numbers]
+
+    def until_answered(self, keys):
+        limit = self.now + 60_000_000
+        while not all(key in self.answers for key in keys):
+            assert self.now < limit
+            self.run(10_000)
+        return [self.answers[key] for key in keys]
+
+
+def test_visits_stay_short_if_another_member_is_slow():
+    cores = SlowCores()
+    cores.cost, view = 2_000, cores[1].view
+    first = len(cores.visits)
+    assert all(answer.ok for answer in cores.until_answered(cores.locks(GREEDY, 2_000)))
+    gaps = [
+        later - earlier for earlier, later in zip(cores.visits[first:], cores.visits[first + 1 :], strict=False)
+    ]
+    assert max(gaps) < cores[1].config.timing.token_retransmit
+    assert cores[1].view is view
+
+
+def test_the_allowance_grows_on_fast_members_and_expires_in_an_idle_ring():
+    cores = SlowCores()
+    keys, most = cores.locks(GREEDY, 2_000), 0
+    while keys[-1] not in cores.answers:
+        cores.run(20)
+        most = max(most, cores.admission.allowance)
+    assert most > 10 * LEAST
+    cores.run(1_000_000)
+    assert cores.admission.allowance == LEAST
+
+
+def test_the_allowance_never_falls_to_zero():
+    cores = SlowCores()
+    cores.cost = int(2 * TARGET * cores[1].config.timing.hold) // LEAST
+    cores.until_answered(cores.locks(GREEDY, 10 * LEAST))
+    assert cores.admission.allowance == LEAST
+
+
+def test_users_take_turns_however_many_sessions_they_have():
+    cores = SlowCores()
+    for session in range(100, 200):
+        cores[1].open_session(session, Credentials(session, 1000 + GREEDY, 1), cores.now)
+    greedy = [key for session in range(100, 200) for key in cores.locks(session, 5)]
+    (other,) = cores.locks(OTHER, 1)
+    cores.until_answered(greedy)
+    assert list(cores.answers).index(other) < 2 * LEAST
+
+
+def test_releases_and_questions_do_not_wait_for_the_allowance():
+    cores = SlowCores()
+    cores.until_answered(cores.locks(OTHER, 2))
+    cores.locks(GREEDY, 2 * LEAST)
+    cores.send(OTHER, "unlock", h=1)
+    cores.send(OTHER, "convert", h=2, mode=NL)
+    cores.send(OTHER, "status", "node")
+    assert list(cores.admission.waiting) == [GREEDY]
+
+
+@pytest.mark.parametrize("verb", ["keep", "resume", "cancel", "unlock_all", "waiting"])
+def test_what_keeps_or_ends_a_lock_is_no_new_work(verb):
+    assert Cores(1)[1].by_name["dlm"].new_work(verb, {"h": 1, "mode": EX}) == 0
+
+
+def test_a_multi_lock_counts_for_all_its_names():
+    cores = SlowCores()
+    cores.send(GREEDY, "lock_all", h=1_000, locks=[(b"m%d" % number, EX) for number in range(LEAST)])
+    cores.locks(GREEDY, 1)
+    assert cores.admission.waiting
+
+
+def test_group_messages_wait_too_and_keep_their_order():
+    cores = SlowCores()
+    cores.call(1, "group", "join", GREEDY, group="g")
+    sent = [b"%d" % number for number in range(5 * LEAST)]
+    keys = [cores.send(GREEDY, "send", "group", group="g", data=data) for data in sent]
+    assert cores.admission.waiting
+    cores.until_answered(keys)
+    cores.run(500_000)
+    assert [push.data["data"] for _, push in cores.pushes if "data" in push.data] == sent
+
+
+def test_private_names_cost_nothing():
+    cores = SlowCores()
+    cores.until_answered(cores.locks(GREEDY, 1))
+    cores.until_answered([cores.send(GREEDY, "unlock", h=1)])
+    for h in range(2, 2 * LEAST):
+        cores.send(GREEDY, "lock", h=h, name=b"r1", mode=EX)
+        cores.send(GREEDY, "unlock", h=h)
+    assert not cores.admission.waiting
+
+
+def test_neither_a_release_nor_the_end_of_a_session_overtakes_a_waiting_request():
+    cores = SlowCores()
+    cores.call(2, "dlm", "lock", h=1, name=b"v", mode=NL)
+    cores.call(1, "dlm", "lock", GREEDY, h=1_000, name=b"v", mode=EX)
+    cores.locks(GREEDY, 2 * LEAST)
+    cores.send(GREEDY, "unlock", h=1_000, valblk=True, value=b"last words")
+    cores[1].hung_up(GREEDY, cores.now)
+    cores[1].close_session(GREEDY, cores.now)
+    assert cores.call(2, "dlm", "convert", h=1, mode=EX, valblk=True)["value"] == b"last words"
+    assert cores.call(2, "dlm", "lock", h=2, name=b"r%d" % (2 * LEAST), mode=EX)["fence"]
+    assert GREEDY not in cores[1].sessions
+
+
+def test_a_stalled_ring_still_takes_requests():
+    cores = SlowCores()
+    cores.is_cut = True
+    cores.locks(GREEDY, 10 * LEAST)
+    cores.locks(OTHER, 1)
+    cores.run(2 * cores[1].config.timing.token_retransmit)
+    assert list(cores.admission.waiting) == [GREEDY]
+
+
+def test_requests_that_have_gathered_without_a_quorum_leave_in_short_visits():
+    cores = SlowCores()
+    cores.is_cut = True
+    cores.run(3_000_000)
+    keys = cores.locks(GREEDY, 1_000)
+    assert not cores.admission.waiting
+    cores.is_cut, cores.cost = False, 2_000
+    longest = 0
+    while keys[-1] not in cores.answers:
+        cores.run(1_000)
+        longest = max(longest, len(cores[1].engine.queue))
+    gaps = [later - earlier for earlier, later in zip(cores.visits[-20:], cores.visits[-19:], strict=False)]
+    assert max(gaps) < cores[1].config.timing.token_retransmit
+    assert longest < 10 * LEAST
+
+
+def test_the_window_is_divided_only_in_an_overload():
+    cores = SlowCores()
+    assert cores.call(1, "node", "window") == {"requests": MOST_WINDOW}
+    for session in range(100, 130):
+        cores[1].open_session(session, Credentials(session, 1000, 1), cores.now)
+        cores.locks(session, LEAST)
+    assert cores.call(1, "node", "window") == {"requests": LEAST_WINDOW}
+
+
+def test_a_single_node_lets_nothing_wait():
+    cores = SlowCores(1)
+    cores.locks(GREEDY, 10 * LEAST)
+    assert not cores.admission.waiting
