@@ -30,6 +30,7 @@ class Answers:
     def __init__(self, replica: Replica, cached: CachedLocks) -> None:
         self._replica = replica
         self._cached = cached
+        self.looked = 0  #: at so many names and locks so far
 
     def about(self, keys: Iterable[bytes], began: int, pid: int) -> list[Answer]:
         """Return the answers that this node can give now, as many as fit into one message.
@@ -86,6 +87,7 @@ class Answers:
         """Take back the cached locks of a name, then return what the table has of it."""
         self._cached.make_way(key)
         entry, resource = listing.look(self._replica.table, key)
+        self.looked += 1 + (len(resource.locks) if resource else 0)
         if resource is None:
             return entry, None
         locks = resource.locks.values()

@@ -8,20 +8,22 @@ A fresh question begins with a QUESTION to nobody, in safe order. At its deliver
 ordered before, and no member had gone on to another view when the client asked.
 
 Each question is a generator. It yields the time at which it goes on, unless its messages or a view come before.
+``turns`` decides which one goes on next, and ``pace`` when. Answers to other nodes take turns in the same way.
 """
 
 from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Generator, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
 from typing import Any
+
+import msgpack
 
 from dlm.arguments import BadArgument
 from dlm.node.inspection import listing
 from dlm.node.inspection.master_answers import Answer, Answers
-from dlm.node.inspection.selection import EVERYTHING, Selection
-from dlm.node.locks.cached_locks import Uses
+from dlm.node.inspection.pace import TURN, Pace
+from dlm.node.inspection.turns import Question, Turns
 from dlm.node.lockspaces.access import LockspaceAccess
 from dlm.replication.replica import Replica, State
 from dlm.replication.schedule import Stage
@@ -32,38 +34,24 @@ from vsync.errors import Backpressure
 from vsync.status.rows import NameRow
 from vsync.types import NO_RING, Member, View
 
-__all__ = ["PATIENCE_US", "Question", "Questions"]
+__all__ = ["PATIENCE_US", "Questions"]
 
 PAGE_BYTES = 1 << 20  #: of one reply: half of what a frame to a client may have
 PAGE_NAMES = 2048  #: looked at for one reply
-BATCH = 128  #: names whose rows one node makes in one turn
+BATCH = 128  #: names whose rows one node makes in one turn; fewer if they have several locks
 OWN_BATCHES = 3  #: up to so many at the asking node, where that saves questions to others
 WIDE_BATCH = 2048  #: names in one QUESTION to several nodes
 SMALL_ROW = 1024  #: bytes; larger rows are not fetched in wide batches, as most would not fit into the reply
-AT_ONCE = 8  #: questions of one session that are worked on; the others wait for their turn
-PATIENCE_US = 5_000_000  #: for other nodes; then the reply has what this node knows
+PATIENCE_US = 5_000_000  #: for a node that answers nothing; then the reply has what this node knows
+STALE_US = 4_000_000  #: a QUESTION that has waited so long is dropped, as its answer would come too late
+ASKED_BYTES = 4 << 20  #: of one node's waiting QUESTIONs. Only 0.5.0 sends more, and those are dropped
+QUESTION_BYTES = 1200  #: the memory of a waiting question, without its keys
+READING_US = 1_000_000  #: for a client to ask for its next page, before another list of its user begins
+STEP_COST = 16  #: of a step of ``_SMALL`` beside its names and locks; any other step takes a whole turn
 PAUSE_US, LONGEST_PAUSE_US = 500, 50_000  #: before the next look, for example at a name in handover
 SLACK_US = 100_000  #: how wrong the difference between two clocks may be before it is corrected
 
-
-@dataclass(slots=True, eq=False)
-class Question:
-    """One request ``ls``, ``show`` or the like."""
-
-    session: int
-    rid: int
-    space: str
-    fresh: bool
-    selection: Selection = EVERYTHING
-    began: int = 0
-    steps: Iterator[int] = field(init=False)
-    due: int = 0  #: when it goes on at the latest
-    ticket: int = 0  #: names its present step in messages, so late ones are dropped
-    sent: int = 0  #: when its last QUESTION was made
-    awaited: set[int] = field(default_factory=set)  #: nodes whose message is missing
-    rows: dict[bytes, NameRow | None] = field(default_factory=dict)  #: of the present batch; ``None``: free
-    heard: set[tuple[bytes, int]] = field(default_factory=set)  #: shared names, and a node that has answered
-    uses: Uses = field(default_factory=dict)  #: from those answers
+_SMALL = frozenset({"show", "answer", "short answer"})
 
 
 class Questions:
@@ -74,14 +62,16 @@ class Questions:
         self._host = replica.host
         self._lockspaces = lockspaces
         self._answers = answers
-        self.waiting: dict[int, Question] = {}  #: those that have begun, by ticket
+        self.turns = Turns()
+        self.pace = Pace(replica.schedule)
         self.unsent: deque[tuple[bytes, bool]] = deque()  #: what a full send queue has refused; in safe order?
-        self._queued: dict[int, deque[Question]] = {}  #: those that have not begun, by session
+        self._asked_bytes = Counter[int]()  #: of the QUESTIONs that wait here, by node
+        self._last_answer: dict[int, int] = {}  #: when each node last answered any question of this one
         self._small_rows: set[int] = set()  #: sessions whose last page had room for all names
         self._ticket = 0
         self.others: set[int] = set()  #: members
         self._offsets: dict[int, int] = {}  #: this node's clock minus that of another node
-        replica.schedule.add(Stage.LAST, self, "waiting", self.next_deadline, self.run)
+        replica.schedule.add(Stage.LAST, self, "turns.begun", self.next_deadline, self.run)
 
     # -- requests
 
@@ -95,14 +85,21 @@ class Questions:
         self._reply(question, self._answers.local_row(key))
 
     def ls(self, question: Question, prefix: bytes, after: bytes, limit: int) -> None:
-        """Reply with the first rows after ``after``. Only an empty reply says that there are no more."""
-        self.add(question, self._ls(question, prefix, after, limit))
+        """Reply with the first rows after ``after``. Only an empty reply says that there are no more.
+
+        A further page precedes the user's new lists. Otherwise all lists would advance together, and none finish.
+        """
+        is_further = not after.endswith(b"\0")
+        for each in self.turns.begun if is_further else ():
+            if each.has_replied and each.session == question.session and each.due > self._replica.now:
+                each.due = self._replica.now
+                break
+        self.add(question, self._ls(question, prefix, after, limit), is_further)
 
     def close(self, session: int) -> None:
         """A client has gone."""
-        self._queued.pop(session, None)
         self._small_rows.discard(session)
-        self.waiting = {ticket: each for ticket, each in self.waiting.items() if each.session != session}
+        self.turns.close(session, self._replica.now)
 
     # -- the steps of a question
 
@@ -121,6 +118,9 @@ class Questions:
             after = keys[-1]
             yield self._replica.now + PAUSE_US
         self._reply(question, page)
+        if BATCH < len(page) < limit:  # a slow client must not fill the node's buffers with pages of other lists
+            question.has_replied = True
+            yield self._replica.now + READING_US
 
     def _page(self, question: Question, keys: list[bytes], limit: int) -> Generator[int, None, list[NameRow]]:
         page: list[NameRow] = []
@@ -150,10 +150,10 @@ class Questions:
         for at, key in enumerate(keys):
             entry = table.peek(key)
             node = entry.owner if entry is not None and entry.owner in self.others else self._replica.me
-            counts[node] += 1
+            counts[node] += len(entry.resource.locks) if entry and entry.resource and entry.resource.locks else 1
             batches = 1 if node in self.others else min(len(counts), OWN_BATCHES)
             if counts[node] > batches * BATCH:
-                return keys[:at]
+                return keys[: at or 1]
         return keys
 
     def catch_up(self, question: Question) -> Iterator[int]:
@@ -162,6 +162,7 @@ class Questions:
             yield from self._until_current(question)
             yield self._ask(question, {})
             if not question.awaited:
+                yield from self._until_current(question)  # a view may have come before this turn
                 return
 
     def _until_current(self, question: Question) -> Iterator[int]:
@@ -173,12 +174,16 @@ class Questions:
             yield self._pause(question)
 
     def rows(self, question: Question, keys: Sequence[bytes], end: int = 0) -> Generator[int, None, list[NameRow]]:
-        """Return the rows of those names that have locks. Other nodes are not waited for beyond ``end``."""
+        """Return the rows of those names that have locks. Silent nodes are not waited for beyond ``end``.
+
+        The time in this node's queue does not count, nor does the wait for an answer that comes. Without ``end``,
+        a node that answers other questions is only busy, and is asked again.
+        """
         replica, rows = self._replica, question.rows
         rows.clear()
         question.heard.clear()
         question.uses.clear()
-        end = end or replica.now + PATIENCE_US
+        is_patient, end = not end, end or replica.now + PATIENCE_US
         while len(rows) < len(keys):
             if question.fresh:
                 yield from self._until_current(question)
@@ -193,8 +198,11 @@ class Questions:
                     wanted.setdefault(node, []).append(key)
             if wanted:
                 yield min(end, self._ask(question, wanted))
+                are_busy = is_patient and all(self._last_answer.get(n, 0) > question.sent for n in question.awaited)
+                end += replica.now - (question.sent if are_busy or not question.awaited else question.due)
             if len(rows) + len(question.heard) == known:
                 yield self._pause(question)
+                end += replica.now - question.due
         return [row for key in keys if (row := rows[key]) is not None]
 
     def _look(self, question: Question, key: bytes) -> list[int]:
@@ -232,45 +240,48 @@ class Questions:
 
     # -- taking turns
 
-    def add(self, question: Question, steps: Iterator[int]) -> None:
-        """Begin a question. Its ``steps`` reply, or raise ``BadArgument``."""
-        question.began, question.steps = self._replica.now, steps
-        if sum(each.session == question.session for each in self.waiting.values()) < AT_ONCE:
+    def add(self, question: Question, steps: Iterator[int], is_first: bool = False) -> None:
+        """Queue the question of a client. Its ``steps`` reply, or raise ``BadArgument``."""
+        now = self._replica.now
+        question.began, question.steps = now, steps
+        self.turns.add(question, now, is_first)
+        if not self._replica.backlog.busy:  # which hands in many requests with the same time
+            self.pace.measure(now)
+            self.run(now)
+
+    def run(self, now: int) -> None:
+        """Go on with the questions that are due, as far as the pace allows. The token waits meanwhile."""
+        while self.pace.allows(now) and (question := self.turns.take(now)):
+            looked = self._answers.looked
             self._step(question)
-        else:
-            self._queued.setdefault(question.session, deque()).append(question)
+            cost = STEP_COST + self._answers.looked - looked if question.verb in _SMALL else TURN
+            self.pace.spend(now, 0 if question.has_replied and not question.due else cost)
 
     def _step(self, question: Question) -> None:
-        """Go on until the question waits. If it ends, the next one of its session begins in the next turn."""
-        self.waiting.pop(question.ticket, None)
+        """Go on until the question waits or ends."""
         question.ticket = self._ticket = self._ticket + 1
         try:
             question.due = next(question.steps, 0)
         except BadArgument as bad:
             question.due = 0
-            self._host.refuse(question.session, question.rid, bad.code, str(bad))
-        if question.due:
-            self.waiting[question.ticket] = question
-        elif queued := self._queued.get(question.session):
-            following = self.waiting[question.ticket] = queued.popleft()
-            following.ticket, following.due = question.ticket, self._replica.now
+            more = {"rule": bad.rule} if bad.rule else {}
+            self._host.refuse(question.session, question.rid, bad.code, str(bad), **more)
+        if not question.due:
+            self.turns.remove(question, self._replica.now)
 
-    def run(self, now: int) -> None:
-        """Go on with the question that is due first. Only one, as the token waits meanwhile."""
-        question = min(self.waiting.values(), key=lambda each: each.due)
-        if question.due <= now:
-            self._step(question)
-
-    def next_deadline(self) -> int | None:
+    def next_deadline(self) -> int:
         """When ``run`` has something to do."""
-        return min((each.due for each in self.waiting.values()), default=None)
+        return max(min(each.due for each in self.turns.begun), self.pace.rest_until)
 
     def entered(self, view: View) -> None:
-        """A regular view: ask again."""
+        """A regular view: ask again. The other nodes do the same, so their questions are dropped."""
+        now = self._replica.now
         self.others = set(view.nodes) - {self._replica.me}
         self.unsent.clear()
-        for question in self.waiting.values():
-            question.due = self._replica.now
+        while self._asked_bytes:
+            self.turns.close(-self._asked_bytes.popitem()[0], now)
+        for question in self.turns.begun:
+            question.due = min(question.due, now)
 
     # -- messages
 
@@ -302,22 +313,46 @@ class Questions:
     def deliver(self, origin: Member, message: Message) -> None:
         """A QUESTION or an ANSWER."""
         now, me = self._replica.now, self._host.me
+        if now != self.pace.began:  # all messages of one input have the same time
+            self.pace.measure(now)
         if message.kind == Kind.ANSWER:
             node, incarnation, ticket, time, answers = bodies.read(bodies.Answer, message.body)
             if Member(node, incarnation) == me:
+                self._last_answer[origin.node] = now
                 self._answered(ticket, origin.node, time, answers)
+        elif origin == me:
+            self._answered(bodies.read(bodies.Question, message.body).ticket, me.node, now, ())
+        else:
+            self._queue_answer(origin, bodies.read(bodies.Question, message.body))
+        self.run(now)
+
+    def _queue_answer(self, origin: Member, asked: bodies.Question) -> None:
+        """A QUESTION does not name its user. Single names have their own lane, so ``show`` overtakes lists."""
+        keys = dict(asked.wanted).get(self._replica.me)
+        if not keys or self._asked_bytes[origin.node] >= ASKED_BYTES:
             return
-        ticket, _, age, wanted, pid, deflate = bodies.read(bodies.Question, message.body)
-        if origin == me:
-            self._answered(ticket, me.node, now, ())
-        elif keys := dict(wanted).get(me.node):
-            found = self._answers.about(keys, now - age, pid)
-            self.send(Kind.ANSWER, bodies.Answer(*origin, ticket, now, deflated(found) if deflate else found))
+        packed, verb = msgpack.packb(keys), "answer" if len(keys) > 1 else "short answer"
+        self._asked_bytes[origin.node] += QUESTION_BYTES + len(packed)
+        question = Question(verb, f"node {origin.node}", -origin.node, began=self._replica.now)
+        question.steps = self._answer(question, origin, asked._replace(wanted=()), packed)
+        self.turns.add(question, question.began)
+
+    def _answer(self, question: Question, origin: Member, asked: bodies.Question, keys: bytes) -> Iterator[int]:
+        now = self._replica.now
+        self._asked_bytes[origin.node] -= QUESTION_BYTES + len(keys)
+        if now - question.began < STALE_US:
+            found = self._answers.about(msgpack.unpackb(keys), question.began - asked.age, asked.pid)
+            answers = deflated(found) if asked.may_deflate else found
+            self.send(Kind.ANSWER, bodies.Answer(*origin, asked.ticket, now, answers))
+        else:
+            self.turns.give_back(question)
+        yield from ()
 
     def _answered(self, ticket: int, node: int, time: int, answers: Sequence[Answer]) -> None:
-        question = self.waiting.get(ticket)
+        question = next((each for each in self.turns.begun if each.ticket == ticket), None)
         if question is None or node not in question.awaited:
             return
+        self.pace.spend(self._replica.now, 0)  # decoding has taken time, too
         offset = self._offset(node, time, question.sent)
         for key, row, times in answers:
             if times is None:
@@ -333,14 +368,15 @@ class Questions:
                     resource.date((who, since + offset) for who, since in times)
         question.awaited.remove(node)
         if not question.awaited:
-            self._step(question)
+            question.due = min(question.due, self._replica.now)
 
     def _offset(self, node: int, time: int, sent: int) -> int:
         """Return what turns a time of that node into one of this node. Its clock showed ``time`` after ``sent``.
 
-        The offset stays as long as it fits, so that a lock has the same time in every answer.
+        The offset stays as long as it fits, so that a lock has the same time in every answer. If the answer
+        was slow, the QUESTION has waited for its turn, so ``time`` is recent.
         """
         offset, now = self._offsets.get(node, 0), self._replica.now
         if not sent - SLACK_US <= time + offset <= now + SLACK_US:
-            offset = self._offsets[node] = (sent + now) // 2 - time
+            offset = self._offsets[node] = max((sent + now) // 2, now - SLACK_US) - time
         return offset

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Any
 
 from dlm import arguments
 from dlm.node.inspection import listing
-from dlm.node.inspection.questions import Question
 from dlm.node.inspection.selection import Selection
+from dlm.node.inspection.turns import Question
 from dlm.node.locks.lockspace_visibility import history_begins
 from dlm.node.locks.orphan_permissions import administers
 from dlm.node.node import LockNode
@@ -25,6 +25,7 @@ from vsync.status.locks import LockStatus
 __all__ = ["VERBS", "status"]
 
 Args = Mapping[str, Any]
+Verb = Callable[[LockNode, int, int, Args], None]
 
 MAX_EVENTS = 1000  #: in one answer
 
@@ -77,7 +78,8 @@ def status(service: LockNode) -> LockStatus:
 def _ls(service: LockNode, session: int, rid: int, args: Args, fresh: bool = False) -> None:
     space, limit = service.lockspaces.seen(session, args), arguments.number(args, "limit", 0, 1000)
     prefix, after = key_of(space, arguments.prefix(args)), key_of(space, arguments.prefix(args, "after"))
-    service.questions.ls(Question(session, rid, space, fresh, Selection.read(args)), prefix, after, limit)
+    question = Question("ls", service.sessions[session].account, session, rid, space, fresh, Selection.read(args))
+    service.questions.ls(question, prefix, after, limit)
 
 
 def _find(service: LockNode, session: int, rid: int, args: Args) -> None:
@@ -87,13 +89,25 @@ def _find(service: LockNode, session: int, rid: int, args: Args) -> None:
 def _show(service: LockNode, session: int, rid: int, args: Args, fresh: bool = False) -> None:
     space = service.lockspaces.seen(session, args)
     show = service.questions.show_local if args.get("local") and not fresh else service.questions.show
-    show(Question(session, rid, space, fresh), key_of(space, arguments.name(args)))
+    question = Question("show", service.sessions[session].account, session, rid, space, fresh)
+    show(question, key_of(space, arguments.name(args)))
 
 
 def _summary(service: LockNode, session: int, rid: int, args: Args) -> None:
     key = key_of(service.lockspaces.seen(session, args), arguments.name(args))
     service.cached.make_way(key)
     service.host.reply(session, rid, listing.summary(service.table, key))
+
+
+def _in_turn(search: Verb, service: LockNode, session: int, rid: int, args: Args) -> None:
+    """Queue a request that searches the whole history as a question."""
+
+    def steps() -> Iterator[int]:
+        search(service, session, rid, args)
+        yield from ()
+
+    service.lockspaces.seen(session, args)
+    service.questions.add(Question("history", service.sessions[session].account, session, rid), steps())
 
 
 def _history(service: LockNode, session: int, rid: int, args: Args) -> None:
@@ -122,8 +136,9 @@ def _held_at(service: LockNode, session: int, rid: int, args: Args) -> None:
 
 
 def _why(service: LockNode, session: int, rid: int, args: Args) -> None:
-    question = Question(session, rid, service.lockspaces.seen(session, args), False)
-    service.questions.add(question, why.explain(service, question, key_of(question.space, arguments.name(args))))
+    space = service.lockspaces.seen(session, args)
+    question = Question("why", service.sessions[session].account, session, rid, space)
+    service.questions.add(question, why.explain(service, question, key_of(space, arguments.name(args))))
 
 
 def _waiting(service: LockNode, session: int, rid: int, args: Args) -> None:
@@ -163,7 +178,7 @@ def _stats(service: LockNode, session: int, rid: int, args: Args) -> None:
     service.host.reply(session, rid, status(service))
 
 
-VERBS: dict[str, Callable[[LockNode, int, int, Args], None]] = {
+VERBS: dict[str, Verb] = {
     "ls": _ls,
     "show": _show,
     "ls_fresh": partial(_ls, fresh=True),  # verbs of their own: an older daemon would pass over an argument
@@ -171,8 +186,8 @@ VERBS: dict[str, Callable[[LockNode, int, int, Args], None]] = {
     "summary": _summary,
     "find": _find,
     "waits": waits,
-    "history": _history,
-    "held_at": _held_at,
+    "history": partial(_in_turn, _history),
+    "held_at": partial(_in_turn, _held_at),
     "why": _why,
     "waiting": _waiting,
     "record": _record,

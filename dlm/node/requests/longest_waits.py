@@ -8,8 +8,9 @@ from typing import Any
 
 from dlm import arguments
 from dlm.node.inspection import listing
-from dlm.node.inspection.questions import BATCH, PAGE_BYTES, Question
+from dlm.node.inspection.questions import BATCH, PAGE_BYTES
 from dlm.node.inspection.selection import Selection
+from dlm.node.inspection.turns import Question
 from dlm.node.inspection.waiters import Waiter, began
 from dlm.node.locks.lockspace_visibility import may_see
 from dlm.node.node import LockNode
@@ -27,7 +28,8 @@ DATING_US = 500_000  #: for other nodes to say when their waits began; after it 
 def waits(service: LockNode, session: int, rid: int, args: Mapping[str, Any]) -> None:
     """Reply with the longest waits in one lockspace, or in all that the client may see."""
     space = "" if args.get("space") is None else service.lockspaces.seen(session, args)
-    question = Question(session, rid, space, bool(args.get("fresh")), Selection.read(args))
+    user, fresh = service.sessions[session].account, bool(args.get("fresh"))
+    question = Question("waits", user, session, rid, space, fresh, Selection.read(args))
     limit = min(arguments.number(args, "limit", 1, 100), MAX_WAITS)
     service.questions.add(question, _Search(service, question, limit).steps())
 

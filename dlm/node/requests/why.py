@@ -15,8 +15,9 @@ from itertools import islice
 from typing import Any, cast
 
 from dlm.modes import NAMES, NONE
-from dlm.node.inspection.questions import BATCH, Question
+from dlm.node.inspection.questions import BATCH
 from dlm.node.inspection.recipes import holders_of, recipe_at
+from dlm.node.inspection.turns import Question
 from dlm.node.locks.handles import Session
 from dlm.node.locks.lockspace_visibility import hidden_wait, may_see
 from dlm.node.node import LockNode
@@ -54,8 +55,10 @@ def explain(service: LockNode, question: Question, key: bytes) -> Iterator[int]:
     chain = _Chain(service.table, service.sessions[question.session], service.private.queued)
     answer, me, now = _answer(service, chain, key), service.replica.me, service.replica.now
     unsure = {name: None for name, lock, _ in chain.holders if lock.cached or not (lock.dated or lock.key[0] == me)}
+    holders = chain.holders
+    del chain  # its index of the history takes megabytes
     yield from service.questions.rows(question, list(unsure)[:BATCH], now + PATIENCE_US)
-    for name, lock, row in chain.holders:
+    for name, lock, row in holders:
         fence, began = question.uses.get((name, lock.key)) or service.cached.uses.get((name, lock.key), (0, 0))
         if fence > row["fence"]:  # else a conversion came later
             row.update({"fence": fence, "held_us": max(0, now - began)})

@@ -9,7 +9,7 @@ import pytest
 
 from dlm.arguments import MAX_NAME, MAX_VALUE_LIMIT
 from dlm.modes import EX, NL, PR
-from dlm.node.inspection import questions
+from dlm.node.inspection import questions, turns
 from dlm.node.locks.handles import LOCKS_PER_NAME
 from dlm.node.service import MAX_PROGRAM
 from dlm.table.messages import Kind
@@ -136,13 +136,13 @@ def test_a_full_send_queue_only_delays_the_answer(bus: Bus) -> None:
 
 def test_many_questions_take_turns_and_end_with_their_session(bus: Bus) -> None:
     asked = [bus.call(2, "show", name=b"R") for _ in range(30)]
-    assert bus.kinds(2) == [Kind.QUESTION] * questions.AT_ONCE
+    assert bus.kinds(2) == [Kind.QUESTION] * turns.AT_ONCE
     assert all(answer(bus, rid)["holders"] for rid in asked)
     asked = [bus.call(2, "show", name=b"R") for _ in range(30)]
     bus.close(2)
     bus.run()
     assert not any(map(bus.result, asked))
-    assert not bus[2].service.questions.waiting
+    assert not bus[2].service.questions.turns.begun
 
 
 def test_a_list_goes_on_behind_many_released_names(bus: Bus, monkeypatch: pytest.MonkeyPatch) -> None:
