@@ -2,7 +2,8 @@
 
 Counted work says nothing about a daemon with a tenth of a CPU, so this is measured. The node asks for another input
 immediately after it has worked on questions. The time of that input shows how long the work has taken, including
-the encoding of replies and any wait for the CPU. A rest of at least the same length follows.
+the encoding of replies and any wait for the CPU. A rest follows, so questions take at most two thirds
+of the time, and a quarter of it while turns are slow.
 """
 
 from __future__ import annotations
@@ -41,6 +42,6 @@ class Pace:
         """Begin a new turn, and add the rest that the previous one requires."""
         if self.began:
             took = now - self.began
-            rest = min(took if took < SLOW_US else SLOW_RESTS * took, LONGEST_REST_US)
+            rest = min(took // 2 if took < SLOW_US else SLOW_RESTS * took, LONGEST_REST_US)
             self.rest_until = max(self.rest_until, self.began - CREDIT_US) + took + rest
             self.began = self._spent = 0

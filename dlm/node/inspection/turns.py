@@ -45,8 +45,8 @@ class Question:
     heard: set[tuple[bytes, int]] = field(default_factory=set)  #: shared names, and a node that has answered
     uses: Uses = field(default_factory=dict)  #: from those answers
 
-    @property
     def lane(self) -> _Lane:
+        """Return the lane in which it waits for room."""
         return self.verb, self.fresh
 
 
@@ -64,14 +64,14 @@ class Turns:
     def add(self, question: Question, now: int, is_first: bool = False) -> None:
         """Queue a question behind those of its user, or before them."""
         self._by_session.setdefault(question.session, {})[question] = None
-        queue = self._queued.setdefault(question.lane, {}).setdefault(question.user, OrderedDict())
+        queue = self._queued.setdefault(question.lane(), {}).setdefault(question.user, OrderedDict())
         queue[question] = None
         queue.move_to_end(question, last=not is_first)
-        self._admit(question.lane, now)
+        self._admit(question.lane(), now)
 
     def remove(self, question: Question, now: int) -> None:
         """Forget a question, and give its room to the next one."""
-        lane, user = question.lane, question.user
+        lane, user = question.lane(), question.user
         del self._by_session[question.session][question]
         if not self._by_session[question.session]:
             del self._by_session[question.session]
@@ -95,7 +95,8 @@ class Turns:
         """Begin one question if the lane has room. One is enough, because each call follows a single change."""
         queued, running = self._queued[lane], self._running.setdefault(lane, Counter())
         share = LISTS_AT_ONCE if lane[0] in ("ls", "waits") else AT_ONCE
-        user = next((user for user in queued if running[user] < share), None)
+        # An answer to another node is a single step, so a second one would only delay that node's other lane.
+        user = next((user for user in queued if running[user] < (1 if isinstance(user, str) else share)), None)
         if user is None or running.total() >= FULL_SHARES * share:
             return
         queue = queued.pop(user)

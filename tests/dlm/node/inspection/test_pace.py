@@ -1,0 +1,84 @@
+"""Questions take a bounded share of a node's time, whichever node was asked."""
+
+from __future__ import annotations
+
+import pytest
+
+from dlm.modes import PR
+from dlm.node.inspection import pace, questions, turns
+from dlm.node.inspection.pace import Pace
+from dlm.node.inspection.questions import Questions
+from tests.dlm.bus import MS
+from tests.dlm.crowd import Crowd
+from tests.mutation import fails_with, reverted
+from vsync.testing.mutants import Mutant
+
+NO_REST = Mutant("questions never rest", "", (Pace.allows, " and now >= self.rest_until", ""))
+ENDLESS_TURN = Mutant("a turn takes all questions", "", (Pace.allows, "self._spent < TURN and ", ""))
+
+
+def share_of_lists(asked: int, cost: int) -> float:
+    crowd = Crowd(300, cost=cost)
+    lists = [crowd.ls(asked) for _ in range(12)]
+    crowd.worked = 0
+    took = crowd.until(lambda: all(each.is_done for each in lists))
+    assert [each.complete_rows for each in lists] == [300] * 12
+    return crowd.worked / took
+
+
+@pytest.mark.parametrize("asked", [1, 2], ids=["own clients", "another node"])
+@fails_with(NO_REST, reverted(Pace.measure, "SLOW_RESTS * took", "took // 2"))
+def test_lists_leave_a_slow_node_most_of_its_time(asked: int) -> None:
+    assert share_of_lists(asked, cost=500) < 0.33
+
+
+@pytest.mark.parametrize("asked", [1, 2], ids=["own clients", "another node"])
+@fails_with(NO_REST)
+def test_lists_leave_a_fast_node_a_third_of_its_time(asked: int) -> None:
+    assert 0.5 < share_of_lists(asked, cost=100) < 0.7
+
+
+@fails_with(Mutant("no credit for one page", "", (Pace.measure, " - CREDIT_US", "")))
+def test_one_page_on_an_idle_node_has_no_pause() -> None:
+    crowd = Crowd(500, cost=20)
+    began = crowd.now
+    assert len(crowd.reply(crowd.ask(1, "ls"))) == 500
+    assert crowd.now - began == crowd.worked
+
+
+@fails_with(Mutant("a rest has no limit", "", (Pace.measure, "LONGEST_REST_US)", "1 << 60)")))
+def test_a_pause_of_the_process_costs_only_one_rest() -> None:
+    crowd = Crowd(1)
+    crowd.ask(1, "show", name=b"0000")
+    crowd.now += 900 * MS
+    assert crowd.reply(crowd.ask(1, "show", name=b"0000"), pace.LONGEST_REST_US / 1e6)["holders"]
+
+
+@fails_with(ENDLESS_TURN, reverted(Questions.deliver, "now != self.pace.began", "True"))
+def test_one_input_with_many_questions_is_a_short_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A node of 0.5.0 does not limit its questions."""
+    monkeypatch.setattr(turns, "LISTS_AT_ONCE", 100)
+    crowd = Crowd(128, cost=10)
+    asked = [crowd.ask(2, "ls") for _ in range(40)]
+    assert all(len(crowd.reply(rid)) == 128 for rid in asked)
+    assert crowd.longest_turn <= 2 * pace.TURN * crowd.cost
+
+
+@pytest.mark.parametrize("verb", ["why", "history", "held_at", "waits", "show"])
+@fails_with(NO_REST)
+def test_every_search_waits_for_the_end_of_a_rest(verb: str) -> None:
+    crowd = Crowd(128, cost=500)
+    crowd.ask(1, "ls")
+    rid = crowd.ask(1, verb, name=b"0000", position=crowd[1].table.applied)
+    assert crowd.until(lambda: isinstance(crowd.result(rid), dict)) > pace.SLOW_US
+
+
+@fails_with(reverted(Questions._batch, "len(entry.resource.locks) if", "1 if"))
+def test_a_step_takes_fewer_names_if_they_have_many_locks() -> None:
+    crowd = Crowd(0, cost=10)
+    for name in range(6):
+        for _ in range(questions.BATCH):
+            crowd.lock(1, b"%d" % name, PR)
+        crowd.run()
+    assert len(crowd.reply(crowd.ask(1, "ls"))) == 6
+    assert crowd.longest_turn < 2 * questions.BATCH * crowd.cost

@@ -1,0 +1,220 @@
+"""Users and nodes take turns with their questions. Waiting delays an answer, and does not change it."""
+
+from __future__ import annotations
+
+import pytest
+
+from dlm.node.inspection import questions, turns
+from dlm.node.inspection.questions import Questions
+from dlm.node.inspection.turns import Question, Turns
+from dlm.table.messages import Kind
+from tests.dlm.bus import LEASE, MS
+from tests.dlm.crowd import GREEDY, OTHER, Crowd
+from tests.mutation import fails_with, reverted
+from vsync.testing.mutants import Mutant
+
+
+@pytest.fixture
+def short_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(questions, "PAGE_NAMES", 8)
+    monkeypatch.setattr(questions, "BATCH", 4)
+
+
+@pytest.fixture
+def no_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The asking node sends all its questions simultaneously, as 0.5.0 does."""
+    monkeypatch.setattr(turns, "LISTS_AT_ONCE", 1000)
+
+
+def bug(name: str, function, old: str, new: str) -> Mutant:
+    return Mutant(name, "", (function, old, new))
+
+
+@pytest.mark.parametrize("asked", [1, 2])
+@fails_with(bug("one user takes a whole lane", Turns._admit, "else share)", "else 99)"))
+def test_many_lists_of_one_user_hardly_delay_another_user(asked: int) -> None:
+    crowd = Crowd(300, cost=200)
+    for session in range(100, 140):
+        crowd.ls(asked, crowd.connect(asked, session, 1000))
+    crowd.until(lambda: crowd.lists[0].is_done)
+    assert len(crowd[asked].service.questions.turns.begun) <= turns.LISTS_AT_ONCE
+    assert crowd.reply(crowd.ask(asked, "show", OTHER, name=b"0007"), 0.5)["holders"]
+    other = crowd.ls(asked, OTHER)
+    crowd.until(lambda: other.is_done)
+    assert other.complete_rows == 300
+    assert sum(each.is_done for each in crowd.lists) < 10
+
+
+@fails_with(bug("steps ignore the user", Turns.take, "self._last_turn.get(each.user, 0)", "0"))
+def test_the_next_step_belongs_to_the_user_who_has_waited_longest() -> None:
+    crowd = Crowd(128, cost=500)
+    crowd.ask(1, "ls")
+    greedy = [crowd.ask(1, "why", name=b"0000") for _ in range(40)]
+    crowd.reply(crowd.ask(1, "why", OTHER, name=b"0000"))
+    assert sum(crowd.result(rid) is not None for rid in greedy) <= 1
+
+
+@fails_with(
+    bug("a lane has no limit", Turns._admit, " or running.total() >= FULL_SHARES * share", ""),
+    bug("a lane prefers its first user", Turns._admit, "queued[user] = queue", "queued |= {user: queue} | {each: queued.pop(each) for each in [*queued]}"),
+)  # fmt: skip
+def test_many_users_share_a_few_unfinished_pages() -> None:
+    crowd = Crowd(4)
+    sessions = [crowd.connect(2, user, user) for user in range(100, 120)]
+    asked = [[crowd.ask(2, "ls", session) for _ in range(6)] for session in sessions]
+    assert len(crowd.kinds(2)) == turns.FULL_SHARES * turns.LISTS_AT_ONCE
+    crowd.reply(asked[-1][0])
+    assert not any(crowd.result(own[-1]) for own in asked)
+    assert all(len(crowd.reply(rid)) == 4 for own in asked for rid in own)
+
+
+@fails_with(bug("lists advance together", Turns.add, "last=not is_first", "last=True"))
+def test_the_lists_of_one_user_finish_one_after_the_other(short_pages: None) -> None:
+    crowd = Crowd(40)
+    lists = [crowd.ls(2) for _ in range(30)]
+    crowd.until(lambda: any(each.is_done for each in lists))
+    assert sum(bool(each.rows) for each in lists) <= 2 * turns.LISTS_AT_ONCE
+    assert crowd.until(lambda: all(each.is_done for each in lists)) < questions.READING_US
+    assert {each.complete_rows for each in lists} == {40}
+
+
+@fails_with(bug("pages ignore a slow reader", Questions._ls, "BATCH < len(page) < limit", "False"))
+def test_a_client_that_reads_nothing_gets_few_pages(short_pages: None) -> None:
+    crowd = Crowd(40)
+    asked, began = [crowd.ask(1, "ls") for _ in range(6)], crowd.now
+    assert all(len(crowd.reply(rid)) == 8 for rid in asked)
+    assert crowd.now - began >= 2 * questions.READING_US
+
+
+@fails_with(bug("fresh questions share a lane", Question.lane, "self.fresh", "False"))
+def test_fresh_questions_that_wait_for_the_grace_period_delay_no_others() -> None:
+    crowd = Crowd(4)
+    crowd.kill(3)
+    crowd.view([1, 2])
+    fresh = [crowd.ask(2, verb, name=b"0000") for verb in ("ls_fresh", "show_fresh") for _ in range(100)]
+    assert all(crowd.reply(crowd.ask(2, verb, name=b"0000"), 0.1) for verb in ("ls", "show"))
+    assert not any(map(crowd.result, fresh))
+    assert all(map(crowd.reply, fresh))
+
+
+@fails_with(reverted(Questions.catch_up, "yield from self._until_current(question)  #", "#"))
+def test_a_fresh_list_waits_for_a_grace_period_that_begins_before_its_turn() -> None:
+    crowd = Crowd(1)
+    rid = crowd.ask(2, "ls_fresh")
+    crowd.now += 100 * MS  # a slow turn, so node 2 rests
+    crowd.sequence()
+    crowd.deliver()
+    crowd.kill(1)
+    crowd.view([2, 3])
+    assert crowd.reply(rid) == []
+    assert not crowd.valid_handles()
+
+
+@fails_with(bug("a busy master counts as silent", Questions.rows, "are_busy or not", "not"))
+def test_a_list_waits_for_a_master_that_answers_other_questions(no_limit: None) -> None:
+    crowd = Crowd(128, cost=500)
+    lists = [crowd.ls(2) for _ in range(30)]
+    assert crowd.until(lambda: all(each.is_done for each in lists)) > 2 * questions.PATIENCE_US
+    assert {each.complete_rows for each in lists} == {128}
+
+
+@fails_with(
+    bug("slow answers use up the patience", Questions.rows, "if are_busy or not question.awaited", "if False")
+)
+def test_a_batch_that_needs_many_answers_outlasts_the_patience(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dlm.node.inspection.master_answers.ANSWER_BYTES", 1)
+    crowd = Crowd(4)
+    rid = crowd.ask(2, "ls")
+    for _ in range(4):
+        crowd[1].service.questions.pace.rest_until = crowd.now + questions.PATIENCE_US // 2
+        crowd.until(lambda: Kind.ANSWER in crowd.kinds(1))
+        crowd.sequence()
+    assert [len(row["holders"] or ()) for row in crowd.reply(rid)] == [1] * 4
+
+
+@fails_with(bug("the own queue uses up the patience", Questions.rows, "end += replica.now - question.due", "pass"))
+def test_a_question_looks_again_after_a_long_wait_for_its_turn() -> None:
+    crowd = Crowd(1)
+    crowd.lock(2, b"0000")
+    crowd.sequence()
+    crowd.deliver()
+    rid = crowd.ask(3, "show", name=b"0000")  # during the handover
+    crowd[3].service.questions.pace.rest_until = crowd.now + 2 * questions.PATIENCE_US
+    crowd.until(lambda: not crowd.busy)
+    crowd.call(1, "unlock", h=1)
+    crowd.call(2, "unlock", h=2)
+    for _ in range(40):  # until the name is private again
+        crowd.run()
+        crowd.call(1, "unlock", h=crowd.lock(1, b"0000")[1])
+    crowd.lock(1, b"0000")
+    row = crowd.reply(rid)
+    assert row["state"] == "private"
+    assert row["holders"]
+
+
+@fails_with(
+    bug("waiting QUESTIONs have no limit", Questions._queue_answer, ">= ASKED_BYTES", ">= 1 << 60"),
+    bug("answered QUESTIONs stay counted", Questions._answer, "-= QUESTION_BYTES + len(keys)", "-= 0"),
+)
+def test_a_master_stores_few_questions_of_a_node(no_limit: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(questions, "ASKED_BYTES", 10 * questions.QUESTION_BYTES)
+    crowd = Crowd(128, cost=10)
+    asked = [crowd.ask(2, "ls") for _ in range(30)]
+    crowd.sequence()
+    crowd.deliver()
+    assert len(crowd[1].service.questions.turns._by_session[-2]) <= 10
+    assert crowd.reply(crowd.ask(3, "show", name=b"0000"), 0.1)["holders"]
+    assert all(crowd.reply(rid)[0]["holders"] for rid in asked)
+
+
+@fails_with(
+    bug("a name waits behind lists", Questions._queue_answer, "len(keys) > 1", "True"),
+    bug("many answers begin together", Turns._admit, "(1 if", "(share if"),
+)
+def test_a_master_answers_about_one_name_before_the_lists_of_the_same_node(no_limit: None) -> None:
+    crowd = Crowd(128, cost=200)
+    asked = [crowd.ask(2, "ls") for _ in range(100)]
+    assert crowd.reply(crowd.ask(2, "show", OTHER, name=b"0000"))["holders"]
+    assert sum(crowd.result(rid) is not None for rid in asked) <= 4
+
+
+@fails_with(
+    bug("stale QUESTIONs are answered", Questions._answer, "< STALE_US", "< 1 << 60"),
+    bug("a stale QUESTION costs a turn", Questions._answer, "self.turns.give_back(question)", "pass"),
+)
+def test_a_master_skips_questions_whose_answers_would_be_late(no_limit: None) -> None:
+    crowd = Crowd(4)
+    master = crowd[1].service.questions
+    master.pace.rest_until = crowd.now + questions.STALE_US + LEASE
+    for _ in range(5):
+        crowd.ask(2, "ls")
+    crowd.until(lambda: crowd.now > master.pace.rest_until - LEASE // 2 - 100 * MS)
+    crowd.close(2, GREEDY)
+    crowd.ask(2, "ls", OTHER)
+    own = [crowd.ask(1, "why", name=b"0000") for _ in range(5)]
+    crowd.until(lambda: Kind.ANSWER in crowd.kinds(1))
+    assert crowd.kinds(1) == [Kind.ANSWER]
+    assert sum(crowd.result(rid) is not None for rid in own) <= 2
+    assert not any(each.session == -2 for each in master.turns.begun)
+
+
+@fails_with(reverted(Questions.entered, "while self._asked_bytes", "while False"))
+def test_a_view_drops_the_questions_of_other_nodes() -> None:
+    """Their answers would describe a table whose grace period the asking node has not waited for."""
+    crowd = Crowd(1)
+    crowd[1].service.questions.pace.rest_until = crowd.now + LEASE
+    rid = crowd.ask(2, "show", name=b"0000")
+    crowd.run()
+    crowd.view([1, 2, 3])
+    assert not crowd[1].service.questions.turns.begun
+    assert crowd.reply(rid)["holders"]
+
+
+@fails_with(reverted(Questions._offset, "now - SLACK_US) -", "0) -"))
+def test_a_delayed_answer_has_the_right_times() -> None:
+    crowd = Crowd(1)
+    since = crowd.now
+    crowd[2].service.questions._offsets[1] = 10**9  # as wrong as before the first answer of another host
+    crowd[1].service.questions.pace.rest_until = crowd.now + LEASE
+    row = crowd.reply(crowd.ask(2, "show", name=b"0000"))
+    assert abs(row["holders"][0]["since_us"] - since) <= questions.SLACK_US
