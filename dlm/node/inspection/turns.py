@@ -6,7 +6,7 @@ lanes, because fresh questions may wait for a grace period, which must not delay
 
 from __future__ import annotations
 
-from collections import Counter, OrderedDict
+from collections import OrderedDict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
@@ -57,7 +57,7 @@ class Turns:
         self.begun: dict[Question, None] = {}
         self._by_session: dict[int, dict[Question, None]] = {}
         self._queued: dict[_Lane, dict[int | str, OrderedDict[Question, None]]] = {}  # the next user comes first
-        self._running: dict[_Lane, Counter[int | str]] = {}  # no count is 0
+        self._running: dict[_Lane, list[int | str]] = {}  # the user of each question that has begun
         self._last_turn: dict[int | str, int] = {}  # by user
         self._turn = 0
 
@@ -77,7 +77,7 @@ class Turns:
             del self._by_session[question.session]
         if question in self.begun:
             del self.begun[question]
-            self._running[lane] -= Counter([user])
+            self._running[lane].remove(user)
             self._admit(lane, now)
         else:
             del self._queued[lane][user][question]
@@ -93,17 +93,19 @@ class Turns:
 
     def _admit(self, lane: _Lane, now: int) -> None:
         """Begin one question if the lane has room. One is enough, because each call follows a single change."""
-        queued, running = self._queued[lane], self._running.setdefault(lane, Counter())
+        queued, running = self._queued[lane], self._running.setdefault(lane, [])
         share = LISTS_AT_ONCE if lane[0] in ("ls", "waits") else AT_ONCE
         # An answer to another node is a single step, so a second one would only delay that node's other lane.
-        user = next((user for user in queued if running[user] < (1 if isinstance(user, str) else share)), None)
-        if user is None or running.total() >= FULL_SHARES * share:
+        user = next(
+            (each for each in queued if running.count(each) < (1 if isinstance(each, str) else share)), None
+        )
+        if user is None or len(running) >= FULL_SHARES * share:
             return
         queue = queued.pop(user)
         question, _ = queue.popitem(last=False)
         if queue:
             queued[user] = queue
-        running[user] += 1
+        running.append(user)
         question.due, self.begun[question] = now, None
 
     def take(self, now: int) -> Question | None:

@@ -55,9 +55,14 @@ def test_the_next_step_belongs_to_the_user_who_has_waited_longest() -> None:
 
 
 @fails_with(
-    bug("a lane has no limit", Turns._admit, " or running.total() >= FULL_SHARES * share", ""),
-    bug("a lane prefers its first user", Turns._admit, "queued[user] = queue", "queued |= {user: queue} | {each: queued.pop(each) for each in [*queued]}"),
-)  # fmt: skip
+    bug("a lane has no limit", Turns._admit, " or len(running) >= FULL_SHARES * share", ""),
+    bug(
+        "a lane prefers its first user",
+        Turns._admit,
+        "queued[user] = queue",
+        "self._queued[lane] = {user: queue} | queued",
+    ),
+)
 def test_many_users_share_a_few_unfinished_pages() -> None:
     crowd = Crowd(4)
     sessions = [crowd.connect(2, user, user) for user in range(100, 120)]
