@@ -45,6 +45,12 @@ class Crowd(Bus):
         self.lists.append(Listing(self, node, session, args))
         return self.lists[-1]
 
+    def rest(self, node: int, micros: int) -> None:
+        """Let a node work on no question for so long, as if other users had their turns."""
+        pace = self[node].service.questions.pace
+        pace.measure(self.now)
+        pace.rest_until = self.now + micros
+
     def until(self, condition: Callable[[], object], seconds: float = 60) -> int:
         """Let the nodes and the clients work. Return how long the condition has taken."""
         began = self.now

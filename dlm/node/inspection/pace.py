@@ -17,7 +17,7 @@ CREDIT_US = 30_000  #: of rest that may be owed, so that one page on an idle nod
 #: No turn needs this much CPU time. The daemon has used up its CPU quota, or is busy with locks.
 SLOW_US = 40_000
 SLOW_RESTS = 3  #: the rest after a slow turn, in multiples of its duration
-LONGEST_REST_US = 500_000  #: after one turn, which may have included a pause of the whole process
+LONGEST_REST_US = 500_000  #: a turn may have included a pause of the process, and other nodes wait for answers
 
 
 class Pace:
@@ -42,6 +42,7 @@ class Pace:
         """Begin a new turn, and add the rest that the previous one requires."""
         if self.began:
             took = now - self.began
-            rest = min(took // 2 if took < SLOW_US else SLOW_RESTS * took, LONGEST_REST_US)
-            self.rest_until = max(self.rest_until, self.began - CREDIT_US) + took + rest
+            rest = took // 2 if took < SLOW_US else SLOW_RESTS * took
+            until = max(self.rest_until, self.began - CREDIT_US) + took + rest
+            self.rest_until = min(until, now + LONGEST_REST_US)
             self.began = self._spent = 0

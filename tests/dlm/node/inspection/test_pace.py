@@ -51,7 +51,8 @@ def test_a_pause_of_the_process_costs_only_one_rest() -> None:
     crowd = Crowd(1)
     crowd.ask(1, "show", name=b"0000")
     crowd.now += 900 * MS
-    assert crowd.reply(crowd.ask(1, "show", name=b"0000"), pace.LONGEST_REST_US / 1e6)["holders"]
+    rid = crowd.ask(1, "show", name=b"0000")
+    assert crowd.until(lambda: crowd.result(rid)) == pace.LONGEST_REST_US
 
 
 @fails_with(ENDLESS_TURN, reverted(Questions.deliver, "now != self.pace.began", "True"))

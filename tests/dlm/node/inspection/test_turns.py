@@ -131,7 +131,7 @@ def test_a_batch_that_needs_many_answers_outlasts_the_patience(monkeypatch: pyte
     crowd = Crowd(4)
     rid = crowd.ask(2, "ls")
     for _ in range(4):
-        crowd[1].service.questions.pace.rest_until = crowd.now + questions.PATIENCE_US // 2
+        crowd.rest(1, questions.PATIENCE_US // 2)
         crowd.until(lambda: Kind.ANSWER in crowd.kinds(1))
         crowd.sequence()
     assert [len(row["holders"] or ()) for row in crowd.reply(rid)] == [1] * 4
@@ -144,7 +144,7 @@ def test_a_question_looks_again_after_a_long_wait_for_its_turn() -> None:
     crowd.sequence()
     crowd.deliver()
     rid = crowd.ask(3, "show", name=b"0000")  # during the handover
-    crowd[3].service.questions.pace.rest_until = crowd.now + 2 * questions.PATIENCE_US
+    crowd.rest(3, 2 * questions.PATIENCE_US)
     crowd.until(lambda: not crowd.busy)
     crowd.call(1, "unlock", h=1)
     crowd.call(2, "unlock", h=2)
@@ -190,7 +190,7 @@ def test_a_master_answers_about_one_name_before_the_lists_of_the_same_node(no_li
 def test_a_master_skips_questions_whose_answers_would_be_late(no_limit: None) -> None:
     crowd = Crowd(4)
     master = crowd[1].service.questions
-    master.pace.rest_until = crowd.now + questions.STALE_US + LEASE
+    crowd.rest(1, questions.STALE_US + LEASE)
     for _ in range(5):
         crowd.ask(2, "ls")
     crowd.until(lambda: crowd.now > master.pace.rest_until - LEASE // 2 - 100 * MS)
@@ -207,7 +207,7 @@ def test_a_master_skips_questions_whose_answers_would_be_late(no_limit: None) ->
 def test_a_view_drops_the_questions_of_other_nodes() -> None:
     """Their answers would describe a table whose grace period the asking node has not waited for."""
     crowd = Crowd(1)
-    crowd[1].service.questions.pace.rest_until = crowd.now + LEASE
+    crowd.rest(1, LEASE)
     rid = crowd.ask(2, "show", name=b"0000")
     crowd.run()
     crowd.view([1, 2, 3])
@@ -220,6 +220,6 @@ def test_a_delayed_answer_has_the_right_times() -> None:
     crowd = Crowd(1)
     since = crowd.now
     crowd[2].service.questions._offsets[1] = 10**9  # as wrong as before the first answer of another host
-    crowd[1].service.questions.pace.rest_until = crowd.now + LEASE
+    crowd.rest(1, LEASE)
     row = crowd.reply(crowd.ask(2, "show", name=b"0000"))
     assert abs(row["holders"][0]["since_us"] - since) <= questions.SLACK_US
