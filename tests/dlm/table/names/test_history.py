@@ -14,6 +14,7 @@ from dlm.table.names.history import _holders as holders_of
 from dlm.table.names.packing import contents
 from dlm.table.names.past import held_at
 from dlm.table.table import Table
+from tests.dlm.asking import ask
 from tests.dlm.bus import MS, Bus
 
 KEY = key_of("default", b"R")
@@ -21,7 +22,7 @@ KEY = key_of("default", b"R")
 
 def words(bus: Bus, node: int, name: bytes = b"R", **args: Any) -> list[str]:
     """The events of a name at a node: what, and a + for what it has decided alone."""
-    answer = bus.result(bus.call(node, "history", name=name, **args))
+    answer = ask(bus, node, "history", name=name, **args)
     return [row["what"] + ("+" if row["own"] else "") for row in answer["events"]]
 
 
