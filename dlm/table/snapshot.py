@@ -267,6 +267,7 @@ def _put(table: TableState, row: tuple[Any, ...]) -> None:
     table.names[key] = entry
     table.fit_names()
     table.placements[entry.placement] += 1
+    table.mastered += entry.owner == table.me
     table.spaces.count(key, entry.owner, 1)
     if entry.placement is Placement.HANDOVER:
         table.handovers[key] = None

@@ -74,3 +74,25 @@ def test_one_program_cannot_exhaust_the_memory_of_any_node(cluster, limit_memory
         until(lambda: not is_short("a"), "the end of the shortage")
         leaker.acquire("more", timeout=60)
     assert len(log_lines(a, " dlm.memory_short ")) == 1
+
+
+def test_a_daemon_warns_before_value_blocks_can_exhaust_it(cluster, limit_memory):
+    """The limited daemon has no clients, and no block is written."""
+    a, b, c = cluster.nodes
+
+    def warns(name):
+        rows = status(cluster, name)["services"]["dlm"]["findings"]
+        return "values_exceed_memory" in [row["code"] for row in rows]
+
+    limit_memory(c, 0.4)
+    with dlm.connect(a.url) as operator:
+        operator.create_space("big", value_limit=64 << 10)
+    with dlm.connect(a.url, space="big") as here, dlm.connect(b.url, space="big") as there:
+        names = range(limit_of(Path(f"/proc/{c.pid}")) >> 16)
+        held = [client.acquire(f"n{number}", "NL", timeout=60) for number in names for client in (here, there)]
+        until(lambda: log_lines(c, " dlm.values_exceed_memory "), "the line in the log")
+        assert warns("c")
+        assert not warns("a") or limit_of(Path("/proc/self"))  # the tests themselves may have a limit
+        assert all(each.valid for each in held)
+    until(lambda: not warns("c"), "the end of the warning")
+    assert len(log_lines(c, " dlm.values_exceed_memory ")) == 1

@@ -62,6 +62,7 @@ class Vitals:
         self._view = core.view
         self._own_memory: tuple[int, int] | None = None  # percentage and limit, while a threshold is near
         self._fullest: MemoryUse | None = None
+        self._memory_limit = 0
 
     def start(self, socket: Path | None, pages: Path | None, *looks: Callable[[], None]) -> None:
         """Begin to watch and to tell. ``looks`` are called each second.
@@ -101,7 +102,11 @@ class Vitals:
             self._tell_soon()
 
     def memory_measured(self, post: Callable[[Callable[[], None]], None], used: int, limit: int) -> None:
-        """Called by the thread of the ``MemoryWatch``. It wakes the node's thread only if something has changed."""
+        """Called by the thread of the ``MemoryWatch``. Without a limit it does not wake the node's thread."""
+        if limit or self._memory_limit:
+            self._memory_limit = limit
+            with contextlib.suppress(NotConnected):
+                post(self._check_memory_limit)
         percent, me = notable_percent(used, limit), self._core.me.node
         own = (percent, limit) if percent else None
         uses = [MemoryUse(me, *own)] if own else []
@@ -114,6 +119,10 @@ class Vitals:
             self._own_memory, self._fullest = own, use
             with contextlib.suppress(NotConnected):
                 post(partial(self._memory_changed, use))
+
+    def _check_memory_limit(self) -> None:
+        for service in self._core.services:
+            service.check_memory_limit(self._memory_limit)
 
     def _memory_changed(self, use: MemoryUse | None) -> None:
         self._core.memory_measured(use, boot_us())

@@ -8,7 +8,7 @@ from random import Random
 from dlm.table.lockspace_options import Options as SpaceOptions
 from dlm.testing.programs.habits import CACHING, CONVERTING, HEALTHY, Habits
 from dlm.testing.random_clients import LockOptions
-from dlm.testing.swarm.budgets import SMALL_CAPS, Budgets, draw_budgets
+from dlm.testing.swarm.budgets import SMALL_CAPS, Budgets, draw_budgets, draw_value_room
 from dlm.testing.swarm.full_stops.scripts import Script, draw_script, with_rare_parts
 from vsync.testing.faults.health import LEAST_LEASE, ROTATIONS
 from vsync.testing.simulator.options import LinkOptions, Options, scaled
@@ -143,7 +143,8 @@ def draw_short_memory(seed: int) -> Plan:
     assert plan.locks.programs is not None
     locks = replace(plan.locks, programs=replace(plan.locks.programs, other_users=0.9))
     budgets = {name: value for name, value in plan.budgets.items() if name not in SMALL_CAPS}
-    return replace(plan, locks=locks, budgets=budgets, memory_limit=rng.choice([85_000, 100_000, 120_000]))
+    limit = rng.choice([85_000, 100_000, 120_000])
+    return replace(plan, locks=locks, budgets={**budgets, **draw_value_room(rng, limit)}, memory_limit=limit)
 
 
 def _with_hold_limits(plan: Plan) -> Plan:
