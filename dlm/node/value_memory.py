@@ -20,7 +20,7 @@ from vsync.status.locks import ServiceFinding
 __all__ = ["TOO_LARGE", "ValueMemory"]
 
 CODE = "values_exceed_memory"
-TOO_LARGE = f"dlm.{CODE}"
+TOO_LARGE = "dlm.values_exceed_memory"
 DAEMON_BYTES = 72 << 20  #: a daemon without locks, with a full flight recorder and messages in flight
 ENTRY_BYTES = 250  #: of any name, at every node (docs/performance.md)
 CONTENTS_BYTES = 1000  #: of the locks of a name, where they are stored
@@ -60,7 +60,8 @@ class ValueMemory:
         """Return what is wrong if the names with full blocks need more than this share of the room for them."""
         if not self._limit:
             return ""
-        rest = DAEMON_BYTES + ENTRY_BYTES * len(self._replica.table.names)
+        table = self._replica.table
+        rest = DAEMON_BYTES + ENTRY_BYTES * len(table.names)
         needed = int(OVERHEAD * self._needed())
         if needed <= share * max(self._limit - rest, self._limit // NEGLIGIBLE):
             return ""
