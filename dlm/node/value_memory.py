@@ -11,6 +11,7 @@ clients hold it, but only the master stores that of a private name. The history 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 
 from dlm.node.locks.handles import Sessions
 from dlm.replication.replica import Replica
@@ -62,29 +63,27 @@ class ValueMemory:
             return ""
         table = self._replica.table
         rest = DAEMON_BYTES + ENTRY_BYTES * len(table.names)
-        needed = int(OVERHEAD * self._needed())
-        if needed <= share * max(self._limit - rest, self._limit // NEGLIGIBLE):
+        room = share * max(self._limit - rest, self._limit // NEGLIGIBLE)
+        # The first estimate is too high, but usually spares the scan of the vacant names.
+        if self._needed(()) <= room or (needed := self._needed(table.vacant)) <= room:
             return ""
         return (
             f"this daemon would need about {-(-(rest + needed) >> 20)} MiB if the value blocks of all held locks "
             f"were written in full, but its memory limit is {self._limit >> 20} MiB"
         )
 
-    def _needed(self) -> int:
-        """Return the bytes of the names whose locks this node stores, with full blocks.
-
-        The time depends only on the number of lockspaces, and on ``protocol.VACANT_KEPT``.
-        """
+    def _needed(self, vacant: Iterable[bytes]) -> int:
+        """Return the bytes of the names whose locks this node stores, with full blocks."""
         table = self._replica.table
         shared = Counter({space: masters.get(0, 0) for space, masters in table.spaces.masters.items()})
         private = Counter({space: masters.get(table.me, 0) for space, masters in table.spaces.masters.items()})
         shared["default"] = table.placements[SHARED] - shared.total()
         private["default"] = table.mastered - private.total()
-        shared.subtract(key[: key.index(0)].decode() or "default" for key in table.vacant)
+        shared.subtract(key[: key.index(0)].decode() or "default" for key in vacant)
         # The private names include those that were released in the last seconds, which have no block. But each
         # one that is held has a lock of this node, and that is charged with a full block.
         charged = self._sessions.counts.size + self._sessions.orphans.size
-        return self._bytes(shared) + min(self._bytes(private), charged)
+        return int(OVERHEAD * (self._bytes(shared) + min(self._bytes(private), charged)))
 
     def _bytes(self, names: Counter[str]) -> int:
         """A released lockspace may still have names, which are about to be removed."""

@@ -66,7 +66,7 @@ _OF_MEMORY = (
     Mutant("memory: only the value blocks of a node's own locks count", "VALUES",
         (ValueMemory._needed, "self._bytes(shared) + min(self._bytes(private), charged)", "charged")),
     Mutant("memory: the value blocks of vacant names count", "VALUES",
-        (ValueMemory._needed, "in table.vacant", "in ()")),
+        (ValueMemory._needed, "in vacant", "in ()")),
     Mutant("memory: each measurement logs the warning about value blocks", "VALUES",
         (ValueMemory.check, "self._is_logged = True", "pass")),
 )  # fmt: skip
