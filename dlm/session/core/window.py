@@ -83,6 +83,8 @@ class Window:
         self.unsent: OrderedDict[int, Unsent] = OrderedDict()  #: by the number of their first lock, oldest first
         self._channel, self._driver, self._clock_us, self._service = channel, driver, clock_us, service
         self._size = FIRST_SIZE
+        # A program's own stand-in for a channel cannot count, and so gets no window.
+        self._unanswered: Callable[[], int] = channel.unanswered if isinstance(channel, Channel) else int
         # The worker writes the rest.
         self._is_busy = False  #: it is sending, or waits for the node's answer
         self._answer: Reply | None = None
@@ -92,7 +94,7 @@ class Window:
     def has_room(self) -> bool:
         """True if a request may be sent directly. The caller then reduces ``room``."""
         if self.room <= 0 and not self._is_busy:
-            self.room = self._size - self._channel.unanswered()  # all others have been read
+            self.room = self._size - self._unanswered()  # all others have been read
         return self.room > 0 and not self.unsent
 
     def add(self, request: Unsent) -> Unsent:

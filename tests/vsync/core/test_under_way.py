@@ -22,6 +22,7 @@ def test_a_session_beyond_its_users_share_is_held_until_the_messages_have_left(s
         one.request(session, 0, "group", "send", {"group": "g", "data": bytes(size)}, cores.now)
 
     for _ in range(2):  # the second time the share is whole again
+        one.admission.left = 2 * limits.MESSAGES  # as on a busy ring of fast nodes
         while len(one.engine.queue) <= most:  # nothing is carried out meanwhile
             assert not one.under_way.held
             send(7)

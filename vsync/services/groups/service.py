@@ -47,7 +47,7 @@ GROUP_DATA_LIMIT = 1 << 18  #: of all members of a group: a view must fit into o
 BEHIND = 64  #: jobs that wait for one group, from which on batches of local members wait, too
 BATCH_HEAD = 6  #: bytes that packing adds to a message alone in its batch
 MAX_LISTINGS = 256  #: that wait, of one user
-_NEW_WORK = frozenset({"join", "join_with", "join_owned", "send", "sends"})
+_NEW_WORK = frozenset({"join", "join_with", "join_owned", "send"})
 
 _OLD_LIBRARY = (
     "this program uses a vsync library older than 0.3.0, whose replicas this vsyncd does not support: "
@@ -169,7 +169,7 @@ class GroupService(Service):
 
     def new_work(self, verb: str, args: Args) -> int:
         """A batch is one message of the ring. One for a single member lets a replica recover its state."""
-        return int(verb in _NEW_WORK and "to" not in args)
+        return int(verb in _NEW_WORK or (verb == "sends" and args.get("to") is None))
 
     def request(self, session: int, rid: int, verb: str, args: Args, now: int) -> None:
         """Carry out ``ls``, ``replicas``, ``flush`` or one of ``_verbs``."""
