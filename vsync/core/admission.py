@@ -5,16 +5,18 @@ would stall a ring of slow ones for so long that the roll call excludes a health
 its clients' work costs, at whichever member that is, and derives an *allowance* from it:
 
 1. A service says how much new work a request brings (``Service.new_work``). Releases, and all that keeps or
-   recovers a lock, bring none. They wait only behind earlier requests of their own session. A request that has
-   needed no message costs nothing, because the token never waits for more than one turn of the event loop.
-2. When the allowance is spent, new work waits here. Each visit renews the allowance. The users that wait take
-   turns, and so do the sessions of each user. A stalled ring renews it too, so that timeouts and tries get answers.
+   recovers a lock, bring none. They wait here only behind earlier requests of their own session. A request that
+   has needed no message costs nothing, because the token never waits for more than one turn of the event loop.
+2. When the allowance is spent, new work waits here. Each visit renews the allowance. The user who has got least
+   goes first, and the sessions of a user take turns.
 3. If the time between two visits exceeds the target, the allowance shrinks to what would have fitted, but never
    below ``LEAST``. If it is spent in less time, it grows. An idle ring rests for longer than the target, so every
    burst begins with short visits. That matters, because the roll call forgives only a few long ones.
+4. A stalled ring renews the allowance too. If overload cannot be the cause, the node takes what a user may have
+   queued, so that timeouts and tries get the same answers in a failure as on an idle node.
 
 The quickest rotation of the ring counts as the delay of the network, which less work would not shorten.
-``under_way`` limits how many requests wait here.
+``under_way`` stops reading the sessions of a user who has too many requests here.
 """
 
 from __future__ import annotations
@@ -23,7 +25,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
 
+from vsync import limits
 from vsync.ring import Engine
+from vsync.ring.states import OPERATIONAL
 
 __all__ = ["Admission", "Waiting"]
 
@@ -57,7 +61,9 @@ class Admission:
         self.waiting: dict[int, deque[Waiting]] = {}  #: by session
         self._exempt: deque[int] = deque()
         self._was_exempt = False  #: the entry that was taken last
-        self._turns: dict[int, deque[int]] = {}  #: by user, the next one first: its sessions
+        self._turns: dict[int, deque[int]] = {}  #: by user: its sessions, the next one first
+        self._got: dict[int, int] = {}  #: by user: the work that was taken from here since nothing waited
+        self._least_got = 0  #: at the last turn
         self._is_alone = True  #: a ring of one can exclude nobody, and its token visits only for messages
         self._taken = 0  #: before the last visit. That visit has sent it, so the present rotation shows its cost
         self._was_spent = False  #: at the last visit
@@ -90,20 +96,25 @@ class Admission:
         if self._was_exempt:
             session = self._exempt.popleft()
         else:
-            user = next(iter(self._turns))
-            sessions = self._turns.pop(user)
-            session = sessions.popleft()
-            if sessions:
-                self._turns[user] = sessions
+            user = min(self._turns, key=self._got.__getitem__)
+            session = self._turns[user].popleft()
+            if not self._turns[user]:
+                del self._turns[user]
+            self._least_got = self._got[user]
+            self._got[user] += self.waiting[session][0].work
         entry = self.waiting[session].popleft()
         if self.waiting[session]:
             self._line_up(session)
         else:
             del self.waiting[session]
+        if not self.waiting:
+            self._got.clear()
         return entry
 
     def _line_up(self, session: int) -> None:
         first = self.waiting[session][0]
+        if first.work:  # a user saves nothing up while it asks for nothing
+            self._got[first.user] = max(self._got.get(first.user, 0), self._least_got)
         (self._turns.setdefault(first.user, deque()) if first.work else self._exempt).append(session)
 
     def window(self) -> int:
@@ -119,7 +130,7 @@ class Admission:
 
     def visit(self, engine: Engine, now: int) -> None:
         """The token was here: adapt the allowance, and renew it."""
-        ring, taken = engine.ring, self.allowance - self.left
+        ring, taken = engine.ring, max(self.allowance - self.left, 0)
         if engine.lease_basis is not None:
             self._quickest = min(self._quickest, ring.last_accepted - engine.lease_basis)
         took, target = max(now - self._visited_at - self._quickest, 1), int(TARGET * engine.timing.hold)
@@ -133,4 +144,5 @@ class Admission:
     def renew_if_stalled(self, engine: Engine, now: int) -> None:
         """Renew the allowance if no token comes. The ring's own timers fire often enough for that."""
         if now - self._renewed_at >= engine.timing.token_retransmit:
-            self.left, self._renewed_at = self.allowance, now
+            may_be_overload = self._was_spent and engine.state is OPERATIONAL
+            self.left, self._renewed_at = self.allowance if may_be_overload else limits.POSTPONED, now

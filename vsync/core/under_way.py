@@ -4,12 +4,14 @@ A session that submits a message beyond its user's share is *held*: the node tak
 messages ahead of that one have left. So an overload waits in the sockets of those who cause it, and the queue stays
 short for all others. A *place* is the number of messages that the node has submitted before.
 
-Requests that a service has postponed have a share, too. A session beyond it is held until no input is postponed.
+Requests that wait for their admission, or that a service has postponed, have a share too. A session beyond it is
+held until half of its user's share is free, and no service has postponed inputs. The requests that other users
+have waiting for admission must not count, or a greedy user would keep the renewals of all from being read.
 """
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from itertools import takewhile
 
 from vsync import limits
@@ -25,7 +27,8 @@ class UnderWay:
         self._messages: deque[tuple[int, int, int, int]] = deque()  #: place, user, bytes, weight
         self._used: dict[int, tuple[int, int]] = {}  #: by user: messages, bytes
         self.postponed: dict[int, int] = {}  #: by user: requests since the services last had none postponed
-        self._behind: set[int] = set()  #: sessions that are held for these
+        self._unadmitted = Counter[int]()  #: by user: requests that wait in ``Admission`` now
+        self._behind: dict[int, int] = {}  #: the sessions that are held for these two, with their users
 
     def add(self, session: int, uid: int, size: int, place: int, sent: int, weight: int = 1) -> None:
         """Count a message of ``size`` bytes ``weight`` times. ``sent`` messages have left the queue so far."""
@@ -44,19 +47,36 @@ class UnderWay:
     def postpone(self, session: int, uid: int, place: int) -> None:
         """Count a request that its service will handle later."""
         self.postponed[uid] = self.postponed.get(uid, 0) + 1
-        if self.postponed[uid] >= limits.POSTPONED:
+        self._hold_if_full(session, uid, place)
+
+    def await_admission(self, session: int, uid: int, place: int) -> None:
+        """Count a request that its service has not seen yet."""
+        self._unadmitted[uid] += 1
+        self._hold_if_full(session, uid, place)
+
+    def admitted(self, uid: int) -> None:
+        """Such a request goes to its service."""
+        self._unadmitted[uid] -= 1
+        if not self._unadmitted[uid]:
+            del self._unadmitted[uid]
+
+    def _hold_if_full(self, session: int, uid: int, place: int) -> None:
+        if self.postponed.get(uid, 0) + self._unadmitted[uid] >= limits.POSTPONED:
             self.held.setdefault(session, place)
-            self._behind.add(session)
+            self._behind[session] = uid
 
     def caught_up(self) -> None:
         """No request is postponed any more."""
         self.postponed.clear()
-        self._behind.clear()
 
     def release(self, sent: int) -> list[int]:
         """Return the sessions that may go on now that ``sent`` messages have left."""
         due = takewhile(lambda session: self.held[session] <= sent, self.held)
-        free = [session for session in due if session not in self._behind]
+        free = [session for session in due if session not in self._behind or self._has_room(self._behind[session])]
         for session in free:
             del self.held[session]
+            self._behind.pop(session, None)
         return free
+
+    def _has_room(self, uid: int) -> bool:
+        return uid not in self.postponed and self._unadmitted[uid] <= limits.POSTPONED // 2

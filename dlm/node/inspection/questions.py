@@ -25,6 +25,7 @@ from dlm.node.inspection.master_answers import Answer, Answers
 from dlm.node.inspection.pace import TURN, Pace
 from dlm.node.inspection.turns import Question, Turns
 from dlm.node.lockspaces.access import LockspaceAccess
+from dlm.replication.outbox import Mark
 from dlm.replication.replica import Replica, State
 from dlm.replication.schedule import Stage
 from dlm.table import bodies
@@ -64,7 +65,7 @@ class Questions:
         self._answers = answers
         self.turns = Turns()
         self.pace = Pace(replica.schedule)
-        self.unsent: deque[tuple[bytes, bool]] = deque()  #: what a full send queue has refused; in safe order?
+        self.unsent: deque[tuple[bytes, bool, Mark]] = deque()  #: payload, in safe order?, what must precede it
         self._asked_bytes = Counter[int]()  #: of the QUESTIONs that wait here, by node
         self._last_answer: dict[int, int] = {}  #: when each node last answered any question of this one
         self._small_rows: set[int] = set()  #: sessions whose last page had room for all names
@@ -89,12 +90,11 @@ class Questions:
 
         A further page precedes the user's new lists. Otherwise all lists would advance together, and none finish.
         """
-        is_further = not after.endswith(b"\0")
-        for each in self.turns.begun if is_further else ():
+        for each in self.turns.begun:
             if each.has_replied and each.session == question.session and each.due > self._replica.now:
                 each.due = self._replica.now
                 break
-        self.add(question, self._ls(question, prefix, after, limit), is_further)
+        self.add(question, self._ls(question, prefix, after, limit), is_first=not after.endswith(b"\0"))
 
     def close(self, session: int) -> None:
         """A client has gone."""
@@ -296,14 +296,16 @@ class Questions:
 
     def send(self, kind: Kind, body: tuple[Any, ...], safe: bool = False) -> None:
         """Send a message that does not change the table. A view may drop it."""
-        self.unsent.append((encode(kind, NO_RING, 0, body), safe))
+        self.unsent.append((encode(kind, NO_RING, 0, body), safe, self._replica.outbox.mark()))
         self.flush()
 
     def flush(self) -> None:
         """Submit what waits, behind this node's operations: a client sees its own release in a fresh answer."""
         self._replica.flush()
         while self.unsent:
-            payload, safe = self.unsent[0]
+            payload, safe, operations = self.unsent[0]
+            if self._replica.open and not self._replica.outbox.has_sent(operations):
+                return  # they leave with one of the next tokens
             try:
                 self._host.submit(payload, safe=safe)
             except Backpressure:

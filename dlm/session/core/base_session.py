@@ -171,9 +171,9 @@ class BaseSession:
         self, verb: str, args: dict[str, Any], records: Sequence[Record], deadline: Deadline, waits: bool
     ) -> Reply:
         """Send a request for new locks, now or in its turn. ``waits``: the caller's next step is ``outcome``."""
-        if not self.window.has_room():
+        if not self.window.has_room(len(records)):
             return self.window.add(Unsent(verb, args, records, deadline))
-        self.window.room -= 1
+        self.window.room -= len(records)
         return self.request(verb, args, None, reply_wait_s(deadline) if waits else 0)
 
     def request_all(self, verb: str, requests: Sequence[tuple[Mapping[str, Any], Reply]]) -> None:
@@ -212,13 +212,10 @@ class BaseSession:
     async def outcome(self, reply: Reply, name: bytes, deadline: Deadline) -> Any:
         """As ``answer``, for a request whose timeout the node counts. Raises ``LockTimeout`` if it does not."""
         wait, trying = self.driver.wait, deadline.timeout == 0
-        if isinstance(reply, Unsent) and not await wait(reply.done, _usual_s(reply.limit), reply):
-            if not reply.is_sent:
+        if not await wait(reply.done, 0 if reply.is_overdue else _usual_s(deadline), reply):
+            if isinstance(reply, Unsent) and not await wait(reply.has_left, reply.limit.rest(), reply, reply.sent):
                 reply.give_up()
                 raise replies.no_daemon(name, deadline.timeout, replies.UNREAD)
-            reply.is_overdue = True
-        usual = 0 if reply.is_overdue else _usual_s(deadline)
-        if not await wait(reply.done, usual, reply):
             probe = self.probe(is_shared=not trying)  # a try must know that its own request has been read
             if not await wait(reply.done, GRACE_S, reply) and not probe.settled:
                 raise replies.no_daemon(name, deadline.timeout, replies.SILENT)

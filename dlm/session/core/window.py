@@ -3,16 +3,17 @@
 In the connection they would delay the releases and renewals behind them, and would cost the node work after their
 callers have given up. So a session sends only a *window* of them, and then asks the node for the size of the next
 one. The node answers when it has read all that came before. A request that waits for a holder has been read, so it
-does not count, however long its reply takes.
+does not count, however long its reply takes. A multi-lock counts for all its names.
 
-Only the worker sends what waits here, in FIFO order. The program's threads add and remove entries in single steps,
-and ``room`` may be off by a few, so nothing needs a mutex.
+Only ``_step`` sends what waits here, in FIFO order. It runs in the janitor or the event loop. The program's
+threads add and remove entries in single steps, and ``room`` may be off by a few, so nothing needs a mutex.
 """
 
 from __future__ import annotations
 
 import contextlib
 import itertools
+import sys
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
@@ -23,7 +24,7 @@ from dlm.session.flows import Driver
 from vsync.errors import RequestFailed
 from vsync.ipc.channel import Channel
 from vsync.ipc.framing import encode
-from vsync.ipc.reply import Reply
+from vsync.ipc.reply import Reply, Signal
 
 __all__ = ["Unsent", "Window"]
 
@@ -31,7 +32,6 @@ FIRST_SIZE = 16  #: until the node has named one
 OLD_NODE_SIZE = 64  #: for a node of 0.5.0, which refuses the question
 #: A request needs about so many of the node's answers to be granted. One that has less time left is passed over.
 ANSWERS_PER_GRANT = 3
-_POLL_S = 1.0  # only keeps the worker's thread alive between two windows
 
 
 class Requester(Protocol):
@@ -41,7 +41,7 @@ class Requester(Protocol):
     life: Life
 
     def withdraw_if_given_up(self) -> None:
-        """The worker has just sent the request, perhaps behind the unlock that was meant to withdraw it."""
+        """The window has just sent the request, perhaps behind the unlock that was meant to withdraw it."""
 
 
 class Unsent(Reply):
@@ -52,7 +52,7 @@ class Unsent(Reply):
 
     def __init__(self, verb: str, args: dict[str, Any], records: Sequence[Requester], deadline: Deadline) -> None:
         super().__init__()
-        self.verb, self.args, self.records = verb, args, records
+        self.verb, self.args, self.records, self.sent = verb, args, records, Signal()
         #: A short timeout limits the wait for a holder, not that for a turn. A try waits for as long as
         #: ``BaseSession.outcome`` lets a sent one remain unread.
         self.limit = Deadline(2 * GRACE_S) if deadline.timeout == 0 else deadline.patient()
@@ -60,6 +60,10 @@ class Unsent(Reply):
     def has_less_time_than(self, seconds: float) -> bool:
         """True if its caller gives up sooner. The first half of its time always counts as enough."""
         return self.limit.timeout is not None and self.limit.within(seconds) < min(seconds, self.limit.timeout / 2)
+
+    def has_left(self) -> bool:
+        """True if it no longer waits in the window, and was not passed over."""
+        return self.is_sent or self.settled
 
     def give_up(self) -> None:
         """Its time is over. Make sure that no unlock follows a request that the node will never get."""
@@ -76,8 +80,6 @@ class Unsent(Reply):
 class Window:
     """The new lock requests of one session."""
 
-    _wake: Callable[[], None]
-
     def __init__(self, channel: Channel, driver: Driver, clock_us: Callable[[], int], service: str) -> None:
         self.room = FIRST_SIZE  #: so many may be sent directly, unless others wait
         self.unsent: OrderedDict[int, Unsent] = OrderedDict()  #: by the number of their first lock, oldest first
@@ -85,24 +87,22 @@ class Window:
         self._size = FIRST_SIZE
         # A program's own stand-in for a channel cannot count, and so gets no window.
         self._unanswered: Callable[[], int] = channel.unanswered if isinstance(channel, Channel) else int
-        # The worker writes the rest.
+        # ``_step`` writes the rest.
         self._is_busy = False  #: it is sending, or waits for the node's answer
         self._answer: Reply | None = None
         self._asked_at = 0
         self._delays = 0.0, 0.0  #: of the last two answers, in seconds. A single stall says nothing about the next
 
-    def has_room(self) -> bool:
-        """True if a request may be sent directly. The caller then reduces ``room``."""
+    def has_room(self, locks: int = 1) -> bool:
+        """True if a request for so many locks may be sent directly. The caller then reduces ``room``."""
         if self.room <= 0 and not self._is_busy:
-            self.room = self._size - self._unanswered()  # all others have been read
+            self.room = self._size - locks * self._unanswered()  # the node has read all other requests
         return self.room > 0 and not self.unsent
 
     def add(self, request: Unsent) -> Unsent:
         """Let a request wait for its turn."""
         if not self._channel.local:
-            encode([request.args])  # the caller must get that error, not the worker
-        if "_wake" not in vars(self):  # few sessions need a worker, and none may get two
-            vars(self).setdefault("_wake", self._driver.worker("dlm-window", self._step))
+            encode([request.args])  # the caller must get that error
         self.unsent[request.records[0].serial] = request
         if not self._is_busy:  # read last, as ``_step`` reads ``unsent`` last
             self._wake()
@@ -118,43 +118,47 @@ class Window:
             if request.args["space"] == space and self.withdraw(serial):
                 request.settle(None, RequestFailed("canceled", "the lockspace was closed"))
 
-    def _step(self) -> float | None:
+    def _wake(self) -> None:
+        self._driver.later(self._step)
+
+    def _step(self) -> None:
         answer = self._answer
         if answer is not None and not answer.settled:
-            return _POLL_S
+            return
         self._is_busy, self._answer = True, None
         room, self.room = self.room, 0
         if answer is not None:
             self._delays = self._delays[1], (self._clock_us() - self._asked_at) / 1e6
             offered = int(answer.result["requests"]) if answer.error is None else OLD_NODE_SIZE
             room = self._size = min(offered, 2 * self._size) or 1  # many sessions may get the same large offer
-        room -= self._send(
-            len(self.unsent) if self._channel.end_reason else room
-        )  # at the end, each gets its error
+        room -= self._send(sys.maxsize if self._channel.end_reason else room)  # at the end, each gets its error
         if room <= 0 and self.unsent:
             self._ask()
-            return _POLL_S
+            return
         self.room, self._is_busy = room, False
-        return 0 if self.unsent else None
+        if self.unsent:
+            self._wake()
 
     def _send(self, room: int) -> int:
-        """Send the first requests, and return how many. Those that would be late yield to enough others."""
-        needed, batch = ANSWERS_PER_GRANT * min(self._delays), list[Unsent]()
+        """Send the first requests, and return for how many locks. Those that would be late yield to others."""
+        needed, batch, count = ANSWERS_PER_GRANT * min(self._delays), list[Unsent](), 0
         with contextlib.suppress(KeyError):
-            while len(batch) < room:
+            while count < room:
                 _, request = self.unsent.popitem(last=False)
-                has_rivals = len(self.unsent) >= room - len(batch)
+                has_rivals = len(self.unsent) * len(request.records) >= room - count
                 if request.limit.over or (has_rivals and request.has_less_time_than(needed)):
                     request.is_passed_over = True
                 else:
                     request.is_sent = True
                     batch.append(request)
+                    count += len(request.records)
         for verb, requests in itertools.groupby(batch, lambda each: each.verb):
             self._channel.request_all(self._service, verb, [(each.final_args(), each.settle) for each in requests])
         for request in batch:
             for record in request.records:
                 record.withdraw_if_given_up()
-        return len(batch)
+            request.sent.notify()
+        return count
 
     def _ask(self) -> None:
         self._answer, self._asked_at = Reply(), self._clock_us()

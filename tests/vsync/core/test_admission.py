@@ -3,7 +3,10 @@
 import pytest
 
 from dlm.modes import EX, NL
+from dlm.table.bodies import Cause
+from dlm.table.messages import Kind
 from tests.live.cores import Cores
+from vsync import limits
 from vsync.core.admission import LEAST, LEAST_WINDOW, MOST_WINDOW, TARGET
 from vsync.service import Credentials
 
@@ -15,6 +18,7 @@ class SlowCores(Cores):
 
     cost = 0
     is_cut = False
+    stop_when = bool  #: is asked after each output
 
     def __init__(self, count=2):
         self.visits, self._delivered = [], 0
@@ -33,6 +37,8 @@ class SlowCores(Cores):
         self._delivered, visited = delivered, self[1].engine.ring.last_accepted
         if [visited] != self.visits[-1:]:
             self.visits.append(visited)
+        if self.stop_when():
+            raise StopIteration
 
     def send(self, session, verb, service="dlm", **args):
         """Hand in a request without carrying anything out, and return the key of its answer."""
@@ -151,7 +157,7 @@ def test_neither_a_release_nor_the_end_of_a_session_overtakes_a_waiting_request(
 def test_a_stalled_ring_still_takes_requests():
     cores = SlowCores()
     cores.is_cut = True
-    cores.locks(GREEDY, 10 * LEAST)
+    cores.locks(GREEDY, 10 * limits.POSTPONED)
     cores.locks(OTHER, 1)
     cores.run(2 * cores[1].config.timing.token_retransmit)
     assert list(cores.admission.waiting) == [GREEDY]
@@ -186,3 +192,47 @@ def test_a_single_node_lets_nothing_wait():
     cores = SlowCores(1)
     cores.locks(GREEDY, 10 * LEAST)
     assert not cores.admission.waiting
+
+
+def test_users_get_equal_work_and_not_equal_turns():
+    cores = SlowCores()
+    cores.locks(GREEDY, LEAST)
+    large = [
+        cores.send(GREEDY, "lock_all", h=1_000 * n, locks=[(b"m%d/%d" % (n, part), EX) for part in range(50)])
+        for n in range(1, 10)
+    ]
+    small = cores.locks(OTHER, 100)
+    cores.until_answered(large + small)
+    order = list(cores.answers)
+    assert order.index(small[-1]) < order.index(large[3])
+
+
+def test_a_user_whose_requests_get_their_turns_is_not_held_for_those_of_another():
+    cores = SlowCores()
+    cores.cost, held = 1_000, set()
+    cores.locks(GREEDY, 20 * limits.POSTPONED)
+    for _ in range(limits.POSTPONED // 2):
+        keys = cores.locks(OTHER, 4)
+        while keys[-1] not in cores.answers:
+            cores[1].fire(cores.now)
+            cores._carry()
+        held |= cores[1].under_way.held.keys()
+    assert cores.admission.waiting
+    assert held == {GREEDY}
+
+
+def test_a_message_beside_the_table_does_not_overtake_the_operations_that_have_gathered():
+    cores = SlowCores()
+    cores.is_cut = True
+    cores.run(3_000_000)
+    cores.locks(GREEDY, 10 * LEAST)
+    cores.is_cut, node = False, cores[1].by_name["dlm"]
+    cores.stop_when = lambda: node.replica.open
+    with pytest.raises(StopIteration):
+        cores.run(5_000_000)
+    assert node.replica.outbox.unsent
+    node.questions.send(Kind.NO_HOLDERS, Cause(0, *cores[1].view.id, 0))
+    assert node.questions.unsent
+    cores.stop_when = bool
+    cores.run(500_000)
+    assert not node.questions.unsent

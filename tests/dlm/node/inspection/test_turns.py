@@ -85,10 +85,19 @@ def test_the_lists_of_one_user_finish_one_after_the_other(short_pages: None) -> 
 
 @fails_with(bug("pages ignore a slow reader", Questions._ls, "BATCH < len(page) < limit", "False"))
 def test_a_client_that_reads_nothing_gets_few_pages(short_pages: None) -> None:
+    """Its requests all come before the first reply. Later ones would not be read while its replies are unsent."""
     crowd = Crowd(40)
+    crowd.rest(1, 1000)
     asked, began = [crowd.ask(1, "ls") for _ in range(6)], crowd.now
     assert all(len(crowd.reply(rid)) == 8 for rid in asked)
     assert crowd.now - began >= 2 * questions.READING_US
+
+
+def test_single_pages_do_not_wait_for_each_other(short_pages: None) -> None:
+    crowd = Crowd(40)
+    began = crowd.now
+    assert all(len(crowd.reply(crowd.ask(1, "ls"))) == 8 for _ in range(10))
+    assert crowd.now - began < questions.READING_US
 
 
 @fails_with(bug("fresh questions share a lane", Question.lane, "self.fresh", "False"))

@@ -1,5 +1,7 @@
 """Excess lock requests wait in their own process. The tests pause a node, so that it reads nothing."""
 
+import threading
+
 import pytest
 
 import dlm
@@ -21,7 +23,7 @@ class Crowd:
     """One program on a ring of three, and all that it has sent."""
 
     def __init__(self, remote=False, nodes=3):
-        self.stage = KeepStage(nodes)
+        self.stage = KeepStage(nodes, stable=True)
         self.program, self.node = self.stage.program(1, remote), self.stage.cluster[1]
         self.client = self.program.client
         self.own = self.stage.call(self.program, lambda: self.client.acquire("own", cache=False))
@@ -64,7 +66,7 @@ def test_excess_requests_wait_and_are_sent_in_their_order(remote):
         else crowd.acquire(name)
         for number, name in enumerate(names)
     ]
-    assert crowd.names() == names[:FIRST_SIZE]
+    assert 0 < len(crowd.names()) < FIRST_SIZE
     assert all(held.valid for held in crowd.finish(calls))
     assert crowd.names() == names
 
@@ -194,7 +196,7 @@ def test_a_node_that_refuses_the_question_gets_windows_of_a_fixed_size(monkeypat
 
 @fails_with(reverted(Record.withdraw_if_given_up, FIRST, "return"))
 def test_an_unlock_that_overtakes_its_request_is_repeated():
-    """A thread can give up after the worker has taken its request from the window, and before the write."""
+    """A thread can give up after its request has left the window, and before the write."""
     crowd = Crowd()
     calls, channel = crowd.fill_window(), crowd.client.session.channel
     crowd.acquire("r")
@@ -202,12 +204,14 @@ def test_an_unlock_that_overtakes_its_request_is_repeated():
     request_all = channel.request_all
     channel.request_all = lambda *batch: (record.unlock(False), request_all(*batch))
     crowd.finish(calls)
+    crowd.stage.until(lambda: b"r" in crowd.names())
+    crowd.stage.cluster.advance(0.1)
     rival = crowd.stage.waiter()
     crowd.stage.cluster.advance(1)
     assert rival.ended()
 
 
-def test_threads_get_their_turns_through_the_worker(three, name, in_thread, monkeypatch):
+def test_threads_get_their_turns_through_the_janitor(three, name, in_thread, monkeypatch):
     monkeypatch.setattr(window, "FIRST_SIZE", 0)
     with three.client("a") as locks:
         held, granted, calls = locks.acquire(name), [], []
@@ -223,3 +227,32 @@ def test_threads_get_their_turns_through_the_worker(three, name, in_thread, monk
         for call in calls:
             call.outcome()
         assert granted == list(range(20))
+
+
+def test_a_multi_lock_counts_for_all_its_names():
+    crowd = Crowd()
+    crowd.node.pause()
+    for number in range(3):
+        names = [f"{number}/{part}" for part in range(FIRST_SIZE)]
+        crowd.begin(lambda names=names: crowd.client.all(*names).acquire())
+    assert crowd.count("lock_all") == 1
+
+
+def test_a_window_needs_no_new_thread(three, name, monkeypatch):
+    monkeypatch.setattr(window, "FIRST_SIZE", 0)
+    with three.client("a") as locks:
+        locks.show(name)
+        monkeypatch.setattr(threading.Thread, "start", None)
+        assert locks.acquire(name, timeout=30).valid
+
+
+@pytest.mark.parametrize("timeout", [0, 0.2])
+def test_a_crowd_gets_the_same_error_as_a_single_call_when_the_quorum_is_lost(timeout):
+    errors = []
+    for size in (1, CROWD):
+        crowd = Crowd()
+        crowd.client.connection.patience = 0
+        crowd.stage.cluster.partition({1}, {2, 3})
+        calls = crowd.finish([crowd.acquire(f"r{number}", timeout=timeout) for number in range(size)])
+        errors.append({(type(error), getattr(error, "reason", "") == "no_daemon") for error in calls})
+    assert errors[0] == errors[1]
