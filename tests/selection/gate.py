@@ -22,6 +22,7 @@ MAX_MAIN_CASE = 25.0
 NO_MAIN_CASES = (
     "tests/packages/",  # they share one build of the packages and the image, which the record charges to one file
     "tests/live/test_lock_costs.py",  # its counts of wake-ups rise while a hypervisor takes CPU time away
+    "tests/live/test_overload_isolation.py",  # a daemon with a tenth of a CPU feels such a pause ten times as long
 )
 QUICK_FUNCTION_REAL = 0.04
 QUICK_SHARED_CPU = 0.1
