@@ -55,7 +55,7 @@ class Program:
         self.stopped_until = self.cut_at = -HOUR  #: of the last time, by the scheduler
         self.unreachable_until = -HOUR  #: it can open no session until then
         self._timing = timing = world.cluster.options.timing
-        self._way = rng.choice([200, timing.lease // 50]) if remote else SOCKET_US
+        self.way = rng.choice([200, timing.lease // 50]) if remote else SOCKET_US  #: of a frame to the node, in µs
         self._other_clock = other_clock
         self._since = home.clock()
         self._ahead = rng.choice([HOUR, rng.randint(-timing.lease, timing.lease)]) if other_clock or remote else 0
@@ -91,7 +91,7 @@ class Program:
     async def _reach(self, node: SimNode) -> None:
         """Make this node the program's home. A remote program first needs a handshake, which may fail."""
         port = self.world.ports.get(node.id) if self.node is None else None
-        if port is not None and not await port.shake_hands(self.process, str(self.pid), self._way, self.roams):
+        if port is not None and not await port.shake_hands(self.process, str(self.pid), self.way, self.roams):
             raise NotConnected("the handshake has failed", url=URL)
         self.home = node
 
@@ -135,8 +135,8 @@ class Program:
         door = world.doors.get(self.home.id)
         if door is None or not door.open or door.node is not self.home or (self.node is None and self.home.leaving):
             raise NotConnected("no daemon listens", url=URL)
-        lag = lambda: self._way + int(rng.random() * self.lag)  # noqa: E731
-        seat, number = Seat(self.process, self.clock, lambda: self._way, lag, self.judge), world.new_number()
+        lag = lambda: self.way + int(rng.random() * self.lag)  # noqa: E731
+        seat, number = Seat(self.process, self.clock, lambda: self.way, lag, self.judge), world.new_number()
         if self.node is None:
             self.channel = RemoteChannel(seat, door, number, self.roams, Random(number), self._count)
         else:
@@ -191,14 +191,14 @@ class Program:
     def time_to_resume(self) -> int:
         """Return the µs that it may need to resume its locks at a working node: a lease, and a trip per batch."""
         options, keeper = self.world.cluster.options, self.client.connection.keeper
-        trip = 2 * options.nodes * options.links.delay_high + 2 * self._way + self.longest_lag
+        trip = 2 * options.nodes * options.links.delay_high + 2 * self.way + self.longest_lag
         return self._timing.lease + trip * (
             1 + max(len(keeper.locks), len(self.beliefs)) // self.world.habits.batch
         )
 
     def is_catching_up(self) -> bool:
         """True during and just after a stall. A real handle reads the waiting frames before it reports a loss."""
-        return self.process.scheduler.now <= self.stopped_until + 2 * self._way
+        return self.process.scheduler.now <= self.stopped_until + 2 * self.way
 
     # -- what the world does to it
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from dlm.testing.swarm import rare_states
-from dlm.testing.swarm.plan import Plan, draw_full_stop, draw_outages, draw_plan, draw_short_memory
+from dlm.testing.swarm.plan import Plan, draw_full_stop, draw_outages, draw_overload, draw_plan, draw_short_memory
 from dlm.testing.swarm.run import Outcome, run_plan
 from vsync.helpers.option_types import SEED
 from vsync.testing.tools.seeds import counts
@@ -29,6 +29,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     kind.add_argument("--full-stops", action="store_true", help="restart all nodes, or a majority, in each seed")
     kind.add_argument("--outages", action="store_true", help="let outages outlast the keep time in each seed")
     kind.add_argument("--memory", action="store_true", help="give the daemons a tiny memory limit in each seed")
+    kind.add_argument("--overload", action="store_true", help="give each seed slow CPUs and a greedy user")
     parser.add_argument("--health", action="store_true", help="count sick hosts and healthy time")
     args = parser.parse_args(argv)
     seeds = args.seeds if args.seed is None else [args.seed]
@@ -37,6 +38,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         "full_stops": draw_full_stop,
         "outages": draw_outages,
         "memory": draw_short_memory,
+        "overload": draw_overload,
     }
     chosen = next((name for name in kinds if getattr(args, name)), "")
     draw = kinds.get(chosen, draw_plan)

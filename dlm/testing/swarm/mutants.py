@@ -46,7 +46,8 @@ from dlm.table.failures import Failures
 from dlm.table.state import TableState
 from dlm.table.table import Table
 from dlm.testing.swarm.outage_mutants import OF_OUTAGES
-from dlm.testing.swarm.plan import draw_short_memory
+from dlm.testing.swarm.overload.mutants import OF_OVERLOAD
+from dlm.testing.swarm.plan import draw_overload, draw_short_memory
 from dlm.testing.swarm.run import run_full_stop, run_outages, run_plan, run_seed
 from vsync.config import new_cluster
 from vsync.core import saved_state
@@ -205,6 +206,7 @@ MUTANTS = (
     *_OF_KEPT_LOCKS,
     *_OF_FULL_STOPS,
     *OF_OUTAGES,
+    *OF_OVERLOAD,
     *_OF_MEMORY,
 )  # fmt: skip
 
@@ -215,6 +217,8 @@ def run_for(mutant: Mutant, seed: int) -> str:
         return run_outages(seed).rule
     if mutant in _OF_MEMORY:
         return run_plan(draw_short_memory(seed)).rule
+    if mutant in OF_OVERLOAD:
+        return run_plan(draw_overload(seed)).rule
     if mutant in _OF_FULL_STOPS:
         return run_full_stop(seed).rule
     return run_seed(seed, kept=mutant in _OF_KEPT_LOCKS).rule

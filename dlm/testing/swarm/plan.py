@@ -10,13 +10,15 @@ from dlm.testing.programs.habits import CACHING, CONVERTING, HEALTHY, Habits
 from dlm.testing.random_clients import LockOptions
 from dlm.testing.swarm.budgets import SMALL_CAPS, Budgets, draw_budgets, draw_value_room
 from dlm.testing.swarm.full_stops.scripts import Script, draw_script, with_rare_parts
+from dlm.testing.swarm.overload.scripts import NODES, SCALE, SCALED, SECOND, Overload, draw_overload_script
+from vsync.settings import INIT_SETTINGS
 from vsync.testing.faults.health import LEAST_LEASE, ROTATIONS
 from vsync.testing.simulator.options import LinkOptions, Options, scaled
 from vsync.types import QuorumConfig
 
 __all__ = [
-    "ACTS", "KEEP_TIMES", "LEASE", "TIMING", "TOKEN", "Plan", "draw_full_stop", "draw_outages", "draw_plan",
-    "draw_short_memory",
+    "ACTS", "KEEP_TIMES", "LEASE", "TIMING", "TOKEN", "Plan", "draw_full_stop", "draw_outages", "draw_overload",
+    "draw_plan", "draw_short_memory",
 ]  # fmt: skip
 
 #: Few rotations of an idle token and a short lease: a run spends its time on requests, not on waiting.
@@ -48,6 +50,7 @@ _STALLS = 0.1  #: the share of seeds with a keep time in which a majority stalls
 _FULL_STOPS = 0.03  #: the share of all seeds in which all nodes, or a majority, are stopped
 _WITH_OUTAGES = 0.04  #: the share of all seeds in which outages outlast the keep time
 _SHORT_MEMORY, _PINNED = 0.03, 4_000  #: the share of seeds with a memory limit, above those that tests name
+_OVERLOAD = 0.01  #: the share of seeds with slow CPUs and a burst, also above ``_PINNED``
 _RANDOM_FAULTS, _PLANNED = 0.2, 0.35  #: shares of those seeds; the others have disasters
 _YOUNG = 0.5  #: the share of planned seeds that end with a restart right after a burst of grants
 _RESTARTED_FIRST = 0.6  #: with ``kept``, the share of seeds with disasters whose locks have all been resumed before
@@ -100,6 +103,7 @@ class Plan:
     mixed: bool = False  #: the last node runs the last release
     full_stop: Script | None = None  #: it replaces the random faults and acts
     outages: tuple[str, ...] = ()  #: likewise
+    overload: Overload | None = None  #: likewise
     memory_limit: int = 0  #: of each daemon, in the bytes of ``MemoryLimit``
 
     @property
@@ -120,6 +124,8 @@ def draw_plan(seed: int, kept: bool = False) -> Plan:
         return draw_outages(seed)
     if seed > _PINNED and Random(f"swarm/memory/{seed}").random() < _SHORT_MEMORY:
         return draw_short_memory(seed)
+    if seed > _PINNED and Random(f"swarm/overload/{seed}").random() < _OVERLOAD:
+        return draw_overload(seed)
     plan = _draw_plan(seed, kept)
     has_disasters = plan.episodes and not plan.planned
     if kept and has_disasters and Random(f"swarm/moves1124/{seed}").random() < _RESTARTED_FIRST:
@@ -145,6 +151,26 @@ def draw_short_memory(seed: int) -> Plan:
     budgets = {name: value for name, value in plan.budgets.items() if name not in SMALL_CAPS}
     limit = rng.choice([85_000, 100_000, 120_000])
     return replace(plan, locks=locks, budgets={**budgets, **draw_value_room(rng, limit)}, memory_limit=limit)
+
+
+def draw_overload(seed: int) -> Plan:
+    """Return a run with the settings of ``vsync init``, slow CPUs, and a burst beside a few healthy programs."""
+    rng = Random(f"swarm/overload/plan/{seed}")
+    script = draw_overload_script(rng)
+    plan = _with_episodes(_with_kept_locks(_draw(seed), rng), rng, planned=True)
+    hop = rng.choice([200, 1_000])
+    ring = replace(
+        plan.ring, nodes=len(NODES), timing=INIT_SETTINGS.timing, links=LinkOptions(hop // 2, hop),
+        quorum=QuorumConfig(), packet_bytes=Options().packet_bytes // SCALE,
+        messages_per_visit=Options().messages_per_visit // SCALE, send_queue=Options().send_queue // SCALE,
+    )  # fmt: skip
+    programs = Habits(programs=1, interval=2 * SECOND, holders=2, staying=0.8, keeping=0.5, remote=0.3, **HEALTHY)
+    space = SpaceOptions(stable=True)
+    return replace(
+        plan, start=ring.timing.lease, ring=ring, locks=replace(plan.locks, programs=programs, space=space),
+        budgets=SCALED, created=space, spaces=("default",), owned=False, remote=True, opts_in=False, mixed=False,
+        episodes=(), planned=not script.loses_quorum, overload=script,
+    )  # fmt: skip
 
 
 def _with_hold_limits(plan: Plan) -> Plan:

@@ -32,8 +32,10 @@ from dlm.testing.swarm.full_stops.rules import FullStopRules
 from dlm.testing.swarm.memory import MemoryLimit
 from dlm.testing.swarm.operators import Operators
 from dlm.testing.swarm.outages import Outages
+from dlm.testing.swarm.overload.bursts import Bursts
+from dlm.testing.swarm.overload.waits import Waits
 from dlm.testing.swarm.plan import Plan
-from dlm.testing.swarm.rare_states import FULL_STOP_SEED, KEPT_SEED, OUTAGE_SEED
+from dlm.testing.swarm.rare_states import FULL_STOP_SEED, KEPT_SEED, OUTAGE_SEED, OVERLOAD_SEED
 from dlm.testing.swarm.recordings import Recordings
 from dlm.testing.table_watch import watch_table
 from dlm.testing.workload import LockPlugin
@@ -82,6 +84,8 @@ class SwarmPlugin(LockPlugin):
         if self.plan.outages:
             judges = Judges(self._losses.suspensions, self._losses.overdue)
             self.episodes = Outages(self.plan, self.programs, incidents, judges)
+        elif self.plan.overload is not None:
+            self.episodes = Bursts(self.plan, self.programs, incidents, self.plan.overload)
         elif self.plan.full_stop is None:
             self.episodes = Episodes(self.plan, self.programs, incidents)
         else:
@@ -96,12 +100,13 @@ class SwarmPlugin(LockPlugin):
         if self.programs.habits.limited:
             cluster.add(LimitRule(self.programs, incidents))
         cluster.add(PauseRule(self.programs))
+        cluster.add(Waits(self.programs))
         if self.plan.memory_limit:
             cluster.add(MemoryLimit(self.lockers, self.plan.memory_limit))
         if self.episodes.running:
             cluster.add(self.episodes)
         kind = OUTAGE_SEED if self.plan.outages else KEPT_SEED if self.plan.full_stop is None else FULL_STOP_SEED
-        self.programs.met[kind] += bool(self.plan.ring.timing.keep)
+        self.programs.met[OVERLOAD_SEED if self.plan.overload else kind] += bool(self.plan.ring.timing.keep)
         self.programs.met["seed with planned operations only"] += self.plan.planned
 
     def _draw_clients(self, options: LockOptions) -> RandomClients:

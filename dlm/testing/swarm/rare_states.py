@@ -6,12 +6,13 @@ from collections import Counter
 
 __all__ = [
     "ENOUGH_SEEDS", "FULL_STOP_SEED", "FULL_STOP_STATES", "KEPT_SEED", "OUTAGE_SEED", "OUTAGE_STATES",
-    "RARE_STATES", "gaps", "report",
+    "OVERLOAD_SEED", "OVERLOAD_STATES", "RARE_STATES", "gaps", "report",
 ]  # fmt: skip
 
 KEPT_SEED = "seed with a keep time"
 FULL_STOP_SEED = "seed with a full stop"
 OUTAGE_SEED = "seed with outages"
+OVERLOAD_SEED = "seed with overload"
 ENOUGH_SEEDS = 300  #: With fewer seeds that have a keep time, a state may be missed by chance.
 RARE_STATES = (
     KEPT_SEED,
@@ -117,7 +118,28 @@ OUTAGE_STATES = (
     "final loss: requested",
     "final loss: overdue for too long",
 )
-_STATES = {KEPT_SEED: RARE_STATES, FULL_STOP_SEED: FULL_STOP_STATES, OUTAGE_SEED: OUTAGE_STATES}
+OVERLOAD_STATES = (
+    OVERLOAD_SEED,
+    "requests waited in the window",
+    "request passed over",
+    "requests waited at the node",
+    "outbox paced",
+    "unlock passed waiting requests",
+    "keep passed waiting requests",
+    "timed call ended unsent",
+    "cancelled call ended unsent",
+    "multi call ended unsent",
+    "try call ended unsent",
+    "all waiters queued",
+    "program killed while its requests wait",
+    "crowd without a quorum",
+)
+_STATES = {
+    KEPT_SEED: RARE_STATES,
+    FULL_STOP_SEED: FULL_STOP_STATES,
+    OUTAGE_SEED: OUTAGE_STATES,
+    OVERLOAD_SEED: OVERLOAD_STATES,
+}
 
 
 def report(met: Counter[str]) -> list[str]:

@@ -62,7 +62,8 @@ def run_outages(seed: int) -> Outcome:
 def run_plan(plan: Plan) -> Outcome:
     """The same for a plan."""
     began, rule, text = time.process_time(), "", ""
-    with seldom_collected(), shrunk(SHORT_PAUSES if plan.ring.timing.keep else {}), shrunk(plan.budgets):
+    has_short_pauses = plan.ring.timing.keep and plan.overload is None  # that has the real timers
+    with seldom_collected(), shrunk(SHORT_PAUSES if has_short_pauses else {}), shrunk(plan.budgets):
         swarm = SwarmPlugin(plan)
         cluster = SimCluster(options=plan.ring, plugins=[swarm], keep_events=1)
         try:

@@ -24,7 +24,7 @@ def test_the_clients_of_a_killed_node_move_with_one_handshake_each(monkeypatch):
     steps, finish_step = [], port._finish_step
     port._finish_step = lambda number: (steps.append(number), finish_step(number))
     for program in programs:
-        program.goes_to, program._way = 2, STEP_US  # far away, so that the node could begin more meanwhile
+        program.goes_to, program.way = 2, STEP_US  # far away, so that the node could begin more meanwhile
     began = stage.cluster.now
     stage.cluster[1].crash()
     stage.until(lambda: {lock.key[0] for lock in stage.kept()} == {2}, KEEP_S)

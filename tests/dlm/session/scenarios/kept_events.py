@@ -69,7 +69,7 @@ class Trial:
         self.settle_s = 2 * LEASE_S if self.last_node == 3 else 0.6 * LEASE_S
         self.stage = stage = KeepStage(self.last_node, stable=kind == "stable")
         self.program, self.observer = stage.program(1, kind == "remote"), stage.program(self.last_node)
-        self.program._way = WAY_US if kind == "remote" else self.program._way
+        self.program.way = WAY_US if kind == "remote" else self.program.way
         self.program.judge = lambda judge=self.program.judge: (judge(), self.compare_with_table())  # at each frame
         self.threads = Threads(self.program)
         self.client, self.other = self.program.client, self.observer.client

@@ -1,0 +1,4 @@
+"""Seeds in which a greedy user offers slow daemons several times their capacity.
+
+``scripts`` has what a seed draws, ``bursts`` plays it with the ``callers``, and ``order`` watches the nodes.
+"""

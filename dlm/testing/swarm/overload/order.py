@@ -1,0 +1,88 @@
+"""The rules for the order in which a node passes the requests that it has read to its services.
+
+ORDER   The requests of a session keep their order, and its end does not overtake them.
+EXEMPT  Only new work waits, and whatever follows it in its session. Releases, KEEP and RESUME are not new work.
+TURNS   While a user waits for a turn, no other user gets two.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any
+
+from vsync.service import Service
+from vsync.testing.simulator.host import SimNode
+from vsync.testing.violation import Violation
+
+__all__ = ["NEW_LOCKS", "OrderRules"]
+
+NEW_LOCKS = frozenset({"lock", "lock_all"})
+
+
+def _is_new(verb: str, args: Mapping[str, Any]) -> bool:
+    return verb in NEW_LOCKS or verb in ("join", "send") or (verb == "convert" and bool(args["mode"]))
+
+
+class OrderRules:
+    """Watches the present process of a node."""
+
+    def __init__(self, node: SimNode, met: Counter[str]) -> None:
+        self.waiting: dict[int, deque[tuple[str, Mapping[str, Any]]]] = {}  #: by session
+        self.progress_at = 0  #: when new work was last passed on, or began to wait
+        self._node, self._met, core = node, met, node.core
+        self._overtaken: dict[int, Counter[int]] = {}  # by user: the turns of others since its last one
+        vars(core).update(request=partial(self._read, core.request))
+        for service in core.by_name.values():
+            self._watch(service)
+
+    def _watch(self, service: Service) -> None:
+        vars(service).update(request=partial(self._passed_on, service.request))
+        for end in ("hung_up", "interrupted", "close"):
+            vars(service)[end] = partial(self._ended, getattr(service, end))
+
+    def _read(
+        self, request: Callable[..., None], session: int, rid: int, service: str, verb: str,
+        args: Mapping[str, Any], now: int,
+    ) -> None:  # fmt: skip
+        if not self.waiting:
+            self.progress_at = self._node.cluster.scheduler.now
+        is_first = session not in self.waiting
+        self.waiting.setdefault(session, deque()).append((verb, args))
+        request(session, rid, service, verb, args, now)
+        if is_first and session in self.waiting and not _is_new(verb, args):
+            raise Violation("EXEMPT", f"node {self._node.id} lets {verb} of session {session} wait")
+        if is_first and session not in self.waiting and self.waiting and verb in ("unlock", "keep", "resume"):
+            self._met[f"{verb} passed waiting requests"] += 1
+
+    def _passed_on(
+        self, request: Callable[..., None], session: int, rid: int, verb: str, args: Mapping[str, Any], now: int
+    ) -> None:
+        queue = self.waiting.get(session, deque())
+        if not any(each is args for _, each in queue):  # the service calls itself
+            request(session, rid, verb, args, now)
+            return
+        if queue.popleft()[1] is not args:
+            raise Violation("ORDER", f"node {self._node.id}: {verb} of session {session} has overtaken a request")
+        if not queue:
+            del self.waiting[session]
+        if _is_new(verb, args):
+            self.progress_at = self._node.cluster.scheduler.now
+            self._count_turn(session)
+        request(session, rid, verb, args, now)
+
+    def _count_turn(self, session: int) -> None:
+        sessions = self._node.core.sessions
+        user = sessions[session].uid
+        others = {sessions[each].uid for each, queue in self.waiting.items() if _is_new(*queue[0])} - {user}
+        self._overtaken = {other: self._overtaken.get(other, Counter()) for other in sorted(others)}
+        for other, turns in self._overtaken.items():
+            turns[user] += 1
+            if turns[user] > 1:
+                raise Violation("TURNS", f"node {self._node.id}: user {user} has overtaken user {other} twice")
+
+    def _ended(self, end: Callable[..., None], session: int, *more: Any) -> None:
+        if session in self.waiting:
+            raise Violation("ORDER", f"node {self._node.id}: the end of session {session} overtakes its requests")
+        end(session, *more)
