@@ -34,7 +34,7 @@ class Greedy:
         self.program = program
         self.calls = 0  #: in progress
         self.waiters = 0  #: that have begun
-        self.grants: list[int] = []  #: their times
+        self.grants: list[int] = []  #: their times. A waiter counts when it is sent, as the holder stays
         self.release_began: int | None = None  #: that of its first lock, until the node has confirmed it
         self._first: AsyncHandle | None = None
         self._has_window = has_window
@@ -77,6 +77,8 @@ class Greedy:
         """A request for new locks has reached the node's socket. Raises ``Violation``."""
         for name in [args["name"]] if "name" in args else [row[0] for row in args["locks"]]:
             self._arrived.add(name)
+            if name == HOT:
+                self.grants.append(self._clock.now)
             if self._clock.now > self._ended.get(name, self._clock.now) + self.program.way:
                 raise Violation("UNSENT", f"{self.program} has sent the request for {name!r} after its call ended")
 
