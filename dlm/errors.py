@@ -51,6 +51,7 @@ class DLMError(Exception):
     """
 
     rule = ""
+    _is_busy = False  # the node runs, but has too much to read. A move would only withdraw all that waits there
 
     def __init__(self, message: str = "") -> None:
         super().__init__(message)

@@ -22,7 +22,8 @@ def check(table: TableState) -> None:
     table.failures.invariants()
     counted = [sum(entry.placement is form for entry in names.values()) for form in Placement]
     assert counted == table.placements, "the forms of names are miscounted"
-    assert table.mastered == sum(each.owner == table.me for each in names.values()), "own names are miscounted"
+    if table.me:  # the table of a recording belongs to no node
+        assert table.mastered == sum(each.owner == table.me for each in names.values()), "own names are miscounted"
     assert table.keys.page(b"", b"", len(names) + 1) == sorted(names), "the sorted names are wrong"
     spaces = Spaces()
     for key, entry in names.items():

@@ -21,7 +21,7 @@ The quickest rotation of the ring counts as the delay of the network, which less
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -37,6 +37,7 @@ LEAST = 16
 TARGET = 1 / 3
 #: The range of ``window``. A larger one would delay the releases behind it if the node suddenly became slow.
 LEAST_WINDOW, MOST_WINDOW = 4, 256
+ASKING_US = 2_000_000  #: a session counts for so long after it has asked for a window
 _UNKNOWN = 1 << 62
 
 
@@ -64,6 +65,7 @@ class Admission:
         self._turns: dict[int, deque[int]] = {}  #: by user: its sessions, the next one first
         self._got: dict[int, int] = {}  #: by user: the work that was taken from here since nothing waited
         self._least_got = 0  #: at the last turn
+        self._askers: OrderedDict[int, int] = OrderedDict()  #: when each session last asked, oldest first
         self._is_alone = True  #: a ring of one can exclude nobody, and its token visits only for messages
         self._taken = 0  #: before the last visit. That visit has sent it, so the present rotation shows its cost
         self._was_spent = False  #: at the last visit
@@ -117,11 +119,20 @@ class Admission:
             self._got[first.user] = max(self._got.get(first.user, 0), self._least_got)
         (self._turns.setdefault(first.user, deque()) if first.work else self._exempt).append(session)
 
-    def window(self) -> int:
-        """Return how many new requests a session may send before it asks again. Overload divides one visit."""
-        is_overloaded = (self.left <= 0 or self._was_spent) and not self._is_alone
-        share = self.allowance // (len(self.waiting) + 1) if is_overloaded else MOST_WINDOW
-        return min(max(share, LEAST_WINDOW), MOST_WINDOW)
+    def window(self, session: int, now: int) -> int:
+        """Return how many new requests a session may send before it asks again.
+
+        The sessions that ask share the largest window, because a slow node may spend its time on reading alone.
+        They share one visit if the allowance is what limits the node.
+        """
+        self._askers.pop(session, None)
+        self._askers[session] = now
+        while self._askers[oldest := next(iter(self._askers))] < now - ASKING_US:
+            del self._askers[oldest]
+        share = MOST_WINDOW // len(self._askers)
+        if (self.left <= 0 or self._was_spent) and not self._is_alone:
+            share = min(share, self.allowance // (len(self.waiting) + 1))
+        return max(share, LEAST_WINDOW)
 
     def view_installed(self, is_alone: bool) -> None:
         """Begin again, because a new member may be slower."""

@@ -37,7 +37,7 @@ class NodeHost(Host, Protocol):
     def in_view(self) -> bool:
         """True if the ring is the one of the current view."""
 
-    def window(self) -> int:
+    def window(self, session: int) -> int:
         """Return how many new requests a session should send before it asks again."""
 
     def apply_node_list(self, node_list: NodeList, keep: bool) -> None:

@@ -74,7 +74,7 @@ class StatusService(Service):
             most = BRIEF_GROUPS if args.get("brief") else None
             host.groups.list_for(session, partial(self._reply_status, session, rid), now, most=most)
         elif verb == "window":
-            host.reply(session, rid, {"requests": host.window()})
+            host.reply(session, rid, {"requests": host.window(session)})
         elif verb == "members":
             host.reply(session, rid, [self._node_row(peer.node) for peer in host.config.peers])
         elif verb == "groups":

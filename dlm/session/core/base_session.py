@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Self, cast
 
 from dlm.arguments import VALUE_LIMIT
-from dlm.errors import ForkedProcess, InvalidRequest, NotConnected
+from dlm.errors import DLMError, ForkedProcess, InvalidRequest, NotConnected
 from dlm.session import replies
 from dlm.session.core.lock_cache import CachedLocks
 from dlm.session.core.states import DAEMON_GONE, EVICTED, FORKED, RESUMABLE_REASONS, SUSPENDED
@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 SERVICE = "dlm"
 STOPPING = "stopping"  #: a phase of a node; the other one is ``draining``
 MARGIN_S = 0.05  #: the node counts a timeout; the client begins to doubt so long after it
+_HEARD_US = 1_500_000  #: less than a try waits for its node, and more than the pause between two renewals
 _CLIENT_FAULTS = frozenset({"slow", "protocol"})  #: codes with which a running daemon closes a local session
 
 
@@ -215,13 +216,19 @@ class BaseSession:
         if not await wait(reply.done, 0 if reply.is_overdue else _usual_s(deadline), reply):
             if isinstance(reply, Unsent) and not await wait(reply.has_left, reply.limit.rest(), reply, reply.sent):
                 reply.give_up()
-                raise replies.no_daemon(name, deadline.timeout, replies.UNREAD)
+                raise self._unread(name, deadline, replies.UNREAD)
             probe = self.probe(is_shared=not trying)  # a try must know that its own request has been read
             if not await wait(reply.done, GRACE_S, reply) and not probe.settled:
-                raise replies.no_daemon(name, deadline.timeout, replies.SILENT)
+                raise self._unread(name, deadline, replies.SILENT)
             if not await wait(reply.done, TRY_PATIENCE_S - 2 * GRACE_S if trying else 0, reply):
                 raise replies.explained(replies.too_late(name, deadline.timeout), probe)
         return replies.result(reply, name, deadline.timeout, self.driver.blocks)
+
+    def _unread(self, name: bytes, deadline: Deadline, why: str) -> DLMError:
+        """Return the exception for a request that the node has not read in time."""
+        error, pace = replies.no_daemon(name, deadline.timeout, why), self.channel.pace if self.is_remote else None
+        error._is_busy = pace is not None and self.clock_us() - pace.heard < _HEARD_US
+        return error
 
     def probe(self, is_shared: bool = True) -> Reply:
         """Ask why the node defers replies. A daemon that runs answers that immediately.

@@ -15,6 +15,7 @@ from contextvars import Context
 from random import Random
 from typing import Any, TypeVar
 
+from dlm.session.core.window import Window
 from dlm.session.deadline import CLOCK
 from dlm.session.flows import CANCEL_SCOPE, Flow, Owner
 from dlm.session.janitor import do
@@ -63,8 +64,7 @@ class Process:
         self.tasks: list[Task] = []
         self.current: Task | None = None
         self._chores: list[Any] = []
-        #: The garbage collector may call this at any moment, so it schedules nothing.
-        self.later: Callable[[Any], object] = self._chores.append
+        self.later: Callable[[Any], object] = self._later
         self._rng = rng
         self._ran = ran
         self._numbers = itertools.count(1)
@@ -195,6 +195,12 @@ class Process:
         if task.interrupted:
             task.interrupted = False
             raise Interrupted
+
+    def _later(self, chore: Any) -> None:
+        """The garbage collector may add a chore at any moment, so only one that it never adds wakes the process."""
+        self._chores.append(chore)
+        if isinstance(getattr(chore, "__self__", None), Window):
+            self._run_soon()
 
     def _wake(self, task: Task) -> None:
         task.ready = True

@@ -2,6 +2,7 @@
 
 CALM      The view does not change. If the greedy user's node was cut off, that holds from its return.
 FAIR      Another user's lock and its release take at most ``FAIR_US``. HELD excuses no loss of a lock.
+          As the guarantee says, that time begins when the node has sent what gathered while it had no quorum.
 PROGRESS  With the window, locks are granted in each second of the burst, and normally soon after it. A node whose
           ring has stalled still takes on requests, so that their timeouts run.
 RELEASE   The unsent requests of a single greedy program do not delay its release for as long as a lease.
@@ -205,15 +206,19 @@ class Bursts(Episodes):
     def _locks_on(self, part: bytes) -> int:
         """Return how many locks and requests the greedy user's node knows on the names that contain this.
 
-        A release cannot reach the others while the node is cut off, so its lock may be left overdue.
+        A release cannot reach the others while the node is cut off, so its lock may be left overdue. So may
+        those of a session that the library of 0.5.0 gives up because a try has found no answer.
         """
         table = self._world.doors[self._home.id].locker.table
         names = [known for key in table.names if part in key and (known := contents_of(table, key))]
-        excused = table.waits.overdue.locks if self._was_cut else {}
+        excused = table.waits.overdue.locks if self._was_cut or not self._script.has_window else {}
         return sum(lock not in excused for known in names for lock in known.locks.values())
 
     def _look(self) -> None:
         now, order, script = self._clock.now, self._order[self._home.id], self._script
+        outbox = self._world.doors[self._home.id].locker.replica.outbox
+        if self._was_cut and outbox.is_paced and outbox.unsent:
+            self._settled_at = max(self._settled_at, now)
         for worker in self._workers if self._is_calm else ():
             if worker.began is not None and now - max(worker.began, self._settled_at) > FAIR_US:
                 raise Violation("FAIR", f"{worker.program} has waited for {(now - worker.began) // 1000} ms")

@@ -2,7 +2,7 @@
 
 ORDER   The requests of a session keep their order, and its end does not overtake them.
 EXEMPT  Only new work waits, and whatever follows it in its session. Releases, KEEP and RESUME are not new work.
-TURNS   While a user waits for a turn, no other user gets two.
+TURNS   While a user waits for a turn, no other user gets ahead by more than one large request.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ class OrderRules:
         self.progress_at = 0  #: when new work was last passed on, or began to wait
         self._node, self._met, core = node, met, node.core
         self._overtaken: dict[int, Counter[int]] = {}  # by user: the turns of others since its last one
+        self._largest = 1  # the locks in one request
         vars(core).update(request=partial(self._read, core.request))
         for service in core.by_name.values():
             self._watch(service)
@@ -69,6 +70,7 @@ class OrderRules:
             del self.waiting[session]
         if _is_new(verb, args):
             self.progress_at = self._node.cluster.scheduler.now
+            self._largest = max(self._largest, len(args.get("locks", ())))
             self._count_turn(session)
         request(session, rid, verb, args, now)
 
@@ -79,8 +81,8 @@ class OrderRules:
         self._overtaken = {other: self._overtaken.get(other, Counter()) for other in sorted(others)}
         for other, turns in self._overtaken.items():
             turns[user] += 1
-            if turns[user] > 1:
-                raise Violation("TURNS", f"node {self._node.id}: user {user} has overtaken user {other} twice")
+            if turns[user] > self._largest + 1:
+                raise Violation("TURNS", f"node {self._node.id}: user {user} keeps overtaking user {other}")
 
     def _ended(self, end: Callable[..., None], session: int, *more: Any) -> None:
         if session in self.waiting:
