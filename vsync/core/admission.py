@@ -27,7 +27,6 @@ from typing import NamedTuple
 
 from vsync import limits
 from vsync.ring import Engine
-from vsync.ring.states import OPERATIONAL
 
 __all__ = ["Admission", "Waiting"]
 
@@ -37,7 +36,7 @@ LEAST = 16
 TARGET = 1 / 3
 #: The range of ``window``. A larger one would delay the releases behind it if the node suddenly became slow.
 LEAST_WINDOW, MOST_WINDOW = 4, 256
-ASKING_US = 2_000_000  #: a session counts for so long after it has asked for a window
+RECENT_US = 2_000_000  #: for so long, a question for a window counts, and a request that had to wait
 _UNKNOWN = 1 << 62
 
 
@@ -68,7 +67,8 @@ class Admission:
         self._askers: OrderedDict[int, int] = OrderedDict()  #: when each session last asked, oldest first
         self._is_alone = True  #: a ring of one can exclude nobody, and its token visits only for messages
         self._taken = 0  #: before the last visit. That visit has sent it, so the present rotation shows its cost
-        self._was_spent = False  #: at the last visit
+        self._crowded_until = 0  #: a request has had to wait recently
+        self._was_crowded = False  #: at the last visit
         self._visited_at = self._renewed_at = 0
         self._quickest = _UNKNOWN
 
@@ -80,8 +80,9 @@ class Admission:
         """Decide about a request while the allowance is spent, or while others wait."""
         return session in self.waiting or (work > 0 and not self._is_alone)
 
-    def add(self, session: int, entry: Waiting) -> None:
+    def add(self, session: int, entry: Waiting, now: int) -> None:
         """Let a request wait."""
+        self._crowded_until = now + RECENT_US
         queue = self.waiting.setdefault(session, deque())
         queue.append(entry)
         if len(queue) == 1:
@@ -123,15 +124,15 @@ class Admission:
         """Return how many new requests a session may send before it asks again.
 
         The sessions that ask share the largest window, because a slow node may spend its time on reading alone.
-        They share one visit if the allowance is what limits the node.
+        While requests have to wait here, they share two visits, so that the next ones arrive in time.
         """
         self._askers.pop(session, None)
         self._askers[session] = now
-        while self._askers[oldest := next(iter(self._askers))] < now - ASKING_US:
+        while self._askers[oldest := next(iter(self._askers))] < now - RECENT_US:
             del self._askers[oldest]
         share = MOST_WINDOW // len(self._askers)
-        if (self.left <= 0 or self._was_spent) and not self._is_alone:
-            share = min(share, self.allowance // (len(self.waiting) + 1))
+        if now < self._crowded_until:
+            share = min(share, 2 * self.allowance // (len(self.waiting) + 1))
         return max(share, LEAST_WINDOW)
 
     def view_installed(self, is_alone: bool) -> None:
@@ -145,8 +146,8 @@ class Admission:
         if engine.lease_basis is not None:
             self._quickest = min(self._quickest, ring.last_accepted - engine.lease_basis)
         took, target = max(now - self._visited_at - self._quickest, 1), int(TARGET * engine.timing.hold)
-        self._was_spent = self.left <= 0
-        if took > target or self._was_spent:
+        self._was_crowded = now < self._crowded_until
+        if took > target or self.left <= 0:
             fits = max(taken, self._taken) * target // took
             most = self.allowance if took > target or ring.alone else self.allowance + (self.allowance + 1) // 2
             self.allowance = max(min(fits, most), LEAST)
@@ -155,5 +156,8 @@ class Admission:
     def renew_if_stalled(self, engine: Engine, now: int) -> None:
         """Renew the allowance if no token comes. The ring's own timers fire often enough for that."""
         if now - self._renewed_at >= engine.timing.token_retransmit:
-            may_be_overload = self._was_spent and engine.state is OPERATIONAL
-            self.left, self._renewed_at = self.allowance if may_be_overload else limits.POSTPONED, now
+            self.left, self._renewed_at = self.allowance if self._was_crowded else limits.POSTPONED, now
+
+    def queue_share(self) -> int:
+        """Return how many messages a user may have in the send queue. This also shortens a visit of releases."""
+        return min(4 * self.allowance, limits.MESSAGES) if self._was_crowded else limits.MESSAGES

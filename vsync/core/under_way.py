@@ -30,8 +30,13 @@ class UnderWay:
         self._unadmitted = Counter[int]()  #: by user: requests that wait in ``Admission`` now
         self._behind: dict[int, int] = {}  #: the sessions that are held for these two, with their users
 
-    def add(self, session: int, uid: int, size: int, place: int, sent: int, weight: int = 1) -> None:
-        """Count a message of ``size`` bytes ``weight`` times. ``sent`` messages have left the queue so far."""
+    def add(
+        self, session: int, uid: int, size: int, place: int, sent: int, weight: int = 1, share: int = 0
+    ) -> None:
+        """Count a message of ``size`` bytes ``weight`` times. ``sent`` messages have left the queue so far.
+
+        ``share`` replaces the usual number of messages.
+        """
         while self._messages and self._messages[0][0] <= sent:
             _, user, left, counted = self._messages.popleft()
             count, total = self._used[user]
@@ -41,7 +46,7 @@ class UnderWay:
         self._messages.append((place, uid, size, weight))
         count, total = self._used.get(uid, (0, 0))
         self._used[uid] = count + weight, total + size
-        if count + weight >= limits.MESSAGES or total + size >= limits.MESSAGE_BYTES:
+        if count + weight >= (share or limits.MESSAGES) or total + size >= limits.MESSAGE_BYTES:
             self.held.setdefault(session, place)
 
     def postpone(self, session: int, uid: int, place: int) -> None:

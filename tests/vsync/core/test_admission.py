@@ -236,3 +236,23 @@ def test_a_message_beside_the_table_does_not_overtake_the_operations_that_have_g
     cores.stop_when = bool
     cores.run(500_000)
     assert not node.questions.unsent
+
+
+def test_a_resting_token_does_not_let_a_flood_of_releases_through():
+    cores, count = SlowCores(), 4 * limits.MESSAGES
+    cores.until_answered(cores.locks(GREEDY, count))
+    for h in range(1, count + 1):  # so the names are replicated, and each release is a message
+        cores.call(2, "dlm", "lock", h=h, name=b"r%d" % h, mode=NL)
+    cores[1].submit(b"\xff")  # the token rests at the last sender
+    cores.run(3_000_000)
+    while cores[1].engine.ring.held is None:
+        cores.run(1_000)
+    cores[1].release_sessions()
+    before = cores[1].engine.counters["messages_tx"]
+    for h in range(1, count + 1):
+        if cores[1].under_way.held:
+            break
+        cores.send(GREEDY, "unlock", h=h)
+        if not h % 16:  # the end of a turn
+            cores[1].flush(cores.now)
+    assert 0 < cores[1].engine.counters["messages_tx"] - before < 2 * limits.MESSAGES

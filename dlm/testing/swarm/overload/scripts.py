@@ -5,10 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from random import Random
 
+from dlm.node import jobs
 from dlm.session.core import window
 from dlm.testing.swarm.budgets import Budgets
 from vsync import limits
 from vsync.core import admission
+from vsync.ring.ordering import forwarding
 from vsync.testing.simulator.slow_cpu import PAIR_US, CpuOptions
 
 __all__ = ["FAST", "NODES", "SCALE", "SCALED", "SECOND", "Overload", "draw_overload_script"]
@@ -22,6 +24,8 @@ SCALED: Budgets = {
     "vsync.core.admission.LEAST_WINDOW": admission.LEAST_WINDOW // SCALE,
     "vsync.core.admission.MOST_WINDOW": admission.MOST_WINDOW // SCALE,
     "dlm.session.core.window.FIRST_SIZE": window.FIRST_SIZE // SCALE,
+    "dlm.node.jobs.WINDOW": jobs.WINDOW // SCALE,
+    "vsync.ring.ordering.forwarding.BYTES_UNDER_WAY": forwarding.BYTES_UNDER_WAY // SCALE,
     "vsync.limits.MESSAGES": limits.MESSAGES // SCALE,
     "vsync.limits.POSTPONED": limits.POSTPONED // SCALE,
 }
