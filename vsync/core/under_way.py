@@ -5,7 +5,7 @@ messages ahead of that one have left. So an overload waits in the sockets of tho
 short for all others. A *place* is the number of messages that the node has submitted before.
 
 Requests that wait for their admission, or that a service has postponed, have a share too. A session beyond it is
-held until half of its user's share is free, and no service has postponed inputs. The requests that other users
+held until its user's share has room again, and no service has postponed inputs. The requests that other users
 have waiting for admission must not count, or a greedy user would keep the renewals of all from being read.
 """
 
@@ -84,4 +84,4 @@ class UnderWay:
         return free
 
     def _has_room(self, uid: int) -> bool:
-        return uid not in self.postponed and self._unadmitted[uid] <= limits.POSTPONED // 2
+        return uid not in self.postponed and self._unadmitted[uid] < limits.POSTPONED

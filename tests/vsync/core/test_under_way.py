@@ -65,3 +65,13 @@ def test_a_message_that_combines_several_counts_for_all_of_them():
     assert not under_way.held, "the first has left"
     under_way.add(7, 1000, size=1, place=3, sent=1, weight=half)
     assert list(under_way.held) == [7]
+
+
+def test_a_held_session_goes_on_as_soon_as_the_other_sessions_of_its_user_may():
+    """They could otherwise keep the share almost full for ever, and its release would never be read."""
+    under_way = UnderWay()
+    for _ in range(limits.POSTPONED):
+        under_way.await_admission(7, 1000, 0)
+    assert under_way.release(0) == []
+    under_way.admitted(1000)
+    assert under_way.release(0) == [7]

@@ -13,6 +13,7 @@ from dlm.session.flows import Cancellation
 from tests.dlm.keeping import KeepStage
 from tests.mutation import fails_with, reverted
 from tests.waiting import until
+from vsync.ipc.remote.pace import Step
 from vsync.services import status
 from vsync.testing.mutants import FIRST
 
@@ -256,3 +257,22 @@ def test_a_crowd_gets_the_same_error_as_a_single_call_when_the_quorum_is_lost(ti
         calls = crowd.finish([crowd.acquire(f"r{number}", timeout=timeout) for number in range(size)])
         errors.append({(type(error), getattr(error, "reason", "") == "no_daemon") for error in calls})
     assert errors[0] == errors[1]
+
+
+def test_a_remote_try_leaves_a_paused_node():
+    crowd = Crowd(remote=True)
+    crowd.stage.call(crowd.program, crowd.own.release)
+    crowd.client.connection.patience, crowd.program.goes_to = 0, 2
+    crowd.client.session.channel.pace.step = lambda now: Step.STAY  # as with a long ``timeout_ms``
+    crowd.node.pause()
+    assert crowd.stage.result(crowd.acquire("free", timeout=0)).valid
+
+
+def test_a_remote_try_stays_at_a_busy_node():
+    """A move would withdraw all other requests of its session."""
+    crowd = Crowd(remote=True)
+    crowd.stage.call(crowd.program, crowd.own.release)
+    session, crowd.client.connection.patience, crowd.program.goes_to = crowd.client.session, 0, 2
+    crowd.node.request = lambda *request: None  # it only renews the lease
+    assert type(crowd.stage.result(crowd.acquire("free", timeout=0))) is dlm.NotConnected
+    assert not session.closed
