@@ -315,8 +315,15 @@ def test_pairs_leave_nothing_behind(keeper: int) -> None:
         assert isinstance(service, DlmService)
         history = service.table.history  # which keeps what was done last
         history.shared, history.own, history.late = (deque[tuple[Any, ...]](maxlen=20) for _ in range(3))
-    pairs(cores, 300)
-    assert kept_blocks(partial(pairs, cores, 500)) < 500 / 2
+
+    def pairs_until_stable() -> None:
+        """The nodes hold a few hundred messages until the token has confirmed them, depending on its last visit."""
+        pairs(cores, 500)
+        cores.run(1_000_000)
+        cores.frames.clear()
+
+    pairs_until_stable()
+    assert kept_blocks(pairs_until_stable) < 500 / 2
 
 
 def test_messages_leave_nothing_behind() -> None:
