@@ -9,6 +9,7 @@ import msgpack
 
 import dlm
 from dlm.recipes.notifier import Membership
+from dlm.session.core.window import Window
 from dlm.session.session import Session
 from tests.waiting import until
 
@@ -24,20 +25,26 @@ class Traffic:
     def __init__(self, monkeypatch):
         self.ignored = set()
         self.verbs, self.reply_sizes, self.group_events = [], [], []
-        request, on_push = Session.request, Membership.on_push
+        request, add, on_push = Session.request, Window.add, Membership.on_push
 
-        def counted_request(session, verb, args, *more):
-            reply = request(session, verb, args, *more)
+        def count(session, verb, reply):
             if session.connection not in self.ignored:
                 self.verbs.append(verb)
                 reply.then(lambda: self.reply_sizes.append(len(msgpack.packb(reply.result))))
             return reply
+
+        def counted_request(session, verb, args, *more):
+            return count(session, verb, request(session, verb, args, *more))
+
+        def counted_add(window, unsent):
+            return count(unsent.records[0].session, unsent.verb, add(window, unsent))
 
         def counted_push(membership, kind, data):
             self.group_events.append(kind)
             on_push(membership, kind, data)
 
         monkeypatch.setattr(Session, "request", counted_request)
+        monkeypatch.setattr(Window, "add", counted_add)
         monkeypatch.setattr(Membership, "on_push", counted_push)
 
     def count(self, verb):
