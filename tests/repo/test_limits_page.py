@@ -38,7 +38,7 @@ def test_the_table_has_every_limit():
         "Group watches": (0, *shares.pop("WATCHES"), 0),
         "Messages queued for the ring": (0, limits.MESSAGES, 0, 0),
         "Bytes of messages queued for the ring": (0, limits.MESSAGE_BYTES, 0, 0),
-        "Lock requests of any kind queued during a long event, such as a view change": (0, limits.POSTPONED, 0, 0),
+        "Requests queued during an overload or a long event, such as a view change": (0, limits.POSTPONED, 0, 0),
         "Bytes that the client has not read (soft limit)": (PAUSE_UNSENT, 0, 0, 0),
         "Bytes that the client has not read (hard limit)": (MAX_UNSENT, 0, 0, 0),
         "Buffer memory of slow connections": (0, *shares.pop("MEMORY"), 0),
