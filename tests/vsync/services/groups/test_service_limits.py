@@ -20,6 +20,7 @@ def test_a_member_that_ends_while_the_send_queue_is_full_leaves_later() -> None:
     for node, session in ((1, 1), (1, 2), (2, 1)):
         assert cores.call(node, "group", "join", session, group="g") == {}
     one = cores[1]
+    one.admission.left = one.admission.allowance = 100  # a fast node takes more in one visit than this queue holds
     refused = []
     for rid in range(1000, 1100):  # nothing is carried out meanwhile, so the queue fills
         one.request(1, rid, "group", "send", {"group": "g", "data": b"x"}, cores.now)
