@@ -6,6 +6,7 @@ VERDICT   Such a lock is valid or lost soon after its program can reach a node a
 PROOF     A lock does not become valid again if its lockspace has had ``answer = "delivery"`` since the grant.
 FORSAKEN  A lock that its program has given up does not return to a session for good, where it would block others.
 FORGOTTEN A stored handle that was last seen invalid is given up if no task sees it valid in time after its return.
+          A persistent lock is exempt, because it is meant to outlast even its program.
 """
 
 from __future__ import annotations
@@ -273,6 +274,8 @@ class SuspensionRules(Plugin):
     def _check_forgotten(self, belief: Belief) -> None:
         if belief.held.converting:  # the program waits for that call, so the time begins again
             belief.looks.valid_since = None
+        if belief.held in self._world.persistent and belief.held._record.attention is states.Attention.EXEMPT:
+            return
         if belief.loss is None and belief.looks.is_unattended and (since := belief.looks.valid_since) is not None:
             valid_for = self._incidents.now - max(since, self._troubled(belief.program))
             if valid_for > states.FORGOTTEN_AFTER_US + FORGETTING_LEASES * self._lease:
