@@ -12,7 +12,10 @@ its clients' work costs, at whichever member that is, and derives an *allowance*
 3. If the time between two visits exceeds the target, the allowance shrinks to what would have fitted, but never
    below ``LEAST``. If it is spent in less time, it grows. An idle ring rests for longer than the target, so every
    burst begins with short visits. That matters, because the roll call forgives only a few long ones.
-4. A stalled ring renews the allowance too. If overload cannot be the cause, the node takes what a user may have
+4. Forwarded messages do not wait for the token, so the members work them off while it rests. As long as nothing
+   waits for it, the allowance refills at the rate that the last visit has shown. Otherwise a steady caller would
+   keep the token rotating. A member's backlog still cannot exceed one allowance, unless it has become slower.
+5. A stalled ring renews the allowance too. If overload cannot be the cause, the node takes what a user may have
    queued, so that timeouts and tries get the same answers in a failure as on an idle node.
 
 The quickest rotation of the ring counts as the delay of the network, which less work would not shorten.
@@ -57,7 +60,9 @@ class Admission:
 
     def __init__(self) -> None:
         self.allowance = LEAST
-        self.left = LEAST  #: until the next visit. The core subtracts the work that it passes on
+        self.left = LEAST  #: what remains of it. The core subtracts the work that it passes on
+        self._rate = 0  #: the work that the ring has been seen to finish within the target
+        self._refilled = 0  #: since the last visit
         self.waiting: dict[int, deque[Waiting]] = {}  #: by session
         self._exempt: deque[int] = deque()
         self._was_exempt = False  #: the entry that was taken last
@@ -69,12 +74,24 @@ class Admission:
         self._taken = 0  #: before the last visit. That visit has sent it, so the present rotation shows its cost
         self._crowded_until = 0  #: a request has had to wait recently
         self._was_crowded = False  #: at the last visit
-        self._visited_at = self._renewed_at = 0
+        self._visited_at = self._renewed_at = self._refilled_at = 0
         self._quickest = _UNKNOWN
 
     def has_allowance(self) -> bool:
         """True if new work may be passed on."""
         return self.left > 0 or self._is_alone
+
+    def spend(self, work: int, engine: Engine, now: int) -> None:
+        """Count the work of a request that has been passed on."""
+        if self._rate:
+            target = int(TARGET * engine.timing.hold)
+            earned = (now - self._refilled_at) * self._rate // target
+            self._refilled_at += -(-earned * target // self._rate)
+            if earned and not (self.waiting or engine.queue):
+                gain = max(min(earned, self.allowance - self.left), 0)
+                self.left += gain
+                self._refilled += gain
+        self.left -= work
 
     def must_wait(self, session: int, work: int) -> bool:
         """Decide about a request while the allowance is spent, or while others wait."""
@@ -138,7 +155,7 @@ class Admission:
     def view_installed(self, is_alone: bool) -> None:
         """Begin again, because a new member may be slower."""
         self.allowance = self.left = LEAST
-        self._is_alone, self._quickest = is_alone, _UNKNOWN
+        self._is_alone, self._quickest, self._rate = is_alone, _UNKNOWN, 0
 
     def visit(self, engine: Engine, now: int) -> None:
         """The token was here: adapt the allowance, and renew it."""
@@ -148,10 +165,13 @@ class Admission:
         took, target = max(now - self._visited_at - self._quickest, 1), int(TARGET * engine.timing.hold)
         self._was_crowded = now < self._crowded_until
         if took > target or self.left <= 0:
-            fits = max(taken, self._taken) * target // took
-            most = self.allowance if took > target or ring.alone else self.allowance + (self.allowance + 1) // 2
+            fits = max(taken + self._refilled, self._taken) * target // took
+            may_grow = (took <= target or self._refilled > 0) and not ring.alone
+            most = self.allowance + (self.allowance + 1) // 2 if may_grow else self.allowance
             self.allowance = max(min(fits, most), LEAST)
+            self._rate = min(fits, self.allowance)
         self._taken, self.left, self._visited_at, self._renewed_at = taken, self.allowance, now, now
+        self._refilled, self._refilled_at = 0, now
 
     def renew_if_stalled(self, engine: Engine, now: int) -> None:
         """Renew the allowance if no token comes. The ring's own timers fire often enough for that."""

@@ -6,8 +6,9 @@ from dlm.modes import EX, NL
 from dlm.table.bodies import Cause
 from dlm.table.messages import Kind
 from tests.live.cores import Cores
+from tests.mutation import fails_with, reverted
 from vsync import limits
-from vsync.core.admission import LEAST, LEAST_WINDOW, MOST_WINDOW, TARGET
+from vsync.core.admission import LEAST, LEAST_WINDOW, MOST_WINDOW, TARGET, Admission
 from vsync.service import Credentials
 
 GREEDY, OTHER = 7, 8  #: sessions of two users
@@ -79,6 +80,59 @@ def test_the_allowance_grows_on_fast_members_and_expires_in_an_idle_ring():
     assert most > 10 * LEAST
     cores.run(1_000_000)
     assert cores.admission.allowance == LEAST
+
+
+def call_steadily(cores, count):
+    """Lock a new name every millisecond. Return how many of the requests had to wait for the token."""
+    waited = 0
+    for _ in range(count):
+        cores.locks(GREEDY, 1)
+        waited += bool(cores.admission.waiting)
+        cores.run(1_000)
+    return waited
+
+
+def steady_cores():
+    """Return three nodes just after a visit. The first has had a steady caller, and forwards its messages."""
+    cores = SlowCores(3)
+    call_steadily(cores, 500)
+    visits = len(cores.visits)
+    while len(cores.visits) == visits:
+        call_steadily(cores, 1)
+    return cores
+
+
+@fails_with(reverted(Admission.spend, "if self._rate:", "if False:"))
+def test_a_steady_caller_does_not_call_the_token():
+    assert not call_steadily(steady_cores(), 1_000)
+
+
+@fails_with(reverted(Admission.spend, "min(earned, self.allowance - self.left)", "earned"))
+def test_a_pause_saves_up_no_more_than_one_allowance():
+    cores = steady_cores()
+    cores.now += cores[1].config.timing.hold // 2
+    keys = cores.locks(GREEDY, 500)
+    assert len(keys) - len(cores.admission.waiting[GREEDY]) == cores.admission.allowance > LEAST
+
+
+@fails_with(reverted(Admission.spend, " or engine.queue", ""))
+def test_the_allowance_does_not_refill_while_messages_wait_for_the_token():
+    """Nobody works them off, so the next visit would have to send more than one allowance."""
+    cores = steady_cores()
+    cores[1].submit(b"\xff", safe=True)
+    cores[1].submit(b"\xff")
+    count = 0
+    while not cores.admission.waiting and count < 500:
+        cores.now += 1_000
+        count += len(cores.locks(GREEDY, 1))
+    assert count <= cores.admission.allowance + 1
+
+
+@fails_with(reverted(Admission.visit, "min(fits, self.allowance)", "self.allowance"))
+def test_an_idle_ring_has_shown_no_rate():
+    cores = steady_cores()
+    cores.run(1_000_000)
+    assert call_steadily(cores, LEAST + 1)
 
 
 def test_the_allowance_never_falls_to_zero():
