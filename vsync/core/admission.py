@@ -62,7 +62,7 @@ class Admission:
         self.allowance = LEAST
         self.left = LEAST  #: what remains of it. The core subtracts the work that it passes on
         self._rate = 0  #: the work that the ring has been seen to finish within the target
-        self._refilled = 0  #: since the last visit
+        self.refilled = 0  #: since the last visit
         self.waiting: dict[int, deque[Waiting]] = {}  #: by session
         self._exempt: deque[int] = deque()
         self._was_exempt = False  #: the entry that was taken last
@@ -90,7 +90,7 @@ class Admission:
             if earned and not (self.waiting or engine.queue):
                 gain = max(min(earned, self.allowance - self.left), 0)
                 self.left += gain
-                self._refilled += gain
+                self.refilled += gain
         self.left -= work
 
     def must_wait(self, session: int, work: int) -> bool:
@@ -165,13 +165,13 @@ class Admission:
         took, target = max(now - self._visited_at - self._quickest, 1), int(TARGET * engine.timing.hold)
         self._was_crowded = now < self._crowded_until
         if took > target or self.left <= 0:
-            fits = max(taken + self._refilled, self._taken) * target // took
-            may_grow = (took <= target or self._refilled > 0) and not ring.alone
+            fits = max(taken + self.refilled, self._taken) * target // took
+            may_grow = (took <= target or self.refilled > 0) and not ring.alone
             most = self.allowance + (self.allowance + 1) // 2 if may_grow else self.allowance
             self.allowance = max(min(fits, most), LEAST)
             self._rate = min(fits, self.allowance)
         self._taken, self.left, self._visited_at, self._renewed_at = taken, self.allowance, now, now
-        self._refilled, self._refilled_at = 0, now
+        self.refilled, self._refilled_at = 0, now
 
     def renew_if_stalled(self, engine: Engine, now: int) -> None:
         """Renew the allowance if no token comes. The ring's own timers fire often enough for that."""

@@ -124,6 +124,7 @@ OVERLOAD_STATES = (
     "request passed over",
     "requests waited at the node",
     "outbox paced",
+    "allowance refilled",
     "unlock passed waiting requests",
     "keep passed waiting requests",
     "timed call ended unsent",

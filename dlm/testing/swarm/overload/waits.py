@@ -17,7 +17,7 @@ class Waits(Plugin):
 
     def __init__(self, world: Programs) -> None:
         self._world = world
-        self._states: dict[int, tuple[bool, bool]] = {}  # by node
+        self._states: dict[int, tuple[bool, bool, bool]] = {}  # by node
 
     def asked(
         self, node: SimNode, session: int, rid: int, service: str, verb: str, args: Mapping[str, Any]
@@ -33,7 +33,8 @@ class Waits(Plugin):
         waits = bool(admission.waiting)
         is_paced = replica.open and replica.outbox.is_paced and replica.outbox.unsent > 0
         is_paced = is_paced and not admission.has_allowance()
-        waited, was_paced = self._states.get(node.id, (False, False))
-        self._states[node.id] = waits, is_paced
+        waited, was_paced, had_refilled = self._states.get(node.id, (False, False, False))
+        self._states[node.id] = waits, is_paced, admission.refilled > 0
         met["requests waited at the node"] += waits and not waited
         met["outbox paced"] += is_paced and not was_paced
+        met["allowance refilled"] += admission.refilled > 0 and not had_refilled
