@@ -31,7 +31,8 @@ __all__ = ["Unsent", "Window"]
 FIRST_SIZE = 16  #: until the node has named one
 OLD_NODE_SIZE = 64  #: for a node of 0.5.0, which refuses the question
 #: A request needs about so many of the node's answers to be granted. One that has less time left is passed over.
-ANSWERS_PER_GRANT = 3
+#: It includes a margin, because the quicker of two answers counts, and a CPU quota makes their delays uneven.
+ANSWERS_PER_GRANT = 4
 
 
 class Requester(Protocol):

@@ -90,3 +90,22 @@ def test_late_requests_yield_to_those_that_can_still_be_granted(monkeypatch):
     outcome = run_plan(steady_burst(CpuOptions(3 * SCALE), programs=1, has_window=True, load=4, seconds=5))
     assert median(left) > SECOND // 4
     assert not outcome.rule, outcome.text
+
+
+@pytest.mark.long
+@fails_with(reverted(Unsent.has_less_time_than, FIRST, "return False"))
+def test_sent_requests_are_granted_within_their_timeouts_under_a_cpu_quota(monkeypatch):
+    """A call accepts a grant that is a little late, so the number of grants does not show this."""
+    took, acquire = [], Greedy._do_timed
+
+    async def timed(self, name):
+        began = self._clock.now
+        held = await acquire(self, name)
+        took.append(self._clock.now - began)
+        return held
+
+    monkeypatch.setattr(Greedy, "_do_timed", timed)
+    cpu = CpuOptions(3 * SCALE, has_quota=True)
+    outcome = run_plan(steady_burst(cpu, programs=1, has_window=True, load=4, seconds=5))
+    assert sum(each > SECOND for each in took) < 0.02 * len(took)
+    assert not outcome.rule, outcome.text
