@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
 
@@ -21,7 +22,8 @@ from dlm.testing.swarm import coverage
 from dlm.testing.swarm.budgets import TINY, shrunk
 from dlm.testing.swarm.command import PROG, main
 from dlm.testing.swarm.mutants import MUTANTS, broken_rule
-from dlm.testing.swarm.run import Outcome, run_seed
+from dlm.testing.swarm.plan import Plan, draw_plan
+from dlm.testing.swarm.run import Outcome, run_plan, run_seed
 from tests.effort import FRESH_SEED, effort
 from tests.known_seeds import breaks_its_known_seed
 from tests.mutation import case_id, fails_with, reverted
@@ -57,15 +59,27 @@ def never_sent(sent: Counter[str]) -> list[str]:
     return [each for each in (*VERBS, *options) if not sent[each]] + flags
 
 
+def plan_for(missing: set[str], seed: int) -> Plan:
+    """Return the plan of a seed, with the acts that reach the rarest of the missing verbs and flags."""
+    plan = draw_plan(seed, kept=missing <= {"keep", "unkeep", "resume", "pin"})
+    if plan.acts and "fence_ack" in missing:  # it succeeds only while a failed node waits for STONITH
+        locks = replace(plan.locks, space=plan.locks.space._replace(fencing=True))
+        created = plan.created._replace(fencing=True)
+        return replace(plan, locks=locks, created=created, agents=True, acts=("crash", "fence"), focus=())
+    if plan.acts and "orphan" in missing:
+        return replace(plan, acts=("orphan", "odd"), focus=())
+    return plan
+
+
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_every_verb_flag_and_option_succeeds() -> None:
     """The odd requests name a new verb or flag by themselves, but the node may refuse all of them."""
     served = Counter[str]()
-    for seed in (702, 205, 256, 89, 310, 3, 4, 6, 8, 14, 31, *range(1, 601)):  # the rarest verbs first
-        if not never_sent(served):
+    for seed in range(1, 601):
+        if not (missing := set(never_sent(served))):
             break
-        served += run_seed(seed, kept=set(never_sent(served)) <= {"keep", "unkeep", "resume", "pin"}).served
+        served += run_plan(plan_for(missing, seed)).served
     assert not never_sent(served)
 
 
