@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 from typing import Any
 
 from dlm.types.locks import Mode
 from dlm.types.names import HIDDEN, NO_NAMES, name_text
-from dlm.types.rows import Row
+from dlm.types.rows import Row, frozen_row
 from vsync.helpers.text import as_word
 
 __all__ = ["Waiting", "cycle_from", "cycle_text"]
 
 
-@dataclass(frozen=True, slots=True)
+@frozen_row
 class Waiting(Row):
     """One request in the cycle of a :exc:`~dlm.Deadlock`.
 

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any, ClassVar
 
-from dlm.types.rows import Row
+from dlm.types.rows import Row, frozen_row
 
 __all__ = ["FailureInfo", "Recovery"]
 
 
-@dataclass(frozen=True, slots=True)
+@frozen_row
 class FailureInfo(Row):
     """A failed node, and the conditions that must be met before its locks are granted to other clients."""
 
@@ -32,7 +31,7 @@ class FailureInfo(Row):
         return cls.read({**row, "needs": row["needs"].split(", ") if row["needs"] else ()})
 
 
-@dataclass(frozen=True, slots=True)
+@frozen_row
 class Recovery(Row):
     """A node failure from which the application must recover, for example by replaying a journal.
 

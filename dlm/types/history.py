@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 from typing import Any, ClassVar
 
 from dlm.types.locks import Holder, Mode
 from dlm.types.names import NO_NAMES
-from dlm.types.rows import Row
+from dlm.types.rows import Row, frozen_row
 
 __all__ = ["HeldAt", "LockEvent", "NameHistory"]
 
 _OF_NAMES = ("private", "handover", "shared", "free")
 
 
-@dataclass(frozen=True, slots=True)
+@frozen_row
 class LockEvent(Row):
     """One event in the history of a name.
 
@@ -80,7 +79,7 @@ class LockEvent(Row):
         return self.code
 
 
-@dataclass(frozen=True, slots=True)
+@frozen_row
 class NameHistory(Row):
     """The history of a name, as far as one node remembers it. Iterating over it yields the events."""
 
@@ -102,7 +101,7 @@ class NameHistory(Row):
         return len(self.events)
 
 
-@dataclass(frozen=True, slots=True)
+@frozen_row
 class HeldAt(Row):
     """The holders of a name at a past position in the cluster-wide order."""
 

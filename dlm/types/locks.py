@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from enum import IntEnum, IntFlag
 from typing import Any, ClassVar
 
 from dlm.modes import COMPATIBLE
 from dlm.types.names import NO_NAMES
-from dlm.types.rows import Row
+from dlm.types.rows import Row, frozen_row
 from vsync.helpers.text import as_word
 
 __all__ = ["LOW_LEVEL", "NO_FLAGS", "Flag", "Holder", "LockInfo", "Mode", "Outcome"]
@@ -103,7 +102,7 @@ class Outcome(IntFlag):
     ALTMODE = 0x4  #: The lock was granted in the alternative mode of ``Flag.ALTPR`` or ``Flag.ALTCW``.
 
 
-@dataclass(frozen=True, slots=True)
+@frozen_row
 class Holder(Row):
     """One held or requested lock on a name, and its owner.
 
@@ -172,7 +171,7 @@ class Holder(Row):
         return "(orphan)" if self.orphan else "(cached)" if self.cached else "(kept)" if self.kept else ""
 
 
-@dataclass(frozen=True, slots=True)
+@frozen_row
 class LockInfo(Row):
     """The state of one name, with its holders and its waiters in the order in which they are served.
 

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Any
 
-from dlm.types.rows import Row
+from dlm.types.rows import Row, frozen_row
 
 __all__ = ["SpaceInfo"]
 
 
-@dataclass(frozen=True, slots=True)
+@frozen_row
 class SpaceInfo(Row):
     """A description of one lockspace. ``docs/lockspaces.md`` explains the options."""
 

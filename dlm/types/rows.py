@@ -3,21 +3,51 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import MISSING, Field, fields
+from dataclasses import MISSING, Field, dataclass, fields
 from enum import Enum
 from functools import cache
+from operator import attrgetter
 from types import NoneType
-from typing import TYPE_CHECKING, Any, ClassVar, get_args, get_origin, get_type_hints
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    ClassVar,
+    TypeVar,
+    cast,
+    dataclass_transform,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 from dlm.types.names import name_text
 
 if TYPE_CHECKING:
     from typing import Self
 
-__all__ = ["WHOLE_ROW", "Row"]
+__all__ = ["WHOLE_ROW", "Row", "frozen_row"]
 
 WHOLE_ROW = ""  #: the key of a field that is made from the same row, not from a value in it
 _AS_IN_JSON = frozenset({bool, float, int, str, NoneType})
+
+T = TypeVar("T")
+
+
+@dataclass_transform(frozen_default=True)
+def frozen_row(cls: type[T]) -> type[T]:
+    """Like ``dataclass(frozen=True, slots=True)``, but faster to import.
+
+    ``dataclass`` compiles the source of each method, which every short program would pay for. So ``__eq__`` is a
+    closure here, with the same results.
+    """
+    made: Any = dataclass(frozen=True, slots=True, eq=False, unsafe_hash=True)(cls)
+    values = attrgetter(*(field.name for field in fields(made) if field.compare))
+
+    def __eq__(self: object, other: object) -> Any:
+        return values(self) == values(other) if type(other) is type(self) else NotImplemented
+
+    made.__eq__ = __eq__
+    return cast(type[T], made)
 
 
 class Row:

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 from typing import Any, ClassVar
 
 from dlm.types.locks import Mode
 from dlm.types.names import HIDDEN, NO_NAMES, name_text
-from dlm.types.rows import WHOLE_ROW, Row
+from dlm.types.rows import WHOLE_ROW, Row, frozen_row
 from vsync.helpers.text import as_word
 
 __all__ = ["Blocker", "Party", "Wait", "Why", "Withheld"]
 
 
-@dataclass(frozen=True, slots=True)
+@frozen_row
 class Party(Row):
     """One held or requested lock in a :class:`~dlm.Why` report, and its owner."""
 
@@ -51,7 +50,7 @@ class Party(Row):
         return f"process {self.pid or '?'} ({as_word(self.program or '?')}){where}{xid}{orphan}"
 
 
-@dataclass(frozen=True, slots=True)
+@frozen_row
 class Blocker(Row):
     """A lock or an earlier request that blocks a waiting request in a :class:`~dlm.Why` report."""
 
@@ -66,7 +65,7 @@ class Blocker(Row):
         return _Tree(NO_NAMES).blocker(self, indent)
 
 
-@dataclass(frozen=True, slots=True)
+@frozen_row
 class Wait(Row):
     """A waiting request in a :class:`~dlm.Why` report, with the locks that block it."""
 
@@ -94,7 +93,7 @@ class Wait(Row):
         return _Tree(NO_NAMES).wait(self, indent)
 
 
-@dataclass(frozen=True, slots=True)
+@frozen_row
 class Withheld(Row):
     """A condition that makes a node defer its replies. See ``docs/reference/codes.md``."""
 
@@ -120,7 +119,7 @@ class Withheld(Row):
         yield f"  {self.remedy}"
 
 
-@dataclass(frozen=True, slots=True)
+@frozen_row
 class Why(Row):
     """A node's report on who is waiting for a name and why, returned by :meth:`dlm.Client.why`.
 
