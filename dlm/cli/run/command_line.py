@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import math
 import os
 from collections.abc import Sequence
 from functools import partial
@@ -14,7 +15,7 @@ from dlm.session.connection import USUAL_PATIENCE
 from dlm.types.names import name_bytes, name_text
 from dlm.types.periods import Periods
 from vsync.errors import NotConnected
-from vsync.helpers.option_types import duration, whole
+from vsync.helpers.option_types import bare, duration, whole
 from vsync.helpers.text import one_line
 from vsync.helpers.url import parse as parse_url
 from vsync.ipc.socket_channel import url_of
@@ -215,9 +216,10 @@ def command_line() -> argparse.ArgumentParser:
     wait = partial(parser.add_mutually_exclusive_group().add_argument, dest="wait_s")
     limit = (
         "Give up if the lock is not granted within TIME, such as 5s or 2m. Also wait this long for a daemon that "
-        "is unavailable. Default: wait for the lock forever."
+        "is unavailable. With 'forever', wait for both without a limit. Default: wait for the lock without a "
+        "limit, but exit with code 4 if no daemon is available, except during a planned restart."
     )
-    wait("--wait", "--timeout", "-w", type=duration(), metavar="TIME", help=limit)
+    wait("--wait", "--timeout", "-w", type=_time_or_forever, metavar="TIME", help=limit)
     wait(
         "--no-wait",
         "--nonblock",
@@ -287,6 +289,13 @@ def command_line() -> argparse.ArgumentParser:
     )
     parser.formatter_class = argparse.RawDescriptionHelpFormatter
     return parser
+
+
+def _time_or_forever(text: str) -> float:
+    try:
+        return math.inf if bare(text) == "forever" else duration()(text)
+    except argparse.ArgumentTypeError as error:
+        raise argparse.ArgumentTypeError(f"{error}, or write forever") from None
 
 
 def _text(text: str) -> str:

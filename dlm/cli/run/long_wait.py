@@ -1,10 +1,15 @@
-"""Says once what ``dlm run`` waits for, if that takes more than a second."""
+"""Says what ``dlm run`` waits for, if that takes more than a second.
+
+It reports the first trouble with the daemon or the cluster, and the first holder. A standby often starts before its
+nodes, and their absence must not remain its only explanation.
+"""
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 
 from dlm import records
 from dlm.cli.node_names import node_names
@@ -19,17 +24,28 @@ from vsync.ipc.reply import wait_until
 __all__ = ["explaining"]
 
 QUIET_S = 1.0
+AGAIN_S = 5.0  #: between questions after a trouble was reported, because an outage can have many waiters
 
 
 @contextmanager
 def explaining(locks: Client, name: bytes) -> Iterator[None]:
     """The block waits for the lock ``name``."""
-    over = threading.Event()
+    over, has_complained = threading.Event(), False
+
+    def tell(reason: str) -> None:
+        if not over.is_set():
+            say(f"waiting for {name_text(name)!r}: {reason}")
+
+    def complain(trouble: str) -> None:
+        nonlocal has_complained
+        if not has_complained:
+            has_complained = True
+            tell(trouble)
 
     def explain() -> None:
-        while not over.wait(QUIET_S):
-            if (reason := _reason(locks, name)) and not over.is_set():
-                say(f"waiting for {name_text(name)!r}: {reason}")
+        while not over.wait(AGAIN_S if has_complained else QUIET_S):
+            if holders := _ask(locks, name, complain):
+                tell(holders)
                 return
 
     threading.Thread(target=explain, name="long wait", daemon=True).start()
@@ -39,19 +55,23 @@ def explaining(locks: Client, name: bytes) -> Iterator[None]:
         over.set()
 
 
-def _reason(locks: Client, name: bytes) -> str:
-    """Return what is in the way, if that is known. ``locks.why`` would itself wait for daemon and lockspace."""
+def _ask(locks: Client, name: bytes, complain: Callable[[str], None]) -> str:
+    """Return the holders, if they are in the way. ``locks.why`` would silently wait for daemon and lockspace."""
     session = locks.connection.session
     if session is None or session.closed:
-        return str(locks.connection._failure or replies.SILENT)
+        if failure := locks.connection._failure:  # otherwise the first attempt to connect is still in progress
+            complain(str(failure))
+        return ""
     of_node, of_name = session.probe(), session.request("why", {"space": locks.space_name, "name": name})
-    wait_until(lambda: of_node.settled and of_name.settled, GRACE_S, of_node, of_name)
-    if not of_node.settled:
-        return replies.SILENT
+    answered = partial(wait_until, lambda: of_node.settled and of_name.settled)
+    answered(GRACE_S, of_node, of_name)
     why = records.Why.from_answer(of_name.result) if of_name.result else None
-    for each in why.withheld if why else map(records.Withheld.from_row, of_node.result or ()):
-        if each.reason != "stable":
-            return f"{each.text}; {each.remedy}"
+    withheld = why.withheld if why else map(records.Withheld.from_row, of_node.result or ())
+    troubles = [f"{each.text}; {each.remedy}" for each in withheld if each.reason != "stable"]
+    if troubles or not of_node.settled:
+        complain(troubles[0] if troubles else replies.SILENT)
+        answered(None, of_node, of_name)  # further questions would pile up
+        return ""
     return _holders(why, node_names(session.channel)) if why and why.waits else ""
 
 

@@ -58,7 +58,7 @@ async def acquire_inside(
 
         await session.driver.wait(lambda: own.reply.settled or refused(), deadline.rest(), *signals)
         if refused() and not own.reply.settled:
-            replies.result(refused()[0], name, timeout)
+            replies.result(refused()[0], name, deadline.timeout)
         for each in behind:
             each.held.abandon()
         return await own.granted(True)

@@ -124,6 +124,19 @@ def test_the_wait_covers_a_daemon_that_comes_late_or_restarts(unstarted, start):
     assert "lost" not in err
 
 
+@pytest.mark.timing
+def test_a_standby_that_waits_forever_outlasts_its_daemon_and_then_names_the_holder(unstarted, start):
+    one = unstarted(1)
+    standby = start(one["a"], "--wait", "forever", "job", "echo", "ran")
+    assert "is not running" in standby.stderr.readline()
+    standby.send_signal(signal.SIGSTOP)  # so that it does not get the lock first
+    one.start()
+    with dlm.connect(one["a"].url) as locks, locks.lock("job", timeout=LONG_S):
+        standby.send_signal(signal.SIGCONT)
+        assert any(f"process {os.getpid()} " in line for line in standby.stderr)
+    assert end(standby)[:2] == (0, "ran\n")
+
+
 def test_a_daemon_that_never_comes_is_no_conflict(unstarted, start):
     code, _, err = end(start(unstarted(1)["a"], "--wait", "0.2", "-E", "0", "job", "true"))
     assert code == 4
