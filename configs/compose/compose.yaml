@@ -19,13 +19,13 @@ x-node: &node
   stop_grace_period: 60s  # as in the systemd unit
   environment:
     VSYNC_SECRET: ${VSYNC_SECRET:?create the file .env, as the top of compose.yaml shows}
-    VSYNC_SEEDS: node1,node2,node3
+    VSYNC_SEEDS: node1,node2,node3  # list every node, or seeds that all lose their volumes could found a second cluster
     VSYNC_EXPECT: 3
     VSYNC_VOTERS: 3  # further nodes serve locks, but have no vote
     VSYNC_URL: /var/lib/vsync/vsyncd.sock  # for the health check, and for "docker compose exec node1 vsync check"
   healthcheck:
     test: [CMD, vsync, status, --ready]
-    interval: 5s
+    interval: 20s  # each check starts Python; engines before Docker 25 refuse start_interval
     timeout: 10s
     retries: 3
     start_period: 60s
@@ -54,7 +54,7 @@ services:
   client-key:
     <<: *container
     depends_on:
-      node1: {condition: service_healthy}
+      node1: {condition: service_started}  # the command notices sooner than the health check that it is ready
     network_mode: none
     environment:
       VSYNC_URL: /var/lib/vsync/vsyncd.sock
@@ -62,6 +62,7 @@ services:
       - sh
       - -ec
       - |
+        vsync status --ready --wait 2m > /dev/null
         vsync clients add app --user 10001 --ensure --output /run/vsync/app.key
         chmod 640 /run/vsync/app.key
     volumes:
@@ -82,7 +83,7 @@ services:
     environment:
       VSYNC_URL: vsync://node1,node2,node3
       VSYNC_CLIENT_KEY: /mnt/key/app.key
-    command: [dlm, run, worker, --, sh, -c, 'echo "working with fence $$DLM_FENCE"; exec sleep infinity']
+    command: [dlm, run, --wait, forever, worker, --, sh, -c, 'echo "working with fence $$DLM_FENCE"; exec sleep infinity']
     volumes: ["client-key:/mnt/key:ro"]
 
 volumes:

@@ -83,7 +83,7 @@ spec:
           ports:
             - {name: metrics, containerPort: 9405}
           resources:
-            requests: {cpu: 20m, memory: 128Mi}
+            requests: {cpu: 100m, memory: 128Mi}  # with less, it starts slowly on a busy machine
             limits: {memory: 128Mi}
           securityContext:
             runAsUser: 65534  # not the daemon's user, which is allowed to change the cluster
@@ -120,11 +120,15 @@ spec:
             preStop:  # waits only for locks that cannot be kept
               exec:
                 command: [vsync, drain, --timeout, "60"]
-          livenessProbe:  # passes without a quorum; lenient, because a restart loses the locks that are not kept
-            httpGet: {path: /livez, port: 9405}
-            timeoutSeconds: 3
-            periodSeconds: 10
-            failureThreshold: 6
+          # This asks the daemon itself, because /livez also fails when only the sidecar is slow. It passes without a
+          # quorum, and is lenient, because a restart loses the locks that are not kept.
+          livenessProbe:
+            exec:
+              command: [vsync, status, --live]
+            initialDelaySeconds: 30
+            timeoutSeconds: 20
+            periodSeconds: 20
+            failureThreshold: 3
           readinessProbe:  # a rolling update stops the next pod as soon as this one is ready
             httpGet: {path: /readyz, port: 9405}
             initialDelaySeconds: 35  # until then, DNS caches may give nodes and programs the previous address

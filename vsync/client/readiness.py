@@ -1,4 +1,4 @@
-"""What ``/livez`` and ``/readyz`` mean. The reasons are fixed words, as anybody who reaches the port reads them."""
+"""What live and ready mean. The reasons are fixed words, because anybody may read ``/livez`` and ``/readyz``."""
 
 from __future__ import annotations
 
