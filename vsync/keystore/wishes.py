@@ -20,8 +20,9 @@ __all__ = ["FILE", "Wishes", "split_seeds"]
 FILE = "seeds"
 _MAGIC = b"vsync-seeds-1\n"
 _SHAPE = ([str], is_key, COUNT, COUNT, bool, str, [str])
-#: Version 2 is written only if it is needed, so that 0.4.0 can read the file otherwise.
+#: A later version is written only if it is needed, so that earlier releases can read the file otherwise.
 _MAGIC_2, _SHAPE_2 = b"vsync-seeds-2\n", (*_SHAPE, COUNT, either(is_key, None))
+_MAGIC_3 = b"vsync-seeds-3\n"  #: version 2 with ``no_vote``, which 0.5.0 must not ignore
 _LIST = re.compile(r"\[(?![\w.]*:[\w.]*:[\w.:%-]*\])(.*)\]", re.DOTALL)  #: in brackets, but not an IPv6 address
 
 
@@ -45,6 +46,7 @@ class Wishes:
     addresses: tuple[str, ...] = ()  #: with ports; empty: the address from which the host reaches its seeds
     voters: int = 0  #: for a cluster that this host founds; 0: every joiner votes
     literal: ClusterKey | None = None  #: as in ``JoinSecret``; if it equals ``secret``, the host founds no cluster
+    no_vote: bool = False  #: this host never votes
 
     def __post_init__(self) -> None:
         if not self.seeds:
@@ -68,7 +70,8 @@ class Wishes:
         """Return ``None`` if the node does not use seeds. Raises ``StateDirectoryError``."""
         row = sealed.read_with(state_dir / FILE, _decode, "repeat vsync up")
         try:
-            return row and cls(row[0], ClusterKey(row[1]), *row[2:8], *(key and ClusterKey(key) for key in row[8:]))
+            literal = [key and ClusterKey(key) for key in row[8:9]] if row else []
+            return row and cls(row[0], ClusterKey(row[1]), *row[2:8], *literal, *row[9:])
         except ConfigError:
             raise StateDirectoryError(
                 f"{state_dir / FILE} was written by a later release; repeat vsync up"
@@ -78,10 +81,11 @@ class Wishes:
         """Raises ``StateDirectoryError``."""
         rest = self.expect, self.remove_after_ms, self.leave_on_stop, self.name, self.addresses
         new = self.voters, self.literal and self.literal.secret
-        magic, added = (_MAGIC_2, new) if any(new) else (_MAGIC, ())
+        magic, added = (_MAGIC_3, (*new, True)) if self.no_vote else (_MAGIC_2, new) if any(new) else (_MAGIC, ())
         sealed.write(state_dir / FILE, magic, (self.seeds, self.secret.secret, *rest, *added))
 
 
 def _decode(data: bytes) -> Any:
-    magic, shape = (_MAGIC_2, _SHAPE_2) if data.startswith(_MAGIC_2) else (_MAGIC, _SHAPE)
+    later = (_MAGIC_2, _SHAPE_2), (_MAGIC_3, (*_SHAPE_2, bool))
+    magic, shape = next((each for each in later if data.startswith(each[0])), (_MAGIC, _SHAPE))
     return sealed.unseal(data, magic, shape)

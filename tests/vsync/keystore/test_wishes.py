@@ -25,3 +25,10 @@ def test_only_voters_need_the_second_version(tmp_path, voters, version):
     wishes.write(tmp_path)
     assert Wishes.read(tmp_path) == wishes
     assert (tmp_path / "seeds").read_bytes().startswith(b"vsync-seeds-" + version)
+
+
+def test_only_a_host_that_never_votes_needs_the_third_version(tmp_path):
+    wishes = Wishes(("a:7410",), KEY, 3, no_vote=True)
+    wishes.write(tmp_path)
+    assert Wishes.read(tmp_path) == wishes
+    assert (tmp_path / "seeds").read_bytes().startswith(b"vsync-seeds-3")
