@@ -17,6 +17,7 @@ from vsync.errors import RequestFailed
 from vsync.keystore.autopilot import Autopilot, Identity, Stopping
 from vsync.keystore.contents import Invited, KeyStore
 from vsync.management.admission import admit, check_quorum_lasts, invited
+from vsync.management.autopilot import non_voters
 from vsync.management.autopilot.greetings import Verdict
 from vsync.management.changes import Draft
 from vsync.management.own_node import Standing
@@ -26,8 +27,8 @@ from vsync.quorum.node_changes import Change, overlap
 from vsync.transport.cluster_key import ClusterKey
 
 __all__ = [
-    "Absences", "Announcements", "announce_stop", "configured", "enter", "entry_number",
-    "free_name", "has_resigned", "next_duty", "resign", "stopping_members", "verdict",
+    "Absences", "Announcements", "announce_stop", "configured", "enter", "entry_number", "free_name",
+    "has_resigned", "keep_quorum", "may_need_standby", "next_duty", "resign", "stopping_members", "verdict",
 ]  # fmt: skip
 
 MOST_RETIRED = 1000  #: the hosts of earlier ones need an operator, like those that an operator has removed
@@ -69,11 +70,12 @@ def _retiring(store: KeyStore, who: Identity) -> KeyStore:
     return _with(store, retired=(*store.autopilot.retired, who)[-MOST_RETIRED:])
 
 
-def _without_resignation(store: KeyStore, who: Identity) -> KeyStore:
+def _without_resignation(node_list: NodeList, store: KeyStore, who: Identity) -> KeyStore:
     """Let a node get the vote back that it has given up, if it has done so."""
     rows = store.autopilot.stopping if store.autopilot else ()
     rest = tuple(row for row in rows if not (row.who == who and row.resigned))
-    return store if rest == rows else replace(_with(store, stopping=rest), due=(*store.due, Due(*who, 0, 1)))
+    again = () if rest == rows or non_voters.never_votes(node_list, store, who) else (Due(*who, 0, 1),)
+    return replace(_with(store, stopping=rest), due=(*store.due, *again))
 
 
 def configured(
@@ -117,6 +119,8 @@ def enter(standing: Standing, store: KeyStore, cluster: str, host: Mapping[str, 
 
     The host is treated as if it had an invitation. It takes the place of an absent node that has its address, or
     else of its own former node. A replacement retires the old disk, and has no vote until it is a member.
+    A host never votes if it says so with ``no_vote``, or if its former node never did. Otherwise, a new disk takes
+    after the node that it replaces.
     """
     node_list, number, was = standing.node_list, entry_number(host["host"]), Identity(*host["was"])
     if host["cluster"] != store.cluster or verdict(node_list, store, host["host"], was) is Verdict.REMOVED:
@@ -125,6 +129,8 @@ def enter(standing: Standing, store: KeyStore, cluster: str, host: Mapping[str, 
         raise RequestFailed("refused", "under policy manual no host becomes a member automatically")
     if store.changes_key:
         raise RequestFailed("busy", "a key rotation is in progress; if it has stopped, run vsync keys rotate")
+    has_option = bool(host.get("no_vote"))
+    never_votes = has_option or non_voters.never_votes(node_list, store, was)
     row = invited(store, number)
     is_repeated = row is not None and now < row.expires and _is_listed(node_list, Identity(row.node, row.added))
     at_address = next((peer.node for peer in node_list.peers if set(peer.addresses) & set(host["addresses"])), 0)
@@ -138,7 +144,7 @@ def enter(standing: Standing, store: KeyStore, cluster: str, host: Mapping[str, 
         store = replace(store, invitations=(*others, Invited(number, expires, replaces)))
     if replaces:
         old = _identity(node_list, replaces)
-        store = _without_resignation(store, old)
+        store = _without_resignation(node_list, non_voters.noted(node_list, store, old), old)
         store = _retiring(store, old)  # its disk, or a copy of it, may return at another address
     name = free_name(host["name"], (peer for peer in node_list.peers if peer.node != replaces))
     try:
@@ -146,14 +152,17 @@ def enter(standing: Standing, store: KeyStore, cluster: str, host: Mapping[str, 
     except RequestFailed:  # its remedy is for invitations, and would remove hosts that have just rejoined
         remedy = "run vsync check there, and remove the nodes that it names"
         raise RequestFailed("refused", f"its quorum is overridden; {remedy}") from None
-    return admit(standing, store, cluster, {**host, "number": number, "name": name, "was": 0}, now)
+    draft = admit(standing, store, cluster, {**host, "number": number, "name": name, "was": 0}, now)
+    if draft and never_votes:
+        return non_voters.entry_without_vote(node_list, store, draft, has_option)
+    return non_voters.entry_with_vote(node_list, draft) if draft and was.node else draft
 
 
 def _is_old_entry(row: Invited, now: float) -> bool:
     return len(row.number) == _NUMBER_BYTES and now >= row.expires
 
 
-# ---------------------------------------------------------------- leaving with a stop
+# ---------------------------------------------------------------- graceful stops
 
 
 def stopping_members(standing: Standing, store: KeyStore) -> dict[int, Stopping]:
@@ -168,8 +177,13 @@ def has_resigned(standing: Standing, store: KeyStore, node: int) -> bool:
     return row is not None and row.resigned
 
 
-def announce_stop(standing: Standing, store: KeyStore, node: int) -> Draft | None:
-    """Tell the other members that this one is stopping, unless the cluster is too small for anybody to leave."""
+def announce_stop(standing: Standing, store: KeyStore, node: int, leaves: bool = True) -> Draft | None:
+    """Tell the other members that this one is stopping, unless the cluster is too small for anybody to leave.
+
+    A node that stays in the cluster does so only if it may need a standby, so that other stops are not delayed.
+    """
+    if not leaves and not may_need_standby(standing, store, node):
+        return None
     autopilot, node_list = store.autopilot, standing.node_list
     if autopilot is None or node_list.word is not None or node in stopping_members(standing, store):
         return None
@@ -198,7 +212,8 @@ class Announcements:
 
     def is_turn(self, standing: Standing, store: KeyStore, now: float) -> bool:
         """True if this member is to decide now. Members resign in the order of their ids, so no changes collide."""
-        earlier = [node for node in stopping_members(standing, store) if node < self._node]
+        undecided = stopping_members(standing, store).keys() - standing.stopping
+        earlier = [node for node in undecided if node < self._node and self._node in undecided]
         return self.have_settled(standing, store, now) and not any(
             resign(standing, store, node) for node in earlier
         )
@@ -215,31 +230,50 @@ def resign(standing: Standing, store: KeyStore, node: int) -> Draft | None:
     staying = [peer for peer in standing.members if peer.votes and peer.node not in stopping]
     needs_several_changes = votes[node] > 1
     if len(staying) < store.autopilot.least_voters or needs_several_changes:
-        return _vote_for_standby(standing, store, stopping) if votes[node] else None
+        return _vote_for_standby(standing, store, stopping, resigns=True) if votes[node] else None
     rows = tuple(row._replace(resigned=True) if row == stopping[node] else row for row in store.autopilot.stopping)
-    store = store.updated(standing.node_list)
+    store = non_voters.noted(standing.node_list, store.updated(standing.node_list), stopping[node].who)
     due = tuple(each for each in store.due if each.node != node)
     return Draft(
         replace(_with(store, stopping=rows), due=due), Change("set", node, votes=0) if votes[node] else None
     )
 
 
-def _vote_for_standby(standing: Standing, store: KeyStore, stopping: Collection[int]) -> Draft | None:
+def may_need_standby(standing: Standing, store: KeyStore, node: int) -> bool:
+    """True if this member's stop would end the quorum, as far as it knows now, and standbys can prevent that."""
+    stopping, has_vote = {node, *stopping_members(standing, store)}, bool(standing.node_list.votes.get(node))
+    return has_vote and _vote_for_standby(standing, store, stopping, resigns=False) is not None
+
+
+def keep_quorum(standing: Standing, store: KeyStore, node: int) -> Draft | None:
+    """As ``resign``, for a member that stays in the cluster: it keeps its vote."""
+    stopping = stopping_members(standing, store)
+    return _vote_for_standby(standing, store, stopping, resigns=False) if node in stopping else None
+
+
+def _vote_for_standby(
+    standing: Standing, store: KeyStore, stopping: Collection[int], resigns: bool
+) -> Draft | None:
     """A handover would come too late. The standby may become necessary, but the stops would be fatal otherwise.
 
-    A stop that leaves a quorum behind moves no vote, so a restart does not pass it to a short-lived host.
+    A stop that leaves a quorum behind moves no vote, so a restart does not pass it to a short-lived host. Neither
+    does a stop that ends the quorum in any case, because more hosts would then have to return.
     """
     store, votes = store.updated(standing.node_list), standing.node_list.votes
+    if store.autopilot is None or not store.autopilot.voters or standing.overridden or standing.node_list.word:
+        return None
     staying = {node: votes.get(node, 0) for node in standing.present if node not in (*stopping, *standing.stopping)}
-    waiting = [each for each in store.due if each.node in staying and (each.has, each.gets) == (0, 1)]
-    if store.autopilot is None or not store.autopilot.voters or not waiting or standing.overridden:
+    waiting = sorted(each for each in store.due if each.node in staying and (each.has, each.gets) == (0, 1))
+    extra = [each for each in store.due if each.node not in staying and each.gets < each.has]  # of a handover
+    margin = 2 * sum(staying.values()) - sum(votes.values())  # each step raises it by one
+    reaches_quorum = margin + len(waiting) + len(extra) > 0
+    allows_resigning = sum(map(bool, staying.values())) + len(waiting) >= store.autopilot.least_voters
+    are_enough = reaches_quorum or (resigns and allows_resigning and bool(waiting))
+    if not are_enough or margin > 0:
         return None
-    are_enough = sum(map(bool, staying.values())) + len(waiting) >= store.autopilot.least_voters
-    if not are_enough or 2 * sum(staying.values()) > sum(votes.values()):
-        return None
-    first = min(waiting)
+    first = (*waiting, *extra)[0]
     due = tuple(each for each in store.due if each != first)
-    return Draft(replace(store, due=due), Change("set", first.node, votes=1))
+    return Draft(replace(store, due=due), Change("set", first.node, votes=first.gets))
 
 
 # ---------------------------------------------------------------- removal
@@ -273,10 +307,11 @@ def next_duty(standing: Standing, store: KeyStore, absences: Absences, now: int)
     for row in resigned:
         has_restarted = row.who.node in standing.present and row.who.node not in stopping_members(standing, store)
         if has_restarted:
-            return Draft(_without_resignation(store, row.who))
+            return Draft(_without_resignation(node_list, store, row.who))
     dead = absences.longer_than(autopilot.remove_after_ms, now) if autopilot.remove_after_ms else []
     for who in (*(row.who for row in resigned), *dead):
         if _may_remove(standing, who, autopilot.least_voters):
+            store = non_voters.noted(node_list, store, who)
             rest = tuple(row for row in autopilot.stopping if row.who != who and _is_listed(node_list, row.who))
             return Draft(_retiring(_with(store, stopping=rest), who), Change("remove", who.node))
     return None

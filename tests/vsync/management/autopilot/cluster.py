@@ -69,9 +69,9 @@ class Cluster:
             rules.enter(self.standing, self.store, "c", {"reads": VERSION} | request | other, self.now / 1000)
         )
 
-    def join(self, node):
+    def join(self, node, **other):
         """A new host becomes a member, with the next id."""
-        self.enter(at=node, host=bytes([node]))
+        self.enter(at=node, host=bytes([node]), **other)
         self.processes[node] = 1
 
     def identity(self, node):
@@ -84,6 +84,17 @@ class Cluster:
         while self.apply(rules.resign(self.standing, self.store, node)):
             pass
         return rules.has_resigned(self.standing, self.store, node)
+
+    def stop(self, node):
+        """A member stops gracefully, and stays in the cluster."""
+        self.apply(rules.announce_stop(self.standing, self.store, node, leaves=False))
+        while self.apply(rules.keep_quorum(self.standing, self.store, node)):
+            pass
+        self.lose(node)
+
+    @property
+    def has_quorum(self):
+        return 2 * sum(self.votes[node] for node in self.processes) > sum(self.votes.values())
 
     def settle(self):
         """Give the due votes and do the duties, as the follower does. Return the votes after each change."""

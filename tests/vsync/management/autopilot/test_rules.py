@@ -340,7 +340,7 @@ def test_a_node_that_restarts_before_its_removal_gets_its_vote_back():
     assert cluster.settle()[-1] == {1: 1, 2: 1, 3: 1, 4: 1}
 
 
-@fails_with(reverted(rules.enter, "_without_resignation(store, old)", "store"))
+@fails_with(reverted(rules.enter, "_without_resignation(", "(lambda nodes, store, old: store)("))
 @pytest.mark.parametrize(("at", "was"), [(4, NO_NODE), (9, Identity(4, 0))], ids=["wiped", "renumbered"])
 def test_the_replacement_of_a_node_that_has_resigned_gets_a_vote_and_can_leave(at, was):
     cluster = Cluster(4)

@@ -1,6 +1,7 @@
 """Which nodes vote as hosts come and go, on real node lists."""
 
 from dataclasses import replace
+from itertools import permutations
 
 import pytest
 
@@ -225,6 +226,80 @@ def test_a_stop_of_all_nodes_gives_no_standby_a_vote(standbys_announce):
         cluster.announce(node)
     assert not any(map(cluster.resign, leaving))
     assert cluster.votes == before
+
+
+# ---------------------------------------------------------------- stops without leaving
+
+
+@pytest.mark.parametrize("steps", range(5), ids="after {} steps of the handover".format)
+@pytest.mark.parametrize("second", [2, 3])
+def test_two_voters_that_stop_in_turn_leave_a_quorum_with_two_standbys(second, steps):
+    cluster = Cluster(5, voters=3)
+    cluster.settle()
+    cluster.stop(1)
+    cluster.wait(HANDOVER_MS)
+    for _ in range(steps):
+        cluster.step()
+    cluster.stop(second)
+    assert cluster.has_quorum
+    assert cluster.votes[second] > 0
+    assert not any(row.resigned for row in cluster.store.autopilot.stopping)
+    assert voters_after(cluster) == sorted(cluster.processes)
+
+
+def test_a_stop_that_leaves_a_quorum_changes_nothing():
+    cluster = with_standbys()
+    before = cluster.node_list
+    for node in (4, 1, 5):
+        cluster.stop(node)
+    assert cluster.node_list == before
+
+
+def test_a_simultaneous_stop_of_all_nodes_moves_no_vote():
+    """The second voter has heard of the first one's stop, and hears of the others while it waits."""
+    cluster = with_standbys()
+    before, cluster.stopping = cluster.votes, (1,)
+    assert cluster.apply(rules.announce_stop(cluster.standing, cluster.store, 2, leaves=False))
+    cluster.stopping = (1, 3, 4, 5, 6)
+    cluster.stop(2)
+    assert cluster.votes == before
+
+
+@fails_with(reverted(rules._vote_for_standby, "resigns and allows_resigning and ", ""))
+def test_standbys_that_are_too_few_for_a_quorum_get_no_vote():
+    cluster = Cluster(4, expect=1, voters=3)
+    cluster.settle()
+    for node in (1, 2):
+        cluster.stop(node)
+    assert cluster.votes == {1: 1, 2: 1, 3: 1, 4: 0}
+
+
+def test_a_leaving_member_does_not_wait_for_one_that_has_decided_to_stay():
+    cluster = with_standbys()
+    for node in (4, 5):
+        cluster.announce(node)
+    announcements = rules.Announcements(5, 0)
+    assert not announcements.is_turn(cluster.standing, cluster.store, 0)
+    cluster.stopping = (4,)
+    assert announcements.is_turn(cluster.standing, cluster.store, 0)
+
+
+@pytest.mark.parametrize("founded_with", [3, 5], ids="--voters {}".format)
+def test_scaling_five_founders_down_by_the_manual_keeps_the_quorum_whatever_their_ids(founded_with):
+    """docs/kubernetes.md: each pod is removed when the previous one is absent and has no vote."""
+    for removed in permutations(range(1, 6), 2):
+        cluster = Cluster(5, remove_after_ms=600_000, voters=founded_with)
+        cluster.settle()
+        lowered = rules.configured(cluster.store.autopilot, None, False, None, None, 3)
+        cluster.store = replace(cluster.store, autopilot=lowered)
+        for node in removed:
+            cluster.stop(node)
+            assert cluster.has_quorum
+            cluster.wait(HANDOVER_MS)
+            while cluster.votes[node]:
+                assert cluster.step()
+                assert cluster.has_quorum
+        assert voters_after(cluster) == sorted(cluster.processes)
 
 
 # ---------------------------------------------------------------- operators
