@@ -5,9 +5,11 @@
 #   vsync_secret    The join secret. Required. Keep it in Ansible Vault.
 #   vsync_address   For each host: where the other hosts reach it. Default: ansible_host, or the inventory name.
 #   vsync_expect    The fewest hosts that may found the cluster. Default: 3.
-#   vsync_voters    How many nodes have a vote; further hosts stand by. 0: all. Default: vsync_expect, at least 3.
+#   vsync_voters    For a fleet whose hosts come and go: how many nodes have a vote. Default: all. It applies when
+#                   the cluster is founded; an existing cluster keeps its setting until "vsync autopilot set".
 #   vsync_config    A template for /etc/vsync/vsyncd.toml that declares timers and lockspaces. Default: none.
 #   vsync_options   A list of further arguments for "vsync up", such as [--remove-after, 1h].
+#                   Give [--no-vote] to each host that must never vote.
 #   vsync_wait      How long to wait for the cluster at the end. Default: 2m.
 #   vsync_serial    How many hosts to set up at a time. Default: all. Set it with --extra-vars.
 
@@ -19,7 +21,7 @@
   environment: &environment
     PATH: /usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin  # sudo may omit /usr/local/bin
     # Not an option, because hosts that still have release 0.4.0 would refuse it.
-    VSYNC_VOTERS: "{{ vsync_voters | default([vsync_expect | default(3) | int, 3] | max) }}"
+    VSYNC_VOTERS: "{{ vsync_voters | default(0) }}"
   vars: &variables
     # The seeds are the whole group, even with --limit, so that some of its hosts cannot found a second cluster.
     vsync_seeds: >-

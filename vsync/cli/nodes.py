@@ -8,7 +8,7 @@ from typing import Any, Literal
 
 import click
 
-from vsync.cli.options import EXIT_ERROR, daemon_options, print_json
+from vsync.cli.options import EXIT_ERROR, daemon_options, manage, print_json
 from vsync.client.client import Client, connect
 from vsync.errors import RequestFailed, VsyncError
 from vsync.helpers.option_types import leading_url
@@ -133,9 +133,25 @@ def replace(url: str | None, as_json: bool, node: str, **what: Any) -> int:
 def set_(url: str | None, as_json: bool, node: str, **what: Any) -> int:
     """Change the votes, addresses or name of NODE.
 
-    The node keeps its stored state.
+    The node keeps its stored state. With --votes 0, autopilot never gives it a vote, even if it is a standby.
     """
-    return _change(url, as_json, "set", node, **what)
+
+    def command(client: Client) -> Mapping[str, Any]:
+        if what["votes"] == 0 and _is_vote_due(client, node):
+            manage(client, "withhold_vote", node=node)
+            if not (what["name"] or what["addresses"]):
+                return client.nodes()
+        return client.change_nodes("set", node, **what)
+
+    return _run(url, as_json, command)
+
+
+def _is_vote_due(client: Client, node: str) -> bool:
+    """True if autopilot may give this node a vote. That is in the key store, and not in the node list."""
+    store = client.status(brief=True).get("key_store", {})
+    due = {*store["votes_due"], *store["autopilot"].get("standbys", ())} if "autopilot" in store else set()
+    rows = client.nodes()["nodes"] if due else ()
+    return any(node in (row["name"], str(row["id"])) and row["id"] in due and not row["votes"] for row in rows)
 
 
 @nodes.command("add-link")

@@ -24,6 +24,7 @@ MAX_REQUEST = 8192  #: anybody may send one
 MAX_REPLY = contents.MAX_BYTES + 65536
 
 _ID_OR_NAME = either(bytes, str)
+_ENTER = {"host": bytes, "was": PAIR, "name": str, "addresses": [str], "cluster": bytes}, {"stored": bytes}
 #: By verb: the shapes of its arguments and of its result.
 SHAPES: dict[str, tuple[Any, Any]] = {
     "join": (
@@ -31,7 +32,8 @@ SHAPES: dict[str, tuple[Any, Any]] = {
         {"stored": bytes, "transport": {"transport": str, "mtu": COUNT}},
     ),
     "hello": ({"host": bytes, "was": PAIR}, dict),  # the result is a greeting
-    "enter": ({"host": bytes, "was": PAIR, "name": str, "addresses": [str], "cluster": bytes}, {"stored": bytes}),
+    "enter": _ENTER,
+    "enter_without_vote": _ENTER,
     "state": (
         {},
         {"view": str, "digest": bytes, "has_state": bool, "has_disk": bool, "keys": [str], "key_list": str},
@@ -42,8 +44,9 @@ SHAPES: dict[str, tuple[Any, Any]] = {
     "get": ({"digest": bytes, "node": COUNT}, {"store": bytes}),
     "fetch": ({"digest": bytes, "node": COUNT}, {}),
 }
-SEEKER_VERBS = ("hello", "enter")  #: their callers know the join secret
-STORE_VERBS = ("join", "enter", "get")  #: they return a key store, so ``reads`` has the caller's newest version
+SEEKER_VERBS = ("hello", "enter", "enter_without_vote")  #: their callers know the join secret
+#: They return a key store, so ``reads`` has the caller's newest version.
+STORE_VERBS = ("join", "enter", "enter_without_vote", "get")
 
 
 class Request(NamedTuple):

@@ -82,6 +82,7 @@ class Node:
             leave. By default, the node only joins an existing cluster.
         voters: How many nodes have a vote; further members stand by. It is set when the cluster is founded, and
             by default every node votes.
+        no_vote: Never give this node a vote. Three other nodes must be able to vote.
         secret: The join secret that all hosts share. The default is the environment variable ``VSYNC_SECRET``.
         address: The address at which other nodes reach this one, or one for each network. The default is the
             address from which this host reaches its seeds.
@@ -109,6 +110,7 @@ class Node:
         seeds: str | Sequence[str] | None = None,
         expect: int | None = None,
         voters: int | None = None,
+        no_vote: bool = False,
         secret: str | None = None,
         address: str | Sequence[str] | None = None,
         remove_after: float | None = None,
@@ -120,12 +122,16 @@ class Node:
         if seeds is not None:
             from vsync.runtime.seeds.embedded import Seeded, wishes_of
 
-            wishes = wishes_of(seeds, expect, secret, name, address, remove_after, leave_on_stop, voters)
+            wishes = wishes_of(seeds, expect, secret, name, address, remove_after, leave_on_stop, voters, no_vote)
             self._seeded = Seeded(wishes, config, transport, state_dir, seconds_to_wait(join_timeout))
             config, transport, state_dir = self._seeded.provisional, None, self._seeded.state_dir
-        elif leave_on_stop or any(each is not None for each in (expect, voters, secret, address, remove_after)):
+        elif (
+            leave_on_stop
+            or no_vote
+            or any(each is not None for each in (expect, voters, secret, address, remove_after))
+        ):
             raise ConfigError(
-                "expect, voters, secret, address, remove_after and leave_on_stop apply only with seeds="
+                "expect, voters, no_vote, secret, address, remove_after and leave_on_stop apply only with seeds="
             )
         if config is None:
             raise ConfigError("a node needs a configuration: config=ClusterConfig(...) or the path of a file")

@@ -19,6 +19,7 @@ NODE = {
     "revoke_client": Arguments("name"),
     **dict.fromkeys(("backup", "autopilot", "resign"), Arguments()),
     "conflict": Arguments("address kind"),
+    "withhold_vote": Arguments("node"),
     "set_autopilot": Arguments("secret expect remove_after_ms voters", "revoke"),
 }
 

@@ -99,8 +99,10 @@ def report_node(place: Place, status: Mapping[str, Any], as_json: bool, **more: 
     tell(f"Node {own['name']} at {own['address']} is {others} of cluster {status['cluster']}.")
     if own["id"] in status["key_store"]["votes_due"]:
         tell(f"It already grants locks, and gets its vote {when_votes_come(status)}.")
-    if own["id"] in status["key_store"].get("autopilot", {}).get("standbys", ()):
+    elif own["id"] in status["key_store"].get("autopilot", {}).get("standbys", ()):
         tell("It grants locks, and stands by without a vote until a voter is absent.")
+    elif not own["votes"] and "autopilot" in status["key_store"]:
+        tell("It grants locks, and never gets a vote automatically.")
     _report_ports(own["address"].split(", "), status["transport"]["name"])
     if not place.is_system:
         tell(f"For programs and commands: export VSYNC_URL={shlex.quote(str(place.socket))}")

@@ -70,7 +70,7 @@ class _WithVariables(click.Command):
         for option in self.params:
             variable = "VSYNC_" + option.opts[-1].removeprefix("--").replace("-", "_").upper()
             if option.name and option.expose_value and (text := bare(os.environ.get(variable, ""))):
-                if "--seeds" not in given or option.name in ("voters", "timers"):
+                if "--seeds" not in given or option.name in ("voters", "timers", "no_vote"):
                     defaults[option.name] = split_seeds([text]) if option.multiple else text
                 elif option.opts[-1] not in given:
                     tell(f"{variable} is ignored beside --seeds. Use {option.opts[-1]}, or VSYNC_SEEDS.")
@@ -87,6 +87,9 @@ class _WithVariables(click.Command):
     help="The addresses of the hosts, or a DNS name that has them all. Repeat it, or separate them with commas.",
 )
 @_cluster_options
+@click.option(
+    "--no-vote", is_flag=True, help="Never give this host a vote. Three other hosts must be able to vote."
+)
 @click.option("--leave-on-stop", is_flag=True, help="Leave the cluster when the daemon stops, if N voters remain.")
 @click.option("--foreground", is_flag=True, help="Become the daemon, as in a container. This requires --dir.")
 @node_options
@@ -131,6 +134,7 @@ def up(folder: str | None, foreground: bool, wait: float, as_json: bool, **optio
         addresses,
         options["voters"] or 0,
         secret.literal,
+        options["no_vote"],
     )
     network = Network(options["cluster"], options["transport"] or "", options["listen"], options["timers"])
     with opened_place(folder) as place:
@@ -150,6 +154,10 @@ def up(folder: str | None, foreground: bool, wait: float, as_json: bool, **optio
         else:
             tell(f"The daemon is running and keeps trying, but the node is not ready: {e.why}")
         return EXIT_NOT_PRIMARY if wait else 0
+    if wishes.no_vote:  # the host may have been a node already, and its daemon would only log a refusal
+        with connect(place.socket, "vsync") as client:
+            changed |= manage(client, "withhold_vote", node=None)["changed"]
+            status = client.status()
     report_node(place, status, as_json, changed=changed, ready=True)
     return 0
 

@@ -77,6 +77,7 @@ class Newcomer:
     founding: Founding | None  #: to which it is committed
     aliases: tuple[str, ...] = ()  #: addresses among its seeds that its host has too, in the other IP version
     voters: int = 0  #: what it was told for ``Autopilot.voters``
+    no_vote: bool | None = False  #: ``None``: the host runs release 0.5.0, which does not know the option
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +99,7 @@ class Running:
 Greeting = Newcomer | Former | Running
 
 _NEWCOMER = (str, (bytes, str, [str], COUNT), [bytes], either(Founding.SHAPE, None))
+_OPTIONS = {"aliases": [str], "voters": range(MOST_EXPECTED + 1), "no_vote": either(bool, None)}
 _RUNNING = (str, bytes, PAIR, str)
 
 
@@ -106,7 +108,12 @@ def encode(greeting: Greeting) -> dict[str, Any]:
     if isinstance(greeting, Newcomer):
         founding = greeting.founding and greeting.founding.row
         row = greeting.terms, greeting.founder, greeting.sees, founding
-        return {"newcomer": row, "aliases": greeting.aliases, "voters": greeting.voters}
+        return {
+            "newcomer": row,
+            "aliases": greeting.aliases,
+            "voters": greeting.voters,
+            "no_vote": greeting.no_vote,
+        }
     if isinstance(greeting, Running):
         packed = greeting.node_list and greeting.node_list.packed
         return {"running": (greeting.terms, greeting.cluster, greeting.who, greeting.verdict.value), "list": packed}
@@ -115,14 +122,13 @@ def encode(greeting: Greeting) -> dict[str, Any]:
 
 def decode(reply: dict[str, Any]) -> Greeting:
     """Reverse ``encode``. Raises ``ValueError``."""
-    reply = {"aliases": (), "voters": 0, "list": None, **reply}
-    if fits(reply, {"newcomer": _NEWCOMER, "aliases": [str], "voters": range(MOST_EXPECTED + 1)}):
+    reply = {"aliases": (), "voters": 0, "no_vote": None, "list": None, **reply}
+    if fits(reply, {"newcomer": _NEWCOMER, **_OPTIONS}):
         terms, founder, sees, founding = reply["newcomer"]
         if not founder[2]:
             raise ValueError("the host has no address")
-        return Newcomer(
-            terms, Founder(*founder), sees, founding and Founding.of(founding), reply["aliases"], reply["voters"]
-        )
+        options = (reply[key] for key in _OPTIONS)
+        return Newcomer(terms, Founder(*founder), sees, founding and Founding.of(founding), *options)
     if fits(reply, {"running": _RUNNING}):
         terms, cluster, who, verdict = reply["running"]
         node_list = None if reply["list"] is None else NodeList.unpack(reply["list"])

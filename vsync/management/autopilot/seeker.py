@@ -28,7 +28,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
-from vsync.keystore.autopilot import Autopilot, Identity
+from vsync.keystore.autopilot import VOTERS, Autopilot, Identity
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import StoredNode
 from vsync.management.autopilot.conflicts import conflict, dismisses, is_newer
@@ -66,6 +66,7 @@ class Own(NamedTuple):
     addresses: tuple[str, ...]  #: at which other hosts reach it now
     autopilot: Autopilot  #: for a cluster that it proposes; ``expect`` is 0 if it must not found one
     aliases: tuple[str, ...] = ()  #: see ``Newcomer.aliases``
+    no_vote: bool = False  #: the host never votes
 
 
 class Wait(NamedTuple):
@@ -87,10 +88,11 @@ class Found(NamedTuple):
 
 
 class Enter(NamedTuple):
-    """Make the request ``enter`` at one of these members, and write the node that it returns."""
+    """Make the request at one of these members, and write the node that it returns."""
 
     members: tuple[str, ...]  #: ascending by node id
     request: dict[str, Any]
+    verb: str = "enter"
 
 
 class Move(NamedTuple):
@@ -157,9 +159,8 @@ class Seeker:
         """Return what to answer while no node runs on this host."""
         if self.pledge.former or self.stored is not None:
             return Former()
-        return Newcomer(
-            own.terms, self._founder(own), self._sees, self.pledge.founding, own.aliases, own.autopilot.voters
-        )
+        options = own.aliases, own.autopilot.voters, own.no_vote
+        return Newcomer(own.terms, self._founder(own), self._sees, self.pledge.founding, *options)
 
     def also_ask(self) -> list[str]:
         """Return the addresses that matter besides the seeds: of the other founders, or of all known nodes."""
@@ -255,6 +256,11 @@ class Seeker:
             return "the hosts have different numbers of addresses; give each one address for each network"
         if len(hosts) < own.autopilot.expect:
             return f"only {len(hosts)} of the {own.autopilot.expect} expected hosts are among the seeds so far"
+        if no_vote := self._without_vote(own, seeds):
+            if old := [address for address, each in newcomers.items() if each.no_vote is None]:
+                return f"the host at {old[0]} runs release 0.5.0, which does not know --no-vote; upgrade it"
+            if (voting := len(hosts) - len(no_vote)) < (fewest := max(VOTERS.start, own.autopilot.least_voters)):
+                return f"only {voting} hosts without --no-vote are among the seeds so far, and {fewest} must vote"
         for each in self._other_newcomers(seeds).values():
             there = answers.get(address := each.founder.addresses[0])
             if not isinstance(there, Newcomer) or there.founder != each.founder:  # the first view would never form
@@ -265,6 +271,10 @@ class Seeker:
         others = [each.founder for each in seeds.values() if isinstance(each, Newcomer)]
         return {each.host: each for each in (*others, self._founder(own))}
 
+    def _without_vote(self, own: Own, seeds: Answers) -> set[bytes]:
+        others = {each.founder.host for each in self._other_newcomers(seeds).values() if each.no_vote}
+        return others | {self.host} if own.no_vote else others
+
     def _as_uncommitted(self, own: Own, founders: Mapping[bytes, Founder], seeds: Answers) -> Step:
         others = self._other_newcomers(seeds)
         for address, each in others.items():
@@ -273,16 +283,18 @@ class Seeker:
         if self.host == self._sees[0]:
             wishes = [own.autopilot.voters, *(each.voters for each in others.values())]
             voters = max(wishes) if all(wishes) else 0  # 0 is the most, and the only value that 0.4.0 can store
-            return self._propose(own, [founders[host] for host in self._sees], voters)
+            return self._propose(
+                own, [founders[host] for host in self._sees], voters, self._without_vote(own, seeds)
+            )
         for each in others.values():
             if each.founder.host == self._sees[0] and each.founding and self._still_fits(own, each.founding):
                 return Store(Pledge(self.host, each.founding))
         return Wait(f"{founders[self._sees[0]].name} has not proposed the new cluster yet")
 
-    def _propose(self, own: Own, founders: list[Founder], voters: int) -> Step:
+    def _propose(self, own: Own, founders: list[Founder], voters: int, no_vote: set[bytes]) -> Step:
         peers: list[Peer] = []
         for node, each in enumerate(founders, 1):
-            peers.append(Peer(node, free_name(each.name, peers), each.addresses))
+            peers.append(Peer(node, free_name(each.name, peers), each.addresses, int(each.host not in no_vote)))
         node_list = replace(NodeList.of_file(peers), settings=INIT_SETTINGS, files=INIT_SETTINGS)
         if len(node_list.packed) > MAX_BYTES - _SPARE_BYTES:
             return Wait(f"the seeds name {len(peers)} hosts, which are too many for a cluster; list fewer")
@@ -302,14 +314,16 @@ class Seeker:
             return self._withdraw()
         for host, peer in zip(founding.hosts[1:], founding.first.node_list.peers[1:], strict=True):
             other = others[host]
-            if other.sees != founding.hosts or other.founder.addresses != peer.addresses:
+            if other.sees != founding.hosts or not _is_peer(peer, other.founder.addresses, other.no_vote):
                 return self._withdraw()
         if all(others[host].founding == founding for host in founding.hosts[1:]):
             return Found(founding.first)
         return Wait("not all hosts have agreed to found the cluster yet")
 
     def _still_fits(self, own: Own, founding: Founding) -> bool:
-        return founding.hosts == self._sees and founding.node_of(self.host).own.addresses == own.addresses
+        return founding.hosts == self._sees and _is_peer(
+            founding.node_of(self.host).own, own.addresses, own.no_vote
+        )
 
     def _withdraw(self) -> Step:
         """The id stays, because the other founders must be able to recognise a proposer that has withdrawn."""
@@ -398,7 +412,13 @@ class Seeker:
             return Store(Pledge(self.host, former=True))
         by_id = tuple(sorted(members, key=lambda address: members[address].who))
         request = {"host": self.host, "was": was or Identity(0, 0), "name": own.name, "addresses": own.addresses}
-        return Enter(by_id, {**request, "cluster": next(iter(members.values())).cluster})
+        verb = "enter_without_vote" if own.no_vote else "enter"  # 0.5.0 would ignore a further argument
+        return Enter(by_id, {**request, "cluster": next(iter(members.values())).cluster}, verb)
+
+
+def _is_peer(peer: Peer, addresses: tuple[str, ...], no_vote: bool | None) -> bool:
+    """False if the host has got other options since the proposal."""
+    return (peer.addresses, peer.votes) == (addresses, int(not no_vote))
 
 
 def _other_terms(address: str, terms: str, own: Own) -> str:

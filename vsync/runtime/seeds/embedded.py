@@ -40,6 +40,7 @@ def wishes_of(
     remove_after: float | None,
     leave_on_stop: bool,
     voters: int | None = None,
+    no_vote: bool = False,
 ) -> Wishes:
     """Check the arguments of ``Node``. Raises ``ConfigError``."""
     if secret is not None and not isinstance(secret, str):
@@ -64,6 +65,7 @@ def wishes_of(
         own,
         0 if voters is None else voters,
         given.literal,
+        _is_true(no_vote),
     )
 
 

@@ -86,7 +86,7 @@ MUTANTS = (
     PlannedMutant("a host asks to enter before it has stored that", "AUTO-FORMER", _LOST_REPLIES,
         (Seeker._enter, "not self.pledge.host or not self.pledge.former", "False")),
     PlannedMutant("only the proposer has a vote at first", "AUTO-FIRST", _founding(),
-        (Seeker._propose, "each.addresses))", "each.addresses, int(node == 1)))")),
+        (Seeker._propose, "each.host not in no_vote", "node == 1")),
     PlannedMutant("a host gives up its commitment when the proposer is silent", "AUTO-FORMS",
         {**_STORM, "wrong_seeds": 0.0, "lost_calls": 0.1, "seeds": 3},
         (Seeker._as_committed, "proposer is not None and proposer", "proposer is None or proposer")),

@@ -38,6 +38,7 @@ def sent(reply):
         Newcomer("terms", FOUNDER, (), None),
         Newcomer("terms", FOUNDER, FOUNDING.hosts, FOUNDING),
         Newcomer("terms", FOUNDER, (), None, ("[fd00::1]:7410",)),
+        Newcomer("terms", FOUNDER, (), None, no_vote=True),
         Running("terms", b"cluster", Identity(2, 7), Verdict.REMOVED, NODES),
         *(Running("terms", b"cluster", Identity(2, 7), verdict) for verdict in Verdict),
     ],
@@ -52,6 +53,7 @@ def test_the_rows_are_those_of_0_4_0_and_suffice():
     assert sent(encode(Newcomer(*newcomer, ("[fd00::1]:7410",))))["newcomer"] == newcomer
     assert decode(sent({"running": running})).node_list is None
     assert decode(sent({"newcomer": newcomer})).aliases == ()
+    assert decode(sent({"newcomer": newcomer})).no_vote is None
 
 
 BAD = {

@@ -108,6 +108,48 @@ def test_the_cluster_expects_the_largest_number_of_any_founder():
     assert hosts[0].founding.first.store.autopilot.expect == 2
 
 
+def with_no_vote(count, number):
+    hosts = [Host(each) for each in range(1, count + 1)]
+    hosts[number - 1].own = hosts[number - 1].own._replace(no_vote=True)
+    return hosts
+
+
+@pytest.mark.parametrize("number", [1, 4], ids=["the proposer", "another host"])
+def test_a_founder_with_no_vote_has_none_from_the_beginning(number):
+    hosts = with_no_vote(4, number)
+    assert Found in rounds(hosts, 3)
+    assert hosts[0].seeker.stored.node_list.votes == {node: int(node != number) for node in range(1, 5)}
+    assert hosts[0].seeker.stored.store.due == ()
+
+
+def test_no_cluster_is_founded_if_fewer_than_three_founders_may_vote():
+    hosts = with_no_vote(3, 3)
+    assert set(rounds(hosts)) == {Wait}
+    assert "3 must vote" in hosts[0].step(*hosts).why
+
+
+def test_a_host_with_no_vote_founds_no_cluster_with_release_0_5_0():
+    old, *hosts = with_no_vote(4, 4)
+    step = hosts[-1].step(*hosts, answers={old.address: replace(old.greeting, no_vote=None)})
+    assert "0.5.0" in step.why
+    assert hosts[-1].greeting.sees == ()
+
+
+@pytest.mark.parametrize("number", [1, 4], ids=["the proposer", "another host"])
+def test_a_proposal_is_withdrawn_if_a_founder_has_got_no_vote_since(number):
+    hosts = [Host(each) for each in range(1, 5)]
+    rounds(hosts, 2)
+    assert all(host.founding for host in hosts)
+    hosts[number - 1].own = hosts[number - 1].own._replace(no_vote=True)
+    assert Found in rounds(hosts, 5)
+    assert hosts[0].seeker.stored.node_list.votes[number] == 0
+
+
+def test_a_host_with_no_vote_asks_with_a_verb_that_release_0_5_0_refuses():
+    (host,) = with_no_vote(1, 1)
+    assert host.hears(Verdict.MAY_ENTER).verb == "enter_without_vote"
+
+
 @pytest.mark.parametrize("answer", ["no response", Former()])
 def test_one_seed_that_is_no_newcomer_prevents_a_founding(answer):
     host = Host(1, expect=1)
