@@ -94,8 +94,8 @@ def test_scaling_five_founders_down_by_the_manual_keeps_the_quorum(hosts):
         hosts.stop(gone)
 
         def may_continue(gone=gone):
-            (row,) = (row for row in hosts.ask(names[-1], "nodes")["nodes"] if row["name"] == gone)
-            return (row["state"], row["votes"]) == ("absent", 0)
+            rows = {row["name"]: (row["state"], row["votes"]) for row in hosts.ask(names[-1], "nodes")["nodes"]}
+            return rows[gone][0] == "absent" and list(rows.values()).count(("member", 1)) == 3
 
         until(may_continue, f"the handover of {gone}")
     hosts.together(rest)

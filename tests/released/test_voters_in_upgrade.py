@@ -84,4 +84,4 @@ def test_going_back_by_the_changelog_loses_no_lock_and_gives_no_vote(hosts, old,
     hosts("a", "autopilot", "set", "--voters", "0")
     store = hosts.answer("a")["key_store"]
     assert (hosts.votes("a"), store["votes_due"], store["autopilot"]["standbys"]) == (VOTES, [], [])
-    assert {row["version"] for row in hosts.answer("a")["hosts"]} == {"0.5.0"}
+    assert {row["version"] for row in hosts.answer("a")["facts"]} == {"0.5.0"}

@@ -286,17 +286,18 @@ def test_a_leaving_member_does_not_wait_for_one_that_has_decided_to_stay():
 
 @pytest.mark.parametrize("founded_with", [3, 5], ids="--voters {}".format)
 def test_scaling_five_founders_down_by_the_manual_keeps_the_quorum_whatever_their_ids(founded_with):
-    """docs/kubernetes.md: each pod is removed when the previous one is absent and has no vote."""
+    """docs/kubernetes.md: each pod is removed when three members have one vote each."""
     for removed in permutations(range(1, 6), 2):
         cluster = Cluster(5, remove_after_ms=600_000, voters=founded_with)
         cluster.settle()
         lowered = rules.configured(cluster.store.autopilot, None, False, None, None, 3)
         cluster.store = replace(cluster.store, autopilot=lowered)
+        cluster.settle()
         for node in removed:
-            cluster.stop(node)
+            cluster.lose(node)  # the steps must not depend on a graceful stop
             assert cluster.has_quorum
             cluster.wait(HANDOVER_MS)
-            while cluster.votes[node]:
+            while [cluster.votes[each] for each in cluster.processes].count(1) != 3:
                 assert cluster.step()
                 assert cluster.has_quorum
         assert voters_after(cluster) == sorted(cluster.processes)
