@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 import pytest
 
-from tests.vsync.some_statuses import NODES, S, cluster
+from tests.vsync.some_statuses import NODES, S, cluster, key_store
 from vsync.cli.commands import cli
 from vsync.cli.render_facts import troubles
 from vsync.health import CHECKS, Level, findings, level, longest_wait
@@ -383,3 +383,42 @@ def test_a_host_that_loses_packets_does_not_take_the_others_for_dead():
     status = cluster(absent="bc", primary=False, cause="silent")
     status["facts"][0]["loss"] = [{"source": node, "target": 1, "percent": 30.0} for node in (2, 3)]
     assert [each.code for each in findings(status)] == ["no_quorum_lossy", "packet_loss", "absent_lossy"]
+
+
+@pytest.mark.parametrize(("seen", "code"), [("silent", "join_port_closed"), ("no_tls", "join_port_no_tls")])
+@pytest.mark.parametrize("voters", [3, 0])
+def test_a_blocked_standby_means_that_votes_cannot_move(seen, code, voters):
+    autopilot = {"admits": True, "expect": 3, "remove_after_ms": 0, "voters": voters}
+    status = cluster(votes=(1, 1, 1, 0 if voters else 1))
+    status["key_store"] = key_store(join_ports=[{"node": 4, "seen": seen}], autopilot=autopilot)
+    (found,) = findings(status)
+    assert (found.code, "votes cannot move" in found.cause) == (code, bool(voters))
+
+
+def test_hosts_that_are_up_at_their_old_addresses_are_started_before_any_is_moved():
+    status = cluster(absent="bc", primary=False, cause="never_heard", seen="closed")
+    status["key_store"]["join_ports"][1]["seen"] = "silent"
+    found = findings(status, Site(managed=True, systemd=True, node="a"))[0]
+    commands = [(step.when, step.host, step.command.split()[1]) for step in found.steps if step.command]
+    assert (found.code, commands[:2]) == ("no_quorum", [("", "b", "start"), ("all_moved", "a", "move")])
+
+
+def test_a_member_tells_of_a_probation_that_only_another_member_knows():
+    """The command to end it must run there, too."""
+    status = cluster(absent="c", cause="apart")
+    row = {"node": 3, "symptom": "slow", "failures": 2, "probation_us": 7 * S}
+    status["facts"][1] |= {"primary": True, "sick_nodes": [row]}
+    (found,) = findings(status)
+    assert (found.code, found.steps[-1].host) == ("on_probation", "b")
+    status["facts"][1]["fresh"] = False
+    assert [each.code for each in findings(status)] == ["absent_apart"]
+    back = cluster()
+    back["facts"][1] |= {"primary": True, "sick_nodes": [row]}
+    assert findings(back) == []
+
+
+def test_a_member_says_that_it_waits_after_a_failed_attempt_to_admit_a_node():
+    status = cluster(absent="c", cause="apart")
+    status["ring"]["backoff"] = {"3": 4 * S}
+    (found,) = findings(status)
+    assert (found.code, "tries again in 4" in found.cause) == ("absent_apart", True)

@@ -33,17 +33,18 @@ def explained_nodes(status: Status) -> set[int]:
 def check(status: Status) -> Iterator[Diagnosis]:
     """Return the diagnoses."""
     seen = sightings(status)
+    store = status.get("key_store")
+    effect = "keys cannot be changed and hosts cannot join"
+    if store and "autopilot" in store and store["autopilot"].get("voters"):  # a handover needs every member
+        effect = "keys cannot be changed, hosts cannot join, and votes cannot move to standbys"
     yield from _conflicts(status)
     for row in (row for row in status["nodes"] if row["id"] in seen):
         if row["member"] and seen[row["id"]] in _NO_ANSWER:
             port = _first_port(row) + _JOIN_PORT
-            cause = (
-                f"the join port {port} of {row['name']} does not answer, "
-                "so keys cannot be changed and hosts cannot join"
-            )
+            cause = f"the join port {port} of {row['name']} does not answer, so {effect}"
             yield warning("keys", "join_port_closed", cause, row["name"], port=port)
         elif row["member"] and seen[row["id"]] == "no_tls":
-            cause = f"TLS fails at the join port of {row['name']}, so keys cannot be changed and hosts cannot join"
+            cause = f"TLS fails at the join port of {row['name']}, so {effect}"
             yield warning("keys", "join_port_no_tls", cause, row["name"])
         elif found := _absent(status, row, seen[row["id"]]):
             yield found

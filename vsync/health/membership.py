@@ -105,15 +105,15 @@ def _if_all_are_gone(status: Status) -> Details:
 
 def _if_all_have_moved(status: Status) -> Details:
     """Hosts that have moved simultaneously call each other's old addresses, so none of them ever hears another."""
-    absent = status.get("absent", ())
-    if (
-        not absent
-        or any(row["cause"] != "never_heard" for row in absent)
-        or "waiting" in sightings(status).values()
-    ):
+    absent, seen = status.get("absent", ()), sightings(status)
+    if not absent or any(row["cause"] != "never_heard" for row in absent) or "waiting" in seen.values():
         return {}
     nodes = status["nodes"]
-    return {"everyone": [row["name"] for row in nodes], "links": len(nodes[0]["address"].split(", "))}
+    return {
+        "everyone": [row["name"] for row in nodes],
+        "not_running": [row["name"] for row in nodes if not row["member"] and seen.get(row["id"]) == "closed"],
+        "links": len(nodes[0]["address"].split(", ")),
+    }
 
 
 def _safe_hint(status: Status, code: str, hint: str) -> str:
@@ -172,6 +172,8 @@ def _why_absent(status: Status, node: int) -> tuple[str, str]:
         return "absent_not_running", "its host is up, but refuses connections to vsyncd"
     if cause in ("silent", "never_heard") and sightings(status).get(node) == "stalled":
         return "absent_stalled", "its host accepts connections, but vsyncd does not respond: it is paused or hangs"
+    if cause == "apart" and (delay := status["ring"].get("backoff", {}).get(str(node))):
+        text = f"running, but this node could not form a ring with it, and tries again in {duration(delay)}"
     return f"absent_{cause}" if cause in _ABSENT else "absent_silent", text
 
 

@@ -337,6 +337,7 @@ def _no_quorum(found: Diagnosis, site: Site) -> list[Step]:
         return [Step("look", "docs/quorum.md explains this result")]
     others = _not_emptied(found)
     steps = [Step("wait", f"restore contact with {others.names}")] if others.nodes else []
+    steps += [site.daemon("start", name) for name in found.details.get("not_running", ())]
     if signs := found.details.get("signs_of_life"):
         steps.append(Step("look", f"do not override the quorum: {'; '.join(signs)}"))
     steps += _move_all(found, site, "if the other hosts have new addresses")

@@ -43,13 +43,30 @@ def check(status: Status) -> Iterator[Diagnosis]:
             details["hint"] = "the network fault that the finding about paths reports"
         if node == status["node"]["id"]:
             details["member"] = ANY_MEMBER
+        elif node not in _known_here(status):  # only a member that knows of a probation can end it
+            details["member"] = _told_by_members(status)[node][0]
         cause = f"{name} is {condition(row)}; {consequence(status, row)}"
         yield warning("members", "on_probation" if row["probation_us"] else "kept_out", cause, name, **details)
 
 
 def sick_nodes(status: Status) -> dict[int, SickNode]:
     """Return the sick nodes by id, perhaps including this one. An older daemon reports none."""
+    return {node: row for node, (_, row) in _told_by_members(status).items()} | _known_here(status)
+
+
+def _known_here(status: Status) -> dict[int, SickNode]:
     return {row["node"]: row for row in status.get("ring", {}).get("sick_nodes", ())}
+
+
+def _told_by_members(status: Status) -> dict[int, tuple[str, SickNode]]:
+    """A member that has joined after the failures of a node does not keep it out itself, but the others do."""
+    is_member = {row["id"]: row["member"] for row in status.get("nodes", ())}
+    told = [(row, each) for row in fresh_facts(status) for each in row.get("sick_nodes", ())]
+    return {
+        each["node"]: (row["name"], each)
+        for row, each in sorted(told, key=lambda pair: pair[1]["probation_us"])
+        if row["primary"] and is_member.get(row["id"]) and is_member.get(each["node"]) is False
+    }
 
 
 def diagnosed_nodes(status: Status) -> dict[int, SickNode]:

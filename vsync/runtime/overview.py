@@ -105,6 +105,11 @@ class Overview:
             said["small_only"] = [[node, link] for node, link, _ in facts["small_only"]]
         if facts.get("dropped"):
             said["dropped"] = [{"id": node, "ago_us": ago + age, "why": why} for node, ago, why in facts["dropped"]]
+        if facts.get("sick_nodes"):
+            said["sick_nodes"] = [
+                {"node": node, "symptom": symptom, "failures": failures, "probation_us": max(0, probation - age)}
+                for node, symptom, failures, probation in facts["sick_nodes"]
+            ]
         if facts.get("drains"):
             said["drains"] = True
         if facts.get("no_inodes"):

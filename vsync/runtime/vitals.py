@@ -17,6 +17,7 @@ from vsync.helpers.text import one_line
 from vsync.limits import MemoryUse, notable_percent
 from vsync.node_list import NodeList
 from vsync.ring.outputs import LogEvent
+from vsync.ring.roll_call import probation
 from vsync.runtime.disk_watch import DiskWatch
 from vsync.runtime.gauges import Gauges
 from vsync.runtime.next_start import NextStart
@@ -175,9 +176,15 @@ class Vitals:
             **self._remote_facts(),
             **self._next_start.facts,
             **({"dropped": dropped} if (dropped := core.node.history.dropped(now)) else {}),
+            **self._sick_facts(),
             **(links.quality.facts if links else {}),
             **({} if all(service.wants_clients() for service in core.by_name.values()) else {"drains": True}),
         }
+
+    def _sick_facts(self) -> Facts:
+        rows = probation.sick_nodes(self._core.engine)
+        told = [(row["node"], row["symptom"], row["failures"], row["probation_us"]) for row in rows]
+        return {"sick_nodes": told} if told else {}
 
     def _memory_facts(self) -> Facts:
         memory = self._own_memory

@@ -361,6 +361,7 @@ class SaidFacts(TypedDict):
     unwritable: NotRequired[bool]  #: its state directory is read-only, or the daemon's user may not write there
     runtime_full: NotRequired[bool]  #: there is no room for the lease pages of new sessions
     dropped: NotRequired[list[Dropped]]
+    sick_nodes: NotRequired[list[SickNode]]
     loss: NotRequired[list[PathLoss]]
     small_only: NotRequired[list[list[int]]]  #: node, link: its large packets do not arrive there
     uptime_us: int
