@@ -18,7 +18,7 @@ from vsync.helpers.option_types import MAX_COUNT, duration
 from vsync.helpers.text import setting
 from vsync.helpers.text_table import say, show
 from vsync.ipc.framing import encode
-from vsync.presets import Preset
+from vsync.presets import Preset, lease_advice
 from vsync.status.node import Status
 
 __all__ = ["config"]
@@ -99,6 +99,8 @@ def set_(url: str | None, as_json: bool, timers: Preset | None, settings: tuple[
             for found in short_wait(cast(Status, client.status())):
                 say(f"vsync: warning: {found.cause}; {found.details['hint']}", err=True)
     _show(answer, as_json)
+    if timers is not None and (advice := lease_advice(answer["settings"])):
+        say(f"vsync: {advice}", err=True)
     return 0
 
 

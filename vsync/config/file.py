@@ -19,6 +19,7 @@ from typing import Any
 from vsync.config.adopted import default_client_port, name_in_paths
 from vsync.config.groups import read_groups
 from vsync.config.nodes import on_corosync, own_peer, read_peers
+from vsync.config.paths import anchored, base_of, possible_bases
 from vsync.config.plugins import load_services, service_names
 from vsync.config.remote import read_remote
 from vsync.config.table import Section
@@ -50,6 +51,7 @@ _LOG_LEVELS = ("debug", "info", "warning", "error")
 _LOG_FORMATS = ("auto", "json", "text")
 _MAX_RECORDER_MB = 4096
 _MAX_HISTORY = 10_000_000
+_NEW_NODE = Peer(1, "new", ("localhost:7410",))  #: stands in for a node that does not exist yet
 # sockaddr_un holds 108 bytes with the final zero; the kernel's own message does not say so.
 MAX_SOCKET_PATH = 107
 _TOO_LONG = f"is longer than the {MAX_SOCKET_PATH} bytes that a Unix socket's path may have; choose a shorter one"
@@ -67,6 +69,7 @@ class DaemonConfig:
     log_level: str = "info"
     log_format: str = "auto"  #: auto (JSON unless stderr is a terminal), json, text
     log_file: Path | None = None  #: ``None``: standard error
+    base: Path | None = None  #: where the file's relative paths begin; ``None``: it has none
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,15 +106,30 @@ def load(
     return _settings(_root(os.fspath(path)), node, any_owner, state_dir)
 
 
-def load_site(file: str) -> Site:
-    """Read the file of a host that finds its cluster through seeds. Raises ``ConfigError``."""
+def load_site(file: str, all_keys: bool = True) -> Site:
+    """Read the file of a host that finds its cluster through seeds. Raises ``ConfigError``.
+
+    ``all_keys``: also check the keys that only a node reads, which would be after the host has founded or joined.
+    """
     root = _root(file)
     cluster = root.table("cluster", required=True)
     if _kind(cluster) == "corosync":
         cluster.fail("engine", "corosync has its own node list, so it cannot be combined with seeds")
     if root.tables("nodes"):
         root.fail("nodes", "cannot be combined with seeds; run vsync adopt, and then delete these tables")
-    return Site(cluster.name("name"), TransportConfig(_kind(cluster), None, listen_addresses(file), _mtu(cluster)))
+    site = Site(cluster.name("name"), TransportConfig(_kind(cluster), None, listen_addresses(file), _mtu(cluster)))
+    if all_keys:
+        _key_files(cluster)
+        cluster.end()
+        own_peer(root, (_NEW_NODE,), _NEW_NODE.node)
+        _daemon(root.table("daemon"), _NEW_NODE.name)
+        _timers(root.table("timing"), INIT_SETTINGS.timing)
+        _rules(root, INIT_SETTINGS, True)
+        read_groups(root.table("group"))
+        read_remote(root.table("remote"))
+        _sections(root)
+        root.end()
+    return site
 
 
 def declared_settings(file: str) -> dict[str, Any]:
@@ -121,16 +139,14 @@ def declared_settings(file: str) -> dict[str, Any]:
     return {key: value for key, value in _shared(root, INIT_SETTINGS, True).by_key().items() if key in named}
 
 
-def check_declared(file: str) -> None:
-    """Raise ``ConfigError`` if a node could not start with this file, which a founding would show too late."""
-    root = _root(file)
-    shared = _shared(root, INIT_SETTINGS, True)
-    read_groups(root.table("group"))
-    read_remote(root.table("remote"))
-    root.know("cluster", "node", "nodes", "daemon")
-    sections = _sections(root)
-    root.end()
-    config = ClusterConfig(load_site(file).cluster, 1, (Peer(1, "new", ("localhost:7410",)),), sections=sections)
+def check_declared(file: str, may_found: bool) -> None:
+    """Raise ``ConfigError`` if a node could not start with this file, which a founding or join would show too late.
+
+    The timers of a host that only joins need not fit the defaults, because its cluster supplies the missing ones.
+    """
+    root, cluster = _root(file), load_site(file).cluster
+    shared = _shared(root, INIT_SETTINGS, True) if may_found else INIT_SETTINGS
+    config = ClusterConfig(cluster, _NEW_NODE.node, (_NEW_NODE,), sections=_sections(root))
     load_services(replace(config.with_settings(shared), stored_peers=True))
 
 
@@ -271,7 +287,11 @@ def _settings(
 
 
 def _shared(root: Section, usual: SharedSettings, is_managed: bool) -> SharedSettings:
-    timing, quorum = _timing(root.table("timing"), usual.timing), _quorum(root.table("quorum"), usual.quorum)
+    return SharedSettings(_timing(root.table("timing"), usual.timing), *_rules(root, usual, is_managed))
+
+
+def _rules(root: Section, usual: SharedSettings, is_managed: bool) -> tuple[QuorumConfig, str]:
+    quorum = _quorum(root.table("quorum"), usual.quorum)
     if is_managed and quorum.policy in ("two_node", "none"):
         root.table("quorum").fail(
             "policy", "would let both sides of a network partition change a managed cluster's keys; use majority"
@@ -279,7 +299,7 @@ def _shared(root: Section, usual: SharedSettings, is_managed: bool) -> SharedSet
     locks = root.table("locks")
     answer = locks.choice("answer", ANSWERS, usual.answer)
     locks.end()
-    return SharedSettings(timing, quorum, answer)
+    return quorum, answer
 
 
 def _stored(root: Section, cluster: str, state_dir: Path) -> StoredNode | None:
@@ -303,7 +323,11 @@ def _own_name(root: Section, node: str | int | None) -> str:
         return own_peer(root, read_peers(root), node)[0].name
     state_dir = _expand_home(_path(root.table("daemon"), "state_dir", str(DaemonConfig().state_dir)))
     named = str(node or root.table("node").text("name", default=""))
-    return name_in_paths(state_dir, root.table("cluster").values.get("name"), named)
+    cluster = root.table("cluster").values.get("name")
+    patterns = dict.fromkeys(anchored(base, state_dir) for base in possible_bases(root.file))
+    names = {pattern: name_in_paths(pattern, cluster, named) for pattern in patterns}
+    stored = [name for pattern, name in names.items() if Folder(_expand(str(pattern), name)).exists()]
+    return (stored or list(names.values()))[0]
 
 
 def _transport(table: Section, any_owner: bool, stored: Keys | None = None) -> TransportConfig:
@@ -363,12 +387,17 @@ def _path(table: Section, key: str, default: str = "") -> str:
     return text
 
 
-def _timing(table: Section, default: Timing) -> Timing:
+def _timers(table: Section, default: Timing) -> dict[str, int]:
     chosen = {}
     for name in (timer.name for timer in fields(Timing)):
         usual = getattr(default, name) / 1000
         chosen[name] = round(1000 * table.number(f"{name}_ms", *limits_ms(f"{name}_ms"), usual))
     table.end()
+    return chosen
+
+
+def _timing(table: Section, default: Timing) -> Timing:
+    chosen = _timers(table, default)
     try:
         return Timing(**chosen)
     except ValueError as e:
@@ -389,16 +418,23 @@ def _quorum(table: Section, default: QuorumConfig) -> QuorumConfig:
 
 def _daemon(table: Section, node: str) -> DaemonConfig:
     default = DaemonConfig()
-    runtime, log = _path(table, "runtime_dir"), _path(table, "log_file")
+    usual = {"state_dir": str(default.state_dir), "socket": str(default.socket), "runtime_dir": "", "log_file": ""}
+    texts = {key: _path(table, key, text) for key, text in usual.items()}
+    written = {key: _expand(text, node) for key, text in texts.items() if text or usual[key]}
+    base = base_of(table, written)
+    paths = {key: anchored(base, path) for key, path in written.items()}
+    if len(os.fsencode(paths["socket"])) > MAX_SOCKET_PATH and not written["socket"].is_absolute():
+        paths["socket"] = Path(os.path.relpath(paths["socket"]))  # a short name must work in a deep directory
     config = DaemonConfig(
-        socket=_expand(_path(table, "socket", str(default.socket)), node),
-        state_dir=_expand(_path(table, "state_dir", str(default.state_dir)), node),
-        runtime_dir=_expand(runtime, node) if runtime else None,
+        socket=paths["socket"],
+        state_dir=paths["state_dir"],
+        runtime_dir=paths.get("runtime_dir"),
         recorder_mb=table.integer("recorder_mb", 0, _MAX_RECORDER_MB, default.recorder_mb),
         history=table.integer("history", 1, _MAX_HISTORY, default.history),
         log_level=table.choice("log_level", _LOG_LEVELS, default.log_level),
         log_format=table.choice("log_format", _LOG_FORMATS, default.log_format),
-        log_file=_expand(log, node) if log else None,
+        log_file=paths.get("log_file"),
+        base=base,
     )
     table.end()
     if len(os.fsencode(config.socket)) > MAX_SOCKET_PATH:

@@ -15,7 +15,7 @@ __all__ = ["needs_restart", "not_applied", "reload", "reload_log_settings"]
 
 _log = get_logger("vsync.daemon")
 
-_APPLIED = ("log_level", "log_format")
+_APPLIED = ("log_level", "log_format", "base")  #: the last is no key, and counts only through the paths
 _RESTART = "restart this node"
 _ALL_AT_ONCE = "stop all nodes, then start them with the new value"
 _SHARED = "vsync config show prints the values in effect; vsync config set changes them on all nodes"

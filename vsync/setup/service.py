@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from vsync.client.client import connect
+from vsync.config.file import load_daemon
 from vsync.errors import NotConnected, VsyncError
 from vsync.install.system import run
 from vsync.ipc.restart_note import why_waiting
@@ -83,7 +84,7 @@ class Daemon:
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,
-                    cwd="/",
+                    cwd=load_daemon(str(place.config), None).base or "/",  # it must find the same files
                     env=daemon_environment(),
                     start_new_session=True,
                 )

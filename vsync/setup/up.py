@@ -25,7 +25,7 @@ from vsync.errors import ConfigError
 from vsync.keystore.folder import StoredNode
 from vsync.keystore.join_secret import TAKEN_LITERALLY
 from vsync.keystore.wishes import Wishes
-from vsync.presets import Preset
+from vsync.presets import Preset, lease_advice
 from vsync.settings import INIT_SETTINGS
 from vsync.setup.former import check_unchanged, own_listen
 from vsync.setup.place import Place
@@ -69,14 +69,12 @@ def prepare(place: Place, wishes: Wishes, network: Network, foreground: bool, te
         raise ConfigError(f"{place.config} is missing; restore it, or run vsync leave --force{place.option}")
     cluster = addresses.checked_name(network.cluster or DEFAULT_CLUSTER, "--cluster")
     listen = addresses.listening(network.listen, wishes.addresses) if network.listen else ()
-    is_outdated = place.config.exists() and _differs(place, network, listen)
+    difference = place.config.exists() and _difference(place, network, listen)
     if host.stored is not None:
         wishes = _with_secret_of_cluster(wishes, host.stored, tell)
         _check_node(place, host.stored, wishes, network, tell)
-    elif is_outdated and place.is_declared:
-        raise ConfigError(
-            f"{place.config} contradicts --cluster, --transport, --listen or --timers; edit it, or omit the option"
-        )
+    elif difference and place.is_declared:
+        raise ConfigError(f"{place.config} {difference}, or omit the option")
     # The pledge is written before the marker and before a generated configuration. So either of them without a
     # pledge shows a lost disk.
     is_unused = host.state is HostState.WIPED and place.is_unused()
@@ -84,6 +82,8 @@ def prepare(place: Place, wishes: Wishes, network: Network, foreground: bool, te
     may_found = bool(wishes.expect) and (not has_been_node or place.has_only_waited())
     if may_found and place.is_declared:
         _check_declaration(place)
+    elif host.stored is None and place.config.exists() and not difference:
+        check_declared(str(place.config), may_found)
     changed = place.write_wishes(wishes, has_been_node)
     try:
         place.mark_used()
@@ -91,7 +91,7 @@ def prepare(place: Place, wishes: Wishes, network: Network, foreground: bool, te
         if may_found:
             raise
         tell(str(e))  # a full disk must not keep a node from starting
-    if host.stored is None and is_outdated:
+    if host.stored is None and difference:
         Daemon(place).stop()
         tell(f"The previous configuration does not match the options, and was renamed to {place.config}.old.")
         has_only_waited = place.has_only_waited()
@@ -107,6 +107,10 @@ def prepare(place: Place, wishes: Wishes, network: Network, foreground: bool, te
         transport = {"transport": network.transport}
         place.write_config(cluster, transport, listen, log_file=not foreground, timing=network.timing)
         changed = True
+    if network.timers and host.stored is None:
+        timing = {f"timing.{key}": ms for key, ms in timing_table(str(place.config)).items()}
+        if advice := lease_advice(timing, "write lease_ms = {ms} under [timing] on every host"):
+            tell(advice)
     if foreground and (log_file := load_daemon(str(place.config), None).log_file):
         tell(f"The daemon logs to {log_file}. To log to standard error, delete log_file from {place.config}.")
     return changed
@@ -114,7 +118,7 @@ def prepare(place: Place, wishes: Wishes, network: Network, foreground: bool, te
 
 def _check_declaration(place: Place) -> None:
     refuse_client_keys(str(place.config))
-    check_declared(str(place.config))
+    check_declared(str(place.config), may_found=True)
     if not place.can_be_marked():
         raise ConfigError(
             f"neither {place.config.parent} nor {place.state_dir.parent} can be written, so this host could not "
@@ -129,19 +133,24 @@ def become_daemon(place: Place) -> NoReturn:
     os.execve(command[0], command, daemon_environment())
 
 
-def _differs(place: Place, network: Network, listen: Sequence[str]) -> bool:
-    site = load_site(str(place.config))
-    pairs = (
-        (network.cluster, site.cluster),
-        (network.transport, site.transport.kind),
-        (listen, site.transport.listen),
-    )
-    return any(given and given != in_file for given, in_file in pairs) or _lacks_timers(place, network)
+def _difference(place: Place, network: Network, listen: Sequence[str]) -> str:
+    """Return how the file differs from the options and how to correct it, or nothing."""
+    site = load_site(str(place.config), all_keys=False)
+    for option, given, in_file in (
+        ("--cluster", network.cluster, site.cluster),
+        ("--transport", network.transport, site.transport.kind),
+        ("--listen", listen, site.transport.listen),
+    ):
+        if given and given != in_file:
+            return f"contradicts {option}; edit it"
+    missing = _missing_timers(place, network)
+    return missing and f"lacks values of --timers; add {missing} under [timing]"
 
 
-def _lacks_timers(place: Place, network: Network) -> bool:
+def _missing_timers(place: Place, network: Network) -> str:
     """A value that the operator has edited counts as present."""
-    return not network.timing.keys() <= timing_table(str(place.config)).keys()
+    present = timing_table(str(place.config))
+    return ", ".join(f"{key} = {ms}" for key, ms in network.timing.items() if key not in present)
 
 
 def _with_secret_of_cluster(wishes: Wishes, stored: StoredNode, tell: Callable[[str], None]) -> Wishes:
@@ -161,9 +170,9 @@ def _check_node(
     listen = own_listen(place, network.listen, wishes.addresses)
     if not may_be_elsewhere(listen, stored.own):
         check_unchanged(stored.own, "", wishes.addresses, place.option)
-    if network.transport not in ("", transport := load_site(str(place.config)).transport.kind):
+    if network.transport not in ("", transport := load_site(str(place.config), all_keys=False).transport.kind):
         tell(f"--transport is ignored: the cluster already exists and uses {transport}.")
-    if network.timers and _lacks_timers(place, network):
+    if network.timers and _missing_timers(place, network):
         command = f"vsync config set --timers {network.timers.name}"
         tell(f"--timers is ignored: this host is already a node. To change the cluster's timers, run {command}.")
     known = stored.store.autopilot

@@ -91,6 +91,15 @@ def test_a_preset_leaves_longer_timers_alone(config: Command) -> None:
     assert config.json("set", "--timers", "calm")["settings"] == before
 
 
+def test_the_preset_mentions_the_lease_that_the_guarantees_need(capsys) -> None:
+    with LiveCluster(1, timing={"token_ms": 2000, "lease_ms": 4000}) as cluster:
+        config = Command(cluster, capsys)
+        out, err = config("set", "--timers", "calm", "--json")
+        assert json.loads(out)["settings"]["timing.lease_ms"] == 5000
+        assert "vsync config set timing.lease_ms=6000" in err
+        assert "guarantees" not in config("set", "--timers", "calm", "timing.lease_ms=6000").err
+
+
 def test_the_suggested_preset_can_be_combined_with_a_value(capsys, monkeypatch) -> None:
     stalled = [{"name": "a", "pauses": {"last_us": 2_500_000}}]
     monkeypatch.setattr("vsync.health.short_stalls.stalled_nodes", lambda status: stalled)

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from vsync import daemon
 from vsync.cli.commands import cli
 from vsync.errors import ConfigError
 from vsync.keystore.wishes import Wishes
@@ -167,6 +168,9 @@ def test_a_read_only_directory_moves_the_marker_beside_the_state(up, folder, mon
         ("[timings]\nkeep_ms = 1\n", [], "timings"),
         ("[dlm.lockspace.default]\nvalue_limt = 1\n", [], "value_limt"),
         ('[quorum]\npolicy = "two_node"\n', [], "policy"),
+        ("[node]\nlisen = 1\n", [], "node.lisen"),
+        ("[node]\nid = 0\n", [], "node.id"),
+        ("[timing]\ntoken_ms = 9000\n", [], "lease"),
         ("", ["--transport", "udp"], "--transport"),
         ("", ["--timers", "calm"], "--timers"),
     ],
@@ -176,6 +180,52 @@ def test_a_wrong_declaration_is_refused_and_leaves_the_host_new(play, folder, mo
     assert isinstance(error, ConfigError)
     assert named in str(error)
     assert [path.name for path in folder.iterdir()] == ["vsyncd.toml"]
+
+
+@pytest.mark.parametrize("options", [["--expect", "3"], []], ids=["founder", "joiner"])
+@pytest.mark.parametrize(
+    ("line", "named"),
+    [
+        ("voters = 3", "cluster.voters: unknown key"),
+        ('next_key = "k"', "cluster.key"),
+        ("[timing]\nkep_ms = 1", "timing.kep_ms"),
+        ("[dlm.lockspace.default]\nvalue_limt = 1", "value_limt"),
+    ],
+)
+def test_a_wrong_key_is_refused_before_the_host_becomes_a_node(up, folder, line, named, options):
+    (folder / "vsyncd.toml").write_text(DECLARED.format(folder).replace("[daemon]", f"{line}\n[daemon]"))
+    error = up(*options).exception
+    assert isinstance(error, ConfigError)
+    assert named in str(error)
+    assert [path.name for path in folder.iterdir()] == ["vsyncd.toml"]
+
+
+def test_a_joiner_may_name_a_timer_that_fits_only_those_of_its_cluster(up, folder):
+    (folder / "vsyncd.toml").write_text(DECLARED.format(folder) + "[timing]\ntoken_ms = 9000\n")
+    assert up().exit_code == 0
+
+
+def test_a_waiting_daemon_refuses_a_key_that_was_added_after_the_command(play, folder, capsys):
+    play()
+    file = folder / "vsyncd.toml"
+    file.write_text(file.read_text().replace("[daemon]", "voters = 3\n[daemon]"))
+    assert daemon.main(["--check-config", "--config", str(file)]) == 1
+    assert "cluster.voters" in capsys.readouterr().err
+
+
+def test_the_refusal_of_timers_names_the_values_to_add(play):
+    lines = ["token_ms = 3000", "lease_ms = 5000", "keep_ms = 25000"]
+    for count in range(3):
+        error = play("\n".join(["[timing]", *lines[:count]]), "--timers", "calm").exception
+        assert [line for line in lines if line in str(error)] == lines[count:]
+    assert play("\n".join(["[timing]", *lines]), "--timers", "calm").exit_code == 0
+
+
+def test_calm_timers_come_with_the_lease_that_the_guarantees_need(up, play):
+    done = up("--timers", "calm")
+    assert (done.exit_code, done.stdout, "lease_ms = 6000" in done.stderr) == (0, "", True)
+    done = play("[timing]\ntoken_ms = 3000\nlease_ms = 6000\nkeep_ms = 25000\n", "--timers", "calm")
+    assert (done.exit_code, "lease_ms" in done.stderr) == (0, False)
 
 
 def test_check_does_not_claim_that_a_declared_new_host_has_lost_its_disk(play, folder):

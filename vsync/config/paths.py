@@ -1,0 +1,66 @@
+"""Where the relative paths of ``[daemon]`` begin: in the directory of the configuration file, like a key's.
+
+Up to release 0.5.0 they began in the working directory, which is ``/`` under systemd and ``vsync start``. A node
+that has left files there keeps that base, because an empty state directory would lack its rings and leases.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+from collections.abc import Mapping
+from pathlib import Path
+
+from vsync.config.table import Section
+
+__all__ = ["anchored", "base_of", "possible_bases"]
+
+_DESCRIPTOR = re.compile(r"/dev/stdin|/(dev|proc/[^/]+)/fd/\d+")
+#: What a host leaves behind, as endings of its paths. The marker of ``vsync up`` outlasts a lost disk.
+_TRACES = {"state_dir": ("/record", "/pledge", "/key_store", ".used"), "socket": (".lock",)}
+
+
+def possible_bases(file: str) -> list[Path]:
+    """Return the usual base, and then those of 0.5.0. A pipe has no directory."""
+    has_directory = os.path.isfile(file) and not _DESCRIPTOR.fullmatch(file)
+    bases = [Path(os.path.abspath(file)).parent] if has_directory else []
+    with contextlib.suppress(FileNotFoundError):  # it was deleted
+        bases.append(Path.cwd())
+    return [*bases, Path("/")]
+
+
+def base_of(table: Section, paths: Mapping[str, Path]) -> Path | None:
+    """Return the base of these paths, or ``None`` if all are absolute. Raises ``ConfigError`` if it is in doubt."""
+    relative = {key: path for key, path in paths.items() if not path.is_absolute()}
+    if not relative:
+        return None
+    traces = [f"{path}{ending}" for key, path in relative.items() for ending in _TRACES.get(key, ())]
+    if not traces and "log_file" in relative:  # otherwise it proves nothing, because a shell may have created it
+        traces = [str(relative["log_file"])]
+    usual, *former = possible_bases(table.file)
+    seen: set[str] = set()
+    used = []
+    for base in usual, *former:
+        found = {os.path.realpath(base / trace) for trace in traces if os.path.exists(base / trace)}
+        if found - seen:
+            used.append(base)
+        seen |= found
+    if used in ([], [usual]):
+        return usual
+    # Files beside a configuration of the same name may be those of another node.
+    has_own_file = os.path.isfile(used[-1] / Path(table.file).name)
+    if len(used) == 1 and not has_own_file:
+        return used[0]
+    if used[:-1] == [usual] and has_own_file and os.path.isdir(usual / paths["state_dir"]):
+        return usual
+    key, path = next(iter(relative.items()))
+    choices = " or ".join(str(anchored(base, path)) for base in dict.fromkeys((usual, *used)))
+    table.fail(key, f"could mean {choices}; write absolute paths, or run the command in this file's directory")
+
+
+def anchored(base: Path | None, path: Path) -> Path:
+    """Return the absolute path, without ``..``, so that it can be compared with the one in a status."""
+    if base is None or path.is_absolute():
+        return path
+    return Path(os.path.realpath(base / path)) if ".." in path.parts else base / path
