@@ -58,6 +58,7 @@ from vsync.runtime.systemd import Systemd
 from vsync.runtime.thread import LaunchSettings, NodeThread
 from vsync.status.lifecycle import Command, HostState, Names, decide
 from vsync.transport.address import may_be_elsewhere
+from vsync.transport.host_names import HostNames
 
 if TYPE_CHECKING:
     from vsync.runtime.seeds.supervisor import Supervisor
@@ -159,14 +160,38 @@ def _refuse_new_host(config: str) -> None:
 
 
 def _refuse_clone(settings: Settings, config: str) -> None:
-    """Raise ``ConfigError`` if this node runs on another host. A copy of the only voter would be primary, too."""
+    """Raise ``ConfigError`` if this node runs on another host. A copy of the only voter would be primary, too.
+
+    The start does not wait for a slow name server. The check is repeated when its answers arrive.
+    """
+    names = HostNames()
+
+    def check_again() -> None:
+        while names.wait_for_skipped():
+            try:
+                _check_clone(settings, config, names)
+            except ConfigError as e:
+                print_error(f"vsyncd: {e}")
+                _exit_immediately()  # a graceful stop would say goodbye in the name of the original
+
+    _check_clone(settings, config, names)
+    if names.skipped:
+        threading.Thread(target=check_again, name="vsync-clone-check", daemon=True).start()
+
+
+def _check_clone(settings: Settings, config: str, names: HostNames) -> None:
     stored = Folder(settings.daemon.state_dir).read() if settings.managed else None
-    if stored is None or not may_be_elsewhere(settings.transport.listen, stored.own):
+    if stored is None:
+        return
+    others = [address for peer in stored.node_list.peers if peer != stored.own for address in peer.addresses]
+    for address in others:  # all lookups share one wait
+        names.ask(address)
+    if not may_be_elsewhere(settings.transport.listen, stored.own, names.resolve):
         return
     from vsync.management.inquiry import ask_nodes, runs_elsewhere
 
-    others = [address for peer in stored.node_list.peers if peer != stored.own for address in peer.addresses]
-    state = HostState.CLONED if runs_elsewhere(stored, ask_nodes(stored, others)) else HostState.RENUMBERED
+    is_clone = runs_elsewhere(stored, ask_nodes(stored, names.resolve(others)), names.resolve)
+    state = HostState.CLONED if is_clone else HostState.RENUMBERED
     decide(Command.DAEMON, state, Names(stored.own.name, option=directory_option(config)))
 
 
@@ -355,10 +380,14 @@ def _on_second_signal(events: _Events) -> None:
         while events.get() in (ENDED, RECORD) or time.monotonic() - first < SAME_SIGNAL_S:
             pass
         _log.warning("stopped_at_once", reason="a second signal arrived during the graceful stop")
-        sys.stderr.close()  # which writes what is left
-        os._exit(1)
+        _exit_immediately()
 
     threading.Thread(target=watch, name="vsync-second-signal", daemon=True).start()
+
+
+def _exit_immediately() -> None:
+    sys.stderr.close()  # which writes what is left
+    os._exit(1)
 
 
 if __name__ == "__main__":

@@ -18,6 +18,7 @@ from vsync.management.autopilot.duties import Duties
 from vsync.management.certificates import invitation_secret, member_secret
 from vsync.management.changes import Changes, Draft
 from vsync.management.conflict_board import ConflictBoard, is_kind
+from vsync.management.inquiry import process_id
 from vsync.management.local_store import LocalStore
 from vsync.management.members import Members
 from vsync.management.messages import SEEKER_VERBS, Request
@@ -102,6 +103,7 @@ class Answers:
             "primary": standing.primary,
             "present": list(standing.present),
             "node_list": standing.node_list.packed,
+            "process": process_id(),
         }
 
     def _leave(self, node: int, added: int) -> dict[str, Any]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -12,10 +13,13 @@ from vsync.keystore.folder import StoredNode
 from vsync.management.calls import call
 from vsync.management.certificates import member_secret, pin_of
 from vsync.node_list import NodeList
+from vsync.transport.address import Resolve
 
-__all__ = ["Answer", "ask_nodes", "call_as_node", "runs_elsewhere"]
+__all__ = ["Answer", "ask_nodes", "call_as_node", "process_id", "runs_elsewhere"]
 
 ANSWER_S = 3.0
+
+_process_ids: dict[int, bytes] = {}  # by pid, so that a forked child gets its own
 
 
 class Answer(NamedTuple):
@@ -26,6 +30,11 @@ class Answer(NamedTuple):
     primary: bool
     present: tuple[int, ...]
     node_list: NodeList
+
+
+def process_id() -> bytes:
+    """Return what distinguishes this process from a clone. Behind NAT, a daemon can reach itself at its address."""
+    return _process_ids.setdefault(os.getpid(), os.urandom(16))
 
 
 def call_as_node(
@@ -46,11 +55,11 @@ def ask_nodes(stored: StoredNode, addresses: Iterable[str], refuse_old: bool = F
         return [answer for answer in pool.map(partial(_ask, stored, refuse_old), distinct) if answer is not None]
 
 
-def runs_elsewhere(stored: StoredNode, answers: Iterable[Answer]) -> bool:
+def runs_elsewhere(stored: StoredNode, answers: Iterable[Answer], resolve: Resolve = iter) -> bool:
     """True if another host answers as this node. Only for a host that has none of the node's addresses."""
     listed = [stored.own, *(answer.node_list.peer(stored.node) for answer in answers)]
     addresses = [address for peer in listed if peer is not None for address in peer.addresses]
-    return any(answer.node == stored.node for answer in ask_nodes(stored, addresses))
+    return any(answer.node == stored.node for answer in ask_nodes(stored, resolve(addresses)))
 
 
 def _ask(stored: StoredNode, refuse_old: bool, address: str) -> Answer | None:
@@ -61,6 +70,7 @@ def _ask(stored: StoredNode, refuse_old: bool, address: str) -> Answer | None:
         if refuse_old and isinstance(e, RequestFailed) and e.code == "invalid":
             raise ConfigError(f"the node at {address} runs an older release; upgrade all nodes first") from None
         return None
-    if reply["cluster"] != stored.store.cluster:
+    is_own_answer = reply["node"] == stored.node and reply.get("process") == process_id()
+    if reply["cluster"] != stored.store.cluster or is_own_answer:
         return None
     return Answer(address, reply["node"], reply["primary"], tuple(reply["present"]), node_list)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from itertools import chain
 
 from vsync.config.addresses import is_local
 from vsync.config.file import listen_addresses
@@ -19,6 +20,7 @@ from vsync.setup.place import Place
 from vsync.setup.service import Daemon
 from vsync.status.lifecycle import Action, Command, HostState, Names, decide
 from vsync.transport.address import may_be_elsewhere
+from vsync.transport.host_names import HostNames
 
 __all__ = ["Host", "survey"]
 
@@ -44,12 +46,13 @@ class Host:
         return decide(command, self.state, self.names)
 
 
-def survey(place: Place, new_addresses: Sequence[str] = (), ask: bool = True) -> Host:
+def survey(place: Place, new_addresses: Sequence[str] = (), ask: bool = True, is_start: bool = False) -> Host:
     """Raises ``VsyncError`` if the configuration or the key store cannot be read.
 
     The state is never ``FOREIGN`` or ``REBUILT``: only a command knows which cluster and which port it is about.
     ``new_addresses`` are those of a move. Nodes may answer there already, and none may be too old to answer.
     Without ``ask`` nothing is sent, so a removed or cloned host may not be recognised as such.
+    ``is_start``: the same applies if the name server is slow, because the daemon checks again.
     """
     names = Names(config=str(place.config), state_dir=str(place.state_dir), option=place.option)
     stored = place.stored()
@@ -63,6 +66,7 @@ def survey(place: Place, new_addresses: Sequence[str] = (), ask: bool = True) ->
     newest = record.node_list or stored.node_list
     own_list = newest if newest.peer(stored.node) else stored.node_list
     others = [address for peer in newest.peers if peer.node != stored.node for address in peer.addresses]
+    ask = ask and not (is_start and HostNames().are_silent([*stored.own.addresses, *others]))
     answers = ask_nodes(stored, [*others, *new_addresses] if ask else [], refuse_old=bool(new_addresses))
     host = Host(
         HostState.STOPPED,
@@ -100,11 +104,13 @@ def _removal(host: Host, own: Peer, record: StateRecord, known: NodeList) -> Hos
 
 def _state_of_node(place: Place, host: Host, stored: StoredNode, record: StateRecord, ask: bool) -> HostState:
     listen = listen_addresses(str(place.config)) if place.config.exists() else ()
-    has_address = any(map(is_local, (*listen, *stored.own.addresses)))
+    names = HostNames()
+    own = stored.own.addresses if ask else names.resolve(stored.own.addresses)
+    has_address = any(map(is_local, chain(listen, own))) or bool(names.skipped)
     is_running = Daemon(place).is_running()
     would_answer_itself = has_address and is_running
-    may_be_clone = not would_answer_itself and may_be_elsewhere(listen, stored.own)
-    if ask and may_be_clone and runs_elsewhere(stored, host.answers):
+    may_be_clone = ask and not would_answer_itself and may_be_elsewhere(listen, stored.own)
+    if may_be_clone and runs_elsewhere(stored, host.answers):
         return HostState.CLONED
     if not place.config.exists():
         if stored.invitation:

@@ -159,7 +159,8 @@ def _check_node(
 ) -> None:
     """The options of a new node must not contradict an existing one. The cluster's own settings take precedence."""
     listen = own_listen(place, network.listen, wishes.addresses)
-    if not may_be_elsewhere(listen, stored.own):
+    is_unchanged = set(wishes.addresses) <= set(stored.own.addresses)  # then no name server delays the start
+    if not is_unchanged and not may_be_elsewhere(listen, stored.own):
         check_unchanged(stored.own, "", wishes.addresses, place.option)
     if network.transport not in ("", transport := load_site(str(place.config)).transport.kind):
         tell(f"--transport is ignored: the cluster already exists and uses {transport}.")

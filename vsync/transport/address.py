@@ -7,7 +7,7 @@ import errno
 import ipaddress
 import re
 import socket
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from vsync.errors import ConfigError
@@ -15,11 +15,13 @@ from vsync.node_list import parse_address
 from vsync.types import Peer
 
 __all__ = [
-    "Target", "check_loopback", "doubt_about", "ip_version", "is_local", "is_loopback", "is_lost", "join_address",
-    "may_be_elsewhere", "not_bound", "target_of",
+    "Resolve", "Target", "check_loopback", "doubt_about", "ip_version", "is_local", "is_loopback", "is_lost",
+    "join_address", "may_be_elsewhere", "not_bound", "target_of",
 ]  # fmt: skip
 
 Target = tuple[socket.AddressFamily, tuple[Any, ...]]  #: what ``socket.connect`` wants
+#: ``HostNames.resolve``; or ``iter``, which leaves the names to lookups that have no time limit.
+Resolve = Callable[[Iterable[str]], Iterable[str]]
 
 
 def is_loopback(host: str) -> bool:
@@ -85,10 +87,10 @@ def is_local(address: str) -> bool:
     return False
 
 
-def may_be_elsewhere(listen: Sequence[str], own: Peer) -> bool:
+def may_be_elsewhere(listen: Sequence[str], own: Peer, resolve: Resolve = iter) -> bool:
     """True unless this host has one of the node's addresses. Every host can listen at a wildcard."""
     particular = [address for address in listen if parse_address(address)[0] not in ("0.0.0.0", "::", "*")]
-    return not any(map(is_local, (*particular, *own.addresses)))
+    return not any(map(is_local, resolve((*particular, *own.addresses))))
 
 
 def is_lost(address: str) -> bool:

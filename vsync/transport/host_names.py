@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import threading
-from collections.abc import Iterable, Sequence
+import time
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from socket import SOCK_STREAM, getaddrinfo
 
@@ -18,6 +19,7 @@ HOSTS = Path("/etc/hosts")
 AGAIN_US = 2_000_000  #: the least time between two lookups of a name
 PATIENCE_US = 1_000_000  #: a name without an answer counts as unknown after this time
 FOLLOW_US = 5_000_000  #: between two checks of a port that was opened by name
+POLL_S = 0.1
 MAX_NAMES = 1024
 
 
@@ -44,6 +46,10 @@ class _Name:
     def awaited(self) -> bool:
         return not self.answered.is_set() and boot_us() < self.due
 
+    def wait(self) -> bool:
+        """Return false if the first answer is overdue."""
+        return self.answered.wait(max(0, self.due - boot_us()) / 1e6)
+
     def _look_up(self) -> None:
         with contextlib.suppress(OSError, ValueError):  # ValueError: no host can have such a name
             found = [row[4] for row in getaddrinfo(self.host, None, type=SOCK_STREAM)]
@@ -58,6 +64,7 @@ class HostNames:
 
     def __init__(self) -> None:
         self._names: dict[str, _Name] = {}
+        self.skipped: set[str] = set()  #: the names for which ``resolve`` has given up waiting
 
     def ask(self, address: str) -> None:
         """Begin to look the name up, unless that was done just now. Never blocks."""
@@ -75,7 +82,30 @@ class HostNames:
         for address in addresses:
             self.ask(address)
         for name in self._names.values():
-            name.answered.wait(max(0, name.due - boot_us()) / 1e6)
+            name.wait()
+
+    def resolve(self, addresses: Iterable[str]) -> Iterator[str]:
+        """Yield these addresses with IP addresses. A name that has no answer after a moment is skipped."""
+        for address in (addresses := list(addresses)):
+            self.ask(address)
+        for address in addresses:
+            if (name := self._names.get(parse_address(address)[0])) and not name.wait():
+                self.skipped.add(name.host)
+            yield from self.numeric(address)
+
+    def are_silent(self, addresses: Iterable[str]) -> bool:
+        """Wait a moment, and return true if a lookup of these addresses would block."""
+        list(self.resolve(addresses))
+        return bool(self.skipped)
+
+    def wait_for_skipped(self) -> bool:
+        """Wait until the lookup of a skipped name has finished. Return false if none is left."""
+        while self.skipped:
+            if finished := {host for host in self.skipped if self._names[host].answered.is_set()}:
+                self.skipped -= finished
+                return True
+            time.sleep(POLL_S)
+        return False
 
     @property
     def awaited(self) -> bool:

@@ -52,7 +52,7 @@ def start(folder: str | None, wait: float | None, as_json: bool) -> int:
     from vsync.setup.survey import survey
 
     with Place.of(folder).opened(create=False) as place:
-        host, daemon = survey(place), Daemon(place)
+        host, daemon = survey(place, is_start=True), Daemon(place)
         host.decide(Command.UP if place.has_seeds else Command.START)  # with seeds, the daemon finds its way back
         daemon.start()
         daemon.first_status(START_S)
