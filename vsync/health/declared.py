@@ -24,6 +24,13 @@ def check(status: Status) -> Iterator[Diagnosis]:
         for key, (wanted, in_force) in differences(declared, autopilot or {}).items():
             if key not in told:
                 yield _difference(declared, name, key, wanted, in_force)
+        if declared.get("secret_differs"):
+            cause = f"the join secret of {name} is not the cluster's, so it could not return after losing its disk"
+            hint = (
+                f"give {name} the cluster's secret; or make its secret the cluster's, with vsync autopilot set "
+                "and --secret-variable or --secret-file"
+            )
+            yield warning("configuration", "join_secret_differs", cause, name, hint=hint)
     elif "declared" in status and autopilot and autopilot["admits"] and autopilot["remove_after_ms"]:
         cause = f"{name} has no seeds, so it would stay out if autopilot removed it after a long absence"
         hint = f"run vsync up on {name} with the cluster's seeds and join secret; pass seeds= to an embedded node"

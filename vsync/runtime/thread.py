@@ -23,6 +23,7 @@ from vsync.ipc.channel import Channel
 from vsync.ipc.local import LocalChannel
 from vsync.ipc.reply import Reply, wait_until
 from vsync.keystore.folder import Folder
+from vsync.keystore.wishes import Wishes
 from vsync.management.on_demand import OnDemand, attach
 from vsync.ring.state_record import stored_lease
 from vsync.runtime.loop import Loop
@@ -70,7 +71,7 @@ class LaunchSettings:
     socket: Path | None
     runtime_dir: Path | None
     recorder_bytes: int
-    autopilot: dict[str, int] | None = None  #: ``Wishes.autopilot`` of an embedded node with seeds
+    wishes: Wishes | None = None  #: of an embedded node with seeds
     watches_memory: bool = False  #: only a daemon does, as the memory of an embedded node is its program's
 
 
@@ -206,7 +207,7 @@ class NodeThread:
         folder, options = self._settings.state_dir, self._settings.transport
         file = options.file if isinstance(options, TransportConfig) else ""
         state_dir = None if folder is None else os.path.abspath(folder)
-        return Vitals(core, transport, state_dir, file, self._settings.autopilot)
+        return Vitals(core, transport, state_dir, file, self._settings.wishes)
 
     def _open_transport(self, incarnation: int, folder: Folder | None) -> Transport:
         options = self._settings.transport

@@ -14,6 +14,7 @@ from vsync.core.core import Core
 from vsync.errors import NotConnected
 from vsync.helpers.clock import boot_us, wall_us
 from vsync.helpers.text import one_line
+from vsync.keystore.wishes import Wishes
 from vsync.limits import MemoryUse, notable_percent
 from vsync.node_list import NodeList
 from vsync.ring.outputs import LogEvent
@@ -43,7 +44,7 @@ class Vitals:
         transport: Transport,
         state_dir: str | None,
         file: str,
-        autopilot: Mapping[str, int] | None = None,
+        wishes: Wishes | None = None,
     ) -> None:
         self.disk = DiskWatch(state_dir, self._tell)
         self.key_list: Callable[[], str] | None = None  #: returns its fingerprint, if there is one
@@ -53,7 +54,7 @@ class Vitals:
         self._gauges = Gauges(state_dir, file, core.me.node, self._file_changed)
         keys = self._links.keys_in_force if self._links else None
         self._next_start = NextStart(file, core.me.node, keys, state_dir)
-        self._declarations = Declarations(core, state_dir, file, autopilot)
+        self._declarations = Declarations(core, state_dir, file, wishes)
         self._file: Settings | None = None  # what the file says, if it was edited
         self._started = boot_us()
         self._pauses = {"count": 0, "last_us": 0, "longest_us": 0}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, TypedDict
+from typing import Any, NotRequired, TypedDict
 
 __all__ = ["WAITED_FOR", "Declared", "differences", "excess_ms"]
 
@@ -17,6 +17,7 @@ class Declared(TypedDict):
     settings: dict[str, Any]  #: those that the configuration file names
     wait_ms: float  #: of a cluster that this host founds, with the defaults for what the file omits
     in_force: dict[str, Any]  #: all settings of the present cluster; empty until it has agreed on them
+    secret_differs: NotRequired[bool]  #: the cluster admits hosts by a different join secret than this host's
 
 
 def differences(declared: Declared, autopilot: Mapping[str, Any]) -> dict[str, tuple[Any, Any]]:

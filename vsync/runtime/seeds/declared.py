@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -25,12 +24,13 @@ _log = get_logger("vsync.seeds")
 class Declarations:
     """``look`` can hang with a disk, so the node's thread only calls ``status``.
 
-    ``given``: ``Wishes.autopilot`` of an embedded node. A daemon has its wishes in the state directory.
+    ``given``: the wishes of an embedded node. A daemon has its own in the state directory.
     """
 
-    def __init__(self, core: Core, state_dir: str | None, file: str, given: Mapping[str, int] | None) -> None:
+    def __init__(self, core: Core, state_dir: str | None, file: str, given: wishes.Wishes | None) -> None:
         self._core, self._state_dir, self._file, self._given = core, state_dir, file, given
-        self._autopilot = given  # ``None``: the host has no seeds
+        self._wishes = given  # ``None``: the host has no seeds
+        self._secret_differs = False
         self._settings: dict[str, Any] = {}
         self._seen: object = None
         self._logged: object = {}, 0
@@ -38,33 +38,40 @@ class Declarations:
 
     def status(self) -> Declared | None:
         """Return ``None`` if the host has no seeds."""
-        if (autopilot := self._autopilot) is None:
+        if (wished := self._wishes) is None:
             return None
         settings, agreed = self._settings, self._core.node_list.settings
         wait_ms = sum((INIT_SETTINGS.by_key() | settings)[key] for key in WAITED_FOR)
         in_force = agreed.by_key() if agreed else {}
-        return {"autopilot": dict(autopilot), "settings": settings, "wait_ms": wait_ms, "in_force": in_force}
+        return {
+            "autopilot": wished.autopilot,
+            "settings": settings,
+            "wait_ms": wait_ms,
+            "in_force": in_force,
+            "secret_differs": self._secret_differs,
+        }
 
     def look(self) -> None:
         """Read the files if anything has changed, and log new differences. An unusable file has its own finding."""
         if self._state_dir is None:
             return
         state_dir = Path(self._state_dir)
-        seen = edition(self._file), edition(state_dir / wishes.FILE), self._core.node_list
+        files = self._file, state_dir / wishes.FILE, Folder(state_dir).path / "present"
+        seen = *map(edition, files), self._core.node_list
         if seen == self._seen:
             return
         self._seen = seen
         with contextlib.suppress(VsyncError, OSError):
             if self._given is None:
-                stored = wishes.Wishes.read(state_dir)
-                self._autopilot = stored.autopilot if stored else None
-            if self._autopilot is not None:
+                self._wishes = wishes.Wishes.read(state_dir)
+            if self._wishes is not None:
                 self._settings = declared_settings(self._file) if seen[0] else self._settings
-                self._log_differences(state_dir)
+                self._compare(state_dir, self._wishes)
 
-    def _log_differences(self, state_dir: Path) -> None:
+    def _compare(self, state_dir: Path, wished: wishes.Wishes) -> None:
         declared, stored = self.status(), Folder(state_dir).read()
         if declared and stored and (autopilot := stored.store.autopilot):
+            self._secret_differs = autopilot.secret not in (None, wished.secret, wished.literal)  # None: revoked
             differ = differences(declared, {key: getattr(autopilot, key) for key in declared["autopilot"]})
             if (found := (differ, excess_ms(declared))) == self._logged:
                 return

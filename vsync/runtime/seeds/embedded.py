@@ -122,7 +122,7 @@ class Seeded:
             file, state_dir = self._file, self.state_dir
             loaded = load(file, state_dir=state_dir) if file else load_without_file(self._site, state_dir)
             found = replace(settings, config=loaded.cluster, transport=loaded.transport)
-            return launch(replace(found, autopilot=self._wishes.autopilot))
+            return launch(replace(found, wishes=self._wishes))
 
         return Supervisor(Disk(self.state_dir), self._site, lambda: self._wishes, launch_stored, may_be_new=True)
 

@@ -10,7 +10,7 @@ import pytest
 import dlm
 import vsync
 from tests.vsync.key_stores import KEY
-from tests.vsync.runtime.seeds.loopback import new_address, seeded
+from tests.vsync.runtime.seeds.loopback import SECRET, new_address, seeded
 from tests.waiting import until
 from vsync.cli import run
 from vsync.health import Level, findings
@@ -18,7 +18,7 @@ from vsync.keystore.wishes import Wishes
 
 pytestmark = pytest.mark.live
 
-CODES = ("declared_times_short", "declaration_differs", "seeds_missing")
+CODES = ("declared_times_short", "declaration_differs", "seeds_missing", "join_secret_differs")
 
 
 def declare(path, more=""):
@@ -74,7 +74,21 @@ def test_a_node_without_seeds_is_told_that_it_would_not_return(tmp_path):
     with vsync.Node(config=declare(tmp_path), state_dir=tmp_path / "a") as node:
         assert "vsync up" in found(node)["seeds_missing"].remedy
         Wishes(("a:7410",), KEY, expect=2).write(tmp_path / "a")  # as that command does beside a running daemon
-        until(lambda: list(found(node)) == ["declaration_differs"], "the new options")
+        until(lambda: list(found(node)) == ["declaration_differs", "join_secret_differs"], "the new options")
+
+
+def test_a_join_secret_that_is_not_the_clusters_is_reported_until_the_cluster_has_it(
+    tmp_path, socket_path, monkeypatch
+):
+    address, other = new_address(), SECRET[::-1]
+    with seeded(tmp_path / "a", address) as node:
+        assert found(node) == {}
+    with seeded(tmp_path / "a", address, secret=other, socket=socket_path) as node:
+        assert {code: each.level for code, each in found(node).items()} == {"join_secret_differs": Level.WARNING}
+        assert run(["check", "--url", str(socket_path)]) == 1
+        monkeypatch.setenv("VSYNC_SECRET", other)
+        assert run(["autopilot", "set", "--url", str(socket_path), "--secret-variable"]) == 0
+        until(lambda: not found(node), "the end of the finding")
 
 
 def test_client_keys_in_the_file_are_not_ignored_silently(tmp_path, caplog):
