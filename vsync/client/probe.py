@@ -18,8 +18,9 @@ from vsync.helpers.text import duration
 from vsync.helpers.url import parse
 from vsync.ipc.framing import PROTOCOL_VERSION, Decoder, encode
 from vsync.ipc.listener import second_socket
+from vsync.ipc.portability import if_systemd
 from vsync.ipc.restart_note import why_waiting
-from vsync.ipc.socket_channel import CONNECT_S, RECEIVE, connect, socket_path, url_of
+from vsync.ipc.socket_channel import CONNECT_S, IS_IT_STOPPED, RECEIVE, connect, socket_path, url_of
 from vsync.status.node import Status
 
 __all__ = ["Probe", "Trouble", "probe"]
@@ -154,7 +155,8 @@ class _Question:
         if states == {"t"}:
             return "stopped", f"{process} is stopped by a debugger", "detach the debugger"
         if process_state.is_frozen(pid):
-            return "stopped", f"{process} is frozen", "thaw it: systemctl thaw vsyncd, or docker unpause"
+            thaw = if_systemd("systemctl thaw vsyncd, or ") + "docker unpause"
+            return "stopped", f"{process} is frozen", f"thaw it: {thaw}"
         match self._ask_second_socket():
             case [int(writing), str(folder)] if writing >= HUNG_US:
                 write = f"a write to the state directory {folder} has not returned for {duration(writing)}"
@@ -164,7 +166,7 @@ class _Question:
         if process_state.lacks_descriptors(pid):
             return self._no_descriptors()
         if not states:
-            return "no_answer", "does not answer", "is the process stopped or overloaded? (systemctl status vsyncd)"
+            return "no_answer", "does not answer", IS_IT_STOPPED
         return "no_answer", f"{process} is busy or stuck", f"check its log and its CPU load: top -H -p {pid}"
 
     def _ask_second_socket(self) -> Any:
@@ -192,7 +194,8 @@ class _Question:
 
     def _no_descriptors(self) -> tuple[str, str, str]:
         now = f"prlimit --pid {self._pid or 'PID'} --nofile=65536"
-        remedy = f"stop some clients, or raise the limit: now with {now}, permanently with LimitNOFILE or ulimit -n"
+        later = if_systemd("LimitNOFILE or ") + "ulimit -n"
+        remedy = f"stop some clients, or raise the limit: now with {now}, permanently with {later}"
         return "no_descriptors", "has too few file descriptors for more clients", remedy
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import sys
 import threading
@@ -12,8 +13,8 @@ from vsync.errors import ConfigError
 from vsync.helpers.cpython import plain_signal as signal
 
 __all__ = [
-    "IS_LINUX", "NO_SIGPIPE", "ignores_sigpipe", "needs_linux", "refuse_windows", "require_linux",
-    "without_sigpipe",
+    "IS_LINUX", "NO_SIGPIPE", "has_systemd", "if_systemd", "ignores_sigpipe", "needs_linux", "refuse_windows",
+    "require_linux", "without_sigpipe",
 ]  # fmt: skip
 
 A = TypeVarTuple("A")
@@ -26,6 +27,16 @@ _USE_WSL = "on Windows, run this program in WSL (Windows Subsystem for Linux) or
 
 #: The native thread of each call that is blocking SIGPIPE. The calls of greenlets overlap in one thread.
 _blocking_calls: dict[object, int] = {}
+
+
+def has_systemd() -> bool:
+    """True if systemd manages this host, which it does not in an ordinary container."""
+    return os.path.isdir("/run/systemd/system")
+
+
+def if_systemd(advice: str) -> str:
+    """Return the part of a remedy that helps only where systemd runs."""
+    return advice if has_systemd() else ""
 
 
 def ignores_sigpipe() -> bool:

@@ -132,7 +132,7 @@ class Report:
             wanted = "ActiveState,SubState,Result,StatusText,NRestarts,ExecMainStatus,User,FragmentPath,DropInPaths"
             self._run("unit.txt", "systemctl", "show", "vsyncd", f"--property={wanted}")
         elif log is None:
-            self._leave_out("the log", "systemd is not running; specify the log file with --log")
+            self._leave_out("the log", "this host has no journal; specify the log file with --log")
 
     def _state(self, folder: Path) -> None:
         self._add("state-directory.txt", partial(host.listing, folder))

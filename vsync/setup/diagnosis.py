@@ -20,6 +20,7 @@ from vsync.health.remedies import with_remedy
 from vsync.health.steps import Site
 from vsync.health.versions import pending_restart
 from vsync.helpers.url import parse
+from vsync.ipc.portability import has_systemd
 from vsync.ipc.socket_channel import url_of
 from vsync.setup.host_network import network_faults
 from vsync.setup.place import Place
@@ -50,7 +51,7 @@ class LocalHost:
         url = url_of(url)
         address = parse(url)
         socket = Path() if address.hosts else Path(address.path)
-        systemd = socket == DEFAULT_SOCKET and os.path.isdir("/run/systemd/system")
+        systemd = socket == DEFAULT_SOCKET and has_systemd()
         with contextlib.suppress(VsyncError):  # this user is not root, or the path cannot be a --dir
             if systemd:
                 return cls(url, Place.of(None), systemd)
@@ -65,7 +66,7 @@ class LocalHost:
         if self.systemd:
             return replace(told, systemd=True, directory="")
         if self.place is None:
-            return told
+            return replace(told, systemd=told.systemd and has_systemd())
         is_default = url_of(None).removeprefix("unix://") == self.url.removeprefix("unix://")
         return replace(told, systemd=False, directory=str(self.place.config.parent), needs_url=not is_default)
 

@@ -19,7 +19,7 @@ _TRACK_CURRENT_AND_CHANGES = 3
 _PROCESS_ENDED = (2, 5)  # CPG_REASON_LEAVE, CPG_REASON_PROCDOWN
 _TIMERS = (b"runtime.config.totem.token", b"runtime.config.totem.consensus")
 _MEANINGS = {
-    LIBRARY: "corosync is not running on this host: run systemctl start corosync",
+    LIBRARY: "corosync is not running on this host: start it",
     TRY_AGAIN: "corosync is not ready",
     ACCESS: "corosync does not admit the user of this daemon: list it in a file in /etc/corosync/uidgid.d",
     EXIST: "corosync has not yet closed the previous connection",
