@@ -56,7 +56,7 @@ class Declarations:
         if self._state_dir is None:
             return
         state_dir = Path(self._state_dir)
-        files = self._file, state_dir / wishes.FILE, Folder(state_dir).path / "present"
+        files: list[str | Path] = [self._file, state_dir / wishes.FILE, Folder(state_dir).path / "present"]
         seen = *map(edition, files), self._core.node_list
         if seen == self._seen:
             return
