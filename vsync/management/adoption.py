@@ -13,7 +13,7 @@ from vsync.errors import RequestFailed
 from vsync.ipc.remote.key_changes import new_pem
 from vsync.ipc.remote.key_list import KeyList, read_key_list
 from vsync.keystore.contents import Client, KeyStore
-from vsync.management.changes import Changes, Draft, persist
+from vsync.management.changes import Changes, Draft, keep_trying
 from vsync.management.local_store import LocalStore
 from vsync.management.members import Members
 from vsync.management.own_node import OwnNode, Standing
@@ -34,41 +34,41 @@ def file_key_list(node: OwnNode) -> KeyList | None:
     return read_key_list(node.key_list_file)[0] if node.key_list_file else None
 
 
-def adopt(node: OwnNode, members: Members, local: LocalStore, changes: Changes, anew: bool) -> bool:
+async def adopt(node: OwnNode, members: Members, local: LocalStore, changes: Changes, anew: bool) -> bool:
     """Return false if the cluster was managed already. Raises ``VsyncError``.
 
     ``anew``: the key store that the node list names is lost, so that of this node takes its place.
     """
     tried = False
 
-    def step() -> bool:
+    async def step() -> bool:
         nonlocal tried
         standing = node.primary()
         named = standing.node_list.key_store
-        if standing.node_list.is_managed and not (anew and _is_lost(members, local, standing)):
-            changes.present()
+        if standing.node_list.is_managed and not (anew and await _is_lost(members, local, standing)):
+            await changes.present()
             return True
         tried = True
         if not named:
             _check_cluster(node, standing)
-            changes.name_in_list(standing, ADOPTING)
+            await changes.name_in_list(standing, ADOPTING)
         elif named == ADOPTING and local.present is None:
-            changes.propose(standing, Draft(_of_files(node, members, standing)))
+            await changes.propose(standing, Draft(await _of_files(node, members, standing)))
         elif local.present is not None:
-            changes.propose(standing, Draft(replace(local.present, serial=local.present.serial + 1)))
+            await changes.propose(standing, Draft(replace(local.present, serial=local.present.serial + 1)))
         else:
             raise RequestFailed("invalid", "this node has no key store either; run the command on a different node")
         return False
 
-    while not persist(step):
+    while not await keep_trying(changes.runtime, step):
         pass
     return tried
 
 
-def _is_lost(members: Members, local: LocalStore, standing: Standing) -> bool:
+async def _is_lost(members: Members, local: LocalStore, standing: Standing) -> bool:
     digest = standing.node_list.key_store
     try:
-        local.find(digest) or members.get(standing.members, digest)
+        local.find(digest) or await members.get(standing.members, digest)
     except RequestFailed:
         return True
     return False
@@ -92,11 +92,11 @@ def _check_complete(standing: Standing) -> None:
         raise RequestFailed("absent", f"a cluster can be adopted only while all nodes are members; start {names}")
 
 
-def _of_files(node: OwnNode, members: Members, standing: Standing) -> KeyStore:
+async def _of_files(node: OwnNode, members: Members, standing: Standing) -> KeyStore:
     """All files must agree: else a revoked client key could come back, or a valid one get lost."""
     _check_cluster(node, standing)
     key_list, own_keys = file_key_list(node), tuple(key.fingerprint for key in node.keys.accepted)
-    for peer, state in members.ask_all(standing.members, "state").items():
+    for peer, state in (await members.ask_all(standing.members, "state")).items():
         if not state["has_disk"]:
             raise RequestFailed("invalid", f"node {peer.name} has no state directory for the keys; configure one")
         if state["keys"] != own_keys:

@@ -45,11 +45,11 @@ class Answers:
         self._node, self._members, self._local, self._changes = node, members, local, changes
         self._duties, self._board = duties, board
 
-    def answer(self, request: Request, source: str) -> Mapping[str, Any]:
+    async def answer(self, request: Request, source: str) -> Mapping[str, Any]:
         """Return the result. Raises ``VsyncError``."""
         verb, secret, args = request
         if verb in SEEKER_VERBS:
-            reply = self._duties.answer(verb, secret, args, source)
+            reply = await self._duties.answer(verb, secret, args, source)
             if fits(args, {"conflict": (str, is_kind)}):  # only now is the caller authenticated
                 self._board.note(*args["conflict"])
             return reply
@@ -61,29 +61,31 @@ class Answers:
                 NOT_VALID if verb == "join" else "the request is not authenticated with this cluster's key",
             )
         if verb == "join":
-            return self._join(args, source)
+            return await self._join(args, source)
         if verb == "state":
-            return self._state()
+            return await self._state()
         if verb == "standing":
             return self._standing()
         if verb == "leave":
-            return self._leave(args["node"], args["added"])
+            return await self._leave(args["node"], args["added"])
         if verb == "move":
-            return self._move(args)
+            return await self._move(args)
         standing = self._node.standing()
         caller = [peer for peer in standing.members if peer.node == args["node"]]
         if not caller:  # a node that was removed must not learn the next key
             raise RequestFailed("busy", f"node {args['node']} is not a member of the responding node's view")
         if verb == "fetch":
-            self._local.add_draft(self._local.find(args["digest"]) or self._members.get(caller, args["digest"]))
+            self._local.add_draft(
+                self._local.find(args["digest"]) or await self._members.get(caller, args["digest"])
+            )
             return {}
         if (store := self._local.find(args["digest"])) is None:
             raise RequestFailed("busy", "it does not have the requested key store; start the absent nodes")
         check_readable(store, args)
         return {"store": store.packed}
 
-    def _state(self) -> dict[str, Any]:
-        standing, store = self._local.follow()
+    async def _state(self) -> dict[str, Any]:
+        standing, store = await self._local.follow()
         key_list = None if store else file_key_list(self._node)
         return {
             "view": standing.view,
@@ -104,7 +106,7 @@ class Answers:
             "node_list": standing.node_list.packed,
         }
 
-    def _leave(self, node: int, added: int) -> dict[str, Any]:
+    async def _leave(self, node: int, added: int) -> dict[str, Any]:
         """Remove a node that has stopped. A replaced machine removes nothing, and a clone no running original."""
         standing = self._node.primary()
         listed = standing.node_list.added_in(node)
@@ -114,24 +116,24 @@ class Answers:
         if node in standing.present:
             raise RequestFailed("busy", f"node {node} is still a member")
         if listed is not None:
-            self._node.change_nodes("remove", {"node": node})
+            await self._node.change_nodes("remove", {"node": node})
         return {}
 
-    def _move(self, args: Mapping[str, Any]) -> dict[str, Any]:
+    async def _move(self, args: Mapping[str, Any]) -> dict[str, Any]:
         """A replaced machine moves nothing. The rules of the change keep a clone from moving a member."""
         if self._node.primary().node_list.added_in(args["node"]) != args["added"]:
             raise RequestFailed("refused", "this node has been removed or replaced; run vsync leave on its host")
-        self._node.change_nodes("move", {"after": args["after"], "addresses": list(args["addresses"])})
+        await self._node.change_nodes("move", {"after": args["after"], "addresses": list(args["addresses"])})
         return {}
 
-    def _join(self, host: Mapping[str, Any], source: str) -> dict[str, Any]:
+    async def _join(self, host: Mapping[str, Any], source: str) -> dict[str, Any]:
         cluster, number = self._node.cluster, host["number"]
 
         def next_draft(standing: Standing, store: KeyStore) -> Draft | None:
             return admit(standing, store, cluster, host, time.time())
 
         try:
-            standing, store = self._changes.make(next_draft, JOIN_S)
+            standing, store = await self._changes.make(next_draft, JOIN_S)
         except RequestFailed as e:
             _log.warning("host_refused", invitation=number.hex(), source=source, why=str(e))
             raise

@@ -24,7 +24,7 @@ from vsync.management.admission import check_quorum_lasts, invited, time_text
 from vsync.management.adoption import adopt
 from vsync.management.autopilot.duties import Duties, listing
 from vsync.management.certificates import invitation_secret, pin_of
-from vsync.management.changes import Changes, Draft, persist
+from vsync.management.changes import PATIENCE_S, Changes, Draft
 from vsync.management.conflict_board import ConflictBoard, is_kind
 from vsync.management.local_store import LocalStore, key_list_of
 from vsync.management.members import Members
@@ -78,22 +78,22 @@ class Commands:
         self._node, self._members, self._local, self._changes = node, members, local, changes
         self._duties, self._board = duties, board
 
-    def run(self, verb: str, args: Mapping[str, Any], uid: int) -> Mapping[str, Any]:
+    async def run(self, verb: str, args: Mapping[str, Any], uid: int) -> Mapping[str, Any]:
         """Return the reply to the user ``uid``. Raises ``VsyncError``."""
         shape, args = _ARGUMENTS[verb], {"voters": None, **args}  # release 0.4.0 does not send it
         if not fits(dict(args), shape):
             raise RequestFailed("invalid", f"{verb} needs these arguments: {', '.join(shape)}")
-        result: Mapping[str, Any] = getattr(self, f"_{verb}")(**{name: args[name] for name in shape})
+        result: Mapping[str, Any] = await getattr(self, f"_{verb}")(**{name: args[name] for name in shape})
         if (shape and verb != "conflict") or verb == "backup":
             what = {name: args[name] for name in shape if name not in ("certificate", "secret")}
             _log.warning("key_store_command", command=verb, by=uid, arguments=what)
         return result
 
-    def _adopt(self, anew: bool) -> dict[str, Any]:
-        return {"needed": adopt(self._node, self._members, self._local, self._changes, anew)}
+    async def _adopt(self, anew: bool) -> dict[str, Any]:
+        return {"needed": await adopt(self._node, self._members, self._local, self._changes, anew)}
 
-    def _backup(self) -> dict[str, Any]:
-        standing, store = persist(self._changes.present)
+    async def _backup(self) -> dict[str, Any]:
+        standing, store = await self._changes.present(PATIENCE_S)
         backup = Backup(
             made=int(time.time()),
             cluster=self._node.cluster,
@@ -109,30 +109,30 @@ class Commands:
         text = backup.text()
         return {"text": text} if len(text) <= _MAX_TEXT else {"text": "", "zlib": zlib.compress(backup.pack())}
 
-    def _rotate_key(self, force: bool) -> dict[str, Any]:
+    async def _rotate_key(self, force: bool) -> dict[str, Any]:
         rotation = Rotation(force, self._node.let_ring_recover)
-        standing, store = self._changes.make(rotation.next_draft)
+        standing, store = await self._changes.make(rotation.next_draft)
         answer = {"key": store.keys.fingerprints.key, "resumed": rotation.resumed, **_absent(standing)}
         return {**answer, "join_secret": listing(store)["secret"]}
 
     # ------------------------------------------------------------ autopilot
 
-    def _autopilot(self) -> dict[str, Any]:
-        return listing(persist(self._changes.present)[1])
+    async def _autopilot(self) -> dict[str, Any]:
+        return listing((await self._changes.present(PATIENCE_S))[1])
 
-    def _set_autopilot(self, **news: Any) -> dict[str, Any]:
-        return self._duties.configure(**news)
+    async def _set_autopilot(self, **news: Any) -> dict[str, Any]:
+        return await self._duties.configure(**news)
 
-    def _resign(self) -> dict[str, Any]:
-        return {"resigned": self._duties.resign()}
+    async def _resign(self) -> dict[str, Any]:
+        return {"resigned": await self._duties.resign()}
 
-    def _conflict(self, address: str, kind: ConflictKind) -> dict[str, Any]:
+    async def _conflict(self, address: str, kind: ConflictKind) -> dict[str, Any]:
         self._board.note(address, kind)
         return {}
 
     # ------------------------------------------------------------ invitations
 
-    def _invite(self, seconds: int, replaces: str | None, votes: int, up_to: int) -> dict[str, Any]:
+    async def _invite(self, seconds: int, replaces: str | None, votes: int, up_to: int) -> dict[str, Any]:
         """Make one invitation; or, with ``up_to``, have as many open as nodes are missing to that number."""
         numbers, now = [secrets.token_bytes(NUMBER_BYTES) for _ in range(up_to or 1)], int(time.time())
 
@@ -161,7 +161,7 @@ class Commands:
             new = (Invited(number, now + seconds, node, votes, added=version) for number in fresh)
             return Draft(replace(store, invitations=(*kept, *new)))
 
-        standing, store = self._changes.make(next_draft)
+        standing, store = await self._changes.make(next_draft)
         rows, _ = wanted(standing, store)
         return {"invitations": [_row(row, standing) | {"text": self._text(row, standing, store)} for row in rows]}
 
@@ -171,11 +171,11 @@ class Commands:
         key = store.keys.accepted[0]
         return Invitation.to(addresses, row.number, invitation_secret(key, row.number), pin_of(key)).text()
 
-    def _invitations(self) -> dict[str, Any]:
-        standing, store = persist(self._changes.present)
+    async def _invitations(self) -> dict[str, Any]:
+        standing, store = await self._changes.present(PATIENCE_S)
         return {"invitations": [_row(row, standing) for row in store.invitations]}
 
-    def _revoke_invitation(self, number: str) -> dict[str, Any]:
+    async def _revoke_invitation(self, number: str) -> dict[str, Any]:
         def find(store: KeyStore) -> Invited:
             row = next((row for row in store.invitations if row.number.hex() == number.lower()), None)
             if row is None:
@@ -187,15 +187,17 @@ class Commands:
             rows = tuple(each._replace(revoked=True) if each == row else each for each in store.invitations)
             return None if row.revoked else Draft(replace(store, invitations=rows))
 
-        standing, store = self._changes.make(next_draft)
+        standing, store = await self._changes.make(next_draft)
         return {"invitations": [_row(find(store), standing)]}
 
     # ------------------------------------------------------------ client keys
 
-    def _clients(self) -> dict[str, Any]:
-        return _client_list(*persist(self._changes.present))
+    async def _clients(self) -> dict[str, Any]:
+        return _client_list(*await self._changes.present(PATIENCE_S))
 
-    def _add_client(self, name: str, uid: int, gid: int, certificate: bytes, operator: bool) -> dict[str, Any]:
+    async def _add_client(
+        self, name: str, uid: int, gid: int, certificate: bytes, operator: bool
+    ) -> dict[str, Any]:
         if uid in (0, self._node.uid) and not operator:
             raise RequestFailed(
                 "invalid", f"user {uid} has operator rights; choose a different user, or add --operator"
@@ -213,10 +215,10 @@ class Commands:
             check_new_key(key_list_of(store), name)
             return Draft(replace(store, clients=(*store.clients, new)))
 
-        return _client_list(*self._changes.make(next_draft)) | {"listens_at": self._node.addresses[0]}
+        return _client_list(*await self._changes.make(next_draft)) | {"listens_at": self._node.addresses[0]}
 
-    def _revoke_client(self, name: str) -> dict[str, Any]:
-        _, before = persist(self._changes.present)
+    async def _revoke_client(self, name: str) -> dict[str, Any]:
+        _, before = await self._changes.present(PATIENCE_S)
         gone = [each for each in before.clients if each.name == name]
         if not gone:
             raise RequestFailed("invalid", f"there is no client key {name!r}; vsync clients ls lists them")
@@ -225,7 +227,7 @@ class Commands:
             rest = tuple(each for each in store.clients if each not in gone)
             return None if rest == store.clients else Draft(replace(store, clients=rest))
 
-        return _client_list(*self._changes.make(next_draft))
+        return _client_list(*await self._changes.make(next_draft))
 
 
 def _check_inviting(standing: Standing, store: KeyStore) -> None:

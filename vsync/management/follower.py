@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import threading
-
 from vsync.errors import NotConnected, RequestFailed, StateDirectoryError, VsyncError
 from vsync.helpers.logs import get_logger
+from vsync.ipc.reply import Signal
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import REJOIN
 from vsync.management.autopilot.duties import Duties
+from vsync.management.autopilot.runtime import Runtime
 from vsync.management.changes import PASSING, Changes, Draft
 from vsync.management.local_store import LocalStore
 from vsync.management.lookout import Lookout
@@ -38,34 +38,34 @@ class Follower:
         port: JoinPort,
         lookout: Lookout,
         duties: Duties,
+        runtime: Runtime,
     ) -> None:
         self.problem: Problem | None = None
-        self._lookout, self._duties = lookout, duties
+        self._lookout, self._duties, self._runtime = lookout, duties, runtime
         self._node, self._members, self._local, self._changes, self._port = node, members, local, changes, port
-        self._woken, self._closed = threading.Event(), False
+        self._bell, self._is_woken, self._closed = Signal(), False, False
 
     def start(self) -> None:
-        threading.Thread(target=self._run, name="vsync-key-store", daemon=True).start()
-        self._lookout.start()
+        self._runtime.thread("vsync-key-store", self._run).start()
 
     def wake(self) -> None:
         """There is a new view."""
-        self._woken.set()
+        self._is_woken = True
+        self._bell.notify()
         self._lookout.wake()
 
     def close(self) -> None:
         self._closed = True
-        self._woken.set()
-        self._lookout.close()
+        self._bell.notify()
 
-    def _run(self) -> None:
+    async def _run(self) -> None:
         failures = 0
         while not self._closed:
-            self._woken.clear()
+            self._is_woken = False
             not_open, pause = self._port.listen(self._node.addresses), None
             problem = Problem("join_port_unusable", not_open) if not_open else None
             try:
-                pause, failures = self._follow(), 0
+                pause, failures = await self._follow(), 0
             except NotConnected:
                 return
             except VsyncError as e:
@@ -78,21 +78,22 @@ class Follower:
             if problem and problem != self.problem:
                 _log.error("key_store_trouble", why=problem.text(managed=True))
             self.problem = problem
-            self._woken.wait(pause or (AGAIN_S if problem else self._port.refresh_s))
+            pause = pause or (AGAIN_S if problem else self._port.refresh_s)
+            await self._runtime.wait(lambda: self._is_woken or self._closed, pause, self._bell)
 
-    def _follow(self) -> float | None:
+    async def _follow(self) -> float | None:
         """Return when to look again; ``None``: with the next view."""
         standing = self._node.standing()
         if not standing.primary:
             self._check_not_shut_out(standing)
             return AGAIN_S
-        standing, store = self._local.follow()
+        standing, store = await self._local.follow()
         pause = None
         if store is not None and (store.due or store.autopilot) and self._node.id == min(standing.present):
-            standing, store = self._changes.make(self._next_vote, 0)
+            standing, store = await self._changes.make(self._next_vote, 0)
             pause = VOTE_S if self._duties.next_vote(standing, store) else None
         # Votes come first: a dead node can be removed only when its successor has a vote.
-        again = self._duties.act(standing, store)
+        again = await self._duties.act(standing, store)
         return pause or again
 
     def _check_not_shut_out(self, standing: Standing) -> None:
@@ -107,11 +108,11 @@ class Follower:
             cause = f"this node has missed a change of the cluster key, according to {name}"
             raise VsyncError(Problem("missed_key", cause, REJOIN.format(node=names[self._node.id])))
 
-    def _next_vote(self, standing: Standing, store: KeyStore) -> Draft | None:
+    async def _next_vote(self, standing: Standing, store: KeyStore) -> Draft | None:
         if store.updated(standing.node_list) != store:
             return Draft(store)  # each change updates it
         if (draft := self._duties.next_vote(standing, store)) is None:
             return None
-        states = self._members.ask_all(standing.members, "state")
+        states = await self._members.ask_all(standing.members, "state")
         ready = all(state["view"] == standing.view and state["has_state"] for state in states.values())
         return draft if ready and standing.has_state else None

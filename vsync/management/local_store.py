@@ -14,6 +14,7 @@ from vsync.ipc.remote.stored_lists import StoredLists
 from vsync.ipc.remote.tls import node_context
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import Folder, StoredNode
+from vsync.management.autopilot.runtime import Mutex, Runtime
 from vsync.management.members import Members
 from vsync.management.own_node import OwnNode, Standing
 from vsync.node_list import NodeList
@@ -31,11 +32,13 @@ def key_list_of(store: KeyStore) -> KeyList:
 class LocalStore:
     """Thread-safe. ``folder``: ``None`` for a node without a state directory. Raises ``StateDirectoryError``."""
 
-    def __init__(self, node: OwnNode, members: Members, folder: Folder | None, lists: StoredLists) -> None:
+    def __init__(
+        self, node: OwnNode, members: Members, folder: Folder | None, lists: StoredLists, runtime: Runtime
+    ) -> None:
         self._node, self._members, self._folder, self._lists = node, members, folder, lists
         self._stored = folder.read() if folder else None
         self._known: dict[bytes, KeyStore] = {}  # by digest
-        self._writing, self._following = threading.Lock(), threading.Lock()
+        self._writing, self._following = threading.Lock(), Mutex(runtime)
         self._closed = False
         for store in (*([self._stored.store] if self._stored else ()), *(folder.drafts() if folder else ())):
             self._know(store)
@@ -67,17 +70,17 @@ class LocalStore:
                     self._folder.add_draft(draft)
                 self._know(draft)
 
-    def follow(self) -> tuple[Standing, KeyStore | None]:
+    async def follow(self) -> tuple[Standing, KeyStore | None]:
         """Put the key store of the primary view in force, and return both. Raises ``RequestFailed``.
 
         The keys are on the disk before the transport uses them, so a restart never goes back to former ones.
         """
-        with self._following:
+        async with self._following:
             standing = self._node.primary()
             if not standing.node_list.is_managed:
                 return standing, None
             digest = standing.node_list.key_store
-            store = self.find(digest) or self._members.get(standing.members, digest)
+            store = self.find(digest) or await self._members.get(standing.members, digest)
             if self.present is None or self.present.digest != digest:
                 self._make_present(store, standing)
             self._node.use_keys(store.keys)

@@ -7,6 +7,7 @@ import threading
 import time
 
 from vsync.errors import NotConnected, RequestFailed
+from vsync.ipc.reply import run_blocking
 from vsync.management.calls import PAUSE_PER_CALL_S
 from vsync.management.local_store import LocalStore
 from vsync.management.members import Members
@@ -80,7 +81,7 @@ class Lookout:
         running_apart = [peer for peer in standing.absent if seen.get(peer) == "same"]
         calls = 2 * len(running_apart)  # each of them is probed, and then asked
         self._rest_until = time.monotonic() + PAUSE_PER_CALL_S * calls - CONFIRM_S
-        for peer, answer in self._members.ask(running_apart, "standing").items():
+        for peer, answer in run_blocking(self._members.ask(running_apart, "standing")).items():
             if isinstance(answer, RequestFailed):
                 continue
             if answer["node"] != peer.node:  # all nodes show the same certificate, even this one

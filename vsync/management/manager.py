@@ -8,6 +8,7 @@ from vsync.ipc.remote.stored_lists import StoredLists
 from vsync.keystore.folder import Folder
 from vsync.management.answers import Answers
 from vsync.management.autopilot.duties import Duties
+from vsync.management.autopilot.runtime import Runtime
 from vsync.management.certificates import Roster, port_context
 from vsync.management.changes import Changes
 from vsync.management.commands import Commands
@@ -17,28 +18,32 @@ from vsync.management.local_store import LocalStore
 from vsync.management.lookout import Lookout
 from vsync.management.members import Members
 from vsync.management.own_node import OwnNode
-from vsync.management.port import JoinPort
 
 __all__ = ["Management"]
 
 
 class Management:
-    """It opens no port before ``follower.start``. Raises ``VsyncError`` if the key store cannot be read."""
+    """It opens no port before ``start``. Raises ``VsyncError`` if the key store cannot be read."""
 
-    def __init__(self, node: OwnNode, folder: Folder | None, lists: StoredLists) -> None:
-        members = Members(node)
-        self.local = LocalStore(node, members, folder, lists)
-        changes = Changes(node, members, self.local)
-        self.duties = duties = Duties(node, self.local, changes)
+    def __init__(self, node: OwnNode, folder: Folder | None, lists: StoredLists, runtime: Runtime) -> None:
+        members = Members(node, runtime)
+        self.local = local = LocalStore(node, members, folder, lists, runtime)
+        self.changes = changes = Changes(node, members, local, runtime)
+        self.duties = duties = Duties(node, local, changes, runtime)
         self.board = board = ConflictBoard()
-        self.commands = Commands(node, members, self.local, changes, duties, board)
+        self.commands = Commands(node, members, local, changes, duties, board)
         self._node = node
-        self._port = JoinPort(self._context, Answers(node, members, self.local, changes, duties, board).answer)
-        self.lookout = Lookout(node, members, self.local)
-        self.follower = Follower(node, members, self.local, changes, self._port, self.lookout, duties)
+        self._port = runtime.new_port(self._context, Answers(node, members, local, changes, duties, board).answer)
+        self.lookout = Lookout(node, members, local)
+        self.follower = Follower(node, members, local, changes, self._port, self.lookout, duties, runtime)
+
+    def start(self) -> None:
+        self.follower.start()
+        self.lookout.start()
 
     def close(self) -> None:
         self.follower.close()
+        self.lookout.close()
         self._port.close()
         self.local.close()
 

@@ -12,6 +12,7 @@ from vsync.core.core import Core
 from vsync.errors import NotConnected, RequestFailed, VsyncError
 from vsync.ipc.local import LocalChannel, LocalHost
 from vsync.ipc.remote.stored_lists import StoredLists
+from vsync.ipc.reply import run_blocking
 from vsync.keystore.folder import Folder
 from vsync.management.own_node import OwnNode
 from vsync.node_list import NodeList
@@ -145,18 +146,19 @@ class OnDemand:
                 self._management.close()
 
     def _load(self) -> Management:
+        from vsync.management.autopilot.runtime import Runtime
         from vsync.management.manager import Management
 
         with self._lock:
             if self._closed:
                 raise NotConnected("the node has stopped")
             if self._management is None:
-                self._management = Management(self._node, self._folder, self.lists)
+                self._management = Management(self._node, self._folder, self.lists, Runtime())
             return self._management
 
     def _follow(self) -> None:
         try:
-            self._load().follower.start()
+            self._load().start()
         except VsyncError as e:
             self._problem = Problem.of(e, "key_store_stuck")
 
@@ -164,7 +166,7 @@ class OnDemand:
         result: Mapping[str, Any] = {"code": "failed", "message": "the command has failed; read the daemon's log"}
         ok = False
         try:
-            result, ok = self._load().commands.run(verb, args, uid), True
+            result, ok = run_blocking(self._load().commands.run(verb, args, uid)), True
         except VsyncError as e:
             result = {"code": e.code if isinstance(e, RequestFailed) else "invalid", "message": str(e)}
         finally:

@@ -140,7 +140,7 @@ class OwnNode:
         while self._on_ring(lambda: bool(self._core.engine.roll.attendances)) and time.monotonic() < deadline:
             time.sleep(RECOVERY_POLL_S)
 
-    def change_nodes(self, verb: str, args: Mapping[str, Any]) -> None:
+    async def change_nodes(self, verb: str, args: Mapping[str, Any]) -> None:
         """Make a change of the node list, and return when it is in force."""
         channel = self._open_channel()
         try:

@@ -6,6 +6,7 @@ step connects, and waits until the test closes that socket. The product's functi
 
 import contextlib
 import functools
+import inspect
 import os
 import socket
 import sys
@@ -92,7 +93,16 @@ def wrap(module, path, before, after):
             after(*args, **more)
         return result
 
-    setattr(owner, name, wrapped)
+    @functools.wraps(function)
+    async def wrapped_flow(*args, **more):
+        if before:
+            before(*args, **more)
+        result = await function(*args, **more)
+        if after:
+            after(*args, **more)
+        return result
+
+    setattr(owner, name, wrapped_flow if inspect.iscoroutinefunction(function) else wrapped)
 
 
 class Finder:

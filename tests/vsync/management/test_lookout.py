@@ -21,8 +21,10 @@ class Scene:
         self.now, self.view, self.present, self.closed_ports = 0.0, "first", NODES, set()
         self.probed, self.added_since = [], ()
         self.answers = {}  # to ``standing``, by the node at whose address they are given
-        members = SimpleNamespace(ask=lambda peers, verb: {peer: self.answers[peer.node] for peer in peers})
-        self.lookout = Lookout(self, members, SimpleNamespace(stored=True))
+        self.lookout = Lookout(self, self, SimpleNamespace(stored=True))
+
+    async def ask(self, peers, verb):
+        return {peer: self.answers[peer.node] for peer in peers}
 
     def standing(self):
         return Standing(self.view, True, "", self.present, NODE_LIST, True, False, added_since=self.added_since)

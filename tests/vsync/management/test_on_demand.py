@@ -9,7 +9,7 @@ from tests.mutation import fails_with, reverted
 from tests.vsync.key_stores import STORED, WITH_AUTOPILOT, managed_list, standing
 from vsync.keystore.folder import Folder
 from vsync.management.adoption import first_store
-from vsync.management.autopilot import duties
+from vsync.management.autopilot import runtime
 from vsync.management.on_demand import OnDemand
 from vsync.quorum.due_votes import Due
 from vsync.quorum.node_changes import Change
@@ -37,7 +37,7 @@ def test_a_view_that_the_follower_misses_restarts_the_time_until_a_removal(tmp_p
     nodes, on_demand = managed_list(1, 1, 1, 1), management_of(tmp_path, STORE)
 
     def set_clock(ms):
-        monkeypatch.setattr(duties, "boot_us", lambda: 1000 * ms)
+        monkeypatch.setattr(runtime, "boot_us", lambda: 1000 * ms)
 
     def change_at(ms):
         set_clock(ms)

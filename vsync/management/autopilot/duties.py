@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import secrets
-import time
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Any, NamedTuple
 
 from vsync.errors import RequestFailed
-from vsync.helpers.clock import boot_us
 from vsync.helpers.logs import get_logger
 from vsync.keystore.autopilot import Autopilot, Identity
 from vsync.keystore.contents import KeyStore
@@ -18,8 +16,9 @@ from vsync.keystore.folder import StoredNode
 from vsync.management.admission import invited
 from vsync.management.autopilot import greetings, rules, votes
 from vsync.management.autopilot.greetings import Running, Verdict, terms_of
+from vsync.management.autopilot.runtime import Runtime
 from vsync.management.certificates import seeker_secret
-from vsync.management.changes import PASSING, Changes, Draft, persist
+from vsync.management.changes import PASSING, Changes, Draft, keep_trying
 from vsync.management.local_store import LocalStore
 from vsync.management.own_node import OwnNode, Standing
 from vsync.node_list import NodeList
@@ -49,8 +48,8 @@ class VotesReport(NamedTuple):
 class Duties:
     """Thread-safe, but only one thread may call ``act``. The methods raise ``VsyncError``."""
 
-    def __init__(self, node: OwnNode, local: LocalStore, changes: Changes) -> None:
-        self._node, self._local, self._changes = node, local, changes
+    def __init__(self, node: OwnNode, local: LocalStore, changes: Changes, runtime: Runtime) -> None:
+        self._node, self._local, self._changes, self._runtime = node, local, changes, runtime
         self._absences = rules.Absences()
         self._readiness = votes.Readiness(node.id)
 
@@ -58,11 +57,11 @@ class Duties:
 
     def observe(self, view: View, node_list: NodeList) -> None:
         """Note a regular view. The ring's thread calls this, because others miss views while they wait."""
-        self._absences.observe(node_list, view.nodes, view.primary, boot_us() // 1000)
+        self._absences.observe(node_list, view.nodes, view.primary, self._runtime.boot_ms())
 
     def next_vote(self, standing: Standing, store: KeyStore) -> Draft | None:
         """Return the change of a vote that is due now, with or without autopilot."""
-        return votes.next_change(standing, store, self._absences, boot_us() // 1000)
+        return votes.next_change(standing, store, self._absences, self._runtime.boot_ms())
 
     def report(self, standing: Standing, store: KeyStore) -> VotesReport:
         """Return the state of the votes, for the node's status."""
@@ -70,42 +69,42 @@ class Duties:
         is_pending, standbys = votes.is_pending(standing, store), votes.standbys(standing, store)
         return VotesReport(is_pending, self._readiness.awaits_votes, standbys)
 
-    def act(self, standing: Standing, store: KeyStore | None) -> float | None:
+    async def act(self, standing: Standing, store: KeyStore | None) -> float | None:
         """Make the changes that are due. Return when to look again; ``None``: with the next view."""
         if store is None:
-            self._complete_founding(standing)
+            await self._complete_founding(standing)
             return None
         self._readiness.observe(standing, store)
         if store.autopilot is None or self._node.id != min(standing.present):
             return None
-        self._changes.make(self._next_duty, 0)
+        await self._changes.make(self._next_duty, 0)
         is_waiting = (standing.absent and store.autopilot.remove_after_ms) or votes.is_pending(standing, store)
         return LOOK_S if is_waiting else None
 
     def _next_duty(self, standing: Standing, store: KeyStore) -> Draft | None:
-        draft = rules.next_duty(standing, store, self._absences, boot_us() // 1000)
+        draft = rules.next_duty(standing, store, self._absences, self._runtime.boot_ms())
         if draft is not None and draft.beside is not None and draft.beside.kind == "remove":
             _log.info("removing_absent_node", id=draft.beside.node)
         return draft
 
-    def _complete_founding(self, standing: Standing) -> None:
+    async def _complete_founding(self, standing: Standing) -> None:
         """All founders have the first key store on their disks, so the node list only has to name it."""
         first = self._local.present
         if first is not None and first.autopilot is not None and self._node.id == min(standing.present):
-            self._changes.name_in_list(standing, first.digest)
+            await self._changes.name_in_list(standing, first.digest)
 
     # ------------------------------------------------------------ for hosts that know the join secret
 
-    def answer(self, verb: str, secret: bytes, args: Mapping[str, Any], source: str) -> Mapping[str, Any]:
+    async def answer(self, verb: str, secret: bytes, args: Mapping[str, Any], source: str) -> Mapping[str, Any]:
         """Return the reply to ``hello`` or ``enter``."""
         stored = self._local.stored
         _check_secret(stored and stored.store, secret)
         assert stored is not None
-        return self._hello(stored, secret, args) if verb == "hello" else self._enter(secret, args, source)
+        return await (self._hello(stored, secret, args) if verb == "hello" else self._enter(secret, args, source))
 
-    def _hello(self, stored: StoredNode, secret: bytes, args: Mapping[str, Any]) -> Mapping[str, Any]:
+    async def _hello(self, stored: StoredNode, secret: bytes, args: Mapping[str, Any]) -> Mapping[str, Any]:
         try:
-            standing, store = self._changes.present()
+            standing, store = await self._changes.present()
         except RequestFailed:
             verdict, node_list = Verdict.NO_QUORUM, None
         else:
@@ -116,14 +115,14 @@ class Duties:
         terms = terms_of(stored.cluster, self._node.transport["transport"], self._node.transport["mtu"])
         return greetings.encode(Running(terms, stored.store.cluster, who, verdict, node_list))
 
-    def _enter(self, secret: bytes, host: Mapping[str, Any], source: str) -> Mapping[str, Any]:
+    async def _enter(self, secret: bytes, host: Mapping[str, Any], source: str) -> Mapping[str, Any]:
         cluster, number = self._node.cluster, rules.entry_number(host["host"])
 
         def next_draft(standing: Standing, store: KeyStore) -> Draft | None:
             _check_secret(store, secret)
-            return rules.enter(standing, store, cluster, host, time.time())
+            return rules.enter(standing, store, cluster, host, self._runtime.wall_time())
 
-        standing, store = self._changes.make(next_draft, ENTER_S)
+        standing, store = await self._changes.make(next_draft, ENTER_S)
         row = invited(store, number)
         assert row is not None
         _log.info("host_admitted", source=source, id=row.node)
@@ -131,17 +130,17 @@ class Duties:
 
     # ------------------------------------------------------------ commands
 
-    def resign(self) -> bool:
+    async def resign(self) -> bool:
         """Prepare this node's stop. Return true if the cluster will remove the node once it has stopped."""
-        me, deadline = self._node.id, time.monotonic() + RESIGN_S - STEP_S
-        standing, store = self._order(partial(rules.announce_stop, node=me), deadline)
+        me, deadline = self._node.id, self._runtime.now() + RESIGN_S - STEP_S
+        standing, store = await self._order(partial(rules.announce_stop, node=me), deadline)
         announcements = rules.Announcements(me, SETTLE_S)
-        while (now := time.monotonic()) < deadline and not announcements.is_turn(standing, store, now):
-            time.sleep(SETTLE_POLL_S)
-            standing, store = self._order(lambda standing, store: None, deadline)
-        return rules.has_resigned(*self._order(partial(rules.resign, node=me), deadline), me)
+        while (now := self._runtime.now()) < deadline and not announcements.is_turn(standing, store, now):
+            await self._runtime.sleep(SETTLE_POLL_S)
+            standing, store = await self._order(lambda standing, store: None, deadline)
+        return rules.has_resigned(*await self._order(partial(rules.resign, node=me), deadline), me)
 
-    def _order(
+    async def _order(
         self, next_draft: Callable[[Standing, KeyStore], Draft | None], deadline: float
     ) -> tuple[Standing, KeyStore]:
         """A stopping node does not wait for a quorum, because the other nodes may be stopping too.
@@ -150,21 +149,21 @@ class Duties:
         step down would cost the quorum.
         """
 
-        def attempt() -> tuple[Standing, KeyStore]:
+        async def attempt() -> tuple[Standing, KeyStore]:
             if not self._node.standing().primary:
                 raise RequestFailed("refused", "the view is not primary")
-            return self._changes.make(next_draft, 0)
+            return await self._changes.make(next_draft, 0)
 
         while True:
             version = self._node.standing().node_list.version
             try:
-                return persist(attempt, STEP_S)
+                return await keep_trying(self._runtime, attempt, STEP_S)
             except RequestFailed as e:
                 others_make_progress = e.code in PASSING and self._node.standing().node_list.version != version
-                if not others_make_progress or time.monotonic() >= deadline:
+                if not others_make_progress or self._runtime.now() >= deadline:
                     raise
 
-    def configure(
+    async def configure(
         self,
         secret: bytes | None,
         revoke: bool,
@@ -182,7 +181,7 @@ class Duties:
             changed |= after != store.autopilot
             return None if after == store.autopilot else Draft(replace(store, autopilot=after))
 
-        _, store = self._changes.make(next_draft)
+        _, store = await self._changes.make(next_draft)
         return {**listing(store), "changed": changed}
 
 

@@ -26,7 +26,7 @@ from vsync.keystore import sealed, wishes
 from vsync.keystore.folder import Folder, StoredNode
 from vsync.management.autopilot.greetings import Founding
 from vsync.management.autopilot.seeker import Pledge
-from vsync.runtime.state_directory import StateDirectory, delete_node, lock_directory
+from vsync.runtime.state_directory import StateDirectory, delete_node, lock_directory, write_moves
 
 __all__ = ["FILES", "LOCK", "Disk"]
 
@@ -105,6 +105,10 @@ class Disk:
                 directory.former_lease(settings.timing.lease)
                 directory.store_keep(settings.timing.keep)
             Folder(self.path).write(stored)
+
+    def move_node(self, stored: StoredNode, addresses: tuple[str, ...]) -> StoredNode:
+        """Give the node these addresses, inside ``locked``, and return it."""
+        return write_moves(self.path, stored, {stored.node: addresses}, locked=True)
 
     def note_waiting(self, why: str) -> None:
         """Tell programs and commands why no node runs. An empty text ends that."""

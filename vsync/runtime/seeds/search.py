@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-import queue
-import random
 import secrets
 import ssl
-import threading
-import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, TypeVar
 
@@ -17,26 +13,23 @@ from vsync.config.addresses import host_name
 from vsync.config.file import Site
 from vsync.errors import ConfigError, RequestFailed, TransportError
 from vsync.helpers.logs import get_logger
+from vsync.ipc.reply import Reply, Signal
 from vsync.keystore.autopilot import Autopilot
 from vsync.keystore.folder import StoredNode
 from vsync.keystore.join_secret import TAKEN_LITERALLY
 from vsync.keystore.wishes import Wishes
-from vsync.management.adoption import first_store
 from vsync.management.autopilot import greetings
 from vsync.management.autopilot.greetings import Greeting, Running, terms_of
 from vsync.management.autopilot.seeker import Answers, Enter, Found, Move, Own, Run, Seeker, Step, Stop, Store, Wait
-from vsync.management.calls import PAUSE_PER_CALL_S, call
-from vsync.management.certificates import pin_of, seeker_context, seeker_secret
+from vsync.management.calls import PAUSE_PER_CALL_S
+from vsync.management.certificates import seeker_context, seeker_secret
 from vsync.management.messages import Request
 from vsync.management.port import JoinPort
 from vsync.node_list import parse_address
-from vsync.runtime.seeds import lookup
 from vsync.runtime.seeds.disk import Disk
-from vsync.runtime.state_directory import write_moves
+from vsync.runtime.seeds.runtime import HostRuntime
 from vsync.status.node import ConflictKind
 from vsync.transport.address import is_local, is_loopback
-from vsync.transport.cluster_key import ClusterKey
-from vsync.transport.key_change import Keys
 
 __all__ = ["Search"]
 
@@ -47,7 +40,6 @@ STOP_POLL_S = 0.1  #: how soon a round notices that the host is stopped
 SHORTEST_PAUSE_S, LONGEST_PAUSE_S = 0.1, 1.0  #: between rounds; it doubles while the reason stays the same
 QUIET_S = 2.0  #: a wait is logged only after this time, because every founding has short waits
 REMIND_S = 60.0
-_ID_BYTES = 16
 
 _T = TypeVar("_T")
 _log = get_logger("vsync.seeds")
@@ -56,58 +48,54 @@ _log = get_logger("vsync.seeds")
 class Search:
     """Used by one thread. ``wishes`` returns the current ones. The methods raise ``VsyncError``."""
 
-    def __init__(self, disk: Disk, site: Site, wishes: Callable[[], Wishes], stopped: threading.Event) -> None:
+    def __init__(
+        self, disk: Disk, site: Site, wishes: Callable[[], Wishes], stopped: Reply, runtime: HostRuntime
+    ) -> None:
         self.why = ""  #: why there is no node yet
         self.least_pause_s = 0.0  #: before the next round, because of the handshakes of the last one
         self._disk, self._site, self._read_wishes, self._stopped = disk, site, wishes, stopped
-        self._wishes = wishes()
-        self._seeker = Seeker(
-            disk.read_pledge(),
-            disk.read_node(),
-            lambda: secrets.token_bytes(_ID_BYTES),
-            lambda: first_store(Keys(ClusterKey.generate())),
-        )
+        self._runtime, self._wishes = runtime, wishes()
+        self._seeker = Seeker(disk.read_pledge(), disk.read_node(), runtime.new_id, runtime.new_store)
         self._own: Own | None = None
         self._failed: set[str] = set()  # the members at which an entry has failed, until all have been tried
         self._must_enter = False  # the next search is no ordinary restart, so it waits for slow seeds
         self._logged = "", 0.0  # the last reason in the log, and its time
 
-    def find_node(self) -> bool:
+    async def find_node(self) -> bool:
         """Return true when the node on the disk may run, or false if the host is stopped before that."""
-        with self._disk.locked(), contextlib.closing(JoinPort(self._context, self._answer)) as port:
+        with self._disk.locked(), contextlib.closing(self._runtime.new_port(self._context, self._answer)) as port:
             self._seeker.pledge, self._seeker.stored = self._disk.read_pledge(), self._disk.read_node()
-            self._logged, pause = ("", time.monotonic()), SHORTEST_PAUSE_S
+            self._logged, pause = ("", self._runtime.now()), SHORTEST_PAUSE_S
             try:
                 self._disk.note_waiting("" if self._seeker.stored else "the seeds have not answered yet")
-                while not self._stopped.is_set():
-                    step = self._next_step(port)
-                    if self._stopped.is_set():  # the round was cut short
+                while not self._stopped.done():
+                    step = await self._next_step(port)
+                    if self._stopped.done():  # the round was cut short
                         break
                     if isinstance(step, Run):
                         known = self._seeker.stored and self._seeker.stored.store.autopilot
                         if known and known.secret and known.secret == self._wishes.literal:
                             _log.warning("join_secret_guessable", why=TAKEN_LITERALLY)
                         return True
-                    if why := step.why if isinstance(step, Wait) else self._carry_out(step):
+                    if why := step.why if isinstance(step, Wait) else await self._carry_out(step):
                         pause = min(2 * pause, LONGEST_PAUSE_S) if why == self.why else SHORTEST_PAUSE_S
                         self._tell(why)
-                        self._stopped.wait(
-                            max(pause, self.least_pause_s - LONGEST_PAUSE_S) * random.uniform(0.7, 1.3)
-                        )
+                        seconds = max(pause, self.least_pause_s - LONGEST_PAUSE_S) * self._runtime.uniform(0.7, 1.3)
+                        await self._runtime.wait(self._stopped.done, seconds, self._stopped)
                 return False
             finally:
                 self._must_enter = False
                 self._disk.note_waiting("")
 
-    def must_stop(self, is_primary: bool, has_ended: Callable[[], bool]) -> bool:
+    async def must_stop(self, is_primary: bool, has_ended: Callable[[], bool]) -> bool:
         """For a running node: true if the cluster has dismissed it, or would admit its host as a different node."""
         seeker = self._seeker
 
         def is_over() -> bool:
-            return self._stopped.is_set() or has_ended()
+            return self._stopped.done() or has_ended()
 
         seeker.stored = self._disk.read_node()
-        while not isinstance(asked := self._round(None, is_over), Wait) and not is_over():
+        while not isinstance(asked := await self._round(None, is_over), Wait) and not is_over():
             seeker.stored = self._disk.read_node()  # the node may have stored a later list during the round
             if not isinstance(step := seeker.review(*asked, is_primary), Store):
                 self._must_enter = isinstance(step, Stop)
@@ -118,7 +106,7 @@ class Search:
                         "joining_again", why="the cluster has removed this node, or its address has changed"
                     )
                 return self._must_enter
-            self._carry_out(step)
+            await self._carry_out(step)
         return False
 
     @property
@@ -133,18 +121,20 @@ class Search:
 
     # ------------------------------------------------------------ one round
 
-    def _next_step(self, port: JoinPort) -> Step:
-        asked = self._round(port, self._stopped.is_set)
+    async def _next_step(self, port: JoinPort) -> Step:
+        asked = await self._round(port, self._stopped.done)
         return asked if isinstance(asked, Wait) else self._seeker.decide(*asked)
 
-    def _round(self, port: JoinPort | None, is_over: Callable[[], bool]) -> tuple[Own, Answers, Answers] | Wait:
+    async def _round(
+        self, port: JoinPort | None, is_over: Callable[[], bool]
+    ) -> tuple[Own, Answers, Answers] | Wait:
         """Return the arguments of ``Seeker.decide``. ``port`` is ``None`` while a node runs."""
         seeker, listen = self._seeker, self._site.transport.listen
         self._wishes = wishes = self._read_wishes()
         is_restart = port is not None and seeker.stored is not None and self._has_address(seeker.stored)
         is_restart = is_restart and not self._must_enter and not seeker.is_dismissed
         seconds = RESTART_ROUND_S if is_restart else ROUND_S
-        resolved = dict(_in_parallel(lookup.resolve, wishes.seeds, seconds, is_over))
+        resolved = await _in_parallel(self._runtime, self._runtime.resolve, wishes.seeds, seconds, is_over)
         seeds: dict[str, Greeting | str] = {
             seed: f"the name of the seed {seed} cannot be resolved; check its spelling and its DNS records"
             for seed in wishes.seeds
@@ -152,7 +142,7 @@ class Search:
         }
         found = [address for seed in wishes.seeds for address in resolved.get(seed, ())]
         try:
-            addresses = lookup.own_addresses(wishes, listen, seeker.stored, found)
+            addresses = self._runtime.own_addresses(wishes, listen, seeker.stored, found)
         except ConfigError as e:
             return Wait(str(next(iter(seeds.values()), e)))
         transport, secret = self._site.transport, None if wishes.secret == wishes.literal else wishes.secret
@@ -162,7 +152,7 @@ class Search:
             wishes.name or host_name(),
             addresses,
             Autopilot(secret, wishes.expect, wishes.remove_after_ms, voters=wishes.voters),
-            lookup.aliases(addresses, resolved.values()),
+            self._runtime.aliases(addresses, resolved.values()),
         )
         if port is not None and seeker.stored is None and (trouble := port.listen(listen or addresses)):
             if all(map(is_local, listen or addresses)):
@@ -171,34 +161,42 @@ class Search:
         is_own = {address: _is_own(address, own, wishes) for address in found}
         seeds |= {address: seeker.greeting(own) for address in found if is_own[address]}
         asked = [address for address in found if not is_own[address]]
-        answers = self._ask(own, [*asked, *seeker.also_ask()], seconds, is_over, may_end_early=port is not None)
+        answers = await self._ask(
+            own, [*asked, *seeker.also_ask()], seconds, is_over, may_end_early=port is not None
+        )
         members = [address for address in asked if isinstance(answers[address], Running)]
         if members and seeker.stored is None:  # a joiner must use the IP version of the cluster
             with contextlib.suppress(ConfigError):
-                own = own._replace(addresses=lookup.own_addresses(wishes, listen, None, [*members, *found]))
+                own = own._replace(addresses=self._runtime.own_addresses(wishes, listen, None, [*members, *found]))
         return own, seeds | {address: answers[address] for address in asked}, answers
 
     def _has_address(self, stored: StoredNode) -> bool:
         with contextlib.suppress(ConfigError):
             return (
-                lookup.own_addresses(self._wishes, self._site.transport.listen, stored, ()) == stored.own.addresses
+                self._runtime.own_addresses(self._wishes, self._site.transport.listen, stored, ())
+                == stored.own.addresses
             )
         return False
 
-    def _ask(
+    async def _ask(
         self, own: Own, addresses: Iterable[str], seconds: float, is_over: Callable[[], bool], may_end_early: bool
     ) -> dict[str, Greeting | str]:
         answers: dict[str, Greeting | str] = {address: f"{address} does not respond" for address in addresses}
-        for address, answer in _in_parallel(partial(self._greet, own), list(answers), seconds, is_over):
-            answers[address] = answer
-            if may_end_early and self._seeker.is_enough(own, answer):
-                break
+
+        def is_enough(answer: Greeting | str) -> bool:
+            return may_end_early and self._seeker.is_enough(own, answer)
+
+        answers |= await _in_parallel(
+            self._runtime, partial(self._greet, own), answers, seconds, is_over, is_enough
+        )
         self.least_pause_s = PAUSE_PER_CALL_S * sum(not isinstance(answer, str) for answer in answers.values())
         return answers
 
-    def _greet(self, own: Own, address: str) -> Greeting | str:
+    async def _greet(self, own: Own, address: str) -> Greeting | str:
         try:
-            return greetings.decode(self._call(address, "hello", self._seeker.question(own, address), ROUND_S))
+            return greetings.decode(
+                await self._call(address, "hello", self._seeker.question(own, address), ROUND_S)
+            )
         except ValueError:
             return f"the answer of {address} cannot be decoded; install the same release on all hosts"
         except RequestFailed as e:
@@ -212,45 +210,45 @@ class Search:
             remedy = f"that is the join port of {address}; start that host, or correct the seeds if they are wrong"
             return f"{e}; {remedy}" if e.code == "unreachable" else str(e)
 
-    def _call(self, address: str, verb: str, args: Mapping[str, Any], seconds: float) -> dict[str, Any]:
+    async def _call(self, address: str, verb: str, args: Mapping[str, Any], seconds: float) -> dict[str, Any]:
         keys = self._seeker.trusted(self._wishes.secret) + self._seeker.trusted(self._wishes.literal)
-        return call(address, {pin_of(key): seeker_secret(key) for key in keys}, verb, args, seconds)
+        return await self._runtime.call(address, keys, seeker_secret, verb, args, seconds)
 
     # ------------------------------------------------------------ the steps
 
-    def _carry_out(self, step: Store | Found | Enter | Move) -> str:
+    async def _carry_out(self, step: Store | Found | Enter | Move) -> str:
         """Return why the step has failed, or nothing."""
         if isinstance(step, Store):
-            self._disk.write_pledge(step.pledge)
+            await self._runtime.write(partial(self._disk.write_pledge, step.pledge))
             self._seeker.pledge = step.pledge
         elif isinstance(step, Found):
-            self._become(step.node, is_founder=True)
+            await self._become(step.node, is_founder=True)
         elif isinstance(step, Move):
             stored = self._seeker.stored
             assert stored is not None
-            self._seeker.stored = write_moves(self._disk.path, stored, {stored.node: step.addresses}, locked=True)
+            self._seeker.stored = await self._runtime.write(partial(self._disk.move_node, stored, step.addresses))
             _log.info("node_moved", id=stored.node, address=step.addresses[0])
         else:
             # Hosts that ask the same member wait for each other there. Changes of different members would collide.
             member = next((each for each in step.members if each not in self._failed), step.members[0])
             try:
-                stored = StoredNode.decode(self._call(member, "enter", step.request, ENTER_S)["stored"])
+                stored = StoredNode.decode((await self._call(member, "enter", step.request, ENTER_S))["stored"])
             except (RequestFailed, ValueError) as e:
                 is_contended = isinstance(e, RequestFailed) and e.code == "overtaken"
                 if not is_contended:
                     self._failed = set() if member in self._failed else {*self._failed, member}
                 return f"the member at {member} has not admitted this host: {e}"
-            self._become(stored, is_founder=False)
+            await self._become(stored, is_founder=False)
         return ""
 
-    def _become(self, stored: StoredNode, is_founder: bool) -> None:
-        self._disk.write_node(stored, is_founder)
+    async def _become(self, stored: StoredNode, is_founder: bool) -> None:
+        await self._runtime.write(partial(self._disk.write_node, stored, is_founder))
         self._seeker.stored = stored
         event = "cluster_founded" if is_founder else "cluster_joined"
         _log.info(event, id=stored.node, address=stored.own.addresses[0], nodes=len(stored.node_list.peers))
 
     def _tell(self, why: str) -> None:
-        self.why, now = why, time.monotonic()
+        self.why, now = why, self._runtime.now()
         self._disk.note_waiting(why)
         logged, logged_at = self._logged
         if now - logged_at >= (REMIND_S if why == logged else QUIET_S):
@@ -262,7 +260,7 @@ class Search:
     def _context(self) -> ssl.SSLContext:
         return seeker_context(self._wishes.secret)
 
-    def _answer(self, request: Request, source: str) -> Mapping[str, Any]:
+    async def _answer(self, request: Request, source: str) -> Mapping[str, Any]:
         if not secrets.compare_digest(request.secret, seeker_secret(self._wishes.secret)):
             raise RequestFailed("foreign", "the request is not authenticated with this host's join secret")
         if request.verb != "hello" or self._own is None:
@@ -277,29 +275,28 @@ def _is_own(address: str, own: Own, wishes: Wishes) -> bool:
     return address in own.addresses or (is_own_name and port == own_port)
 
 
-def _in_parallel(
-    work: Callable[[str], _T], items: Iterable[str], seconds: float, is_over: Callable[[], bool]
-) -> Iterator[tuple[str, _T]]:
-    """Yield the results as they come, until the time is over or they are no longer needed.
+async def _in_parallel(
+    runtime: HostRuntime, work: Callable[[str], Awaitable[_T]], items: Iterable[str], seconds: float,
+    is_over: Callable[[], bool], is_enough: Callable[[_T], bool] = lambda result: False,
+) -> dict[str, _T]:  # fmt: skip
+    """Return the results that have come when the time is over, or when no more are needed.
 
     A lookup cannot be cancelled, so it is abandoned.
     """
-    results: queue.SimpleQueue[tuple[str, _T]] = queue.SimpleQueue()
-    deadline, distinct = time.monotonic() + seconds, list(dict.fromkeys(items))
+    results: dict[str, _T] = {}
+    deadline, arrived, started = runtime.now() + seconds, Signal(), 0
 
-    def run(item: str) -> None:
-        results.put((item, work(item)))
+    async def run(item: str) -> None:
+        results[item] = await work(item)
+        arrived.notify()
 
-    missing = 0
-    for item in distinct:
+    def is_complete() -> bool:
+        return len(results) == started or any(map(is_enough, results.copy().values()))
+
+    for item in dict.fromkeys(items):
         with contextlib.suppress(RuntimeError):  # at the limit of tasks a seed is silent; the node keeps running
-            threading.Thread(target=run, args=(item,), name="vsync-seed", daemon=True).start()
-            missing += 1
-    while missing and not is_over():
-        rest = max(deadline - time.monotonic(), 0)
-        try:
-            yield results.get(timeout=min(rest, STOP_POLL_S))
-            missing -= 1
-        except queue.Empty:
-            if not rest:
-                return
+            runtime.thread("vsync-seed", partial(run, item)).start()
+            started += 1
+    while not is_complete() and not is_over() and (rest := deadline - runtime.now()) > 0:
+        await runtime.wait(is_complete, min(rest, STOP_POLL_S), arrived)
+    return results.copy()

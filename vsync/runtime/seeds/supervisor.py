@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-import random
 import threading
-import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -17,8 +15,8 @@ from vsync.ipc.channel import Channel
 from vsync.ipc.reply import Reply, wait_until
 from vsync.keystore.wishes import Wishes
 from vsync.management.autopilot.duties import RESIGN_S
-from vsync.runtime.process import NodeProcess
 from vsync.runtime.seeds.disk import LOCK, Disk
+from vsync.runtime.seeds.runtime import HostRuntime, RunningNode
 from vsync.runtime.seeds.search import Search
 from vsync.runtime.thread import NodeThread
 
@@ -47,23 +45,24 @@ class Supervisor:
         disk: Disk,
         site: Site,
         wishes: Callable[[], Wishes],
-        launch: Callable[[], NodeThread | NodeProcess],
+        launch: Callable[[], RunningNode],
         may_be_new: bool = False,
+        runtime: HostRuntime | None = None,
     ) -> None:
-        self._wishes, self._launch = wishes, launch
-        self._node: NodeThread | NodeProcess | None = None
-        self._stopping = threading.Event()  # no further node is launched
+        self._wishes, self._launch, self._runtime = wishes, launch, runtime or HostRuntime()
+        self._node: RunningNode | None = None
+        self._stopping = Reply()  # no further node is launched
         self._leaving: dict[None, threading.Thread] = {}  # at most one; a signal handler may add it
         self._graceful = True
-        self._launched, self._ended = Reply(), Reply()
+        self._launched, self.ended = Reply(), Reply()
         with contextlib.ExitStack() as opened:
             opened.enter_context(disk.locked(LOCK))
             if may_be_new:
                 disk.begin(former=False)
-            self._search = Search(disk, site, wishes, self._stopping)
+            self._search = Search(disk, site, wishes, self._stopping, self._runtime)
             self._opened = opened.pop_all()
         try:
-            threading.Thread(target=self._run, name="vsync-seeds", daemon=True).start()
+            self._runtime.thread("vsync-seeds", self._run).start()
         except BaseException:  # after Ctrl-C the thread may be running, and the caller has nothing to stop it with
             self.stop(graceful=False)
             self._opened.close()
@@ -77,7 +76,7 @@ class Supervisor:
     @property
     def failure(self) -> Exception | None:
         node = self._node
-        return self._ended.error or (node.failure if node else None)
+        return self.ended.error or (node.failure if node else None)
 
     @property
     def why_waiting(self) -> str:
@@ -89,14 +88,14 @@ class Supervisor:
         return wait_until(self._launched.done, timeout, self._launched)
 
     def leave(self) -> None:
-        self._stopping.set()
-        thread = threading.Thread(target=self._leave, name="vsync-resign", daemon=True)
+        self._stopping.settle(None, None)
+        thread = self._runtime.thread("vsync-resign", self._leave)
         if self._leaving.setdefault(None, thread) is thread:
             thread.start()
 
     def stop(self, graceful: bool) -> None:
         self._graceful &= graceful
-        self._stopping.set()
+        self._stopping.settle(None, None)
         if graceful:
             self.leave()
         if graceful and not self.is_calling():
@@ -117,7 +116,7 @@ class Supervisor:
 
     def post(self, call: Callable[[], None]) -> None:
         """As ``NodeThread.post``. A waiting host is alive too, so it makes the call itself."""
-        if self._ended.settled:
+        if self.ended.settled:
             raise NotConnected("the node has stopped")
         if isinstance(node := self._node, NodeThread):
             with contextlib.suppress(NotConnected):
@@ -125,7 +124,7 @@ class Supervisor:
         return call()
 
     def wait(self, timeout: float | None) -> bool:
-        return wait_until(self._ended.done, timeout, self._ended)
+        return wait_until(self.ended.done, timeout, self.ended)
 
     def channel(self, name: str) -> Channel:
         return self._running().channel(name)
@@ -133,68 +132,62 @@ class Supervisor:
     async def async_channel(self, name: str) -> LoopChannel:
         return await self._running().async_channel(name)
 
-    def _running(self) -> NodeThread | NodeProcess:
+    def _running(self) -> RunningNode:
         if (node := self._node) is None:
-            if self._stopping.is_set() or self._ended.settled:
+            if self._stopping.settled or self.ended.settled:
                 raise NotConnected(
                     f"the node has failed: {self.failure}" if self.failure else "the node was stopped"
                 )
             raise NotConnected(f"the node has not joined its cluster: {self.why_waiting}")
         return node
 
-    def _run(self) -> None:
+    async def _run(self) -> None:
         failure = None
         try:
-            while self._search.find_node():
+            while await self._search.find_node():
                 self._node = node = self._launch()
                 self._launched.settle(None, None)
-                if self._stopping.is_set():  # ``stop`` may not have seen this node
-                    node.stop(self._graceful)
-                if not self._must_stop(node):
+                if self._stopping.settled:  # ``stop`` may not have seen this node
+                    await self._runtime.stop(node, self._graceful)
+                if not await self._must_stop(node):
                     break
-                node.stop(graceful=True)
+                await self._runtime.stop(node, graceful=True)
                 self._node = None
         except Exception as e:  # noqa: BLE001 - it becomes the failure of the node
             failure = e
         self._opened.close()
-        self._ended.settle(None, failure)
+        self.ended.settle(None, failure)
         self._launched.settle(None, None)
 
-    def _must_stop(self, node: NodeThread | NodeProcess) -> bool:
+    async def _must_stop(self, node: RunningNode) -> bool:
         """Return false when the node has ended, and true as soon as the host has to search again."""
-        search, due = self._search, 0.0  # the round before the start may have been too short for a verdict
-        while not node.wait(LOOK_S + search.least_pause_s):
+        search, runtime = self._search, self._runtime
+        due = 0.0  # the round before the start may have been too short for a verdict
+        while not await runtime.has_ended(node, LOOK_S + search.least_pause_s):
             try:
-                is_primary = _is_primary(node)
-                if is_primary and time.monotonic() < due and not search.is_suspicious:
+                view = (await runtime.ask(node, "status", {"brief": True}, ANSWER_S))["view"]
+                is_primary = view is not None and bool(view["primary"])
+                if is_primary and runtime.now() < due and not search.is_suspicious:
                     continue
-                due = time.monotonic() + ASK_S * random.uniform(0.7, 1)
-                if search.must_stop(is_primary, lambda: node.wait(0)) and not self._stopping.is_set():
+                due = runtime.now() + ASK_S * runtime.uniform(0.7, 1)
+                if await search.must_stop(is_primary, lambda: node.wait(0)) and not self._stopping.settled:
                     return True
                 for address, kind in search.conflicts.items():
-                    with contextlib.closing(node.channel("seeds")) as channel:
-                        channel.call("node", "conflict", {"address": address, "kind": kind}, ANSWER_S)
+                    await runtime.ask(node, "conflict", {"address": address, "kind": kind}, ANSWER_S)
             except (NotConnected, RequestFailed, TimeoutError):
                 continue  # the node is ending, or is busy
             except VsyncError as e:
                 _log.warning("seeds_not_asked", why=str(e))
         return False
 
-    def _leave(self) -> None:
+    async def _leave(self) -> None:
         if (node := self._node) is None:
             return
         try:
             if self._wishes().leave_on_stop:
-                with contextlib.closing(node.channel("seeds")) as channel:
-                    resigned = channel.call("node", "resign", {}, RESIGN_S)["resigned"]
+                resigned = (await self._runtime.ask(node, "resign", {}, RESIGN_S))["resigned"]
                 _log.info("leaves_cluster" if resigned else "stays_in_cluster")
         except (VsyncError, TimeoutError) as e:
             _log.warning("stays_in_cluster", why=str(e))
         finally:
             node.leave()
-
-
-def _is_primary(node: NodeThread | NodeProcess) -> bool:
-    with contextlib.closing(node.channel("seeds")) as channel:
-        view = channel.call("node", "status", {"brief": True}, ANSWER_S)["view"]
-    return view is not None and bool(view["primary"])

@@ -100,7 +100,7 @@ class Faults:
         if member := self._primary_member():
             for host in self._world.hosts.values():
                 host.secret = host.secret or self._world.secret
-            call = member.spawn(member.change_secret(self._world.new_key()))
+            call = member.change_secret(self._world.new_key())
             yield from self._process.wait_for(lambda: call.is_done or not member.is_alive, 30 * SECOND)
             yield from self.add()
 
@@ -108,7 +108,7 @@ class Faults:
         """An operator gives a vote to the youngest standby."""
         if member := self._primary_member():
             for peer in [peer for peer in member.standing.members if not peer.votes][-1:]:
-                member.spawn(member.command("set", {"node": peer.node, "votes": 1}))
+                member.change_nodes("set", node=peer.node, votes=1)
         yield self._duration()
 
     # -- accidents ---------------------------------------------------------------------------
@@ -162,7 +162,7 @@ class Faults:
             return
         if self._rng.random() < 0.6:
             host.kill()
-        member.spawn(member.command("remove", {"node": host.disk.stored.node}))
+        member.change_nodes("remove", node=host.disk.stored.node)
         yield self._duration()
         if not host.is_on and self._rng.random() < 0.5 and self._is_expendable(host):
             self._move(host)

@@ -16,11 +16,7 @@ from vsync.management.autopilot.seeker import Pledge
 from vsync.testing.autopilot.disk import SimDisk
 from vsync.testing.violation import Violation
 
-__all__ = ["FoundingRules", "StatedCase", "Witnessed"]
-
-
-class StatedCase(Exception):
-    """What the guarantees leave to the operator has happened, so nothing more can be judged."""
+__all__ = ["FoundingRules", "Round", "Witnessed"]
 
 
 class Witnessed(NamedTuple):
@@ -30,7 +26,7 @@ class Witnessed(NamedTuple):
     had_history: bool
 
 
-_Round = Mapping[str, Witnessed | None]  #: by seed, without the host's own address; ``None``: no answer
+Round = Mapping[str, Witnessed | None]  #: by seed, without the host's own address; ``None``: no answer
 
 
 class FoundingRules:
@@ -42,7 +38,7 @@ class FoundingRules:
         self.has_cloned_founder = False  #: a host was cloned between its commitment and its node
         self.must_run: set[SimDisk] = set()  #: their nodes are listed in a branch that no other list follows
         self._founded: set[bytes] = set()
-        self._commitments: dict[bytes, dict[SimDisk, _Round]] = {}  # by proposed cluster, with the deciding round
+        self._commitments: dict[bytes, dict[SimDisk, Round]] = {}  # by proposed cluster, with the deciding round
 
     def has_committed(self, disk: SimDisk) -> bool:
         """True if this disk has ever been committed to a founding."""
@@ -64,12 +60,12 @@ class FoundingRules:
         if is_listed or disk in self.must_run:
             raise Violation("AUTO-STOP", f"node {disk.identity} is in the cluster, but its host does not run it")
 
-    def moves(self, seeds: _Round, expect: int) -> None:
+    def moves(self, seeds: Round, expect: int) -> None:
         """A host gives its node a new address without a primary view, because of this round."""
         if seeds or expect != 1:
             raise Violation("AUTO-MOVE", f"a node moves by itself, with the seeds {[*seeds]} and {expect} expected")
 
-    def pledges(self, disk: SimDisk, pledge: Pledge, seeds: _Round) -> None:
+    def pledges(self, disk: SimDisk, pledge: Pledge, seeds: Round) -> None:
         """This pledge is about to be written, because of this round."""
         if pledge.founding is not None and pledge.founding != disk.pledge.founding:
             if disk.has_history:
@@ -78,7 +74,7 @@ class FoundingRules:
             address = pledge.founding.node_of(pledge.host).own.addresses[0]
             self.places.setdefault(pledge.founding.cluster, {})[disk] = address
 
-    def founds(self, disk: SimDisk, stored: StoredNode, seeds: _Round, expect: int) -> None:
+    def founds(self, disk: SimDisk, stored: StoredNode, seeds: Round, expect: int) -> None:
         """A founding node is about to be written, because of this round."""
         cluster, size = stored.store.cluster, len(stored.node_list.peers)
         committed = self._commitments.get(cluster, {})

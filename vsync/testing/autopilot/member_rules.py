@@ -99,9 +99,12 @@ class MemberRules:
                 self._revoked.append(world.secret)
                 world.secret = (autopilot and autopilot.secret) or world.secret
 
-    def proposed(self, daemon: Daemon, draft: Draft, cause: str | Entry) -> None:
-        """A member has made this draft from its current view."""
-        view, change = self._views[daemon.me][-1][1], draft.beside
+    def proposed(self, daemon: Daemon, draft: Draft, cause: str | Entry, view_id: str) -> None:
+        """A member has made this draft from this view."""
+        view, change = (
+            next(each for _, each in self._views[daemon.me][::-1] if str(each.id) == view_id),
+            draft.beside,
+        )
         if not view.primary:
             raise Violation("AUTO-REMOVE", f"{daemon.host} proposes a change in {view.id}, which is not primary")
         if self._ring.checkers.quorum.chain and _list_of(view) != self.node_list:
@@ -114,7 +117,9 @@ class MemberRules:
         elif change is not None and change.kind == "remove":
             self._check_removal(daemon, view, change.node)
         elif change is not None and change.votes == 0:
-            absence = self._absence(daemon.me, Identity(change.node, self.node_list.added_in(change.node) or 0))
+            absence = self._absence(
+                daemon.me, view, Identity(change.node, self.node_list.added_in(change.node) or 0)
+            )
             self.votes.check_loss(daemon, change.node, self.node_list, view, absence, self._announced)
 
     def _check_entry(self, entry: Entry) -> None:
@@ -141,17 +146,18 @@ class MemberRules:
             raise Violation("AUTO-FLOOR", f"{daemon.host} removes node {node}, and only the voters {others} stay")
         if who in self._resigned and not votes[node]:
             return
-        absence = self._absence(daemon.me, who)
+        absence = self._absence(daemon.me, view, who)
         if not plan.remove_after or absence < plan.remove_after * (1 - _CLOCK_ERROR):
             raise Violation("AUTO-REMOVE", f"{daemon.host} removes node {node} after {absence} µs of absence")
 
-    def _absence(self, observer: Member, who: Identity) -> int:
-        """Return for how many µs a process has been in primary views since this node was last a member of one."""
+    def _absence(self, observer: Member, last: View, who: Identity) -> int:
+        """Return for how many µs a process has been in primary views without this node, up to the ``last`` one."""
         total, end = 0, self._ring.scheduler.now
         for time, view in reversed(self._views[observer]):
-            if view.primary and (who.node in view.nodes or who not in identities(_list_of(view))):
+            counts = view.primary and view.id <= last.id
+            if counts and (who.node in view.nodes or who not in identities(_list_of(view))):
                 break
-            total, end = total + (end - time) * view.primary, time
+            total, end = total + (end - time) * counts, time
         return total
 
 

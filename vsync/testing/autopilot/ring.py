@@ -6,9 +6,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from vsync.core.core import Core
+from vsync.ipc.reply import Signal
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import StoredNode
-from vsync.management.autopilot.greetings import terms_of
 from vsync.ring.outputs import Persist, SendOnce, UpdatePeers
 from vsync.testing.autopilot.member_rules import MemberRules
 from vsync.testing.faults.key_store_rules import KeyStoreRules
@@ -25,10 +25,9 @@ if TYPE_CHECKING:
     from vsync.testing.autopilot.host import Host
     from vsync.testing.autopilot.world import World
 
-__all__ = ["CLUSTER", "TERMS", "Daemon", "Ring"]
+__all__ = ["CLUSTER", "Daemon", "Ring"]
 
 CLUSTER = "sim"
-TERMS = terms_of(CLUSTER, "zmq", 0)
 _DRIFT_PPM = 100
 
 
@@ -91,6 +90,7 @@ class Daemon(SimNode):
         self.files, self.is_outdated = host.disk.files, host.is_outdated
         self.disk, self.leases, self.keep = self.files.record, self.files.leases, self.files.keep
         self.replies: dict[int, tuple[bool, Any]] = {}  #: by request id
+        self.replied = Signal()
         self._addresses = {peer.node: peer.addresses[0] for peer in config.peers}
         self.incarnation = len(ring.daemons)  # ``start`` adds one
         ring.daemons[Member(self.id, self.incarnation + 1)] = ring.nodes[self.id] = self
@@ -139,6 +139,7 @@ class _Shell(Plugin):
         assert isinstance(node, Daemon)
         if session == SESSION:
             node.replies[rid] = ok, data
+            node.replied.notify()
 
     def stopped(self, node: SimNode) -> None:
         assert isinstance(node, Daemon)

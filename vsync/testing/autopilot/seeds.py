@@ -3,21 +3,27 @@
 from __future__ import annotations
 
 import argparse
+import logging
 import time
 import traceback
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import NamedTuple
+from unittest.mock import patch
 
 from vsync.helpers.option_types import SEED
+from vsync.management.autopilot import duties
+from vsync.runtime.seeds import supervisor
+from vsync.testing.autopilot.disk import StatedCase
 from vsync.testing.autopilot.endings import Endings
 from vsync.testing.autopilot.faults import Faults
-from vsync.testing.autopilot.founding_rules import StatedCase
 from vsync.testing.autopilot.outcome import await_outcome
 from vsync.testing.autopilot.plan import Plan, draw
 from vsync.testing.autopilot.routine import Routine
 from vsync.testing.autopilot.world import World
+from vsync.testing.simulator.options import SECOND
 from vsync.testing.simulator.run import seldom_collected
 from vsync.testing.tools.spread import add_seed_options, spread
 from vsync.testing.violation import Violation
@@ -71,6 +77,22 @@ def play(world: World, workload: Workload) -> None:
         Endings(world).run(plan.ending)
 
 
+@contextmanager
+def _product_in(world: World) -> Iterator[None]:
+    """Give the product the intervals of the plan, and silence its log."""
+    with (
+        patch.object(supervisor, "ASK_S", world.plan.ask / SECOND),
+        patch.object(duties, "SETTLE_S", world.plan.settle / SECOND),
+    ):
+        disabled = logging.root.manager.disable
+        logging.disable()
+        try:
+            yield
+        finally:
+            logging.disable(disabled)
+            world.is_over = True
+
+
 def run_seed(
     seed: int | Plan, workload: type[Workload] = Workload, tell: Callable[[str], None] | None = None
 ) -> Outcome:
@@ -78,7 +100,7 @@ def run_seed(
     began, world = time.process_time(), World(draw(seed) if isinstance(seed, int) else seed, tell)
     rule = text = ""
     try:
-        with seldom_collected():
+        with seldom_collected(), _product_in(world):
             play(world, workload(world))
     except StatedCase as case:
         world.note("outcome", f"needs an operator: {case}")

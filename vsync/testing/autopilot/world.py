@@ -48,6 +48,7 @@ class World:
         self.is_troubled = False  #: calls are lost, steps crash, and seeds are wrong
         self.is_gentle = False  #: only planned operations happen
         self.is_routine = False  #: only routine operations happen, one at a time
+        self.is_over = False  #: the garbage collector may still run the cleanup of a thread
         self.on_step: Callable[[], None] = lambda: None  #: called around each durable step of a host
         self.numbers = count(1)  #: for hosts and addresses
         self._tell = tell

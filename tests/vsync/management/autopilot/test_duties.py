@@ -8,7 +8,9 @@ import pytest
 from tests.mutation import fails_with, reverted
 from tests.vsync.management.autopilot.cluster import AFTER_MS, SECRET, Cluster
 from vsync.errors import RequestFailed
+from vsync.ipc.reply import run_blocking
 from vsync.management.autopilot import duties
+from vsync.management.autopilot.runtime import Runtime
 
 
 class Contended:
@@ -22,7 +24,7 @@ class Contended:
     def standing(self):
         return self.cluster.standing
 
-    def make(self, next_draft, seconds):
+    async def make(self, next_draft, seconds):
         if self.failures:
             self.failures -= 1
             if self.others_succeed:
@@ -42,14 +44,14 @@ def one_attempt_for_each_step(monkeypatch):
 def test_a_stopping_node_keeps_trying_while_other_changes_overtake_its_own():
     node = Contended(5, others_succeed=True)
     with contextlib.suppress(RequestFailed):
-        duties.Duties(node, SimpleNamespace(), node).resign()
+        run_blocking(duties.Duties(node, SimpleNamespace(), node, Runtime()).resign())
     assert node.cluster.votes[4] == 0
 
 
 def test_a_stopping_node_gives_up_if_no_change_succeeds():
     node = Contended(5, others_succeed=False)
     with pytest.raises(RequestFailed):
-        duties.Duties(node, SimpleNamespace(), node).resign()
+        run_blocking(duties.Duties(node, SimpleNamespace(), node, Runtime()).resign())
     assert node.failures == 4
 
 

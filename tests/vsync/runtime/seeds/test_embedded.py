@@ -141,7 +141,7 @@ def test_a_start_that_has_timed_out_names_the_silent_seed_and_can_be_repeated(tm
 
 @pytest.mark.timing
 @pytest.mark.long
-@fails_with(reverted(search._in_parallel, "missing and not is_over()", "missing"), raises=vsync.StateDirectoryError)
+@fails_with(reverted(search._in_parallel, " and not is_over()", ""), raises=vsync.StateDirectoryError)
 def test_a_failed_start_does_not_wait_for_a_seed_that_hangs(tmp_path, monkeypatch):
     monkeypatch.setattr("vsync.management.calls.CONNECT_S", 60)
     monkeypatch.setattr(search, "ROUND_S", 60)

@@ -1,11 +1,11 @@
 """The rounds of a host, with a real disk and a member that the test plays."""
 
-import threading
 import time
 from dataclasses import replace
 
 from tests.mutation import fails_with, reverted
 from vsync.config.file import load_site
+from vsync.ipc.reply import Reply, run_blocking
 from vsync.keystore.autopilot import Identity
 from vsync.keystore.folder import StoredNode
 from vsync.keystore.wishes import Wishes
@@ -14,6 +14,7 @@ from vsync.management.autopilot.greetings import Running, Verdict, encode, terms
 from vsync.node_list import NodeList, Peer
 from vsync.runtime.seeds import search
 from vsync.runtime.seeds.disk import Disk
+from vsync.runtime.seeds.runtime import HostRuntime
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
 
@@ -38,10 +39,10 @@ def test_a_retired_node_joins_again_although_its_seeds_are_too_slow_for_a_restar
         terms = terms_of("c", site.transport.kind, site.transport.mtu)
         return encode(Running(terms, old.store.cluster, (1, 0), verdict))
 
-    monkeypatch.setattr(search, "call", slow_member)
+    monkeypatch.setattr("vsync.management.autopilot.runtime.call", slow_member)
     monkeypatch.setattr(search, "RESTART_ROUND_S", 0)
     wishes = Wishes((MEMBER,), ClusterKey.generate(), name="own")
-    host = search.Search(disk, site, lambda: wishes, threading.Event())
-    assert host.must_stop(False, lambda: False)
-    assert host.find_node()
+    host = search.Search(disk, site, lambda: wishes, Reply(), HostRuntime())
+    assert run_blocking(host.must_stop(False, lambda: False))
+    assert run_blocking(host.find_node())
     assert disk.read_node().node_list.added_in(2) == 9

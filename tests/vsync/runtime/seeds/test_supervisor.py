@@ -7,6 +7,7 @@ import queue
 import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -15,7 +16,7 @@ import vsync
 from tests.timers import timers
 from tests.vsync.runtime.seeds.loopback import new_address, seeded, votes
 from tests.waiting import until
-from vsync.runtime.seeds import supervisor
+from vsync.ipc.reply import wait_until
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -131,9 +132,14 @@ def end_by_kill(node, monkeypatch):
 def end_between_two_nodes(node, monkeypatch):
     """The cluster seems to have removed the node, and then admits no new one."""
     host, searching = node._running, threading.Event()
-    monkeypatch.setattr(host._search, "find_node", lambda: searching.set() or not host._stopping.wait())
-    monkeypatch.setattr(host._search, "must_stop", lambda *_: True)
-    monkeypatch.setattr(supervisor, "_is_primary", lambda _: False)
+
+    async def find_no_node():
+        searching.set()
+        return not wait_until(host._stopping.done, None, host._stopping)
+
+    monkeypatch.setattr(host._search, "find_node", find_no_node)
+    monkeypatch.setattr(host._search, "must_stop", AsyncMock(return_value=True))
+    monkeypatch.setattr(host._runtime, "ask", AsyncMock(return_value={"view": None}))
     assert searching.wait(PATIENCE_S)
     with pytest.raises(dlm.LockTimeout):
         asyncio.run(_acquire(node, timeout=0.3))
