@@ -188,7 +188,7 @@ class _HostRuntime(SimRuntime, HostRuntime):
         self._seeds += found or [seed]
         return found
 
-    def own_addresses(self, *_: Any) -> tuple[str, ...]:  # type: ignore[override]
+    def own_addresses(self, *_: Any) -> tuple[str, ...]:
         return (self._host.address,)
 
     def aliases(self, own: Sequence[str], names: Iterable[Sequence[str]]) -> tuple[str, ...]:
