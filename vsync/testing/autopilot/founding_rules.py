@@ -11,7 +11,6 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from vsync.keystore.folder import StoredNode
-from vsync.management.autopilot.greetings import Greeting, Newcomer
 from vsync.management.autopilot.seeker import Pledge
 from vsync.testing.autopilot.disk import SimDisk
 from vsync.testing.violation import Violation
@@ -51,9 +50,9 @@ class FoundingRules:
                 disks[copy] = disks[disk]
                 self.has_cloned_founder |= disk.stored is None and not disk.pledge.former
 
-    def greets(self, disk: SimDisk, greeting: Greeting) -> None:
-        if isinstance(greeting, Newcomer) and disk.has_history:
-            raise Violation("AUTO-FORMER", f"{greeting.founder.addresses[0]} has been a node, and denies that")
+    def greets_as_newcomer(self, disk: SimDisk, address: str) -> None:
+        if disk.has_history:
+            raise Violation("AUTO-FORMER", f"{address} has been a node, and denies that")
 
     def stays_out(self, disk: SimDisk, is_listed: bool) -> None:
         """A host stops its node, or does not start it."""

@@ -2,22 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Mapping
 from functools import partial
 from itertools import count
 from typing import Any
 
 from vsync.errors import RequestFailed
 from vsync.ipc.remote.stored_lists import StoredLists
+from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import StoredNode
 from vsync.management.autopilot.rules import has_resigned
-from vsync.management.changes import Draft
+from vsync.management.changes import PATIENCE_S, Draft
 from vsync.management.manager import Management
 from vsync.management.messages import SEEKER_VERBS
 from vsync.management.own_node import ANSWER_S, OwnNode, Standing, standing_of
 from vsync.node_list import NodeList
 from vsync.quorum.node_changes import Change
 from vsync.testing.autopilot.disk import NodeFolder
+from vsync.testing.autopilot.member_rules import Entry
 from vsync.testing.autopilot.ring import CLUSTER, Daemon
 from vsync.testing.autopilot.runtime import SimRuntime
 from vsync.testing.autopilot.tasks import Process, Thread
@@ -44,8 +46,9 @@ class SimMember(Process):
             self._node, NodeFolder(daemon.host.disk, self._ring.stores), _Lists(True), runtime
         )
         changes = self.management.changes
-        self._name_in_list = changes.name_in_list
-        changes.name_in_list = self._judge_and_name  # type: ignore[method-assign]
+        self._make, self._name_in_list = changes.make, changes.name_in_list
+        changes.make = self._make_judged  # type: ignore[method-assign]
+        changes.name_in_list = self._name_noted  # type: ignore[method-assign]
         self._is_following = False
 
     @property
@@ -95,14 +98,31 @@ class SimMember(Process):
         store = self._stored.store
         return store.autopilot.secret if verb in SEEKER_VERBS and store.autopilot else store.keys.key
 
-    async def _judge_and_name(self, standing: Standing, digest: bytes, beside: Change | None = None) -> None:
-        """All members have stored a draft. The rules judge it before it is ordered."""
-        ring, world, store = self._ring, self._world, self._ring.stores[digest]
+    def _cause(self, standing: Standing, draft: Draft) -> str | Entry:
+        if self.running.cause != "stop":
+            return self.running.cause or "duty"
+        return (
+            "resignation" if draft.beside or has_resigned(standing, draft.store, self.daemon.id) else "announcement"
+        )
+
+    async def _make_judged(self, next_draft: Any, seconds: float = PATIENCE_S) -> tuple[Standing, KeyStore]:
+        """The rules judge each draft immediately, although a later view may keep it from being ordered."""
+
+        async def judged(standing: Standing, store: KeyStore) -> Draft | None:
+            made = next_draft(standing, store)
+            draft: Draft | None = await made if isinstance(made, Awaitable) else made
+            if draft is not None:
+                self._ring.member_rules.proposed(self.daemon, draft, self._cause(standing, draft), standing.view)
+            return draft
+
+        return await self._make(judged, seconds)
+
+    async def _name_noted(self, standing: Standing, digest: bytes, beside: Change | None = None) -> None:
+        """All members have stored a draft, and it is about to be ordered."""
+        ring, world = self._ring, self._world
         if standing.node_list.is_managed:
-            cause = self.running.cause or "duty"
-            if cause == "stop":
-                cause = "resignation" if beside or has_resigned(standing, store, self.daemon.id) else "announcement"
-            ring.member_rules.proposed(self.daemon, Draft(store, beside), cause, standing.view)
+            cause = self._cause(standing, Draft(ring.stores[digest], beside))
+            ring.member_rules.causes[digest] = self.daemon, cause
             world.trace(self.daemon.host, f"proposes {cause}", beside.text() if beside else "")
         ring.store_rules.proposed(standing.node_list.key_store, digest, standing.present)
         if world.happens(world.plan.step_faults / 8) and not world.is_gentle:

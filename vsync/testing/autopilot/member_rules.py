@@ -47,7 +47,7 @@ class MemberRules:
         self.expelled: set[Identity] = set()  #: by an operator
         self.votes = VoteRules(ring)
         self._ring, self._plan, self._first = ring, ring.world.plan, first
-        self._causes: dict[bytes, tuple[Daemon, str | Entry]] = {}  # by the digest of a draft
+        self.causes: dict[bytes, tuple[Daemon, str | Entry]] = {}  #: by the digest of a draft
         self._announced: set[Member] = set()
         self._resigned: set[Identity] = set()
         self._revoked: list[ClusterKey] = []
@@ -87,8 +87,8 @@ class MemberRules:
             self.votes.by_operator |= {n for n, _ in voters if after.votes[n] > before.votes.get(n, 1)}
             self.expelled |= gone
             world.met["in force: removal by an operator"] += len(gone)
-        elif after.key_store in self._causes:
-            daemon, cause = self._causes[after.key_store]
+        elif after.key_store in self.causes:
+            daemon, cause = self.causes[after.key_store]
             world.met[f"in force: {cause}{', which retires a node' if gone else ''}"] += 1
             if isinstance(cause, Entry):
                 cause.disk.has_history = True
@@ -109,7 +109,6 @@ class MemberRules:
             raise Violation("AUTO-REMOVE", f"{daemon.host} proposes a change in {view.id}, which is not primary")
         if self._ring.checkers.quorum.chain and _list_of(view) != self.node_list:
             return  # it can never take effect
-        self._causes[draft.store.digest] = daemon, cause
         if isinstance(cause, Entry):
             self._check_entry(cause)
         elif cause == "resignation" and not (change and change.votes):  # a standby may get a vote first

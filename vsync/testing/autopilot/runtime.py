@@ -10,7 +10,6 @@ from vsync.errors import RequestFailed
 from vsync.ipc.reply import Signal
 from vsync.keystore.contents import VERSION
 from vsync.management import messages
-from vsync.management.autopilot import greetings
 from vsync.management.autopilot.runtime import Answer, Flow, Runtime
 from vsync.management.calls import CONNECT_S
 from vsync.management.messages import SEEKER_VERBS, Request
@@ -50,8 +49,8 @@ class SimPort:
     async def serve(self, request: Request, caller: Host) -> tuple[Mapping[str, Any], Witnessed]:
         """Return the result, and the truth about this host at that moment."""
         result, disk = await self._answer(Request.decode(request.encode()), caller.address), self._host.disk
-        if "newcomer" in result and disk.has_history:
-            self._host.world.rules.greets(disk, greetings.decode(dict(result)))
+        if "newcomer" in result:
+            self._host.world.rules.greets_as_newcomer(disk, self._host.address)
         if "conflict" in request.args:
             self._host.note_alarms()
         return result, Witnessed(disk, disk.has_history)
