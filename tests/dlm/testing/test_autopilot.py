@@ -54,7 +54,7 @@ def test_fresh_seeds_break_no_rule(record_property):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("when", "seed"), [("in an overridden view", 20), ("during a stop", 61)])
+@pytest.mark.parametrize(("when", "seed"), [("in an overridden view", 20), ("during a stop", 21)])
 def test_a_known_seed_finds_a_forbidden_handover(when, seed):
     """These are the plans that the command draws, without the options of the mutant."""
     (mutant,) = (each for each in MUTANTS if each.name == f"a vote is handed over {when}")

@@ -125,6 +125,9 @@ def _with_votes(plan: Plan, rng: Random) -> Plan:
         if plan.voters and plan.leave_on_stop == 1 and plan.settle == SECOND:
             routine += ("add_standbys", "stop_voters")
         return replace(plan, scaling_faults=plan.scaling_faults[:1], routine=routine)
+    if plan.voters and plan.seed % 10 == 1:  # a stop that is still being announced when a handover becomes due
+        slow_stop = replace(plan, leave_on_stop=1.0, settle=6 * SECOND, seeds=max(plan.seeds, plan.voters + 1))
+        return replace(slow_stop, scaling_faults=("isolate", "stop"), scaling_interval=SECOND)
     if plan.voters:
         return replace(plan, scaling_faults=("promote",) * rng.randint(0, 1) + plan.scaling_faults)
     return replace(plan, outdated=rng.choice((0.0, 0.0, 0.5)))
