@@ -98,7 +98,7 @@ def test_port_in_use(stage):
 
         CRITICAL  the daemon at unix:///run/vsync/vsyncd.sock is not running
           unsure  the node's files were not examined, so the reason is not known
-          remedy  find out why vsyncd exited (journalctl -u vsyncd)
+          remedy  find out why vsyncd exited (standard error or log_file)
                   start vsyncd on this host
                   or if vsyncd is running:
                     set VSYNC_URL or --url to its socket
@@ -140,8 +140,8 @@ def test_no_quorum(stage):
                   refuses connections
           unsure  another machine with that address, or a firewall that rejects
                   connections, looks the same
-          remedy  find out why vsyncd exited (journalctl -u vsyncd); if it is still
-                  running, run vsync check there
+          remedy  find out why vsyncd exited (standard error or log_file); if it is
+                  still running, run vsync check there
                   start vsyncd on c
     """
     stage.leave("b")

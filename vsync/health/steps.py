@@ -59,6 +59,7 @@ class Site:
 
     managed: bool = False
     systemd: bool = False
+    container: bool = False  #: the daemon is process 1, so its container is what one starts and stops
     directory: str = ""  #: ``--dir`` of this host
     needs_url: bool = False  #: commands do not find the daemon in that directory by themselves
     node: str = ""  #: the name of this host's node, if it is known
@@ -73,9 +74,11 @@ class Site:
         parent, _, last = state_dir.rpartition("/")
         autopilot = status["key_store"].get("autopilot") if "key_store" in status else None
         is_automatic = autopilot is not None and status["quorum"].get("policy") != "manual"
+        is_container = status.get("pid") == 1
         return cls(
             managed,
-            systemd=managed and parent == "/var/lib/vsync" and last != "state",
+            systemd=managed and parent == "/var/lib/vsync" and last != "state" and not is_container,
+            container=is_container,
             directory=parent if managed and last == "state" else "",
             node=name,
             member=name if status["view"] and status["view"]["primary"] else ANY_MEMBER,
@@ -94,6 +97,8 @@ class Site:
 
     def daemon(self, verb: str, host: str) -> Step:
         """Return how to ``start`` or ``stop`` the daemon of a host."""
+        if self.container:
+            return Step(verb, f"{verb} the container of {host or 'this node'}", host)
         if self.directory or (self.systemd and self.managed):
             return self.on_host(host, f"vsync {verb}")
         if self.systemd:
@@ -102,7 +107,11 @@ class Site:
 
     def log(self, host: str = "") -> str:
         """Return where the log of a host is."""
-        return f"{self._directory(host)}/vsyncd.log" if self.directory else "journalctl -u vsyncd"
+        if self.container:
+            return "docker logs or kubectl logs"
+        if self.directory:
+            return f"{self._directory(host)}/vsyncd.log"
+        return "journalctl -u vsyncd" if self.systemd else "standard error or log_file"
 
     def _directory(self, host: str) -> str:
         return shlex.quote(self.directory) if host in ("", self.node) else "DIR"
