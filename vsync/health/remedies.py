@@ -44,13 +44,13 @@ _BY_HAND = {
     "address_taken": ("free_address", "power off that machine, or give it a different address"),
     "address_unusable": ("repair_network", "correct the address, or repair the name server or the route"),
     "bad_frame": ("look", "correct the configuration of the sender, or stop it"),
-    "clock_differs": ("set_clock", "synchronize the clocks (timedatectl); leases do not depend on them"),
+    "clock_differs": ("set_clock", "synchronize the clocks with NTP; leases do not depend on them"),
     "corosync_timers": ("look", "raise the timers as shown, or lower those of corosync"),
-    "corosync_unusable": ("look", "read the corosync log (journalctl -u corosync), or restart corosync"),
+    "corosync_unusable": ("look", "read the corosync log, or restart corosync"),
     "daemon_too_old": ("upgrade", "upgrade and restart vsyncd"),
     "descriptors_short": (
         "look",
-        "raise LimitNOFILE of vsyncd on {nodes}, or stop programs that leak connections (ss -xp)",
+        "raise the file limit of vsyncd on {nodes}, or stop programs that leak connections (ss -xp)",
     ),
     "disk_full": ("free_space", "free space on {nodes}: vsyncd cannot start with a full disk"),
     "disk_hung": ("repair_disk", "repair that disk or its mount (dmesg on {nodes})"),
@@ -337,6 +337,7 @@ def _no_quorum(found: Diagnosis, site: Site) -> list[Step]:
         return [Step("look", "docs/quorum.md explains this result")]
     others = _not_emptied(found)
     steps = [Step("wait", f"restore contact with {others.names}")] if others.nodes else []
+    steps += [site.daemon("start", name) for name in found.details.get("not_running", ())]
     if signs := found.details.get("signs_of_life"):
         steps.append(Step("look", f"do not override the quorum: {'; '.join(signs)}"))
     steps += _move_all(found, site, "if the other hosts have new addresses")

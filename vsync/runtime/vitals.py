@@ -14,9 +14,11 @@ from vsync.core.core import Core
 from vsync.errors import NotConnected
 from vsync.helpers.clock import boot_us, wall_us
 from vsync.helpers.text import one_line
+from vsync.keystore.wishes import Wishes
 from vsync.limits import MemoryUse, notable_percent
 from vsync.node_list import NodeList
 from vsync.ring.outputs import LogEvent
+from vsync.ring.roll_call import probation
 from vsync.runtime.disk_watch import DiskWatch
 from vsync.runtime.gauges import Gauges
 from vsync.runtime.next_start import NextStart
@@ -43,7 +45,7 @@ class Vitals:
         transport: Transport,
         state_dir: str | None,
         file: str,
-        autopilot: Mapping[str, int] | None = None,
+        wishes: Wishes | None = None,
     ) -> None:
         self.disk = DiskWatch(state_dir, self._tell)
         self.key_list: Callable[[], str] | None = None  #: returns its fingerprint, if there is one
@@ -53,7 +55,7 @@ class Vitals:
         self._gauges = Gauges(state_dir, file, core.me.node, self._file_changed)
         keys = self._links.keys_in_force if self._links else None
         self._next_start = NextStart(file, core.me.node, keys, state_dir)
-        self._declarations = Declarations(core, state_dir, file, autopilot)
+        self._declarations = Declarations(core, state_dir, file, wishes)
         self._file: Settings | None = None  # what the file says, if it was edited
         self._started = boot_us()
         self._pauses = {"count": 0, "last_us": 0, "longest_us": 0}
@@ -175,9 +177,15 @@ class Vitals:
             **self._remote_facts(),
             **self._next_start.facts,
             **({"dropped": dropped} if (dropped := core.node.history.dropped(now)) else {}),
+            **self._sick_facts(),
             **(links.quality.facts if links else {}),
             **({} if all(service.wants_clients() for service in core.by_name.values()) else {"drains": True}),
         }
+
+    def _sick_facts(self) -> Facts:
+        rows = probation.sick_nodes(self._core.engine)
+        told = [(row["node"], row["symptom"], row["failures"], row["probation_us"]) for row in rows]
+        return {"sick_nodes": told} if told else {}
 
     def _memory_facts(self) -> Facts:
         memory = self._own_memory
