@@ -93,6 +93,7 @@ class Answers:
             "digest": store.digest if store else b"",
             "has_state": standing.has_state,
             "has_disk": self._local.has_disk,
+            "knows_no_vote": True,
             "keys": [key.fingerprint for key in self._node.keys.accepted],
             "key_list": key_list.fingerprint if key_list else "",
         }

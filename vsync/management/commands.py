@@ -57,6 +57,7 @@ _ARGUMENTS: dict[str, dict[str, Any]] = {
         "remove_after_ms": either(REMOVE_AFTER_MS, range(1), None), "voters": either(VOTERS, range(1), None),
     },
     "resign": {},
+    "withhold_vote": {"node": either(str, None)},
     "conflict": {"address": str, "kind": is_kind},
 }  # fmt: skip
 
@@ -84,7 +85,8 @@ class Commands:
         if not fits(dict(args), shape):
             raise RequestFailed("invalid", f"{verb} needs these arguments: {', '.join(shape)}")
         result: Mapping[str, Any] = await getattr(self, f"_{verb}")(**{name: args[name] for name in shape})
-        if (shape and verb != "conflict") or verb == "backup":
+        is_routine = verb == "conflict" or (verb == "withhold_vote" and not result["changed"])  # of the supervisor
+        if (shape and not is_routine) or verb == "backup":
             what = {name: args[name] for name in shape if name not in ("certificate", "secret")}
             _log.warning("key_store_command", command=verb, by=uid, arguments=what)
         return result
@@ -125,6 +127,9 @@ class Commands:
 
     async def _resign(self) -> dict[str, Any]:
         return {"resigned": await self._duties.resign()}
+
+    async def _withhold_vote(self, node: str | None) -> dict[str, Any]:
+        return {"changed": await self._duties.withhold_vote(node)}
 
     async def _conflict(self, address: str, kind: ConflictKind) -> dict[str, Any]:
         self._board.note(address, kind)

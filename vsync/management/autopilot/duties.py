@@ -14,7 +14,7 @@ from vsync.keystore.autopilot import Autopilot, Identity
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import StoredNode
 from vsync.management.admission import invited
-from vsync.management.autopilot import greetings, rules, votes
+from vsync.management.autopilot import greetings, non_voters, rules, votes
 from vsync.management.autopilot.greetings import Running, Verdict, terms_of
 from vsync.management.autopilot.runtime import Runtime
 from vsync.management.certificates import seeker_secret
@@ -96,11 +96,13 @@ class Duties:
     # ------------------------------------------------------------ for hosts that know the join secret
 
     async def answer(self, verb: str, secret: bytes, args: Mapping[str, Any], source: str) -> Mapping[str, Any]:
-        """Return the reply to ``hello`` or ``enter``."""
+        """Return the reply to one of ``SEEKER_VERBS``."""
         stored = self._local.stored
         _check_secret(stored and stored.store, secret)
         assert stored is not None
-        return await (self._hello(stored, secret, args) if verb == "hello" else self._enter(secret, args, source))
+        if verb == "hello":
+            return await self._hello(stored, secret, args)
+        return await self._enter(secret, {**args, "no_vote": verb == "enter_without_vote"}, source)
 
     async def _hello(self, stored: StoredNode, secret: bytes, args: Mapping[str, Any]) -> Mapping[str, Any]:
         try:
@@ -118,9 +120,12 @@ class Duties:
     async def _enter(self, secret: bytes, host: Mapping[str, Any], source: str) -> Mapping[str, Any]:
         cluster, number = self._node.cluster, rules.entry_number(host["host"])
 
-        def next_draft(standing: Standing, store: KeyStore) -> Draft | None:
+        async def next_draft(standing: Standing, store: KeyStore) -> Draft | None:
             _check_secret(store, secret)
-            return rules.enter(standing, store, cluster, host, self._runtime.wall_time())
+            draft = rules.enter(standing, store, cluster, host, self._runtime.wall_time())
+            if draft is not None and host["no_vote"]:
+                await self._changes.check_knows_no_vote(standing)
+            return draft
 
         standing, store = await self._changes.make(next_draft, ENTER_S)
         row = invited(store, number)
@@ -162,6 +167,24 @@ class Duties:
                 others_make_progress = e.code in PASSING and self._node.standing().node_list.version != version
                 if not others_make_progress or self._runtime.now() >= deadline:
                     raise
+
+    async def withhold_vote(self, name: str | None) -> bool:
+        """Let the node with this name or id never vote, or else this node. Return false if that was so already."""
+        changed = False
+
+        async def next_draft(standing: Standing, store: KeyStore) -> Draft | None:
+            nonlocal changed
+            text = str(self._node.id) if name is None else name
+            peer = next((peer for peer in standing.node_list.peers if text in (peer.name, str(peer.node))), None)
+            if peer is None:
+                raise RequestFailed("invalid", f"there is no node {text!r}: vsync nodes lists them")
+            if draft := non_voters.withhold_vote(standing, store, peer.node):
+                await self._changes.check_knows_no_vote(standing)
+                changed = True
+            return draft
+
+        await self._changes.make(next_draft)
+        return changed
 
     async def configure(
         self,

@@ -153,6 +153,7 @@ class Search:
             addresses,
             Autopilot(secret, wishes.expect, wishes.remove_after_ms, voters=wishes.voters),
             self._runtime.aliases(addresses, resolved.values()),
+            wishes.no_vote,
         )
         if port is not None and seeker.stored is None and (trouble := port.listen(listen or addresses)):
             if all(map(is_local, listen or addresses)):
@@ -232,7 +233,7 @@ class Search:
             # Hosts that ask the same member wait for each other there. Changes of different members would collide.
             member = next((each for each in step.members if each not in self._failed), step.members[0])
             try:
-                stored = StoredNode.decode((await self._call(member, "enter", step.request, ENTER_S))["stored"])
+                stored = StoredNode.decode((await self._call(member, step.verb, step.request, ENTER_S))["stored"])
             except (RequestFailed, ValueError) as e:
                 is_contended = isinstance(e, RequestFailed) and e.code == "overtaken"
                 if not is_contended:

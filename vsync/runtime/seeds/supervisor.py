@@ -15,6 +15,7 @@ from vsync.ipc.channel import Channel
 from vsync.ipc.reply import Reply, wait_until
 from vsync.keystore.wishes import Wishes
 from vsync.management.autopilot.duties import RESIGN_S
+from vsync.management.changes import PASSING
 from vsync.runtime.seeds.disk import LOCK, Disk
 from vsync.runtime.seeds.runtime import HostRuntime, RunningNode
 from vsync.runtime.seeds.search import Search
@@ -174,11 +175,21 @@ class Supervisor:
                     return True
                 for address, kind in search.conflicts.items():
                     await runtime.ask(node, "conflict", {"address": address, "kind": kind}, ANSWER_S)
+                if is_primary and self._wishes().no_vote:
+                    await self._withhold_vote(node)
             except (NotConnected, RequestFailed, TimeoutError):
                 continue  # the node is ending, or is busy
             except VsyncError as e:
                 _log.warning("seeds_not_asked", why=str(e))
         return False
+
+    async def _withhold_vote(self, node: RunningNode) -> None:
+        """The host may have got ``--no-vote`` when it was a node already. This changes nothing otherwise."""
+        try:
+            await self._runtime.ask(node, "withhold_vote", {"node": None}, ANSWER_S)
+        except RequestFailed as e:
+            if e.code not in PASSING:
+                _log.warning("vote_not_withheld", why=str(e))
 
     async def _leave(self) -> None:
         if (node := self._node) is None:
