@@ -57,6 +57,7 @@ _ARGUMENTS: dict[str, dict[str, Any]] = {
         "remove_after_ms": either(REMOVE_AFTER_MS, range(1), None), "voters": either(VOTERS, range(1), None),
     },
     "resign": {},
+    "keep_quorum": {},
     "conflict": {"address": str, "kind": is_kind},
 }  # fmt: skip
 
@@ -125,6 +126,10 @@ class Commands:
 
     async def _resign(self) -> dict[str, Any]:
         return {"resigned": await self._duties.resign()}
+
+    async def _keep_quorum(self) -> dict[str, Any]:
+        await self._duties.keep_quorum()
+        return {}
 
     async def _conflict(self, address: str, kind: ConflictKind) -> dict[str, Any]:
         self._board.note(address, kind)

@@ -84,10 +84,10 @@ class NodeProcess:
     def leave(self) -> None:
         self._order("leave")
 
-    def stop(self, graceful: bool) -> None:
+    def stop(self, graceful: bool, spent_s: float = 0.0) -> None:
         if graceful:
             self.leave()
-            limit = leave_limit_s(self.config) + STOP_S
+            limit = leave_limit_s(self.config) + STOP_S - spent_s
             if not self.wait(limit):
                 _log.error("node_does_not_stop", after_s=limit)
         if not self._ended.settled:

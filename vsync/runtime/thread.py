@@ -141,14 +141,17 @@ class NodeThread:
         """Begin to leave the ring."""
         self._loop.leave()
 
-    def stop(self, graceful: bool) -> None:
-        """Leave the ring, if ``graceful``, and end. The node's own thread cannot wait for that."""
+    def stop(self, graceful: bool, spent_s: float = 0.0) -> None:
+        """Leave the ring, if ``graceful``, and end. The node's own thread cannot wait for that.
+
+        ``spent_s``: the part of the time limit that the caller has used already.
+        """
         if self.is_calling():
             (self._loop.leave if graceful else self._loop.stop)()
             return
         if graceful:
             self.leave()
-            if not self.wait(limit := leave_limit_s(self._core.config)):
+            if not self.wait(limit := leave_limit_s(self._core.config) - spent_s):
                 _log.warning("leave_cut_short", after_s=limit)
         self._loop.stop()
         if not self.wait(STOP_S):

@@ -17,7 +17,7 @@ NODE = {
     "rotate_key": Arguments(flags="force"),
     "add_client": Arguments("name uid gid certificate", "operator"),
     "revoke_client": Arguments("name"),
-    **dict.fromkeys(("backup", "autopilot", "resign"), Arguments()),
+    **dict.fromkeys(("backup", "autopilot", "resign", "keep_quorum"), Arguments()),
     "conflict": Arguments("address kind"),
     "set_autopilot": Arguments("secret expect remove_after_ms voters", "revoke"),
 }

@@ -25,7 +25,7 @@ BRIEF_GROUPS = 50  #: in a brief status
 #: Commands on the key store. They need files and TLS, so ``vsync.management`` carries them out.
 MANAGEMENT_VERBS = (
     "adopt", "invite", "invitations", "revoke_invitation", "rotate_key", "clients", "add_client", "revoke_client",
-    "backup", "autopilot", "set_autopilot", "resign", "conflict",
+    "backup", "autopilot", "set_autopilot", "resign", "keep_quorum", "conflict",
 )  # fmt: skip
 VERBS = ("status", "members", "groups", "watch", "window", "bootstrap", "record", "reload_keys", *MANAGEMENT_VERBS)
 TOO_EARLY = (

@@ -25,7 +25,7 @@ from vsync.node_list import NodeList
 from vsync.transport.cluster_key import ClusterKey
 from vsync.types import View
 
-__all__ = ["RESIGN_S", "Duties", "listing"]
+__all__ = ["KEEP_QUORUM_S", "RESIGN_S", "Duties", "listing"]
 
 ENTER_S = 4.0  #: then the host tries another member
 LOOK_S = 0.5  #: between two looks at the clock while a node is absent
@@ -35,6 +35,7 @@ SETTLE_S = 1.0
 SETTLE_POLL_S = 0.1
 STEP_S = 8.0  #: a stopping node gives up when the node list has not changed for this time
 RESIGN_S = 40.0  #: and after this time in any case; the stop of a service may take 60 s
+KEEP_QUORUM_S = 8.0  #: the same for a node that stays in the cluster; Docker kills after 10 s by default
 
 _log = get_logger("vsync.autopilot")
 
@@ -139,6 +140,31 @@ class Duties:
             await self._runtime.sleep(SETTLE_POLL_S)
             standing, store = await self._order(lambda standing, store: None, deadline)
         return rules.has_resigned(*await self._order(partial(rules.resign, node=me), deadline), me)
+
+    async def keep_quorum(self) -> None:
+        """Prepare the stop of a node that stays in the cluster: if it would end the quorum, standbys get votes.
+
+        Any other stop continues immediately. That is also how the voters see that the standbys are stopping too.
+        """
+        me, runtime = self._node.id, self._runtime
+        deadline = runtime.now() + KEEP_QUORUM_S
+
+        async def needs_standby() -> bool:
+            standing = self._node.standing()
+            if not standing.primary or not standing.node_list.votes.get(me):
+                return False
+            return rules.may_need_standby(*await self._changes.present(), me)
+
+        if not await keep_trying(runtime, needs_standby, SETTLE_S):  # another voter may just be leaving the view
+            return
+        standing, store = await self._order(partial(rules.announce_stop, node=me, leaves=False), deadline)
+        announcements = rules.Announcements(me, SETTLE_S)
+        while (now := runtime.now()) < deadline and rules.may_need_standby(standing, store, me):
+            if announcements.is_turn(standing, store, now):
+                await self._order(partial(rules.keep_quorum, node=me), deadline)
+                return
+            await runtime.sleep(SETTLE_POLL_S)
+            standing, store = await self._order(lambda standing, store: None, deadline)
 
     async def _order(
         self, next_draft: Callable[[Standing, KeyStore], Draft | None], deadline: float

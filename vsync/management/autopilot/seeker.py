@@ -16,6 +16,7 @@ Invariants:
 - A host is committed to at most one founding, and becomes a founding node at most once.
 - The first primary view needs all founding nodes (``vsync.quorum.policy``). So two clusters share no founder, and
   no founder had a seed outside its own founding.
+- A host that a member with a quorum has called lately takes part in no founding, whatever its seeds are.
 - A host that has been a node never again says that it is a newcomer.
 - A host gives up a commitment only if the founding cannot be completed, or if another cluster exists already.
 - A host replaces its node only with one that a primary view has admitted.
@@ -28,6 +29,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
+from vsync.helpers.shapes import fits
 from vsync.keystore.autopilot import Autopilot, Identity
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import StoredNode
@@ -66,6 +68,7 @@ class Own(NamedTuple):
     addresses: tuple[str, ...]  #: at which other hosts reach it now
     autopilot: Autopilot  #: for a cluster that it proposes; ``expect`` is 0 if it must not found one
     aliases: tuple[str, ...] = ()  #: see ``Newcomer.aliases``
+    caller: str = ""  #: the address of a member with a quorum that has called this host lately
 
 
 class Wait(NamedTuple):
@@ -147,18 +150,25 @@ class Seeker:
         seed, stored = self._newest, self.stored
         return seed is not None and stored is not None and is_newer(seed, stored) and dismisses(seed, stored)
 
-    def question(self, own: Own, address: str) -> dict[str, Any]:
-        """Return the arguments of ``hello``. It mentions a conflict, as the other side may not ask this host."""
+    def question(self, own: Own, address: str, has_quorum: bool = False) -> dict[str, Any]:
+        """Return the arguments of ``hello``. The other side may not ask this host, so they tell it what matters."""
         kind = self.conflicts.get(address)
         told = {"conflict": (own.addresses[0], kind)} if kind else {}
-        return {"host": self.host, "was": self._identity or Identity(0, 0), **told}
+        member = {"member": (own.cluster, own.addresses[0])} if has_quorum else {}
+        return {"host": self.host, "was": self._identity or Identity(0, 0), **told, **member}
+
+    def calling_member(self, own: Own, question: Mapping[str, Any]) -> str:
+        """Return the caller's address if it has a quorum. A cluster with another name is meant to be separate."""
+        cluster, address = question["member"] if fits(question, {"member": (str, str)}) else (None, "")
+        return address if cluster == own.cluster else ""
 
     def greeting(self, own: Own) -> Greeting:
         """Return what to answer while no node runs on this host."""
         if self.pledge.former or self.stored is not None:
             return Former()
+        sees = () if own.caller else self._sees  # the proposer may decide before this host's next round
         return Newcomer(
-            own.terms, self._founder(own), self._sees, self.pledge.founding, own.aliases, own.autopilot.voters
+            own.terms, self._founder(own), sees, self.pledge.founding, own.aliases, own.autopilot.voters
         )
 
     def also_ask(self) -> list[str]:
@@ -232,6 +242,8 @@ class Seeker:
                 return answer
             if isinstance(answer, Former) and not self.pledge.former:
                 return f"the host at {address} has been a node, so a cluster may exist; start its members"
+        if own.caller:
+            return f"the member at {own.caller} has called this host, so a cluster exists; add it to the seeds"
         if self.pledge.former:
             return "this host has been a node, so it founds no cluster, and no seed is a member; start the members"
         if not own.autopilot.expect:

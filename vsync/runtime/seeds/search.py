@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import secrets
 import ssl
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from functools import partial
 from typing import Any, TypeVar
 
@@ -40,6 +40,7 @@ STOP_POLL_S = 0.1  #: how soon a round notices that the host is stopped
 SHORTEST_PAUSE_S, LONGEST_PAUSE_S = 0.1, 1.0  #: between rounds; it doubles while the reason stays the same
 QUIET_S = 2.0  #: a wait is logged only after this time, because every founding has short waits
 REMIND_S = 60.0
+CALLED_S = 60.0  #: a newcomer founds nothing for this time after a member with a quorum has called it
 
 _T = TypeVar("_T")
 _log = get_logger("vsync.seeds")
@@ -60,11 +61,16 @@ class Search:
         self._failed: set[str] = set()  # the members at which an entry has failed, until all have been tried
         self._must_enter = False  # the next search is no ordinary restart, so it waits for slow seeds
         self._logged = "", 0.0  # the last reason in the log, and its time
+        self._called = "", 0.0  # the last member that has called this host, and until when that matters
+        self._has_quorum = False
+        self._resolved: dict[str, list[str]] = {}  # the last lookup of each seed
+        self._node_at: dict[str, int] = {}  # by address: which node has answered there since the last round began
 
     async def find_node(self) -> bool:
         """Return true when the node on the disk may run, or false if the host is stopped before that."""
         with self._disk.locked(), contextlib.closing(self._runtime.new_port(self._context, self._answer)) as port:
             self._seeker.pledge, self._seeker.stored = self._disk.read_pledge(), self._disk.read_node()
+            self._has_quorum = False
             self._logged, pause = ("", self._runtime.now()), SHORTEST_PAUSE_S
             try:
                 self._disk.note_waiting("" if self._seeker.stored else "the seeds have not answered yet")
@@ -89,7 +95,7 @@ class Search:
 
     async def must_stop(self, is_primary: bool, has_ended: Callable[[], bool]) -> bool:
         """For a running node: true if the cluster has dismissed it, or would admit its host as a different node."""
-        seeker = self._seeker
+        seeker, self._has_quorum = self._seeker, is_primary
 
         def is_over() -> bool:
             return self._stopped.done() or has_ended()
@@ -109,6 +115,25 @@ class Search:
             await self._carry_out(step)
         return False
 
+    async def call_missing_seeds(self, members: Collection[int], has_ended: Callable[[], bool]) -> None:
+        """For a node with a quorum, between two rounds. These seeds may return with empty disks.
+
+        Their own seeds may name no member, so only a call keeps them from founding a second cluster.
+        """
+
+        def is_missing(address: str) -> bool:
+            return self._node_at.get(address) not in members
+
+        def is_over() -> bool:
+            return self._stopped.done() or has_ended()
+
+        runtime, self._has_quorum = self._runtime, True
+        seeds = [seed for seed in self._wishes.seeds if any(map(is_missing, self._resolved.get(seed) or [seed]))]
+        if seeds and self._own is not None:
+            self._resolved |= await _in_parallel(runtime, runtime.resolve, seeds, ROUND_S, is_over)
+            found = [address for seed in seeds for address in self._resolved.get(seed, ())]
+            await self._ask(self._own, filter(is_missing, found), ROUND_S, is_over, may_end_early=False)
+
     @property
     def conflicts(self) -> Mapping[str, ConflictKind]:
         """By address: the seeds that can grant the same locks as the running node."""
@@ -123,7 +148,11 @@ class Search:
 
     async def _next_step(self, port: JoinPort) -> Step:
         asked = await self._round(port, self._stopped.done)
-        return asked if isinstance(asked, Wait) else self._seeker.decide(*asked)
+        return asked if isinstance(asked, Wait) else self._seeker.decide(self._with_caller(asked[0]), *asked[1:])
+
+    def _with_caller(self, own: Own) -> Own:
+        caller, until = self._called
+        return own._replace(caller=caller) if self._runtime.now() < until else own
 
     async def _round(
         self, port: JoinPort | None, is_over: Callable[[], bool]
@@ -161,6 +190,8 @@ class Search:
         is_own = {address: _is_own(address, own, wishes) for address in found}
         seeds |= {address: seeker.greeting(own) for address in found if is_own[address]}
         asked = [address for address in found if not is_own[address]]
+        self._resolved = resolved
+        self._node_at = {address: seeker.stored.node for address in found if is_own[address] and seeker.stored}
         answers = await self._ask(
             own, [*asked, *seeker.also_ask()], seconds, is_over, may_end_early=port is not None
         )
@@ -190,12 +221,13 @@ class Search:
             self._runtime, partial(self._greet, own), answers, seconds, is_over, is_enough
         )
         self.least_pause_s = PAUSE_PER_CALL_S * sum(not isinstance(answer, str) for answer in answers.values())
+        self._node_at |= {address: each.who.node for address, each in answers.items() if isinstance(each, Running)}
         return answers
 
     async def _greet(self, own: Own, address: str) -> Greeting | str:
         try:
             return greetings.decode(
-                await self._call(address, "hello", self._seeker.question(own, address), ROUND_S)
+                await self._call(address, "hello", self._seeker.question(own, address, self._has_quorum), ROUND_S)
             )
         except ValueError:
             return f"the answer of {address} cannot be decoded; install the same release on all hosts"
@@ -265,7 +297,9 @@ class Search:
             raise RequestFailed("foreign", "the request is not authenticated with this host's join secret")
         if request.verb != "hello" or self._own is None:
             raise RequestFailed("busy", "this host is not a node yet")
-        return greetings.encode(self._seeker.greeting(self._own))
+        if caller := self._seeker.calling_member(self._own, request.args):
+            self._called = caller, self._runtime.now() + CALLED_S
+        return greetings.encode(self._seeker.greeting(self._with_caller(self._own)))
 
 
 def _is_own(address: str, own: Own, wishes: Wishes) -> bool:

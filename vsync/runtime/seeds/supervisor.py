@@ -14,7 +14,7 @@ from vsync.helpers.logs import get_logger
 from vsync.ipc.channel import Channel
 from vsync.ipc.reply import Reply, wait_until
 from vsync.keystore.wishes import Wishes
-from vsync.management.autopilot.duties import RESIGN_S
+from vsync.management.autopilot.duties import KEEP_QUORUM_S, RESIGN_S
 from vsync.runtime.seeds.disk import LOCK, Disk
 from vsync.runtime.seeds.runtime import HostRuntime, RunningNode
 from vsync.runtime.seeds.search import Search
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Supervisor"]
 
-LOOK_S = 2.0  #: between two looks whether the node has a quorum
+LOOK_S = 2.0  #: between two looks whether the node has a quorum, and between two calls to a missing seed
 ASK_S = 30.0  #: at most between two rounds of a node that has one, unless a round has shown a conflict
 ANSWER_S = 5.0
 ABANDON_S = 3.0  #: for a search to end, which may be waiting for a lookup
@@ -49,11 +49,13 @@ class Supervisor:
         may_be_new: bool = False,
         runtime: HostRuntime | None = None,
     ) -> None:
-        self._wishes, self._launch, self._runtime = wishes, launch, runtime or HostRuntime()
+        self._disk, self._wishes, self._launch = disk, wishes, launch
+        self._runtime = runtime or HostRuntime()
         self._node: RunningNode | None = None
         self._stopping = Reply()  # no further node is launched
         self._leaving: dict[None, threading.Thread] = {}  # at most one; a signal handler may add it
         self._graceful = True
+        self._spent_s = 0.0  # of the time limit of the stop, before the node began to leave
         self._launched, self.ended = Reply(), Reply()
         with contextlib.ExitStack() as opened:
             opened.enter_context(disk.locked(LOCK))
@@ -102,7 +104,7 @@ class Supervisor:
             with contextlib.suppress(RuntimeError):  # a signal handler has interrupted its start
                 self._leaving[None].join()
         if (node := self._node) is not None:
-            node.stop(graceful)
+            node.stop(graceful, self._spent_s)
         if not self.is_calling():
             self.wait(ABANDON_S)
 
@@ -168,6 +170,7 @@ class Supervisor:
                 view = (await runtime.ask(node, "status", {"brief": True}, ANSWER_S))["view"]
                 is_primary = view is not None and bool(view["primary"])
                 if is_primary and runtime.now() < due and not search.is_suspicious:
+                    await search.call_missing_seeds({row["id"] for row in view["members"]}, lambda: node.wait(0))
                     continue
                 due = runtime.now() + ASK_S * runtime.uniform(0.7, 1)
                 if await search.must_stop(is_primary, lambda: node.wait(0)) and not self._stopping.settled:
@@ -187,7 +190,22 @@ class Supervisor:
             if self._wishes().leave_on_stop:
                 resigned = (await self._runtime.ask(node, "resign", {}, RESIGN_S))["resigned"]
                 _log.info("leaves_cluster" if resigned else "stays_in_cluster")
+            else:
+                await self._keep_quorum(node)
         except (VsyncError, TimeoutError) as e:
             _log.warning("stays_in_cluster", why=str(e))
         finally:
             node.leave()
+
+    async def _keep_quorum(self, node: RunningNode) -> None:
+        """Only a cluster with ``voters`` has standbys. Service managers allow no further time for them."""
+        began = self._runtime.now()
+        try:
+            stored = self._disk.read_node()
+            if stored and stored.store.autopilot and stored.store.autopilot.voters:
+                await self._runtime.ask(node, "keep_quorum", {}, KEEP_QUORUM_S)
+        except NotConnected:
+            pass
+        except (VsyncError, TimeoutError) as e:
+            _log.warning("no_votes_for_standbys", why=str(e))
+        self._spent_s = self._runtime.now() - began

@@ -89,7 +89,7 @@ class HostDisk(Disk):
             disk.files = NodeFiles(None, [[settings.timing.lease, 0]], settings.timing.keep)
         host.may_crash("inside a node")
         if is_founder:
-            world.rules.founds(disk, stored, host.deciding_round, world.plan.expect)
+            world.rules.founds(disk, stored, host.deciding_round, world.plan.expect, host.was_called_in_time)
         disk.stored, disk.is_copy = stored, False
         world.ring_of(stored)
         world.note(host, "becomes a founder" if is_founder else "joins")

@@ -1,4 +1,4 @@
-"""AUTO-OUT, AUTO-STOP, AUTO-ALARM and AUTO-VOTE: a mistake or a disaster ends a run that had one healthy cluster.
+"""A mistake or a disaster ends a run that had one healthy cluster.
 
 Most endings lead to two primary views, as the guarantees admit. So they switch the ring's checkers off, and judge
 only who runs, who votes and who reports a conflict. A plan names a public method of ``Endings``.
@@ -11,6 +11,7 @@ from random import Random
 from typing import Any
 
 from vsync.management.autopilot.votes import HANDOVER_MS
+from vsync.testing.autopilot.disk import SimDisk
 from vsync.testing.autopilot.host import Host
 from vsync.testing.autopilot.world import World
 from vsync.testing.simulator.host import SESSION
@@ -20,6 +21,7 @@ from vsync.testing.violation import Violation
 __all__ = ["Endings"]
 
 _PATIENCE = 30 * SECOND
+_CALL = 8 * SECOND  #: for a view change, and a look of a supervisor that has just made a round
 _LOOK = SECOND // 4
 _FIRST_RID = 1 << 21
 
@@ -128,6 +130,32 @@ class Endings:
         for host in informed:
             host.seeds = [each.address for each in (*new, *self._members)]
         self._meet(new, self._members)
+
+    def reinstalled_seeds(self) -> None:
+        """All seeds start with empty disks, and name only each other. One of them may have been a member."""
+        world, members = self._world, list(self._members)
+        new = [self._new_host([]) for _ in range(world.plan.expect)]
+        votes = _votes(members[0])
+        if len(members) == len(votes) and sum(votes.values()) >= 3 and max(votes.values()) == 1:
+            unused = new.pop()
+            del world.hosts[unused.number], world.at[unused.address]
+            new.insert(0, members.pop(self._rng.randrange(len(members))))
+        for host in (*new, *members):
+            host.seeds = [each.address for each in new]
+        world.advance(world.plan.ask + 4 * SECOND)  # a round shows the members their new seeds
+        new[0].kill()
+        new[0].disk = SimDisk()
+        self._stage(lambda: all(map(_is_primary, members)))
+        new[0].start()
+        if not self._becomes(lambda: new[0].was_called, _CALL):
+            raise Violation("AUTO-CALLED", f"no member has called the missing seed within {_CALL // SECOND} s")
+        for host in new:
+            host.start()
+        world.advance(3 * SECOND)
+        for host in members:
+            host.kill()
+        world.advance(_PATIENCE + 15 * SECOND)
+        self._require(lambda: len(world.rings) == 2, "AUTO-FORMS", "a call still prevents the founding")
 
     def only_node_moves(self) -> None:
         """A clone whose seeds name its silent original waits. The node itself accepts a new address."""

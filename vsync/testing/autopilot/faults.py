@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
 
+from vsync.management.autopilot.votes import HANDOVER_MS
 from vsync.testing.autopilot.disk import SimDisk
 from vsync.testing.autopilot.host import Host
 from vsync.testing.autopilot.member import SimMember
@@ -18,6 +19,7 @@ from vsync.testing.simulator.options import SECOND
 __all__ = ["Faults"]
 
 _PORT = 7410
+_HANDOVER_STEPS = 4
 _AT_STEP = 0.1  #: the chance that the next fault comes early, to meet a durable step of some host
 
 
@@ -118,6 +120,25 @@ class Faults:
         host.kill()
         yield self._duration()
         host.start()
+
+    def interrupt_handover(self) -> Task[None]:
+        """A voter dies, and a member crashes just after one step of the handover has been proposed."""
+        world, step = self._world, self._rng.randint(1, _HANDOVER_STEPS)
+        members = [(host, host.member) for host in world.hosts.values() if host.member]
+        voters = [host for host, each in members if each.standing.node_list.votes.get(each.daemon.id)]
+        if not voters:
+            return
+        (voter := self._rng.choice(voters)).kill()
+        reached = world.met["votes proposed"] + step
+        if (yield from self._process.wait_for(lambda: world.met["votes proposed"] >= reached, 3000 * HANDOVER_MS)):
+            yield self._rng.randint(0, 30_000)
+            if member := self._primary_member():
+                world.note(member.daemon.host, f"crash at step {step} of a handover")
+                member.daemon.host.kill()
+                yield self._duration()
+                member.daemon.host.start()
+        yield self._duration()
+        voter.start()
 
     def replace(self) -> Task[None]:
         """A host dies, and a new one starts, at its address or at another."""

@@ -1,4 +1,4 @@
-"""AUTO-FOUND, AUTO-FORMER and AUTO-STOP. These rules look at the disks, and never at what a host believes.
+"""AUTO-FOUND, AUTO-FORMER, AUTO-CALLED and AUTO-STOP. These rules never look at what a host believes.
 
 There can be two clusters only in the case that the guarantees state: the founders of the later one had no history,
 and their seeds named no member, no former member, and no host that is committed elsewhere. A host cannot know
@@ -23,6 +23,7 @@ class Witnessed(NamedTuple):
 
     disk: SimDisk
     had_history: bool
+    was_called: bool  #: by a member with a quorum, within the last minute
 
 
 Round = Mapping[str, Witnessed | None]  #: by seed, without the host's own address; ``None``: no answer
@@ -73,8 +74,8 @@ class FoundingRules:
             address = pledge.founding.node_of(pledge.host).own.addresses[0]
             self.places.setdefault(pledge.founding.cluster, {})[disk] = address
 
-    def founds(self, disk: SimDisk, stored: StoredNode, seeds: Round, expect: int) -> None:
-        """A founding node is about to be written, because of this round."""
+    def founds(self, disk: SimDisk, stored: StoredNode, seeds: Round, expect: int, was_called: bool) -> None:
+        """A founding node is about to be written, because of this round. ``was_called``: as in ``Witnessed``."""
         cluster, size = stored.store.cluster, len(stored.node_list.peers)
         committed = self._commitments.get(cluster, {})
         if disk not in committed or disk.has_history:
@@ -85,6 +86,8 @@ class FoundingRules:
         if size < expect or len(committed) < size:
             text = f"{size} nodes, of which {len(committed)} have committed, and {expect} are expected"
             raise Violation("AUTO-FOUND", f"a cluster is founded with {text}")
+        if was_called or any(seen and seen.was_called for seen in seeds.values()):
+            raise Violation("AUTO-CALLED", "a cluster is founded although a member has just called a founder")
         for founder_seeds in (*committed.values(), seeds):
             for address, seen in founder_seeds.items():
                 if seen is None or seen.had_history or seen.disk not in committed:

@@ -27,6 +27,7 @@ __all__ = ["Host"]
 
 _SITE = Site(CLUSTER, TRANSPORT)
 _NAME, _NO_NAME = "seeds.invalid:7410", "none.invalid:7410"  #: the second one stands for an empty list
+_CALLED = 60 * SECOND
 _T = TypeVar("_T")
 
 
@@ -50,6 +51,9 @@ class Host:
         self.alarms: set[str] = set()  #: the addresses of all conflicts that its nodes have shown
         self.has_other_key = False  #: its frames reach only hosts that have it too
         self.deciding_round: Round = {}  #: of the write that is in progress
+        self.has_quorum = False  #: its node has one, as its supervisor has last heard
+        self.called_at = -_CALLED  #: when such a host has last called its process
+        self.was_called_in_time = False  #: before the decision about the write that is in progress
         self._process: Process | None = None
         self._supervisor: Supervisor
         world.hosts[self.number] = world.at[address] = self
@@ -70,6 +74,10 @@ class Host:
         node_list = self.world.ring_of(stored).checkers.quorum.node_list or stored.node_list
         return self.disk.identity in identities(node_list)
 
+    @property
+    def was_called(self) -> bool:
+        return self.world.now < self.called_at + _CALLED
+
     def wishes(self) -> Wishes:
         """Return the options of ``vsync up``. Several hosts may have the same name."""
         plan, secret = self.world.plan, self.secret or self.world.secret
@@ -87,6 +95,7 @@ class Host:
         self.disk.has_history |= self.disk.stored is not None
         if self.seeds is None and not world.plan.dns:
             self.seeds = world.draw_seeds(self)
+        self.called_at = -_CALLED
         self._process = process = Process(world.scheduler)
         runtime = _HostRuntime(self, process)
         self._supervisor = Supervisor(HostDisk(self), _SITE, runtime.begin_round, self._launch, runtime=runtime)
@@ -112,7 +121,7 @@ class Host:
     def node_has_ended(self) -> None:
         assert self.member is not None
         self.member.end()
-        self.member = self.port = None
+        self.member, self.port, self.has_quorum = None, None, False
         if self.is_on and not self.is_changing_node:
             has_crashed = not self.is_stopping
             self.kill()
@@ -199,6 +208,7 @@ class _HostRuntime(SimRuntime, HostRuntime):
         seen = self.witnessed | {_alias(address): each for address, each in self.witnessed.items()}
         own = host.address, _alias(host.address)
         host.deciding_round = {address: seen.get(address) for address in self._seeds if address not in own}
+        host.was_called_in_time = host.was_called
         world.on_step()
         await Wait(world.call_time() // 4)
         result = job()
@@ -215,10 +225,12 @@ class _HostRuntime(SimRuntime, HostRuntime):
     async def ask(self, node: Any, verb: str, args: Mapping[str, Any], seconds: float) -> Any:
         host = self._host
         if verb == "status":
-            return {"view": {"primary": node.standing.primary}}
+            standing = node.standing
+            host.has_quorum = standing.primary
+            return {"view": {"primary": standing.primary, "members": [{"id": each} for each in standing.present]}}
         if verb == "conflict" and len(self._world.rings) == 1 and host.is_listed:
             raise Violation("AUTO-ALARM", f"{host} reports {args}, but there is only one cluster")
-        command = node.command(verb, args, "stop")
+        command = node.command(verb, args)
         if not await self.wait(lambda: command.is_done or not node.is_alive, seconds, command.ended, node.ended):
             raise TimeoutError
         host.note_alarms()

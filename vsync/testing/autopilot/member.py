@@ -77,9 +77,9 @@ class SimMember(Process):
         assert not timeout
         return not self.is_alive
 
-    def command(self, verb: str, args: Mapping[str, Any], cause: str) -> Thread[Mapping[str, Any]]:
+    def command(self, verb: str, args: Mapping[str, Any]) -> Thread[Mapping[str, Any]]:
         """Begin a command of the management."""
-        return Thread(self, partial(self.management.commands.run, verb, args, 0), cause).start()
+        return Thread(self, partial(self.management.commands.run, verb, args, 0), verb).start()
 
     def change_secret(self, secret: ClusterKey) -> Thread[Any]:
         configure = partial(self.management.duties.configure, secret.secret, False, None, None, None)
@@ -99,11 +99,12 @@ class SimMember(Process):
         return store.autopilot.secret if verb in SEEKER_VERBS and store.autopilot else store.keys.key
 
     def _cause(self, standing: Standing, draft: Draft) -> str | Entry:
-        if self.running.cause != "stop":
-            return self.running.cause or "duty"
-        return (
-            "resignation" if draft.beside or has_resigned(standing, draft.store, self.daemon.id) else "announcement"
-        )
+        cause: str | Entry = self.running.cause or "duty"
+        if cause not in ("resign", "keep_quorum"):
+            return cause
+        if not draft.beside and not has_resigned(standing, draft.store, self.daemon.id):
+            return "announcement"
+        return "resignation" if cause == "resign" else "vote for a standby"
 
     async def _make_judged(self, next_draft: Any, seconds: float = PATIENCE_S) -> tuple[Standing, KeyStore]:
         """The rules judge each draft immediately, although a later view may keep it from being ordered."""
@@ -123,6 +124,7 @@ class SimMember(Process):
         if standing.node_list.is_managed:
             cause = self._cause(standing, Draft(ring.stores[digest], beside))
             ring.member_rules.causes[digest] = self.daemon, cause
+            world.met["votes proposed"] += beside is not None and beside.kind == "set"
             world.trace(self.daemon.host, f"proposes {cause}", beside.text() if beside else "")
         ring.store_rules.proposed(standing.node_list.key_store, digest, standing.present)
         if world.happens(world.plan.step_faults / 8) and not world.is_gentle:

@@ -109,7 +109,9 @@ class MemberRules:
             raise Violation("AUTO-REMOVE", f"{daemon.host} proposes a change in {view.id}, which is not primary")
         if self._ring.checkers.quorum.chain and _list_of(view) != self.node_list:
             return  # it can never take effect
-        if isinstance(cause, Entry):
+        if cause in ("announcement", "vote for a standby") and not daemon.host.leaves_on_stop:
+            self._check_plain_stop(daemon, view, draft)
+        elif isinstance(cause, Entry):
             self._check_entry(cause)
         elif cause == "resignation" and not (change and change.votes):  # a standby may get a vote first
             self._check_resignation(daemon, view)
@@ -126,6 +128,15 @@ class MemberRules:
             raise Violation("AUTO-RETURN", f"node {entry.had} was removed by an operator, and is admitted again")
         if all(key in self._revoked for key in entry.keys):
             raise Violation("AUTO-SECRET", "a host is admitted that has only revoked secrets")
+
+    def _check_plain_stop(self, daemon: Daemon, view: View, draft: Draft) -> None:
+        """A host without ``--leave-on-stop`` delays its stop for this draft."""
+        votes, members = self.node_list.votes, [self._ring.daemons[each] for each in view.members]
+        staying = [each.id for each in members if each.up and not each.leaving and not each.host.is_stopping]
+        if 2 * sum(votes.get(node, 0) for node in staying) > sum(votes.values()):
+            raise Violation("AUTO-STANDBY", f"{daemon.host} delays its stop, although {staying} keep the quorum")
+        if draft.beside is not None and not draft.beside.votes:
+            raise Violation("AUTO-STANDBY", f"{daemon.host} takes the last vote of node {draft.beside.node}")
 
     def _check_resignation(self, daemon: Daemon, view: View) -> None:
         votes = self.node_list.votes

@@ -15,8 +15,10 @@ from typing import Any
 
 from vsync.keystore.contents import KeyStore
 from vsync.management.autopilot import conflicts, rules, seeker, votes
+from vsync.management.autopilot.duties import Duties
 from vsync.management.autopilot.rules import Absences
 from vsync.management.autopilot.seeker import Seeker
+from vsync.runtime.seeds.search import Search
 from vsync.testing.autopilot.plan import Plan, draw
 from vsync.testing.autopilot.seeds import run_seed
 from vsync.testing.mutants import Change, Mutant
@@ -60,6 +62,9 @@ _LOST_REPLIES = _scaling(*["add"] * 4, expect=1, seeds=1, lost_calls=0.4, wrong_
 _FORGOTTEN = _scaling(*["forget"] * 4, "add", expect=1, seeds=2, reckless=True, scaling_interval=SECOND // 4)
 _ROLLOUT = _scaling(seeds=3, remove_after=0, routine=("replace_hosts",))
 _STANDBYS = _scaling(seeds=3, remove_after=0, voters=3, routine=("add_standbys", "restart_hosts", "lose_standbys"))
+_REINSTALLED = _ending("reinstalled_seeds")
+_IN_TURN = _scaling(seeds=3, voters=3, settle=SECOND, routine=("add_standbys", "stop_voters_in_turn"))
+_TOGETHER = {**_IN_TURN, "routine": ("add_standbys", "stop_all_together")}
 _LEAVING = {"leave_on_stop": 1.0, "settle": SECOND}
 
 MUTANTS = (
@@ -211,6 +216,25 @@ MUTANTS = (
     PlannedMutant("the only node never accepts a new address", "AUTO-HEALS",
         _ending("only_node_moves", expect=1, seeds=1),
         (Seeker._as_node, "if is_alone and", "if False and")),
+    PlannedMutant("seeds that a member has called found a cluster", "AUTO-CALLED", _REINSTALLED,
+        (Search._with_caller, "if self._runtime.now() < until", "if False")),
+    PlannedMutant("a call is forgotten too early", "AUTO-CALLED", _REINSTALLED,
+        (Search._answer, "+ CALLED_S", "+ CALLED_S / 2")),
+    PlannedMutant("a member calls a missing seed only with its rounds", "AUTO-CALLED",
+        {**_REINSTALLED, "ask": 30 * SECOND}, (Search.call_missing_seeds, "if seeds and", "if False and")),
+    PlannedMutant("a seed that has answered is never missed", "AUTO-CALLED",
+        {**_REINSTALLED, "ask": 30 * SECOND},
+        (Search.call_missing_seeds, "self._node_at.get(address) not in members", "address not in self._node_at")),
+    PlannedMutant("a call prevents the founding forever", "AUTO-FORMS", _REINSTALLED,
+        (Search._with_caller, "if self._runtime.now() < until", "if until")),
+    PlannedMutant("a caller without a quorum delays a founding", "AUTO-FORMS", _founding(),
+        (Seeker.question, "if has_quorum else", "if True else")),
+    PlannedMutant("a stop that ends the quorum gives the standbys no votes", "AUTO-QUORUM", _IN_TURN,
+        (Duties.keep_quorum, "return rules.may_need_standby(", "return False and rules.may_need_standby(")),
+    PlannedMutant("a stop that leaves a quorum gives the standbys votes", "AUTO-STANDBY", _IN_TURN,
+        (rules._vote_for_standby, "or margin > 0:", "or not waiting:")),
+    PlannedMutant("a stopping voter does not wait for the stops of the standbys", "AUTO-STANDBY", _TOGETHER,
+        (Duties.keep_quorum, "Announcements(me, SETTLE_S)", "Announcements(me, 0)")),
 )  # fmt: skip
 
 

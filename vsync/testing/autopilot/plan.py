@@ -20,7 +20,7 @@ _UNPLANNED = (
 )  # fmt: skip
 _ENDINGS = (
     "removed_hosts_return", "removed_hosts_return_unseen", "both_sides_remove_each_other",
-    "override_beside_the_majority", "second_cluster",
+    "override_beside_the_majority", "second_cluster", "reinstalled_seeds",
 )  # fmt: skip
 _ROUTINES = (
     ("replace_hosts",),
@@ -120,14 +120,22 @@ def _with_votes(plan: Plan, rng: Random) -> Plan:
     plan = replace(plan, voters=rng.choice((0, 0, 0, 3, 3, 3, 4, 5)))
     if not plan.scaling_faults:
         return plan
+    if plan.seed % 100 == 49:  # it is rare, because a large ring needs much CPU time
+        plan = replace(plan, expect=3, seeds=3, scaling_faults=(), routine=("grow_and_shrink",), settle=SECOND)
+        return replace(plan, voters=3) if plan.voters else replace(plan, leave_on_stop=1.0)
     if rng.random() < 0.4:
         routine: tuple[str, ...] = rng.choice(_ROUTINES)
         if plan.voters and plan.leave_on_stop == 1 and plan.settle == SECOND:
             routine += ("add_standbys", "stop_voters")
+        elif plan.voters and plan.settle == SECOND:
+            routine += ("add_standbys", rng.choice(("stop_voters_in_turn", "stop_all_together")))
         return replace(plan, scaling_faults=plan.scaling_faults[:1], routine=routine)
     if plan.voters and plan.seed % 10 == 1:  # a stop that is still being announced when a handover becomes due
         slow_stop = replace(plan, leave_on_stop=1.0, settle=6 * SECOND, seeds=max(plan.seeds, plan.voters + 1))
         return replace(slow_stop, scaling_faults=("isolate", "stop"), scaling_interval=SECOND)
+    if plan.voters and plan.seed % 10 in (3, 7):
+        faults = ("interrupt_handover", *plan.scaling_faults[:1])
+        return replace(plan, seeds=max(plan.seeds, plan.voters + 1), scaling_faults=faults)
     if plan.voters:
         return replace(plan, scaling_faults=("promote",) * rng.randint(0, 1) + plan.scaling_faults)
     return replace(plan, outdated=rng.choice((0.0, 0.0, 0.5)))

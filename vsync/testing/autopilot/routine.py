@@ -17,6 +17,7 @@ from vsync.testing.violation import Violation
 __all__ = ["Routine"]
 
 _ROLLED = 3  #: hosts in one rollout
+_LARGEST, _SMALLEST = 12, 3  #: hosts in a cluster that grows and shrinks
 
 
 class Routine:
@@ -85,6 +86,62 @@ class Routine:
             del self._world.hosts[host.number], self._world.at[host.address]
         self._spare = []
         yield 2 * SECOND
+
+    def stop_voters_in_turn(self) -> Task[None]:
+        """So many voters go for good that the others have no majority. The next stop may meet a handover."""
+        standbys = self._standbys()
+        voters = [host for host in self._world.hosts.values() if host not in standbys]
+        for host in self._rng.sample(voters, min((len(voters) + 1) // 2, len(standbys))):
+            host.leaves_on_stop = False
+            yield from self._stop_for_good(host)
+            yield self._rng.randint(0, SECOND // 4) + self._rng.choice((0, 0, 1000 * HANDOVER_MS - SECOND // 8))
+        self._spare = []
+        yield 2 * SECOND
+
+    def stop_all_together(self) -> Task[None]:
+        """The signals come within a second, often to the voters first. The same voters should bring it back."""
+        (ring,), hosts = self._world.rings.values(), list(self._world.hosts.values())
+        yield from self._await_votes()
+        before = ring.member_rules.node_list.votes
+        self._world.is_routine = False  # the last hosts may lose the quorum before they are told to stop
+        gap = self._rng.randint(0, SECOND // len(hosts))
+        for host in self._rng.choice((hosts, self._rng.sample(hosts, len(hosts)))):
+            host.leaves_on_stop = False
+            host.stop()
+            yield gap
+        yield from self._process.wait_for(lambda: not any(host.is_on for host in hosts), PATIENCE)
+        if (after := ring.member_rules.node_list.votes) != before:
+            raise Violation("AUTO-STANDBY", f"a stop of all nodes has changed the votes {before} to {after}")
+
+    def grow_and_shrink(self) -> Task[None]:
+        """Hosts start three at a time, and then stop for good one at a time."""
+        hosts = self._world.hosts
+        while len(hosts) < _LARGEST:
+            new = [self._new_host(None) for _ in range(min(3, _LARGEST - len(hosts)))]
+            for host in new:
+                host.start()
+            for host in new:
+                yield from self._bring_up(host)
+        while len(hosts) > _SMALLEST:
+            yield from self._stop_for_good(self._rng.choice(list(hosts.values())))
+            yield from self._await_votes()
+
+    def _stop_for_good(self, host: Host) -> Task[None]:
+        host.stop()
+        yield from self._process.wait_for(lambda: not host.is_on, PATIENCE)
+        del self._world.hosts[host.number], self._world.at[host.address]
+
+    def _await_votes(self) -> Task[None]:
+        """Wait until exactly the running hosts are members, and have all votes."""
+        (ring,), hosts = self._world.rings.values(), self._world.hosts
+
+        def have_settled() -> bool:
+            view, node_list = ring.member_rules.last, ring.member_rules.node_list
+            members, voters = view.nodes if view else (), {node for node, votes in node_list.votes.items() if votes}
+            has_surplus = sum(node_list.votes.values()) > min(len(voters), self._plan.voters or len(voters))
+            return len(members) == len(hosts) and voters <= set(members) and not has_surplus
+
+        yield from self._process.wait_for(have_settled, PATIENCE)
 
     def _in_turn(self, names: Sequence[str]) -> Task[None]:
         for name in names:

@@ -48,12 +48,14 @@ class SimPort:
 
     async def serve(self, request: Request, caller: Host) -> tuple[Mapping[str, Any], Witnessed]:
         """Return the result, and the truth about this host at that moment."""
+        if caller.has_quorum and request.verb == "hello":
+            self._host.called_at = self._host.world.now
         result, disk = await self._answer(Request.decode(request.encode()), caller.address), self._host.disk
         if "newcomer" in result:
             self._host.world.rules.greets_as_newcomer(disk, self._host.address)
         if "conflict" in request.args:
             self._host.note_alarms()
-        return result, Witnessed(disk, disk.has_history)
+        return result, Witnessed(disk, disk.has_history, self._host.was_called)
 
 
 class SimRuntime(Runtime):
