@@ -133,6 +133,49 @@ def test_nodes_that_stop_simultaneously_all_stay_members(hosts):
     assert {name: added(hosts, name) for name in "abcd"} == before
 
 
+def voters(hosts, at):
+    return {name for name, votes in hosts.votes(at).items() if votes}
+
+
+def with_two_standbys(hosts):
+    hosts.found("--voters", "3")
+    hosts.up_together("de", "--voters", "3")
+    hosts.together("abcde")
+    assert voters(hosts, "a") == set("abc")
+
+
+def test_standbys_get_votes_before_a_stop_would_end_the_quorum(hosts):
+    with_two_standbys(hosts)
+    hosts.stop("a")
+    hosts.stop("b")
+    hosts.together("cde")
+    assert hosts.status("c")["view"]["primary"]
+    assert set(hosts.votes("c")) == set("abcde")
+
+
+def test_a_simultaneous_stop_of_voters_and_standbys_moves_no_vote(hosts):
+    with_two_standbys(hosts)
+    for name in "abcde":
+        hosts.signal(name, signal.SIGTERM)
+    until(lambda: not any(map(hosts.pid, "abcde")), "the stops")
+    hosts.up_together("ab", "--voters", "3")
+    assert voters(hosts, "a") == set("abc")
+
+
+def test_reinstalled_seeds_found_no_cluster_beside_members_that_call_them(hosts):
+    hosts.found(names="a", expect=1)
+    hosts.up_together("bc", seeds="a", expect=1)
+    hosts.settled("abc")
+    hosts.wipe("a")
+    hosts.together("bc")
+    hosts.up("a", seeds="a", expect=0)
+    hosts.waits("a", "has called this host")
+    assert hosts.up("a", seeds="a", expect=1, wait="3s")[0] == 3
+    hosts.waits("a", "has called this host")
+    hosts.up_together("a", seeds="ab", expect=1)
+    hosts.settled("abc")
+
+
 def test_the_eviction_procedure_keeps_a_host_out_and_a_new_secret_admits_others(hosts):
     hosts.found(*REMOVE_AFTER)
     grow(hosts, "d")

@@ -13,6 +13,7 @@ from vsync.errors import RequestFailed, VsyncError
 from vsync.ipc.channel import Channel
 from vsync.node_list import NodeList, Peer
 from vsync.quorum.policy import MemberFlags
+from vsync.ring.states import OPERATIONAL
 from vsync.settings import Settings
 from vsync.transport.key_change import Keys
 from vsync.transport.redundant import RedundantLinks
@@ -41,6 +42,7 @@ class Standing(NamedTuple):
     processes: tuple[tuple[int, int], ...] = ()  #: id and incarnation of each member
     added_since: tuple[Peer, ...] = ()  #: nodes of a newer list, which this node has heard of but not stored
     stopping: tuple[int, ...] = ()  #: the members that have begun a graceful stop
+    may_be_outdated: bool = False  #: the next view is being formed, although this one still delivers
 
     @property
     def members(self) -> list[Peer]:
@@ -73,6 +75,7 @@ def standing_of(core: Core) -> Standing:
         view.members,
         tuple(peer for peer in core.config.peers if core.node_list.peer(peer.node) is None),
         tuple(node for service in core.services for node in service.stopping_members()),
+        core.engine.state is not OPERATIONAL,
     )
 
 

@@ -47,6 +47,23 @@ def test_the_first_seeds_break_no_rule_and_meet_all_that_matters():
 
 
 @pytest.mark.long
+def test_members_crash_at_each_step_of_a_handover():
+    met = run_all([seed for seed in range(1, 400) if "interrupt_handover" in draw(seed).scaling_faults][:16])
+    assert all(met[f"crash at step {step} of a handover"] for step in (1, 2, 3, 4)), met
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("voters", [0, 3])
+def test_a_cluster_grows_to_twelve_nodes_and_shrinks_to_three(voters):
+    plans = map(draw, range(1, 2000))
+    met = run_all(
+        [next(each.seed for each in plans if "grow_and_shrink" in each.routine and each.voters == voters)]
+    )
+    assert met["grow_and_shrink"]
+    assert met["joins"] >= 9
+
+
+@pytest.mark.long
 def test_fresh_seeds_break_no_rule(record_property):
     seeds = range(first := 1_000 + FRESH_SEED, first + effort(16, 200))
     record_property(SEEDS, f"dlm.testing.autopilot: seeds {seeds[0]} to {seeds[-1]}")

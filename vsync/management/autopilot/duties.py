@@ -153,9 +153,11 @@ class Duties:
             standing = self._node.standing()
             if not standing.primary or not standing.node_list.votes.get(me):
                 return False
+            if standing.may_be_outdated:  # it may still have a voter that has just exited
+                raise RequestFailed("busy", "a view change is in progress")
             return rules.may_need_standby(*await self._changes.present(), me)
 
-        if not await keep_trying(runtime, needs_standby, SETTLE_S):  # another voter may just be leaving the view
+        if not await keep_trying(runtime, needs_standby, KEEP_QUORUM_S / 2):
             return
         standing, store = await self._order(partial(rules.announce_stop, node=me, leaves=False), deadline)
         announcements = rules.Announcements(me, SETTLE_S)

@@ -231,6 +231,8 @@ MUTANTS = (
         (Seeker.question, "if has_quorum else", "if True else")),
     PlannedMutant("a stop that ends the quorum gives the standbys no votes", "AUTO-QUORUM", _IN_TURN,
         (Duties.keep_quorum, "return rules.may_need_standby(", "return False and rules.may_need_standby(")),
+    PlannedMutant("a stop counts on a voter that has just exited", "AUTO-QUORUM", _IN_TURN,
+        (Duties.keep_quorum, "if standing.may_be_outdated:", "if False:")),
     PlannedMutant("a stop that leaves a quorum gives the standbys votes", "AUTO-STANDBY", _IN_TURN,
         (rules._vote_for_standby, "or margin > 0:", "or not waiting:")),
     PlannedMutant("a stopping voter does not wait for the stops of the standbys", "AUTO-STANDBY", _TOGETHER,

@@ -19,6 +19,8 @@ from tests.vsync.runtime.seeds.loopback import SECRET, new_address, seeded, vote
 from tests.waiting import until
 from vsync.helpers.url import host_and_port
 from vsync.keystore.ports import join_address
+from vsync.management.autopilot.duties import Duties
+from vsync.runtime import thread
 from vsync.runtime.seeds import search, supervisor
 from vsync.runtime.seeds.embedded import Seeded
 
@@ -274,3 +276,24 @@ def test_a_forked_child_neither_uses_the_node_nor_keeps_its_directory_and_ports(
 def test_leave_on_stop_may_be_the_text_of_a_variable(tmp_path, value):
     node = seeded(tmp_path / "a", leave_on_stop=value)
     assert node._seeded._wishes.leave_on_stop is (value in (True, "true", "yes"))
+
+
+@pytest.mark.timing
+@fails_with(reverted(supervisor.Supervisor.stop, "graceful, self._spent_s", "graceful"))
+def test_the_wait_for_standbys_counts_towards_the_time_limit_of_a_stop(tmp_path, monkeypatch):
+    limits, wait, released = [], thread.NodeThread.wait, threading.Event()
+
+    async def hang(_):
+        released.wait()
+
+    def note_limit(node, timeout):
+        limits.append(timeout)
+        return wait(node, timeout)
+
+    monkeypatch.setattr(Duties, "keep_quorum", hang)
+    monkeypatch.setattr(supervisor, "KEEP_QUORUM_S", 0.2)
+    monkeypatch.setattr(thread, "leave_limit_s", lambda config: 100)
+    monkeypatch.setattr(thread.NodeThread, "wait", note_limit)
+    seeded(tmp_path / "a", voters=3).start().stop()
+    released.set()
+    assert 50 < max(filter(None, limits)) <= 100 - 0.2

@@ -1,21 +1,30 @@
 """The rounds of a host, with a real disk and a member that the test plays."""
 
+import contextlib
 import time
 from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
 
 from tests.mutation import fails_with, reverted
-from vsync.config.file import load_site
+from vsync.config.file import Site, load_site
+from vsync.errors import RequestFailed
 from vsync.ipc.reply import Reply, run_blocking
 from vsync.keystore.autopilot import Identity
 from vsync.keystore.folder import StoredNode
 from vsync.keystore.wishes import Wishes
 from vsync.management.adoption import first_store
 from vsync.management.autopilot.greetings import Running, Verdict, encode, terms_of
+from vsync.management.autopilot.seeker import Store
+from vsync.management.certificates import seeker_secret
+from vsync.management.messages import Request
 from vsync.node_list import NodeList, Peer
 from vsync.runtime.seeds import search
 from vsync.runtime.seeds.disk import Disk
 from vsync.runtime.seeds.runtime import HostRuntime
 from vsync.transport.cluster_key import ClusterKey
+from vsync.transport.config import TransportConfig
 from vsync.transport.key_change import Keys
 
 OWN, MEMBER = "127.0.0.1:7410", "127.0.0.2:7410"
@@ -46,3 +55,34 @@ def test_a_retired_node_joins_again_although_its_seeds_are_too_slow_for_a_restar
     assert run_blocking(host.must_stop(False, lambda: False))
     assert run_blocking(host.find_node())
     assert disk.read_node().node_list.added_in(2) == 9
+
+
+SECRET = ClusterKey.generate()
+OF_MEMBER = {"member": ("c", MEMBER)}
+
+
+@pytest.mark.parametrize(
+    ("secret", "told", "after_s", "founds"),
+    [
+        pytest.param(SECRET, OF_MEMBER, 59, False, id="member"),
+        pytest.param(SECRET, OF_MEMBER, 60, True, id="a minute ago"),
+        pytest.param(ClusterKey.generate(), OF_MEMBER, 0, True, id="without the join secret"),
+        pytest.param(SECRET, {}, 0, True, id="without a quorum, or of release 0.5.0"),
+        pytest.param(SECRET, {"member": ("other", MEMBER)}, 0, True, id="of another cluster name"),
+        pytest.param(SECRET, {"member": 1}, 0, True, id="malformed"),
+    ],
+)
+def test_only_a_recent_call_of_a_member_with_a_quorum_delays_a_founding(tmp_path, secret, told, after_s, founds):
+    runtime, disk, port = HostRuntime(), Disk(tmp_path), SimpleNamespace(listen=lambda addresses: "")
+    runtime.now = lambda: 100
+    disk.begin(former=False)
+    wishes = Wishes((OWN,), SECRET, expect=1, name="own", addresses=(OWN,))
+    host = search.Search(disk, Site("c", TransportConfig()), lambda: wishes, Reply(), runtime)
+    assert isinstance(run_blocking(host._next_step(port)), Store)
+    files = {path: path.read_bytes() for path in tmp_path.iterdir()}
+    with contextlib.suppress(RequestFailed):
+        hello = Request("hello", seeker_secret(secret), {"host": b"h", "was": (1, 0), **told})
+        run_blocking(host._answer(hello, "127.0.0.2"))
+    runtime.now = lambda: 100 + after_s
+    assert isinstance(run_blocking(host._next_step(port)), Store) == founds
+    assert {path: path.read_bytes() for path in tmp_path.iterdir()} == files
