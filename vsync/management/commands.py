@@ -58,6 +58,7 @@ _ARGUMENTS: dict[str, dict[str, Any]] = {
     },
     "resign": {},
     "withhold_vote": {"node": either(str, None)},
+    "keep_quorum": {},
     "conflict": {"address": str, "kind": is_kind},
 }  # fmt: skip
 
@@ -130,6 +131,10 @@ class Commands:
 
     async def _withhold_vote(self, node: str | None) -> dict[str, Any]:
         return {"changed": await self._duties.withhold_vote(node)}
+
+    async def _keep_quorum(self) -> dict[str, Any]:
+        await self._duties.keep_quorum()
+        return {}
 
     async def _conflict(self, address: str, kind: ConflictKind) -> dict[str, Any]:
         self._board.note(address, kind)
