@@ -39,6 +39,10 @@ class Faults:
             host = Host(self._world, self._new_address(), place < self._plan.seeds)
             self._world.true_seeds()
             self._world.scheduler.after(self._rng.randint(0, self._plan.start_spread), host.start)
+        for _ in range(self._plan.no_vote):  # as a seed it is a founder, and otherwise it joins
+            host = Host(self._world, self._new_address(), is_seed=self._rng.random() < 0.5)
+            host.no_vote = True
+            self._world.scheduler.after(self._rng.randint(0, self._plan.start_spread), host.start)
 
     def run(self, names: Sequence[str], interval: int) -> None:
         """Let these faults happen, and wait until they are over. Raises ``Violation``."""
@@ -63,7 +67,9 @@ class Faults:
         world = self._world
         world.is_troubled = False
         world.network.heal()
-        while not world.rings and len(world.true_seeds()) < self._plan.expect:
+        while (
+            not world.rings and sum(not world.at[seed].no_vote for seed in world.true_seeds()) < self._plan.expect
+        ):
             Host(world, self._new_address(), is_seed=True)
         for host in world.hosts.values():
             host.is_seed |= bool(world.rings)  # the first seeds may all be gone
@@ -111,6 +117,15 @@ class Faults:
         if member := self._primary_member():
             for peer in [peer for peer in member.standing.members if not peer.votes][-1:]:
                 member.change_nodes("set", node=peer.node, votes=1)
+        yield self._duration()
+
+    def withhold(self) -> Task[None]:
+        """An operator keeps a member from voting, by a command or by adding the option."""
+        if member := self._primary_member():
+            if self._rng.random() < 0.5:
+                member.daemon.host.no_vote = True
+            else:
+                member.command("withhold_vote", {"node": None})
         yield self._duration()
 
     # -- accidents ---------------------------------------------------------------------------

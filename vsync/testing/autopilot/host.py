@@ -41,6 +41,7 @@ class Host:
         self.secret: ClusterKey | None = None  #: ``None``: the operator keeps it up to date
         self.seeds: list[str] | None = None  #: its list; it gets one at its first start, unless it uses DNS
         self.leaves_on_stop = world.rng.random() < world.plan.leave_on_stop
+        self.no_vote = False
         self.is_outdated = bool(world.plan.outdated) and world.rng.random() < world.plan.outdated
         self.member: SimMember | None = None  #: while its node runs
         self.port: SimPort | None = None  #: while its search or its node listens
@@ -83,7 +84,8 @@ class Host:
         plan, secret = self.world.plan, self.secret or self.world.secret
         seeds = (_NAME,) if self.seeds is None else tuple(self.seeds or [_NO_NAME])
         name, remove_after_ms = f"h{self.number % 5}", plan.remove_after // 1000
-        return Wishes(seeds, secret, plan.expect, remove_after_ms, self.leaves_on_stop, name, voters=plan.voters)
+        options = plan.expect, remove_after_ms, self.leaves_on_stop, name
+        return Wishes(seeds, secret, *options, voters=plan.voters, no_vote=self.no_vote)
 
     # -- what the world does to it -----------------------------------------------------------
 
@@ -218,7 +220,7 @@ class _HostRuntime(SimRuntime, HostRuntime):
         return result
 
     async def call(self, address: str, keys: Any, secret_of: Any, verb: str, args: Any, seconds: float) -> Any:
-        if verb == "enter":
+        if verb.startswith("enter"):
             self._world.rules.stays_out(self._host.disk, self._host.is_listed)
         return await super().call(address, keys, secret_of, verb, args, seconds)
 

@@ -33,6 +33,7 @@ class Entry(NamedTuple):
     disk: SimDisk
     had: Identity | None
     keys: Sequence[ClusterKey]
+    no_vote: bool
 
     def __str__(self) -> str:
         return "entry"
@@ -68,7 +69,9 @@ class MemberRules:
         node_list = _list_of(view)
         if self.last is None and not set(self._first.node_list.nodes) <= set(view.nodes):
             raise Violation("AUTO-FIRST", f"the first primary view has only the founders {view.nodes}")
-        if self.last is None and set(node_list.votes.values()) != {1}:
+        if self.last is None:
+            self.votes.founded(view)
+        if self.last is None and {node_list.votes[node] for node in self.votes.may_vote(node_list)} != {1}:
             raise Violation("AUTO-FIRST", f"the first primary view has the votes {node_list.votes}")
         for daemon in (self._ring.daemons[member] for member in view.members):
             peer = node_list.peer(daemon.id)
@@ -78,6 +81,7 @@ class MemberRules:
         if self.last is None or view.id > self.last.id:
             self._changed(self.node_list, node_list)
             self.last, self.node_list = view, node_list
+            self.votes.check_never(node_list)
 
     def _changed(self, before: NodeList, after: NodeList) -> None:
         gone, world = identities(before) - identities(after), self._ring.world
@@ -85,6 +89,9 @@ class MemberRules:
         if before.key_store == after.key_store:
             voters = identities(after) - self._resigned
             self.votes.by_operator |= {n for n, _ in voters if after.votes[n] > before.votes.get(n, 1)}
+            self.votes.never -= {
+                who for who in identities(after) if after.votes[who.node] > before.votes.get(who.node, 1)
+            }
             self.expelled |= gone
             world.met["in force: removal by an operator"] += len(gone)
         elif after.key_store in self.causes:
@@ -92,6 +99,10 @@ class MemberRules:
             world.met[f"in force: {cause}{', which retires a node' if gone else ''}"] += 1
             if isinstance(cause, Entry):
                 cause.disk.has_history = True
+                for new in identities(after) - identities(before):
+                    self.votes.entered(new, cause, gone, self._ring.stores[after.key_store])
+            elif cause == "withhold_vote":
+                self.votes.withheld(daemon)
             elif cause == "announcement":
                 self._announced.add(daemon.me)
             elif cause == "new secret":
@@ -115,6 +126,8 @@ class MemberRules:
             self._check_entry(cause)
         elif cause == "resignation" and not (change and change.votes):  # a standby may get a vote first
             self._check_resignation(daemon, view)
+        elif cause == "withhold_vote":
+            self.votes.check_withholding(daemon, self.node_list)
         elif change is not None and change.kind == "remove":
             self._check_removal(daemon, view, change.node)
         elif change is not None and change.votes == 0:

@@ -14,11 +14,12 @@ from dataclasses import replace
 from typing import Any
 
 from vsync.keystore.contents import KeyStore
-from vsync.management.autopilot import conflicts, rules, seeker, votes
+from vsync.management.autopilot import conflicts, non_voters, rules, seeker, votes
 from vsync.management.autopilot.duties import Duties
 from vsync.management.autopilot.rules import Absences
 from vsync.management.autopilot.seeker import Seeker
 from vsync.runtime.seeds.search import Search
+from vsync.runtime.seeds.supervisor import Supervisor
 from vsync.testing.autopilot.plan import Plan, draw
 from vsync.testing.autopilot.seeds import run_seed
 from vsync.testing.mutants import Change, Mutant
@@ -43,7 +44,7 @@ class PlannedMutant(Mutant):
 
 def _founding(*faults: str, **more: Any) -> _Options:
     usual: _Options = {"expect": 3, "seeds": 3, "others": 0, "dns": True, "split_seeds": False, "reckless": False}
-    usual |= {"voters": 0, "outdated": 0.0, "routine": (), "ending": ""}
+    usual |= {"voters": 0, "no_vote": 0, "outdated": 0.0, "routine": (), "ending": ""}
     return {**usual, "founding_faults": faults, "scaling_faults": (), **more}
 
 
@@ -173,6 +174,21 @@ MUTANTS = (
         (votes._may_take_votes, " and not _stopping(standing, store)", "")),
     PlannedMutant("a vote that an operator has given is taken", "AUTO-VOTE", _scaling("promote", voters=3),
         (KeyStore.updated, "*lapsed, ", "")),
+    PlannedMutant("a founder with --no-vote has a vote", "AUTO-NEVER", _founding(no_vote=2),
+        (Seeker._without_vote, "return others", "return set() and others"),
+        (seeker._is_peer, "int(not no_vote)", "1")),
+    PlannedMutant("a joiner with --no-vote gets a vote", "AUTO-NEVER", _founding(no_vote=2),
+        (Seeker._enter, "if own.no_vote else", "if False else")),
+    PlannedMutant("a node that never votes gets a vote after its removal", "AUTO-NEVER",
+        _scaling("withhold", "withhold", *["isolate"] * 4, seeds=5),
+        (rules.next_duty, "non_voters.noted(node_list, store, who)", "store")),
+    PlannedMutant("a node that never votes gets a vote after its resignation", "AUTO-NEVER",
+        _scaling("stop_all", "stop_all", no_vote=2, leave_on_stop=0.5, settle=1_000),
+        (rules._without_resignation, " or non_voters.never_votes(node_list, store, who)", "")),
+    PlannedMutant("one of three voters gives up voting", "AUTO-NEVER", _scaling("withhold", seeds=3),
+        (non_voters._check_others, "if (others :=", "if False and (others :=")),
+    PlannedMutant("a member ignores a new --no-vote", "AUTO-HEALS", _scaling("withhold"),
+        (Supervisor._must_stop, "if is_primary and self._wishes().no_vote:", "if False:")),
     PlannedMutant("voters that are stopping count as staying", "AUTO-RESIGN", _scaling("stop_all", **_LEAVING),
         (rules.resign, "peer.node not in stopping]", "peer.node != node]")),
     PlannedMutant("absent voters count as staying", "AUTO-RESIGN",

@@ -68,7 +68,15 @@ def _wrong_nodes(world: World, ring: Ring, members: set[int]) -> str:
     """A member may lack its vote as one of two, or beside an absent voter whose vote cannot be handed over."""
     node_list, plan = ring.member_rules.node_list, world.plan
     votes = node_list.votes
-    absent = votes.keys() - members
+    absent, members = votes.keys() - members, members & ring.member_rules.votes.may_vote(node_list)
+    for host in world.hosts.values():
+        if (
+            host.no_vote
+            and host.member
+            and host.member.daemon.id in members
+            and len(members) > max(plan.least_voters, 3)
+        ):
+            return f"{host} has --no-vote, and may still vote"
     autopilot = ring.stores[node_list.key_store].autopilot
     assert autopilot is not None
     if resigned := {row.who for row in autopilot.stopping if row.resigned} & identities(node_list):
@@ -87,8 +95,10 @@ def _wrong_nodes(world: World, ring: Ring, members: set[int]) -> str:
 
 
 def _is_shut_out(ring: Ring, host: Host) -> bool:
-    """True if an operator has removed the host's node."""
-    return host.disk.identity in ring.member_rules.expelled
+    """True if an operator has removed the host's node, or if the host is refused because it never votes."""
+    rules = ring.member_rules
+    is_refused = host.member is None and rules.votes.may_refuse(host, rules.node_list)
+    return is_refused or host.disk.identity in rules.expelled
 
 
 def _excuse(world: World) -> str:

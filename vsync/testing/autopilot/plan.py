@@ -57,6 +57,7 @@ class Plan:
     scaling_faults: tuple[str, ...] = ()
     routine: tuple[str, ...] = ()  #: names of methods of ``Routine``, for a last phase
     voters: int = 0
+    no_vote: int = 0  #: further hosts, which have ``--no-vote``
     outdated: float = 0.0  #: the share of hosts that run the last release
     founding_interval: int = SECOND // 3  #: the mean time between two faults; a calm founding takes about that
     scaling_interval: int = SECOND
@@ -110,10 +111,18 @@ def draw(seed: int) -> Plan:
         plan = _with_votes(plan, Random(f"autopilot/plan/votes/{seed}"))
         # Only a view with exactly half of the votes both needs an override and can gain a majority by one vote.
         may_split = plan.voters == 4 and not plan.routine and seed % 8 >= 2
-        return replace(plan, ending="override_beside_a_standby") if may_split else plan
+        return replace(plan, ending="override_beside_a_standby") if may_split else _with_no_vote(plan)
     if expect == 1 and rng.random() < 0.5:
         return replace(plan, seeds=1, others=0, split_seeds=False, ending="only_node_moves")
     return replace(plan, ending=rng.choice(_ENDINGS))
+
+
+def _with_no_vote(plan: Plan) -> Plan:
+    rng, room = Random(f"autopilot/plan/no_vote/{plan.seed}"), MOST_HOSTS - plan.seeds - plan.others
+    if plan.expect < 3 or plan.routine or plan.outdated or room < 2 or rng.random() < 0.5:
+        return plan
+    faults = ("withhold",) * rng.randint(0, 1) + plan.scaling_faults if plan.scaling_faults else ()
+    return replace(plan, no_vote=rng.randint(1, 2), scaling_faults=faults)
 
 
 def _with_votes(plan: Plan, rng: Random) -> Plan:

@@ -109,7 +109,7 @@ class SimRuntime(Runtime):
         if (key := port.key_for(verb)) not in keys:
             raise RequestFailed("foreign", f"{address} has a different key")
         request = Request(verb, secret_of(key), {"reads": VERSION, **args})
-        entry = Entry(caller.disk, caller.disk.identity, keys) if verb == "enter" else None
+        entry = Entry(caller.disk, caller.disk.identity, keys, caller.no_vote) if verb.startswith("enter") else None
         server = Thread(port.process, lambda: port.serve(request, caller), entry).start()
         await self.wait(
             lambda: server.is_done or not port.process.is_alive, seconds, server.ended, port.process.ended
