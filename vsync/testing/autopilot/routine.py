@@ -129,6 +129,7 @@ class Routine:
     def _stop_for_good(self, host: Host) -> Task[None]:
         host.stop()
         yield from self._process.wait_for(lambda: not host.is_on, PATIENCE)
+        yield SECOND // 200  # the network drops the frames of a host that no longer exists, even its goodbye
         del self._world.hosts[host.number], self._world.at[host.address]
 
     def _await_votes(self) -> Task[None]:
