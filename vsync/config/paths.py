@@ -56,7 +56,7 @@ def base_of(table: Section, paths: Mapping[str, Path]) -> Path | None:
         return usual
     key, path = next(iter(relative.items()))
     choices = " or ".join(str(anchored(base, path)) for base in dict.fromkeys((usual, *used)))
-    table.fail(key, f"could mean {choices}; write absolute paths, or run the command in this file's directory")
+    table.fail(key, f"could mean {choices}; write the absolute path that you mean")
 
 
 def anchored(base: Path | None, path: Path) -> Path:
