@@ -84,9 +84,18 @@ install_between() {  # the Pythons between the oldest and the newest, for what d
   done
 }
 
-install_kubernetes() {
-  need venv
-  conda_install kubernetes kubernetes-{server,client}=1.34
+install_platforms() {  # for tests/platforms
+  need linters
+  apt_install etcd-server git iproute2 iptables libdevmapper1.02.1 libseccomp2 openssl util-linux
+  # Compose 5 cannot build images with the Docker engine of Debian 12.
+  conda_install platforms kubernetes-{server,client}=1.34 coredns docker-compose=2.40
+  # Installing these would replace a Docker that the machine already has, so they are only unpacked.
+  (
+    cd .venv/platforms
+    timeout 300 apt-get -qq -o DPkg::Lock::Timeout=60 update
+    timeout 300 apt-get -qq -o APT::Sandbox::User=root download docker.io containerd runc containernetworking-plugins
+    for package in *.deb; do dpkg --extract "$package" . && rm "$package"; done
+  )
 }
 
 install_compose() {
@@ -102,7 +111,7 @@ install_programs() {
     fence-agents chromium chromium-driver haproxy postgresql
     strace                                                       # counts the system calls of daemons
     build-essential debhelper pybuild-plugin-pyproject lintian   # tests/packages
-    buildah dnsmasq-base curl git openssl procps python3-{hatchling,click,cryptography,msgpack,rich,structlog,zmq}
+    curl git openssl procps python3-{hatchling,click,cryptography,msgpack,rich,structlog,zmq}
   )
   command -v node > /dev/null || packages+=(nodejs)
   command -v java > /dev/null || packages+=(default-jre-headless)

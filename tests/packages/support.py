@@ -12,6 +12,8 @@ import tempfile
 import tomllib
 from pathlib import Path
 
+import pytest
+
 from tests.frameworks.pages import ROOT
 from vsync import __version__
 from vsync.testing.ports import free_ports
@@ -26,8 +28,8 @@ COMPOSE_FILE = ROOT / "configs/compose/compose.yaml"
 PLAYBOOK = ROOT / "configs/ansible/vsync.yml"
 #: Nothing in it leads to this checkout, or to the settings of its user.
 PLAIN = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8"}
-#: ``.ci/run`` puts the programs of Kubernetes and Compose there.
-TOOLS = os.pathsep.join([*(f"{sys.prefix}{at}/bin" for at in ("", "/kubernetes", "/compose")), os.environ["PATH"]])
+#: ``.ci/run`` puts Compose there.
+TOOLS = os.pathsep.join([f"{sys.prefix}/bin", f"{sys.prefix}/compose/bin", os.environ["PATH"]])
 #: Only the libraries of optional extras may be missing.
 IMPORT_EVERY_MODULE = """
 import importlib, importlib.util, pathlib, sys
@@ -58,21 +60,20 @@ def run(*command, **options):
     return done.stdout
 
 
-@contextlib.contextmanager
-def running(log, *command, env=PLAIN, cwd="/"):
-    """A program in the background. The report of a failed test has the end of its log."""
-    with log.open("w") as file:
-        process = subprocess.Popen(command, env=env, cwd=cwd, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
-    try:
-        yield process
-    finally:
-        process.kill()
-        process.wait()
-        print(f"--- {log.name}\n{log.read_text()[-3000:]}")
+def build_sdist(folder):
+    run(sys.executable, "-m", "hatchling", "build", "-t", "sdist", "-d", folder, cwd=ROOT, env=os.environ)
+    return folder / f"vsync-{VERSION}.tar.gz"
 
 
-#: The heading and the page of the commands that convert the Kubernetes cluster of 0.4.0.
-CONVERSION = ("Converting a cluster on Kubernetes", "../CHANGELOG.md")
+def download_wheels(folder):
+    project = PROJECT["project"]
+    wanted = (
+        PROJECT["build-system"]["requires"] + project["dependencies"] + project["optional-dependencies"]["metrics"]
+    )
+    done = attempt(sys.executable, "-m", "pip", "wheel", "-q", "-w", folder, *wanted, env=os.environ)
+    if done.returncode:
+        pytest.skip(f"pip cannot get the dependencies: {done.stderr[-300:]}")
+    return {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(folder), "PIP_CONFIG_FILE": os.devnull}
 
 
 def commands_of(page, heading):

@@ -1,0 +1,48 @@
+"""What the tests ask of a cluster of nodes, whichever platform runs it."""
+
+import json
+import re
+
+from tests.frameworks.pages import ROOT
+from tests.platforms.rig import eventually
+
+
+def printed(page, beginning):
+    """Return the words in backquotes on a page of the manual that begin like this."""
+    (words,) = set(re.findall(rf"`({re.escape(beginning)}[^`]*)`", (ROOT / "docs" / page).read_text()))
+    return words
+
+
+def fences_in(log):
+    """Return the fencing tokens that the example application has printed."""
+    return [int(each) for each in re.findall(r"working with fence (\d+)\n", log)]
+
+
+class Installation:
+    """A subclass has ``first_node``, and the methods ``attempt_in``, ``working`` and ``describe``."""
+
+    def run_in(self, container, command):
+        done = self.attempt_in(container, command)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def nodes(self):
+        """Return the state and the votes of each node, by its name."""
+        output = self.attempt_in(self.first_node, "vsync nodes --json").stdout
+        return {row["name"]: (row["state"], row["votes"]) for row in json.loads(output or "{}").get("nodes", ())}
+
+    def wait_for_voters(self, names):
+        """Wait until exactly these nodes exist and vote, and ``vsync check`` finds nothing critical."""
+
+        def is_sound():
+            findings = json.loads(self.attempt_in(self.first_node, "vsync check --json").stdout)["findings"]
+            return all(each["level"] != "critical" for each in findings)
+
+        eventually(lambda: self.nodes() == dict.fromkeys(names, ("member", 1)), "the voters")
+        eventually(is_sound, "a check without a critical finding")
+
+    def holder(self, after=0):
+        """Wait until one replica of the application works with a higher fence. Return its name and that fence."""
+        eventually(lambda: any(fence > after for fence in self.working().values()), "the application")
+        (only,) = self.working().items()
+        return only
