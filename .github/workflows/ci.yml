@@ -18,6 +18,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
+        # The group "platforms" is left out, because it needs cgroup v1, and hosted runners have only v2.
         part: >-
           ${{ fromJSON(contains('push pull_request', github.event_name) && '["gate"]' || '["searches", "simulators",
           "clients", "storms", "benchmarks", "managed", "hosts", "releases", "packages", "integrations",

@@ -57,7 +57,9 @@ STORAGE_CLASS = {
 
 def start_control_plane(rig):
     token = secrets.token_hex(16)
-    server, services = (rig.gateway, "10.96.0.0/24") if rig.ip_version == 4 else (f"[{rig.gateway}]", "fd00:96::/112")
+    server, services = (
+        (rig.gateway, "10.96.0.0/24") if rig.ip_version == 4 else (f"[{rig.gateway}]", "fd00:96::/112")
+    )
     rig.run(f"""
         openssl req -x509 -newkey rsa:2048 -nodes -keyout tls.key -out tls.crt -subj /CN=rig \
             -addext subjectAltName=IP:{rig.gateway}
@@ -103,9 +105,17 @@ class Machine:
         files = rig.path(self.name)
         for name in ("cni", "lib", "log"):
             (files / name).mkdir(parents=True)
-        bridge = {"type": "bridge", "isDefaultGateway": True, "ipam": {"type": "host-local", "subnet": rig.subnet(number)}}
-        (files / "cni/pods.conflist").write_text(json.dumps({"cniVersion": "1.0.0", "name": "pods", "plugins": [bridge]}))
-        (files / "containerd.toml").write_text(CONTAINERD.format(pause=PAUSE, programs=PROGRAMS, folder=rig.folder / self.name))
+        bridge = {
+            "type": "bridge",
+            "isDefaultGateway": True,
+            "ipam": {"type": "host-local", "subnet": rig.subnet(number)},
+        }
+        (files / "cni/pods.conflist").write_text(
+            json.dumps({"cniVersion": "1.0.0", "name": "pods", "plugins": [bridge]})
+        )
+        (files / "containerd.toml").write_text(
+            CONTAINERD.format(pause=PAUSE, programs=PROGRAMS, folder=rig.folder / self.name)
+        )
         (files / "kubelet.json").write_text(json.dumps(KUBELET | {"clusterDNS": [rig.gateway]}))
 
     def power_on(self, images=None):

@@ -57,10 +57,14 @@ class Project(Installation):
 
     def working(self):
         running = self.rig.run("docker ps --filter status=running --format '{{.Names}}'").split()
-        return {name: fence for name in REPLICAS if container(name) in running for fence in fences_in(self.log(name))}
+        return {
+            name: fence for name in REPLICAS if container(name) in running for fence in fences_in(self.log(name))
+        }
 
     def wait_until_healthy(self):
-        eventually(lambda: all(self.inspect(each)["State"]["Health"]["Status"] == "healthy" for each in NODES), "health")
+        eventually(
+            lambda: all(self.inspect(each)["State"]["Health"]["Status"] == "healthy" for each in NODES), "health"
+        )
 
     def cpu_seconds(self, name):
         """Return what the container has used so far, including its health checks."""

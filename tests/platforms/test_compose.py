@@ -86,7 +86,9 @@ def test_work_continues_while_a_killed_node_is_down(project):
 def test_a_node_that_has_lost_its_volume_joins_again(project):
     key = project.client_key()
     with witnessed(project, may_suspend=True):
-        project.run("docker compose kill node1; docker compose rm -f node1 client-key; docker volume rm vsync_node1")
+        project.run(
+            "docker compose kill node1; docker compose rm -f node1 client-key; docker volume rm vsync_node1"
+        )
         project.up()
     assert "cluster_joined" in project.log("node1")
     assert project.client_key() == key

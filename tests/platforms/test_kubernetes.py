@@ -71,13 +71,17 @@ def test_a_rolling_update_suspends_no_lock(cluster):
 def test_an_evicted_pod_drains_and_the_budget_refuses_a_second_eviction(cluster):
     def evict(name):
         body = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}})
-        return cluster.rig.attempt(f"kubectl create --raw /api/v1/namespaces/default/pods/{name}/eviction -f -", text=body)
+        return cluster.rig.attempt(
+            f"kubectl create --raw /api/v1/namespaces/default/pods/{name}/eviction -f -", text=body
+        )
 
     def is_marked_ready():
         return cluster.pods()["vsync-2"]["status"]["containerStatuses"][0]["ready"]
 
     # A drain does not wait for a kept lock.
-    work = "dlm run --no-keep job -- sh -c 'touch /run/vsync/busy; while [ -e /run/vsync/busy ]; do sleep 0.1; done'"
+    work = (
+        "dlm run --no-keep job -- sh -c 'touch /run/vsync/busy; while [ -e /run/vsync/busy ]; do sleep 0.1; done'"
+    )
     with witnessed(cluster), ThreadPoolExecutor() as pool:
         job = pool.submit(cluster.attempt_in, "vsync-2", work)
         eventually(lambda: not cluster.attempt_in("vsync-2", "ls /run/vsync/busy").returncode, "the job")

@@ -85,7 +85,9 @@ def test_a_cluster_that_was_founded_with_five_pods_keeps_its_quorum_while_it_shr
     """)
     cluster.follow("Start")
     cluster.follow("Programs")
-    eventually(lambda: sorted(cluster.nodes().values()) == [("member", 0)] * 2 + [("member", 1)] * 3, "five members")
+    eventually(
+        lambda: sorted(cluster.nodes().values()) == [("member", 0)] * 2 + [("member", 1)] * 3, "five members"
+    )
     print("before:", cluster.nodes())
     with witnessed(cluster):
         for count in (4, 3):
@@ -103,5 +105,7 @@ def test_two_empty_volumes_and_a_pod_without_an_address_found_no_second_cluster(
     disk.rename(disk.with_name("detached"))  # a pod gets its address only after its volume
     cluster.run(f"kubectl delete {claims}; kubectl scale statefulset/vsync --replicas=4")
     new = ["vsync-1", "vsync-2", "vsync-3"]
-    eventually(lambda: all("vsync-0.vsync:7410 cannot be resolved" in cluster.output(pod) for pod in new), "the wait")
+    eventually(
+        lambda: all("vsync-0.vsync:7410 cannot be resolved" in cluster.output(pod) for pod in new), "the wait"
+    )
     assert not any("cluster_founded" in cluster.output(pod) for pod in new)

@@ -20,7 +20,8 @@ CHEAP_FUNCTION_CPU = 2.0  #: a larger matrix contributes only its first cases
 AFFORDABLE_MAIN_CASE = 8.0  #: CPU time, with the shared fixtures of its file
 MAX_MAIN_CASE = 25.0
 NO_MAIN_CASES = (
-    "tests/packages/",  # they share one build of the packages and the image, which the record charges to one file
+    "tests/packages/",  # they share one build of the packages, which the record charges to one file
+    "tests/platforms/",  # the gate does not install their programs, and the hosted workflow could not run them
     "tests/live/test_lock_costs.py",  # its counts of wake-ups rise while a hypervisor takes CPU time away
     "tests/live/test_overload_isolation.py",  # a daemon with a tenth of a CPU feels such a pause ten times as long
 )

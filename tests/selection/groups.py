@@ -13,6 +13,7 @@ GROUPS = {
     "releases": "released/ trial/",
     "packages": "packages/ operating/ repo/ selection/ type_checkers/",
     "integrations": "corosync/ frameworks/ monitoring/ pytest_plugin/ tooz_driver/ web/",
+    "platforms": "platforms/",
 }
 _BY_PREFIX = {f"tests/{prefix}": group for group, prefixes in GROUPS.items() for prefix in prefixes.split()}
 

@@ -51,7 +51,7 @@ def test_the_script_the_nightly_workflow_and_the_guide_have_the_same_groups():
     assert listed("PARTS") == list(GROUPS)
     groups = listed("PARTS") + listed("OTHER_GROUPS")
     matrix = re.search(r"fromJSON(.*?)}}", (ROOT / ".github/workflows/ci.yml").read_text(), re.DOTALL)
-    assert set(re.findall(r'"(\w+)"', matrix[1])) == {"gate", *groups}
+    assert set(re.findall(r'"(\w+)"', matrix[1])) == {"gate", *groups} - {"platforms"}  # it needs cgroup v1
     guide = (ROOT / "CONTRIBUTING.md").read_text()
     assert [group for group in groups if f"\n| `{group}` |" not in guide] == []
 
