@@ -70,7 +70,8 @@ def start_control_plane(rig):
         kubectl config use-context rig
     """)
     rig.start("etcd", "exec etcd --data-dir etcd")
-    options = f"""--etcd-servers=http://127.0.0.1:2379 --advertise-address={rig.gateway} --bind-address={rig.gateway}
+    options = f"""--advertise-address={rig.gateway} --bind-address={rig.gateway}
+        --etcd-servers=http://127.0.0.1:2379
         --tls-cert-file=tls.crt --tls-private-key-file=tls.key --token-auth-file=tokens --authorization-mode=RBAC
         --service-account-key-file=tls.key --service-account-signing-key-file=tls.key --service-account-issuer=rig
         --service-cluster-ip-range={services} --kubelet-preferred-address-types=InternalIP"""
@@ -122,9 +123,10 @@ class Machine:
         rig, name, number = self._rig, self.name, self._number
         machine = self._sandbox = Sandbox(name, rig.folder, parent=rig)
         address = rig.address(0, 10 + number)
+        hardware_address = f"02:00:00:00:00:0{number}"  # the other machines remember it
         machine.run(rig.routing)
         rig.run(f"""
-            ip link add {name} up master lan type veth peer eth0 address 02:00:00:00:00:0{number} netns {machine.pid}
+            ip link add {name} up master lan type veth peer eth0 address {hardware_address} netns {machine.pid}
             ip route replace {rig.subnet(number)} via {address}
         """)
         others = " ".join(rig.subnet(each) for each in range(1, MACHINES + 1) if each != number)

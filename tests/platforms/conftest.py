@@ -1,4 +1,4 @@
-"""The images are built once. Each file then has a rig of its own, and its tests are steps that build on each other."""
+"""The images are built once. Each file then has a rig of its own, which its tests share."""
 
 import pytest
 

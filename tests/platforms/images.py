@@ -1,4 +1,4 @@
-"""Builds the images without a registry: a substitute for the base image, this checkout's, and the last release's."""
+"""Builds the images of this checkout and of the last release, on a substitute for their base image."""
 
 import os
 import re

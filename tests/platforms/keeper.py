@@ -15,7 +15,7 @@ import time
 from pathlib import Path
 
 REMOVAL_S = 120
-#: A kubelet sets these for the whole machine, unless it reads these values. It therefore reads them from plain files.
+#: A kubelet sets these for the whole machine, unless they already have these values. Plain files hide them.
 KERNEL_SETTINGS = {
     "vm/overcommit_memory": 1,
     "vm/panic_on_oom": 0,

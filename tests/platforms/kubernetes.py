@@ -93,5 +93,5 @@ class Manifests(Installation):
 
     def describe(self):
         script = """set +e; kubectl get pods -A -o wide; kubectl get events --sort-by=.lastTimestamp | tail -n 30
-            for pod in $(kubectl get pods -o name); do echo "--- $pod"; kubectl logs --timestamps --tail 30 $pod; done"""
+            for pod in $(kubectl get pods -o name); do echo "--- $pod"; kubectl logs --tail 30 $pod; done"""
         return f"{self.rig.logs()}\n{self.rig.attempt(script).stdout}"

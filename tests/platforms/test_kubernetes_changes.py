@@ -1,4 +1,6 @@
-"""An upgrade, a rollback, the liveness probe and scaling under real kubelets, with IPv6. The tests share a cluster."""
+"""An upgrade, a rollback, the liveness probe and scaling under real kubelets, with IPv6."""
+
+import json
 
 import pytest
 
@@ -11,6 +13,7 @@ from tests.platforms.verdict import witnessed
 pytestmark = [pytest.mark.long, pytest.mark.timing, pytest.mark.live, pytest.mark.timeout(900)]
 
 MANIFEST = "configs/kubernetes/vsync.yaml"
+FAILS_IN_SECOND_POD = "sh", "-ec", '[ $POD_NAME != vsync-1 ]; exec "$@"', "sh"  #: the prefix of a command
 
 
 @pytest.fixture(scope="module")
@@ -44,10 +47,10 @@ def test_a_stuck_update_is_rolled_back_with_a_quorum(cluster):
     def has_mistake(pod):
         return pod["spec"]["containers"][0]["command"][0] == "sh"
 
-    mistake = "            - sh\n            - -ec\n            - '[ $POD_NAME != vsync-1 ]; exec \"$@\"'\n            - sh\n"
-    text = cluster.rig.path(MANIFEST).read_text()
+    first_word, manifest = "            - vsync\n", cluster.rig.path(MANIFEST).read_text()
+    mistake = "".join(first_word.replace("vsync", json.dumps(word)) for word in FAILS_IN_SECOND_POD)
     with witnessed(cluster):
-        cluster.run("kubectl apply -f -", text.replace("            - vsync\n", f"{mistake}            - vsync\n"))
+        cluster.run("kubectl apply -f -", manifest.replace(first_word, mistake + first_word))
         eventually(lambda: cluster.restarts().get("vsync-1"), "the crash of the second pod")
         assert [has_mistake(pod) for pod in cluster.pods().values()] == [False, True, True]
         cluster.follow("A stuck update")

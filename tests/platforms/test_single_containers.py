@@ -67,9 +67,8 @@ def test_the_development_node_serves_a_program_on_the_host(rig):
 
 
 def test_a_container_uses_the_mounted_socket_also_after_a_restart_of_the_daemon(rig):
-    rig.run(
-        f"mkdir /run/vsync; docker run -d --name program {printed('deploy.md', '--volume')} {CURRENT} sleep infinity"
-    )
+    option = printed("deploy.md", "--volume")
+    rig.run(f"mkdir /run/vsync; docker run --detach --name program {option} {CURRENT} sleep infinity")
     for _ in range(2):
         rig.start("demo", f"echo $$ > demo.pid; exec {ON_HOST}/vsync demo --dir /run/vsync")
         assert rig.run("docker exec program dlm run --wait 1m job -- echo held") == "held\n"
