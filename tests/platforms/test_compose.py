@@ -77,7 +77,7 @@ def test_a_rolling_update_suspends_no_lock(project):
 
 def test_work_continues_while_a_killed_node_is_down(project):
     """It then finds its old socket, and has the same process id as before."""
-    with witnessed(project, may_suspend=True) as witnesses:
+    with witnessed(project, may_suspend=True, victim="node2") as witnesses:
         project.run("docker compose kill node2")
         witnesses.wait_for_work()
         project.up()
@@ -85,7 +85,7 @@ def test_work_continues_while_a_killed_node_is_down(project):
 
 def test_a_node_that_has_lost_its_volume_joins_again(project):
     key = project.client_key()
-    with witnessed(project, may_suspend=True):
+    with witnessed(project, may_suspend=True, victim="node1"):
         project.run(
             "docker compose kill node1; docker compose rm -f node1 client-key; docker volume rm vsync_node1"
         )

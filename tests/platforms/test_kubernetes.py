@@ -82,7 +82,7 @@ def test_an_evicted_pod_drains_and_the_budget_refuses_a_second_eviction(cluster)
     work = (
         "dlm run --no-keep job -- sh -c 'touch /run/vsync/busy; while [ -e /run/vsync/busy ]; do sleep 0.1; done'"
     )
-    with witnessed(cluster), ThreadPoolExecutor() as pool:
+    with witnessed(cluster, victim="vsync-2.vsync"), ThreadPoolExecutor() as pool:
         job = pool.submit(cluster.attempt_in, "vsync-2", work)
         eventually(lambda: not cluster.attempt_in("vsync-2", "ls /run/vsync/busy").returncode, "the job")
         assert evict("vsync-2").returncode == 0
@@ -95,7 +95,7 @@ def test_an_evicted_pod_drains_and_the_budget_refuses_a_second_eviction(cluster)
 
 def test_the_first_pod_loses_its_volume_and_joins_again(cluster):
     holder = cluster.holder()
-    with witnessed(cluster):
+    with witnessed(cluster, victim="vsync-0.vsync"):
         cluster.run("kubectl delete persistentvolumeclaim/state-vsync-0 pod/vsync-0")
         cluster.wait_until_ready()
     assert "cluster_joined" in cluster.output("vsync-0")
@@ -105,7 +105,7 @@ def test_the_first_pod_loses_its_volume_and_joins_again(cluster):
 def test_work_continues_while_a_machine_has_no_power(cluster):
     name, pod = next((name, pod) for name, pod in cluster.pods().items() if pod["spec"]["nodeName"] != SAFE_MACHINE)
     machine, before = cluster.machines[pod["spec"]["nodeName"]], cluster.restarts()[name]
-    with witnessed(cluster, may_suspend=True) as witnesses:
+    with witnessed(cluster, may_suspend=True, victim=f"{name}.vsync") as witnesses:
         machine.power_off()
         witnesses.wait_for_work()
         machine.power_on()

@@ -66,7 +66,7 @@ def test_only_a_hung_daemon_fails_the_liveness_probe(cluster):
         return [each["reason"] for each in events if "liveness probe" in each["message"].lower()]
 
     pods = cluster.pods()
-    with witnessed(cluster, may_suspend=True) as witnesses:
+    with witnessed(cluster, may_suspend=True, victim="vsync-2.vsync") as witnesses:
         cluster.signal("vsync-1", "metrics", "SIGSTOP")
         cluster.signal("vsync-2", "vsyncd", "SIGSTOP")
         witnesses.wait_for_work()

@@ -26,12 +26,12 @@ def faults(events, may_suspend):
 
 
 class Witnesses:
-    def __init__(self, platform, may_suspend):
+    def __init__(self, platform, may_suspend, victim):
         self._platform, self._may_suspend = platform, may_suspend
         trial = f"witness-{secrets.token_hex(3)}"
         self.names = [f"{trial}-{each}" for each in "ab"]
-        for name in self.names:
-            platform.start_program(name, "python3", "-c", PROGRAM, trial, name)
+        for name, preferred in zip(self.names, ([victim] if victim else [], []), strict=True):
+            platform.start_program(name, "python3", "-c", PROGRAM, trial, name, *preferred)
 
     def events(self):
         """Return all events so far. Fail if they show a fault."""
@@ -63,9 +63,12 @@ class Witnesses:
 
 
 @contextlib.contextmanager
-def witnessed(platform, may_suspend=False):
-    """Two programs use locks before, during and after the block. Neither may lose its permanent lock."""
-    witnesses = Witnesses(platform, may_suspend)
+def witnessed(platform, may_suspend=False, victim=None):
+    """Two programs use locks before, during and after the block. Neither may lose its permanent lock.
+
+    ``victim`` is the host name of the node that the block disturbs. One of the programs connects to it.
+    """
+    witnesses = Witnesses(platform, may_suspend, victim)
     try:
         witnesses.wait_for_work()
         yield witnesses

@@ -1,6 +1,6 @@
 """A program for a container: it holds one lock all the time, takes turns on another, and prints what it sees.
 
-    python3 witness.py TRIAL NAME
+    python3 witness.py TRIAL NAME [PREFERRED_NODE]
 
 All containers share the machine's monotonic clock, so the times of different witnesses can be compared.
 """
@@ -53,7 +53,10 @@ def watch(work, locks):
 
 if __name__ == "__main__":
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
-    client = dlm.Client(patience=None)
+    url = os.environ["VSYNC_URL"]
+    if sys.argv[3:]:
+        url = url.replace("//", f"//{sys.argv[3]},") + "?order=listed"
+    client = dlm.Client(url, patience=None)
     for each in (take_turns, hold):
         threading.Thread(target=watch, args=(each, client)).start()
     signal.pause()
