@@ -23,6 +23,7 @@ state_dir = "/var/lib/vsync/node"
 [timing]
 keep_ms = 11000
 """
+OPTIONS = {"delta": "vsync_options=\"['--no-vote']\""}
 
 
 class Site:
@@ -39,7 +40,7 @@ class Site:
     def add(self, name):
         self.hosts[name] = self._new_host(name)
         rows = [
-            f"{name} ansible_host=10.0.0.{number} nsenter_pid={host.pid}\n"
+            f"{name} ansible_host=10.0.0.{number} nsenter_pid={host.pid} {OPTIONS.get(name, '')}\n"
             for number, (name, host) in enumerate(self.hosts.items(), 1)
         ]
         variables = f"[vsync:vars]\nvsync_config={self.folder}/vsyncd.toml\n"

@@ -123,7 +123,10 @@ class SimMember(Process):
         ring, world = self._ring, self._world
         if standing.node_list.is_managed:
             cause = self._cause(standing, Draft(ring.stores[digest], beside))
-            ring.member_rules.causes[digest] = self.daemon, cause
+            ring.member_rules.causes[digest, beside.node if beside and beside.kind == "set" else 0] = (
+                self.daemon,
+                cause,
+            )
             world.met["votes proposed"] += beside is not None and beside.kind == "set"
             world.trace(self.daemon.host, f"proposes {cause}", beside.text() if beside else "")
         ring.store_rules.proposed(standing.node_list.key_store, digest, standing.present)

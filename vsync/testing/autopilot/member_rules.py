@@ -48,7 +48,8 @@ class MemberRules:
         self.expelled: set[Identity] = set()  #: by an operator
         self.votes = VoteRules(ring)
         self._ring, self._plan, self._first = ring, ring.world.plan, first
-        self.causes: dict[bytes, tuple[Daemon, str | Entry]] = {}  #: by the digest of a draft
+        #: By the digest of a draft, and the node whose votes it sets or 0. Two members can make the same key store.
+        self.causes: dict[tuple[bytes, int], tuple[Daemon, str | Entry]] = {}
         self._announced: set[Member] = set()
         self._resigned: set[Identity] = set()
         self._revoked: list[ClusterKey] = []
@@ -86,6 +87,8 @@ class MemberRules:
     def _changed(self, before: NodeList, after: NodeList) -> None:
         gone, world = identities(before) - identities(after), self._ring.world
         self.votes.by_operator &= set(after.nodes)
+        kept = identities(before) & identities(after)
+        key = after.key_store, next((n for n, _ in kept if before.votes[n] != after.votes[n]), 0)
         if before.key_store == after.key_store:
             voters = identities(after) - self._resigned
             self.votes.by_operator |= {n for n, _ in voters if after.votes[n] > before.votes.get(n, 1)}
@@ -94,8 +97,8 @@ class MemberRules:
             }
             self.expelled |= gone
             world.met["in force: removal by an operator"] += len(gone)
-        elif after.key_store in self.causes:
-            daemon, cause = self.causes[after.key_store]
+        elif key in self.causes:
+            daemon, cause = self.causes[key]
             world.met[f"in force: {cause}{', which retires a node' if gone else ''}"] += 1
             if isinstance(cause, Entry):
                 cause.disk.has_history = True

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.mutation import fails_with, reverted
 from tests.vsync.management.autopilot.cluster import AFTER_MS, Cluster
 from vsync.errors import RequestFailed
 from vsync.keystore.contents import KeyStore
@@ -90,6 +91,7 @@ def test_it_gets_no_vote_after_an_automatic_removal(cluster, resigns):
     assert not gets_a_vote(cluster, 5)
 
 
+@fails_with(reverted(rules._without_resignation, " or non_voters.never_votes(node_list, store, who)", ""))
 def test_it_gets_no_vote_if_it_restarts_after_it_has_resigned(cluster):
     cluster.announce(4)
     assert cluster.resign(4)
