@@ -165,10 +165,8 @@ class JoinRequests(Target):
         valid += [("standing", {}), ("leave", {"node": 3, "added": 1})]
         valid += [("move", {"node": 3, "added": 1, "after": bytes(8), "addresses": ["a:1", "b:1", "c:1"]})]
         seeker = {"host": b"h", "was": (3, 1)}
-        valid += [
-            ("hello", seeker),
-            ("enter", seeker | {"name": "d", "addresses": ["d:1"], "cluster": PLAIN.cluster}),
-        ]
+        entry = seeker | {"name": "d", "addresses": ["d:1"], "cluster": PLAIN.cluster}
+        valid += [("hello", seeker), ("enter", entry), ("enter_without_vote", entry)]
         assert {verb for verb, _ in valid} == set(messages.SHAPES)
         self.seeds = [messages.Request(verb, bytes(16), args).encode() for verb, args in valid]
         self.sweep, self.nodes = _swept(self.seeds), managed_list(1, 1, 1)
