@@ -11,15 +11,15 @@ from tests.platforms.rig import PROGRAMS, Sandbox, eventually, sealed_rig
 
 MACHINES = 3
 VOLUMES = 12  #: a released volume is not used again
-#: The cache is that of kubeadm up to Kubernetes 1.30, for which the manifest delays its readiness probe.
+DNS_CACHE_S = 30  #: as kubeadm configures it up to Kubernetes 1.30
 ZONE = """cluster.local {{
     bind {address}
     errors
     kubernetes {{
         kubeconfig {kubeconfig} rig
-        ttl 30
+        ttl {seconds}
     }}
-    cache 30
+    cache {seconds}
 }}
 """
 CONTAINERD = """version = 2
@@ -81,7 +81,7 @@ def start_control_plane(rig):
     rig.start("scheduler", f"exec kube-scheduler {options}")
     options += " --root-ca-file=tls.crt --service-account-private-key-file=tls.key --flex-volume-plugin-dir=flex"
     rig.start("controllers", f"exec kube-controller-manager {options}")
-    rig.serve_names(ZONE.format(address=rig.gateway, kubeconfig=rig.env["KUBECONFIG"]))
+    rig.serve_names(ZONE.format(address=rig.gateway, kubeconfig=rig.env["KUBECONFIG"], seconds=DNS_CACHE_S))
 
 
 def new_volume(rig, name):

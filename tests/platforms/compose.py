@@ -52,7 +52,7 @@ class Project(Installation):
 
     def log(self, name):
         """Return the output of the container's current process."""
-        since = f"$(docker inspect --format '{{{{.State.StartedAt}}}}' {container(name)})"
+        since = f"$(docker inspect --format '{{{{.State.FinishedAt}}}}' {container(name)})"
         return self.rig.attempt(f"docker logs --since {since} {container(name)} 2>&1").stdout
 
     def working(self):

@@ -31,18 +31,22 @@ class Installation:
         output = self.attempt_in(self.first_node, "vsync nodes --json").stdout
         return {row["name"]: (row["state"], row["votes"]) for row in json.loads(output or "{}").get("nodes", ())}
 
+    def findings(self):
+        """Return the level of each finding of ``vsync check``, by its code."""
+        output = self.attempt_in(self.first_node, "vsync check --json").stdout
+        return {each["code"]: each["level"] for each in json.loads(output)["findings"]}
+
     def wait_for_voters(self, names):
         """Wait until exactly these nodes exist and vote, and ``vsync check`` finds nothing critical."""
-
-        def is_sound():
-            findings = json.loads(self.attempt_in(self.first_node, "vsync check --json").stdout)["findings"]
-            return all(each["level"] != "critical" for each in findings)
-
         eventually(lambda: self.nodes() == dict.fromkeys(names, ("member", 1)), "the voters")
-        eventually(is_sound, "a check without a critical finding")
+        eventually(lambda: "critical" not in self.findings().values(), "a check without a critical finding")
 
     def holder(self, after=0):
         """Wait until one replica of the application works with a higher fence. Return its name and that fence."""
-        eventually(lambda: any(fence > after for fence in self.working().values()), "the application")
-        (only,) = self.working().items()
+
+        def working():
+            found = self.working()
+            return max(found.values(), default=0) > after and found
+
+        (only,) = eventually(working, "the application").items()
         return only

@@ -64,6 +64,16 @@ class Manifests(Installation):
     def attempt_in(self, pod, command):
         return self.rig.attempt(f"kubectl exec {pod} -- {command}")
 
+    def is_live(self, name):
+        """Run the pod's liveness probe now. The kubelet would need a minute to show its opinion."""
+        command = self.pods()[name]["spec"]["containers"][0]["livenessProbe"]["exec"]["command"]
+        return self.attempt_in(name, shlex.join(command)).returncode == 0
+
+    def hosts_file(self, name):
+        """Return the file that the pod sees as ``/etc/hosts``."""
+        pod = self.pods()[name]
+        return self.rig.path(f"{pod['spec']['nodeName']}/lib/kubelet/pods/{pod['metadata']['uid']}/etc-hosts")
+
     def signal(self, name, container, signal):
         """Send a signal to process 1 of a container. From within its own namespace, it would ignore SIGSTOP."""
         pod = self.pods()[name]

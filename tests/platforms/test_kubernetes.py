@@ -5,7 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.platforms.cluster import kubernetes_cluster
+from tests.packages.support import commands_of
+from tests.platforms.cluster import DNS_CACHE_S, kubernetes_cluster
 from tests.platforms.installation import printed
 from tests.platforms.kubernetes import PODS, SAFE_MACHINE, Manifests, is_ready
 from tests.platforms.rig import eventually, remains
@@ -58,11 +59,16 @@ def test_the_other_worker_takes_over(cluster):
     cluster.holder(after=fence)
 
 
-def test_a_rolling_update_suspends_no_lock(cluster):
+def test_a_rolling_update_with_a_new_join_secret_suspends_no_lock(cluster):
+    """The pod that later loses its volume joins with this secret."""
+    create_secret, _, wait_for_update = commands_of("kubernetes.md", "Start").splitlines()
     holder, pods = cluster.holder(), cluster.pods()
     with witnessed(cluster):
-        cluster.run("sed -i 's/memory: 512Mi/memory: 600Mi/' configs/kubernetes/vsync.yaml")
-        cluster.update()
+        cluster.run(f"kubectl delete secret vsync-join; {create_secret}")
+        cluster.run(f"{printed('kubernetes.md', 'kubectl rollout restart')}; {wait_for_update}")
+        assert "join_secret_differs" in cluster.findings()
+        cluster.run_in("vsync-0", printed("kubernetes.md", "vsync autopilot set --secret"))
+        eventually(lambda: "join_secret_differs" not in cluster.findings(), "the new secret")
     assert all(pod["metadata"]["uid"] != pods[name]["metadata"]["uid"] for name, pod in cluster.pods().items())
     assert cluster.holder() == holder
     cluster.wait_until_ready()
@@ -88,8 +94,26 @@ def test_an_evicted_pod_drains_and_the_budget_refuses_a_second_eviction(cluster)
         assert evict("vsync-2").returncode == 0
         assert "disruption budget" in evict("vsync-1").stderr
         eventually(lambda: not is_marked_ready(), "a draining pod that is not ready")
+        assert cluster.is_live("vsync-2")
         cluster.attempt_in("vsync-2", "rm /run/vsync/busy")
         assert job.result().returncode == 0
+        cluster.wait_until_ready()
+
+
+def test_a_new_pod_is_not_ready_while_one_node_may_still_have_its_old_address(cluster):
+    """The name server of that node lags, so only one of the two other nodes reaches the new pod."""
+
+    def new_pod():
+        return cluster.pods().get("vsync-2", {"status": {}})
+
+    hosts = cluster.hosts_file("vsync-0")
+    fresh = hosts.read_text()
+    with witnessed(cluster, victim="vsync-0.vsync"):
+        hosts.write_text(f"{fresh}{new_pod()['status']['podIP']} vsync-2.vsync\n")
+        cluster.run("kubectl delete pod vsync-2")
+        eventually(lambda: new_pod()["status"].get("podIP"), "the new address")
+        remains(lambda: not is_ready(new_pod()), "the update would continue too early", DNS_CACHE_S)
+        hosts.write_text(fresh)
         cluster.wait_until_ready()
 
 

@@ -1,6 +1,7 @@
 """An upgrade, a rollback, the liveness probe and scaling under real kubelets, with IPv6."""
 
 import json
+from functools import partial
 
 import pytest
 
@@ -81,6 +82,11 @@ def test_only_a_hung_daemon_fails_the_liveness_probe(cluster):
 
 def test_a_cluster_that_was_founded_with_five_pods_keeps_its_quorum_while_it_shrinks(cluster):
     """Its founders get random ids, so any three of them vote."""
+
+    def may_continue(removed_pod):
+        nodes = cluster.nodes()
+        return nodes.get(removed_pod, ("",))[0] == "absent" and list(nodes.values()).count(("member", 1)) == 3
+
     cluster.run(f"""
         kubectl delete --cascade=foreground -f configs/kubernetes/worker.yaml -f {MANIFEST}
         kubectl delete secret/worker secret/vsync-join; kubectl delete persistentvolumeclaim --all
@@ -91,11 +97,11 @@ def test_a_cluster_that_was_founded_with_five_pods_keeps_its_quorum_while_it_shr
     eventually(
         lambda: sorted(cluster.nodes().values()) == [("member", 0)] * 2 + [("member", 1)] * 3, "five members"
     )
-    print("before:", cluster.nodes())
+    print("after the founding:", cluster.nodes())
     with witnessed(cluster):
         for count in (4, 3):
             cluster.run(f"kubectl scale statefulset/vsync --replicas={count}")
-            eventually(lambda pod=f"vsync-{count}": cluster.nodes().get(pod) == ("absent", 0), "an absent pod")
+            eventually(partial(may_continue, f"vsync-{count}"), "the condition of the manual")
     assert [name for name, row in sorted(cluster.nodes().items()) if row == ("member", 1)] == PODS
 
 
@@ -111,4 +117,5 @@ def test_two_empty_volumes_and_a_pod_without_an_address_found_no_second_cluster(
     eventually(
         lambda: all("vsync-0.vsync:7410 cannot be resolved" in cluster.output(pod) for pod in new), "the wait"
     )
+    assert all(map(cluster.is_live, new))
     assert not any("cluster_founded" in cluster.output(pod) for pod in new)
