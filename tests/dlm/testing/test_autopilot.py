@@ -95,7 +95,7 @@ def check_declared_wait(hosts, *declared):
     times = tuple((lease * 1_000_000, keep * 1_000_000) for lease, keep in declared)
     for seed in 8, 16:
         plan = replace(draw(seed), expect=hosts, seeds=hosts, others=0, reckless=False, split_seeds=False)
-        outcome = run_seed(replace(plan, declared=times, founding_faults=("kill", "partition")), Locks)
+        outcome = run_seed(replace(plan, no_vote=0, declared=times, founding_faults=("kill", "partition")), Locks)
         assert outcome.rule != "AUTO-WAIT"
         if outcome.rule or not outcome.met["locks granted"]:
             pytest.fail(outcome.text)
