@@ -49,11 +49,12 @@ from vsync.errors import ConfigError, VsyncError
 from vsync.helpers.logs import configure, get_logger, print_error
 from vsync.helpers.text import one_line
 from vsync.ipc.portability import require_linux
-from vsync.keystore.folder import Folder
+from vsync.keystore.folder import Folder, StoredNode
 from vsync.keystore.wishes import FILE as WISHES_FILE
 from vsync.keystore.wishes import Wishes
 from vsync.runtime.process_setup import set_up_process
 from vsync.runtime.reload import reload, reload_log_settings
+from vsync.runtime.stored_record import record_of
 from vsync.runtime.systemd import Systemd
 from vsync.runtime.thread import LaunchSettings, NodeThread
 from vsync.status.lifecycle import Command, HostState, Names, decide
@@ -164,39 +165,53 @@ def _refuse_new_host(config: str) -> None:
 
 
 def _refuse_clone(settings: Settings, config: str) -> None:
-    """Raise ``ConfigError`` if this node runs on another host. A copy of the only voter would be primary, too.
+    """Raise ``ConfigError`` if this node runs on another host.
 
-    The start does not wait for a slow name server. The check is repeated when its answers arrive.
+    The check is repeated when a slow name server answers. The start waits for that only if a clone could have a
+    quorum by itself, because it would grant the same locks as the original.
     """
-    names = HostNames()
+    names, state_dir = HostNames(), settings.daemon.state_dir
+    stored = Folder(state_dir).read() if settings.managed else None
+    if stored is None or not _is_in_doubt(settings, stored, config, names):
+        return
 
     def check_again() -> None:
-        while names.wait_for_skipped():
-            try:
-                _check_clone(settings, config, names)
-            except ConfigError as e:
-                print_error(f"vsyncd: {e}")
-                _exit_immediately()  # a graceful stop would say goodbye in the name of the original
+        while names.wait_for_skipped() and _is_in_doubt(settings, stored, config, names):
+            pass
 
-    _check_clone(settings, config, names)
-    if names.skipped:
-        threading.Thread(target=check_again, name="vsync-clone-check", daemon=True).start()
+    def check_while_running() -> None:
+        try:
+            check_again()
+        except ConfigError as e:
+            print_error(f"vsyncd: {e}")
+            _exit_immediately()  # a graceful stop would say goodbye in the name of the original
+
+    if _may_have_quorum_alone(settings, stored):
+        print_error("vsyncd: waiting for the name server, to check that this host is not a clone")
+        check_again()
+    else:
+        threading.Thread(target=check_while_running, name="vsync-clone-check", daemon=True).start()
 
 
-def _check_clone(settings: Settings, config: str, names: HostNames) -> None:
-    stored = Folder(settings.daemon.state_dir).read() if settings.managed else None
-    if stored is None:
-        return
+def _may_have_quorum_alone(settings: Settings, stored: StoredNode) -> bool:
+    nodes = record_of(settings.daemon.state_dir, stored).node_list or stored.node_list
+    own, policy = nodes.votes.get(stored.node, 0), (nodes.settings or settings.cluster).quorum.policy
+    return own > 0 and (policy != "majority" or 2 * own >= sum(nodes.votes.values()))
+
+
+def _is_in_doubt(settings: Settings, stored: StoredNode, config: str, names: HostNames) -> bool:
+    """Return true if a name that has no answer yet could reveal a clone. Raises ``ConfigError`` for a clone."""
     others = [address for peer in stored.node_list.peers if peer != stored.own for address in peer.addresses]
     for address in others:  # all lookups share one wait
         names.ask(address)
     if not may_be_elsewhere(settings.transport.listen, stored.own, names.resolve):
-        return
+        return False
     from vsync.management.inquiry import ask_nodes, runs_elsewhere
 
     is_clone = runs_elsewhere(stored, ask_nodes(stored, names.resolve(others)), names.resolve)
     state = HostState.CLONED if is_clone else HostState.RENUMBERED
     decide(Command.DAEMON, state, Names(stored.own.name, option=directory_option(config)))
+    return bool(names.skipped)
 
 
 class _Host:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+import dlm
 from tests.vsync.runtime.seeds.loopback import SECRET
 from tests.waiting import until
 from vsync.client.probe import probe
@@ -44,6 +45,7 @@ class Host:
         folder.mkdir()
         site = SITE.format(helper=str(Path(__file__).with_name("slow_names.py")), names=str(folder))
         (folder / "sitecustomize.py").write_text(site + ELSEWHERE * is_elsewhere)
+        self.seeds = [self.address]
         self.env = os.environ | {"PYTHONPATH": str(folder), "VSYNC_SECRET": SECRET}
 
     def answer(self):
@@ -58,7 +60,8 @@ class Host:
             self.process = subprocess.Popen([sys.executable, *words], env=self.env, stderr=log)
 
     def up(self):
-        options = f"--address={self.address}", f"--seeds={self.address}", "--listen=0.0.0.0", "--expect=1"
+        cluster = f"--seeds={','.join(self.seeds)}", f"--expect={len(self.seeds)}"
+        options = f"--address={self.address}", "--listen=0.0.0.0", f"--name={self.folder.name}", *cluster
         self.start("-m", "vsync", "up", "--foreground", f"--dir={self.node}", *options)
 
     @property
@@ -67,6 +70,10 @@ class Host:
 
     def status(self):
         return probe(self.node / "vsyncd.sock", patience=10).status
+
+    def voters(self):
+        status = self.status()
+        return status and sum(bool(row["votes"]) for row in status["nodes"])
 
     def serves(self):
         until(lambda: self.process.poll() is not None or self.status(), "the socket", 40)
@@ -79,18 +86,23 @@ class Host:
 
 
 @pytest.fixture
-def hosts():
-    """Return a running node, and a host without files."""
+def hosts(request):
+    """Return a running node, and a host without files. The cluster has three voters, unless the test says less."""
     with tempfile.TemporaryDirectory() as folder:  # short enough for a socket
-        (port,) = free_ports(1)
+        port, *others = free_ports(getattr(request, "param", 3))
         both = Host(Path(folder, "a"), port), Host(Path(folder, "b"), port, is_elsewhere=True)
+        nodes = [both[0], *(Host(Path(folder, f"n{other}"), other) for other in others)]
+        for node in nodes[1:]:
+            node.address = node.address.replace("a.test", "127.0.0.1")
         try:
-            both[0].answer()
-            both[0].up()
-            assert both[0].serves(), both[0].log
+            for node in nodes:
+                node.seeds = [each.address for each in nodes]
+                node.answer()
+                node.up()
+            until(lambda: both[0].voters() == len(nodes), "the founding", 60)
             yield both
         finally:
-            for host in both:
+            for host in (*nodes, both[1]):
                 host.kill()
 
 
@@ -121,13 +133,32 @@ def test_a_silent_name_server_does_not_block_vsync_start(stopped):
         run([sys.executable, "-m", "vsync", "stop", f"--dir={stopped.node}"])
 
 
-@pytest.mark.parametrize("is_late", [False, True], ids=["prompt", "late"])
-def test_a_clone_is_refused_as_soon_as_its_name_resolves(hosts, is_late):
-    original, clone = hosts
+def copy(original, clone):
+    """Return the configuration file of the clone."""
     shutil.copytree(original.node, clone.node, ignore=shutil.ignore_patterns("vsyncd.sock*"))
     config = clone.node / "vsyncd.toml"
     text = config.read_text().replace(str(original.node), str(clone.node))
     config.write_text(text.replace(original.address.replace("a.test", "0.0.0.0"), f"0.0.0.0:{free_ports(1)[0]}"))
+    return config
+
+
+@pytest.mark.parametrize("hosts", [1], indirect=True)
+def test_a_clone_of_the_only_voter_grants_nothing_while_its_name_is_slow(hosts):
+    original, clone = hosts
+    clone.start("-m", "vsync.daemon", f"--config={copy(original, clone)}")
+    until(lambda: "waiting for the name server" in clone.log or clone.status(), "the check", 40)
+    with dlm.Client(original.node / "vsyncd.sock") as locks, locks.lock("x"):
+        run = [sys.executable, "-m", "dlm", "run", f"--url={clone.node}/vsyncd.sock", "--wait=6s", "x", "true"]
+        assert subprocess.run(run, timeout=60, check=False).returncode == 4, "two holders"
+    clone.answer()
+    assert clone.process.wait(60) == 1
+    assert "runs on another host" in clone.log
+
+
+@pytest.mark.parametrize("is_late", [False, True], ids=["prompt", "late"])
+def test_a_clone_is_refused_as_soon_as_its_name_resolves(hosts, is_late):
+    original, clone = hosts
+    config = copy(original, clone)
     if not is_late:
         clone.answer()
     clone.start("-m", "vsync.daemon", f"--config={config}")

@@ -8,13 +8,12 @@ from itertools import chain
 
 from vsync.config.addresses import is_local
 from vsync.config.file import listen_addresses
-from vsync.errors import StateDirectoryError
 from vsync.keystore.folder import StoredNode
 from vsync.management.inquiry import Answer, ask_nodes, runs_elsewhere
 from vsync.node_list import NodeList, Peer
 from vsync.ring.membership.peers import names_successor
 from vsync.ring.state_record import StateRecord
-from vsync.runtime.state_directory import StateReader
+from vsync.runtime.stored_record import record_of
 from vsync.setup.former import node_of_file
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon
@@ -62,7 +61,7 @@ def survey(place: Place, new_addresses: Sequence[str] = (), ask: bool = True, is
         if place.has_seeds:
             return Host(HostState.WAITING, names)
         return Host(HostState.WIPED if place.config.exists() else HostState.NEW, names)
-    record = _record(place, stored)
+    record = record_of(place.state_dir, stored)
     newest = record.node_list or stored.node_list
     own_list = newest if newest.peer(stored.node) else stored.node_list
     others = [address for peer in newest.peers if peer.node != stored.node for address in peer.addresses]
@@ -78,15 +77,6 @@ def survey(place: Place, new_addresses: Sequence[str] = (), ask: bool = True, is
     )
     removal = _removal(host, stored.own, record, newest)
     return replace(host, state=removal or _state_of_node(place, host, stored, record, ask))
-
-
-def _record(place: Place, stored: StoredNode) -> StateRecord:
-    """A damaged record counts as empty, because a command may be about to replace it. The daemon refuses it."""
-    try:
-        data = StateReader(place.state_dir, stored.cluster, stored.node).read_record()
-        return StateRecord(0) if data is None else StateRecord.decode(data)
-    except (StateDirectoryError, ValueError):
-        return StateRecord(0)
 
 
 def _removal(host: Host, own: Peer, record: StateRecord, known: NodeList) -> HostState | None:
