@@ -122,7 +122,7 @@ def load_site(file: str, all_keys: bool = True) -> Site:
         _key_files(cluster)
         cluster.end()
         own_peer(root, (_NEW_NODE,), _NEW_NODE.node)
-        _daemon(root.table("daemon"), _NEW_NODE.name)
+        _daemon(root, _NEW_NODE.name)
         _timers(root.table("timing"), INIT_SETTINGS.timing)
         _rules(root, INIT_SETTINGS, True)
         read_groups(root.table("group"))
@@ -189,7 +189,7 @@ def load_keys(file: str) -> Keys:
 def load_daemon(file: str, node: str | None) -> DaemonConfig:
     """Return ``[daemon]`` of a file whose keys and settings may be wrong. Raises ``ConfigError``."""
     root = _root(file)
-    return _daemon(root.table("daemon"), _own_name(root, node))
+    return _daemon(root, _own_name(root, node))
 
 
 def local_daemon(file: str) -> DaemonConfig:
@@ -199,7 +199,7 @@ def local_daemon(file: str) -> DaemonConfig:
     except ConfigError:
         root = _root(file)
         for peer in read_peers(root):
-            if Folder((daemon := _daemon(root.table("daemon"), peer.name)).state_dir).exists():
+            if Folder((daemon := _daemon(root, peer.name)).state_dir).exists():
                 return daemon
         raise
 
@@ -255,7 +255,7 @@ def _settings(
     name = cluster.name("name")
     _kind(cluster)  # before the nodes, whose keys depend on it
     own_name = _own_name(root, node)
-    daemon = _daemon(root.table("daemon"), own_name)
+    daemon = _daemon(root, own_name)
     if state_dir:
         daemon = replace(daemon, state_dir=_expand(os.fspath(state_dir), own_name))
     stored = _stored(root, name, daemon.state_dir)
@@ -416,12 +416,12 @@ def _quorum(table: Section, default: QuorumConfig) -> QuorumConfig:
         table.fail("", str(e))
 
 
-def _daemon(table: Section, node: str) -> DaemonConfig:
-    default = DaemonConfig()
+def _daemon(root: Section, node: str) -> DaemonConfig:
+    table, default = root.table("daemon"), DaemonConfig()
     usual = {"state_dir": str(default.state_dir), "socket": str(default.socket), "runtime_dir": "", "log_file": ""}
     texts = {key: _path(table, key, text) for key, text in usual.items()}
     written = {key: _expand(text, node) for key, text in texts.items() if text or usual[key]}
-    base = base_of(table, written)
+    base = base_of(table, written, lists_nodes=bool(root.tables("nodes")))
     paths = {key: anchored(base, path) for key, path in written.items()}
     if len(os.fsencode(paths["socket"])) > MAX_SOCKET_PATH and not written["socket"].is_absolute():
         paths["socket"] = Path(os.path.relpath(paths["socket"]))  # a short name must work in a deep directory

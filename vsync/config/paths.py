@@ -2,6 +2,7 @@
 
 Up to release 0.5.0 they began in the working directory, which is ``/`` under systemd and ``vsync start``. A node
 that has left files there keeps that base, because an empty state directory would lack its rings and leases.
+So does every file with ``[[nodes]]``, because scripts start new nodes from it in directories of their choice.
 """
 
 from __future__ import annotations
@@ -30,10 +31,14 @@ def possible_bases(file: str) -> list[Path]:
     return [*bases, Path("/")]
 
 
-def base_of(table: Section, paths: Mapping[str, Path]) -> Path | None:
+def base_of(table: Section, paths: Mapping[str, Path], lists_nodes: bool) -> Path | None:
     """Return the base of these paths, or ``None`` if all are absolute. Raises ``ConfigError`` if it is in doubt."""
     relative = {key: path for key, path in paths.items() if not path.is_absolute()}
     if not relative:
+        return None
+    if lists_nodes:
+        with contextlib.suppress(FileNotFoundError):  # it was deleted
+            return Path.cwd()
         return None
     traces = [f"{path}{ending}" for key, path in relative.items() for ending in _TRACES.get(key, ())]
     if not traces and "log_file" in relative:  # otherwise it proves nothing, because a shell may have created it

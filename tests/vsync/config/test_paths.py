@@ -1,4 +1,4 @@
-"""Relative paths of ``[daemon]`` begin at the file, but a node of 0.5.0 keeps those of its working directory."""
+"""Relative paths of a managed host begin at the file, but what worked in 0.5.0 keeps the working directory."""
 
 import os
 from pathlib import Path
@@ -10,6 +10,7 @@ from vsync.errors import ConfigError
 from vsync.runtime.reload import needs_restart
 
 STATIC = '[cluster]\nname = "x"\n[[nodes]]\nid = 1\nname = "a"\naddress = "127.0.0.1:1"\n[daemon]\n'
+MANAGED = '[cluster]\nname = "x"\n[node]\nname = "a"\n[daemon]\n'
 PATHS = {"state_dir": "./{node}.state", "socket": "s", "runtime_dir": "run", "log_file": "log"}
 
 
@@ -21,14 +22,14 @@ def places(tmp_path_factory, monkeypatch):
     return etc, work
 
 
-def write(directory, **paths):
+def write(directory, head=MANAGED, **paths):
     file = directory / "vsyncd.toml"
-    file.write_text(STATIC + "".join(f'{key} = "{text}"\n' for key, text in (PATHS | paths).items()))
+    file.write_text(head + "".join(f'{key} = "{text}"\n' for key, text in (PATHS | paths).items()))
     return file
 
 
 def paths_of(file):
-    daemon = load(file).daemon
+    daemon = load_daemon(str(file), None)
     return [getattr(daemon, key) for key in PATHS]
 
 
@@ -45,11 +46,20 @@ def test_paths_begin_at_the_file(places):
     etc, work = places
     leave(work / "log")
     assert paths_of(write(etc)) == paths_of(os.path.relpath(etc / "vsyncd.toml")) == within(etc)
-    assert load(write(etc, state_dir="../up")).daemon.state_dir == etc.parent / "up"
+    assert paths_of(write(etc, state_dir="../up"))[0] == etc.parent / "up"
+
+
+@pytest.mark.parametrize("has_neighbour", [False, True])
+def test_a_file_that_lists_its_nodes_keeps_the_working_directory(places, has_neighbour):
+    """A script may start each node of one file in a new directory, and a container in its volume."""
+    etc, work = places
+    if has_neighbour:
+        leave(etc / "s.lock")
+    assert paths_of(write(etc, STATIC)) == within(work)
 
 
 def test_paths_of_the_command_line_begin_at_the_working_directory(places):
-    assert load(write(places[0]), state_dir="other").daemon.state_dir.absolute() == places[1] / "other"
+    assert load(write(places[0], STATIC), state_dir="other").daemon.state_dir.absolute() == places[1] / "other"
 
 
 @pytest.mark.parametrize("trace", ["a.state/record", "a.state/pledge", "a.state/key_store", "a.state.used"])
@@ -63,22 +73,22 @@ def test_a_node_of_0_5_0_keeps_the_paths_in_its_working_directory(places, trace)
 def test_a_node_that_0_5_0_started_in_the_root_directory_is_found_from_anywhere(places):
     etc, work = places
     leave(work / "state/record")
-    assert load(write(etc, state_dir=str(work / "state")[1:])).daemon.state_dir == work / "state"
+    assert paths_of(write(etc, state_dir=str(work / "state")[1:]))[0] == work / "state"
 
 
 def test_a_socket_or_a_log_of_0_5_0_stays_beside_an_absolute_state_directory(places):
     etc, work = places
     leave(work / "s.lock")
     leave(work / "log")
-    assert load(write(etc, state_dir="/state")).daemon.socket == work / "s"
-    assert load(write(etc, state_dir="/state", socket="/s")).daemon.log_file == work / "log"
+    assert paths_of(write(etc, state_dir="/state"))[1] == work / "s"
+    assert paths_of(write(etc, state_dir="/state", socket="/s"))[3] == work / "log"
 
 
 def test_two_states_are_refused(places):
     for directory in places:
         leave(directory / "a.state/record")
     with pytest.raises(ConfigError, match="absolute") as caught:
-        load(write(places[0]))
+        paths_of(write(places[0]))
     assert all(str(directory) in str(caught.value) for directory in places)
 
 
@@ -88,7 +98,7 @@ def test_the_state_beside_another_file_is_never_taken(places):
     write(work)
     leave(work / "a.state/record")
     with pytest.raises(ConfigError, match="absolute"):
-        load(write(etc))
+        paths_of(write(etc))
     leave(etc / "a.state/record")
     assert paths_of(write(etc)) == within(etc)
 
@@ -120,6 +130,6 @@ def test_a_short_socket_still_works_in_a_deep_directory(tmp_path, monkeypatch):
 
 
 def test_writing_the_same_paths_as_absolute_ones_needs_no_restart(places):
-    etc, _ = places
-    before = load(write(etc))
-    assert needs_restart(before, load(write(etc, **dict(zip(PATHS, within(etc), strict=True))))) == {}
+    etc, work = places
+    before = load(write(etc, STATIC))
+    assert needs_restart(before, load(write(etc, STATIC, **dict(zip(PATHS, within(work), strict=True))))) == {}
