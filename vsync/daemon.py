@@ -54,7 +54,7 @@ from vsync.keystore.wishes import FILE as WISHES_FILE
 from vsync.keystore.wishes import Wishes
 from vsync.runtime.process_setup import set_up_process
 from vsync.runtime.reload import reload, reload_log_settings
-from vsync.runtime.stored_record import record_of
+from vsync.runtime.state_directory import record_of
 from vsync.runtime.systemd import Systemd
 from vsync.runtime.thread import LaunchSettings, NodeThread
 from vsync.status.lifecycle import Command, HostState, Names, decide

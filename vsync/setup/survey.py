@@ -13,7 +13,7 @@ from vsync.management.inquiry import Answer, ask_nodes, runs_elsewhere
 from vsync.node_list import NodeList, Peer
 from vsync.ring.membership.peers import names_successor
 from vsync.ring.state_record import StateRecord
-from vsync.runtime.stored_record import record_of
+from vsync.runtime.state_directory import record_of
 from vsync.setup.former import node_of_file
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon
