@@ -110,7 +110,8 @@ class Routine:
             host.stop()
             yield gap
         yield from self._process.wait_for(lambda: not any(host.is_on for host in hosts), PATIENCE)
-        if (after := ring.member_rules.node_list.votes) != before:
+        after = ring.member_rules.node_list.votes
+        if any(after.get(node, 0) != before.get(node, 0) for node in {*before, *after}):  # a dead standby may go
             raise Violation("AUTO-STANDBY", f"a stop of all nodes has changed the votes {before} to {after}")
 
     def grow_and_shrink(self) -> Task[None]:
