@@ -48,6 +48,8 @@ def withhold_vote(standing: Standing, store: KeyStore, node: int) -> Draft | Non
         raise RequestFailed("refused", f"node {node} is leaving the cluster")
     if has_vote and standing.overridden:  # the view may be a minority
         raise RequestFailed("refused", "the quorum is overridden; run vsync check")
+    if has_vote and _is_voter_stopping(standing, store):  # it relies on this vote, and may exit at any moment
+        raise RequestFailed("busy", "a voter is stopping; repeat the command when it has stopped")
     # A vote that stands in for an absent node is needed until that node returns.
     counted = standing.present if has_vote else node_list.nodes
     _check_others(store, _possible_voters(node_list, store).intersection(counted), node)
@@ -87,6 +89,12 @@ def _note(who: Identity) -> Identity:
 
 def _has_resigned(store: KeyStore, who: Identity) -> bool:
     return store.autopilot is not None and any(row.who == who and row.resigned for row in store.autopilot.stopping)
+
+
+def _is_voter_stopping(standing: Standing, store: KeyStore) -> bool:
+    rows = store.autopilot.stopping if store.autopilot else ()
+    announced = (row.who.node for row in rows if (row.who.node, row.incarnation) in standing.processes)
+    return any(standing.node_list.votes.get(node) for node in (*standing.stopping, *announced))
 
 
 def _possible_voters(node_list: NodeList, store: KeyStore) -> set[int]:

@@ -1,5 +1,6 @@
 """Nodes that never vote, on real node lists."""
 
+import contextlib
 from dataclasses import replace
 
 import pytest
@@ -141,6 +142,24 @@ def test_a_voter_gives_its_vote_to_a_standby():
     cluster.settle()
     withhold(cluster, 1)
     assert cluster.settle()[-1] == {1: 0, 2: 1, 3: 1, 4: 1}
+
+
+@pytest.mark.parametrize("is_announced", [False, True], ids=["the stop has begun", "it is announced"])
+def test_a_voter_keeps_its_vote_while_another_voter_stops(is_announced):
+    """A rollout of the option does this. The other voter may exit before a standby has got the vote."""
+    cluster = Cluster(voters=3)
+    for node in (4, 5):
+        cluster.join(node)
+    if is_announced:
+        cluster.announce(2)
+    else:
+        cluster.stopping = (2,)
+    with contextlib.suppress(RequestFailed):
+        withhold(cluster, 1)
+    cluster.lose(2)
+    assert cluster.has_quorum
+    cluster.processes[2], cluster.stopping = 2, ()
+    assert withhold(cluster, 1)
 
 
 def stands_in(cluster):
