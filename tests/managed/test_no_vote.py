@@ -70,6 +70,13 @@ def test_joiners_and_running_members_can_be_kept_from_voting(hosts):
     until(lambda: voters(hosts, "a") == "abe", "the loss of the vote")
 
 
+def test_a_refusal_says_that_the_daemon_keeps_the_option(hosts):
+    hosts.found()
+    assert "the daemon keeps trying" in hosts.refusal("c", "up", "--seeds", hosts.address("a"), "--no-vote")
+    hosts.up_together("d")
+    until(lambda: voters(hosts, "a") == "abd", "the loss of the vote")
+
+
 def test_an_embedded_node_takes_the_option(hosts, tmp_path):
     hosts.found()
     where = {"seeds": hosts.address("a"), "address": hosts.address("d"), "state_dir": tmp_path}

@@ -11,6 +11,7 @@ import click
 from vsync.cli.host.common import listen_option, node_options, opened_place, report_node, tell
 from vsync.cli.options import EXIT_NOT_PRIMARY, daemon_options, manage, print_json, timers_option
 from vsync.client.client import connect
+from vsync.errors import RequestFailed
 from vsync.helpers.option_types import bare, time_type
 from vsync.helpers.text_table import say
 from vsync.ipc.portability import require_linux
@@ -156,7 +157,11 @@ def up(folder: str | None, foreground: bool, wait: float, as_json: bool, **optio
         return EXIT_NOT_PRIMARY if wait else 0
     if wishes.no_vote:  # the host may have been a node already, and its daemon would only log a refusal
         with connect(place.socket, "vsync") as client:
-            changed |= manage(client, "withhold_vote", node=None)["changed"]
+            try:
+                changed |= manage(client, "withhold_vote", node=None)["changed"]
+            except RequestFailed as e:
+                kept = "the daemon keeps trying until you repeat vsync up without --no-vote"
+                raise RequestFailed(e.code, f"{e}; {kept}") from None
             status = client.status()
     report_node(place, status, as_json, changed=changed, ready=True)
     return 0
