@@ -85,3 +85,21 @@ def test_going_back_by_the_changelog_loses_no_lock_and_gives_no_vote(hosts, old,
     store = hosts.answer("a")["key_store"]
     assert (hosts.votes("a"), store["votes_due"], store["autopilot"]["standbys"]) == (VOTES, [], [])
     assert {row["version"] for row in hosts.answer("a")["facts"]} == {"0.5.0"}
+
+
+def test_standbys_of_the_last_release_get_votes_before_a_stop_would_end_the_quorum(hosts, old, today):
+    hosts.use(old)
+    hosts.found(*VOTERS)
+    hosts.up_together("de", *VOTERS)
+    hosts.use(today)
+    hosts("b", "stop")
+    hosts("b", "start")
+    hosts("b", "status", "--ready", "--wait", "60s")
+    hosts.together("abcde")
+    hosts.stop("a")
+    hosts.stop("b")
+    hosts.together("cde")
+    hosts.start("b")  # its announcement has lapsed, so the old members move the votes back
+    hosts.start("a")
+    hosts.together("abcde")
+    until(lambda: hosts.votes("c") == VOTES | {"e": 0}, "the former votes")
