@@ -19,7 +19,7 @@ def test_only_ports_that_the_node_uses_are_named(transport, expected, capsys):
     status = {
         "cluster": "demo",
         "node": {"id": 1},
-        "nodes": [{"id": 1, "name": "a", "address": "127.0.0.1:7420", "member": True}],
+        "nodes": [{"id": 1, "name": "a", "address": "127.0.0.1:7420", "member": True, "votes": 1}],
         "key_store": {"votes_due": []},
         "transport": {"name": transport},
     }
