@@ -24,7 +24,7 @@ ZONE = """cluster.local {{
 """
 CONTAINERD = """version = 2
 [plugins."io.containerd.grpc.v1.cri"]
-sandbox_image = "docker.io/library/{pause}"
+sandbox_image = "{pause}"
 restrict_oom_score_adj = true
 disable_apparmor = true
 cni = {{bin_dir = "{programs}/usr/lib/cni", conf_dir = "{folder}/cni"}}
