@@ -53,9 +53,9 @@ def withhold_vote(standing: Standing, store: KeyStore, node: int) -> Draft | Non
     # A vote that stands in for an absent node is needed until that node returns.
     counted = standing.present if has_vote else node_list.nodes
     _check_others(store, _possible_voters(node_list, store).intersection(counted), node)
-    store = store.updated(node_list)
-    due = tuple(each for each in store.due if each.node != node)
-    return Draft(replace(store, due=due), Change("set", node, votes=0) if has_vote else None)
+    return Draft(
+        _left_to_operator(store.updated(node_list), node), Change("set", node, votes=0) if has_vote else None
+    )
 
 
 def entry_without_vote(node_list: NodeList, before: KeyStore, entry: Draft, has_option: bool) -> Draft:
@@ -68,7 +68,7 @@ def entry_without_vote(node_list: NodeList, before: KeyStore, entry: Draft, has_
     voters = _possible_voters(node_list, before)
     if has_option or change.node in voters:
         _check_others(before, voters, change.node)
-    return Draft(replace(store, due=tuple(each for each in store.due if each.node != change.node)), change)
+    return Draft(_left_to_operator(store, change.node), change)
 
 
 def entry_with_vote(node_list: NodeList, entry: Draft) -> Draft:
@@ -81,6 +81,14 @@ def entry_with_vote(node_list: NodeList, entry: Draft) -> Draft:
     manual = tuple(node for node in store.autopilot.manual if node != change.node)
     due = (*store.due, Due(change.node, node_list.version + 1, 0, 1))
     return Draft(replace(store, due=due, autopilot=replace(store.autopilot, manual=manual)), change)
+
+
+def _left_to_operator(store: KeyStore, node: int) -> KeyStore:
+    """No vote is due, and one that an operator gives later is no surplus. That command changes only the list."""
+    autopilot = store.autopilot
+    if autopilot is not None and autopilot.voters:
+        autopilot = replace(autopilot, manual=tuple(sorted({*autopilot.manual, node})))
+    return replace(store, due=tuple(each for each in store.due if each.node != node), autopilot=autopilot)
 
 
 def _note(who: Identity) -> Identity:

@@ -311,6 +311,8 @@ class Seeker:
         if len(node_list.packed) > MAX_BYTES - _SPARE_BYTES:
             return Wait(f"the seeds name {len(peers)} hosts, which are too many for a cluster; list fewer")
         autopilot = replace(own.autopilot, expect=max(each.expect for each in founders), voters=voters)
+        if voters:  # a vote that an operator gives them later is no surplus
+            autopilot = replace(autopilot, manual=tuple(peer.node for peer in peers if not peer.votes))
         first = StoredNode(own.cluster, 1, node_list, b"", replace(self._new_store(), autopilot=autopilot))
         return Store(Pledge(self.host, Founding(self._sees, first)))
 

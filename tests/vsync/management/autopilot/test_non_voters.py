@@ -54,6 +54,16 @@ def test_it_does_not_stand_in_for_an_absent_voter(cluster):
     assert cluster.settle()[-1] == {1: 0, 2: 1, 3: 1, 4: 0, 5: 1}
 
 
+@fails_with(reverted(non_voters._left_to_operator, "{*autopilot.manual, node}", "autopilot.manual"))
+def test_it_keeps_a_vote_that_an_operator_gives_it_just_after_its_entry():
+    """That command changes only the node list."""
+    cluster = Cluster(voters=3)
+    cluster.join(4, no_vote=True)
+    cluster.apply(Draft(cluster.store, Change("set", 4, votes=1)))
+    cluster.settle()
+    assert cluster.votes[4] == 1
+
+
 def test_it_gets_no_vote_from_voters_that_stop(cluster):
     set_voters(cluster, 3)
     for node in (5, 6):
