@@ -88,7 +88,7 @@ class Routine:
         yield 2 * SECOND
 
     def stop_voters_in_turn(self) -> Task[None]:
-        """So many voters go for good that the others have no majority. The next stop may meet a handover."""
+        """So many voters never return that the others have no majority. The next stop may meet a handover."""
         standbys = self._standbys()
         voters = [host for host in self._world.hosts.values() if host not in standbys]
         for host in self._rng.sample(voters, min((len(voters) + 1) // 2, len(standbys))):
@@ -115,7 +115,7 @@ class Routine:
             raise Violation("AUTO-STANDBY", f"a stop of all nodes has changed the votes {before} to {after}")
 
     def grow_and_shrink(self) -> Task[None]:
-        """Hosts start three at a time, and then stop for good one at a time."""
+        """Hosts start three at a time, and then stop permanently, one at a time."""
         hosts = self._world.hosts
         while len(hosts) < _LARGEST:
             new = [self._new_host(None) for _ in range(min(3, _LARGEST - len(hosts)))]
