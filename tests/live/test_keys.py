@@ -14,6 +14,10 @@ from vsync.transport.cluster_key import create_key_file
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
 
+def link_to_c(cluster):
+    return status(cluster, "a")["transport"]["links"][1]["state"]
+
+
 @pytest.mark.timing
 @pytest.mark.parametrize("theirs", ["other", "none"])
 @pytest.mark.parametrize("kind", ["zmq", "udp"])
@@ -21,6 +25,7 @@ def test_a_node_with_another_key_stays_outside_until_it_has_the_right_one(kind: 
     with LiveCluster(3, settings={"transport": kind}) as cluster:
         c = cluster["c"]
         good = c.config.read_text()
+        until(lambda: link_to_c(cluster) == "up", "c answers a ping")
         cluster.leave("c")
         cluster.wait_view("ab")
         create_key_file(cluster.folder / "other.key")
@@ -37,7 +42,7 @@ def test_a_node_with_another_key_stays_outside_until_it_has_the_right_one(kind: 
         assert [member["name"] for member in view["members"]] == ["c"]
         assert not view["primary"]
         cluster.wait_view("ab")
-        assert status(cluster, "a")["transport"]["links"][1]["state"] == "down"
+        until(lambda: link_to_c(cluster) == "down", "a has missed its pings, which are two seconds apart")
         cluster.leave("c")
         c.config.write_text(good)
         cluster.restart("c")
