@@ -67,6 +67,9 @@ def admit(standing: Standing, store: KeyStore, cluster: str, host: Mapping[str, 
     store = store.updated(node_list)
     due = store.due
     gets = row.votes if old is None else next((each.gets for each in due if each.node == node), old.votes)
+    if old is None and not gets and (autopilot := store.autopilot) is not None and autopilot.voters:
+        # A vote that an operator gives it later is no surplus.
+        store = replace(store, autopilot=replace(autopilot, manual=(*autopilot.manual, node)))
     added = node_list.version + 1
     bound = row._replace(host=proof, node=node, added=added)
     after = replace(

@@ -6,9 +6,10 @@ from dataclasses import replace
 import pytest
 
 from tests.mutation import fails_with, reverted
-from tests.vsync.management.autopilot.cluster import AFTER_MS, Cluster
+from tests.vsync.management.autopilot.cluster import AFTER_MS, Cluster, address
 from vsync.errors import RequestFailed
-from vsync.keystore.contents import KeyStore
+from vsync.keystore.contents import VERSION, Invited, KeyStore
+from vsync.management.admission import admit
 from vsync.management.autopilot import non_voters, rules, votes
 from vsync.management.autopilot.votes import HANDOVER_MS
 from vsync.management.changes import Draft
@@ -59,6 +60,18 @@ def test_it_keeps_a_vote_that_an_operator_gives_it_just_after_its_entry():
     """That command changes only the node list."""
     cluster = Cluster(voters=3)
     cluster.join(4, no_vote=True)
+    cluster.apply(Draft(cluster.store, Change("set", 4, votes=1)))
+    cluster.settle()
+    assert cluster.votes[4] == 1
+
+
+def test_it_keeps_a_vote_that_an_operator_gives_it_just_after_it_has_joined_by_invitation():
+    """The invitation is from ``vsync invite --no-vote``."""
+    cluster = Cluster(voters=3)
+    store = replace(cluster.store, invitations=(Invited(b"4", expires=60, replaces=0, votes=0),))
+    host = {"host": b"host", "number": b"4", "name": "n4", "addresses": (address(4),), "cluster": b"", "was": 0}
+    cluster.apply(admit(cluster.standing, store, "c", host | {"reads": VERSION}, 0))
+    cluster.processes[4] = 1
     cluster.apply(Draft(cluster.store, Change("set", 4, votes=1)))
     cluster.settle()
     assert cluster.votes[4] == 1
