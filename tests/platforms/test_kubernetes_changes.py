@@ -71,6 +71,7 @@ def test_only_a_hung_daemon_fails_the_liveness_probe(cluster):
         cluster.signal("vsync-1", "metrics", "SIGSTOP")
         cluster.signal("vsync-2", "vsyncd", "SIGSTOP")
         witnesses.wait_for_work()
+        assert not cluster.restarts()["vsync-2"], "the witnesses have waited for the hung node"
         eventually(lambda: "Killing" in failed_probes(pods["vsync-2"]), "the kubelet's decision")
         cluster.signal("vsync-2", "vsyncd", "SIGKILL")  # the kubelet would do so after the grace period
         eventually(lambda: cluster.restarts()["vsync-2"], "the restart of the container")

@@ -14,7 +14,7 @@ import time
 from collections.abc import Iterable
 from typing import Any
 
-__all__ = ["Address", "prefetch", "resolve"]
+__all__ = ["Address", "prefetch", "remembered", "resolve"]
 
 ANSWER_S = 1.0  #: a name server that takes longer is not waited for, if the name's addresses are remembered
 
@@ -35,11 +35,16 @@ def resolve(host: Address) -> list[Address]:
     return _remembered[host]
 
 
-def prefetch(hosts: Iterable[Address]) -> None:
-    """Look up the unknown names in the background, so that their addresses are known when they are needed."""
-    for host in hosts:
-        if host not in _remembered and not _is_numeric(host):
-            _running_lookup(host)
+def prefetch(hosts: Iterable[Address], seconds: float) -> None:
+    """Look up the unknown names in the background, and wait at most that long for the answers."""
+    deadline = time.monotonic() + seconds
+    for lookup in [_running_lookup(host) for host in hosts if host not in _remembered and not _is_numeric(host)]:
+        lookup.join(max(deadline - time.monotonic(), 0))
+
+
+def remembered(host: Address) -> list[Address]:
+    """Return the last known addresses of a name, without asking the name server."""
+    return _remembered.get(host, [])
 
 
 class _Lookup(threading.Thread):

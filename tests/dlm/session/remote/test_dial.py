@@ -88,6 +88,34 @@ def test_the_names_of_unused_nodes_are_remembered_too(site, name_server):
     assert dialled_node(url) == "b"
 
 
+@pytest.mark.parametrize(
+    "hosts", ["all.test:{port}", "127.0.0.2:{port},all.test:{port}"], ids=["alone", "in a list"]
+)
+def test_a_hung_node_does_not_hide_the_other_addresses_of_a_name(site, name_server, monkeypatch, hosts):
+    """The kernel still accepts connections for a stopped daemon, and a name server may always list it first."""
+    monkeypatch.setattr(dial, "PREFETCH_S", LONG_S)
+    port = site.ports["a"]
+    name_server.addresses = ["127.0.0.2", "127.0.0.1"]
+    with socket.create_server(("127.0.0.2", port)):
+        assert dialled_node(f"vsync://{hosts.format(port=port)}?key={site.key}&order=listed") == "a"
+
+
+def test_a_list_follows_the_changing_addresses_of_a_name(site, name_server, monkeypatch):
+    monkeypatch.setattr(names, "ANSWER_S", LONG_S)
+    name_server.addresses = ["127.0.0.2", "127.0.0.3"]
+    for _ in range(2):
+        with pytest.raises(NotConnected):
+            dialled_node(url_with_names(site, "ab"))
+    name_server.addresses = ["127.0.0.3", "127.0.0.1"]
+    assert dialled_node(url_with_names(site, "ab")) in "ab"
+
+
+def test_a_silent_name_server_does_not_block_an_address_in_the_same_list(site, name_server):
+    name_server.answers.clear()
+    assert dialled_node(f"vsync://b.test,127.0.0.1:{site.ports['a']}?key={site.key}") == "a"
+    assert "b.test" in name_server.waiting
+
+
 def test_a_new_answer_replaces_the_remembered_addresses(name_server, monkeypatch):
     monkeypatch.setattr(names, "ANSWER_S", LONG_S)
     names.resolve(("a.test", 7))
