@@ -78,6 +78,7 @@ async def create_space(
         ~dlm.SpaceExists: The lockspace already exists and ``exclusive`` is true.
         ~dlm.PermissionDenied: The user lacks permission for the lockspace.
         ~dlm.InvalidRequest: An argument is invalid, or there are too many lockspaces.
+        ~dlm.NotConnected: The outcome may be unknown. Call :meth:`dlm.Client.spaces` to find out what happened.
     """
     args = {"permissions": permissions, "value_limit": value_limit, "exclusive": bool(exclusive)}
     args |= _options(answer, lock_delay, fencing, recovery)
@@ -133,6 +134,7 @@ async def release_space(self: LockClient[Any], name: str, force: int = 0) -> Non
         ~dlm.NoSuchSpace: The lockspace does not exist.
         ~dlm.PermissionDenied: The user may not release the lockspace.
         ~dlm.NoQuorum: The node is not in the primary view.
+        ~dlm.NotConnected: The outcome may be unknown. Call :meth:`dlm.Client.spaces` to find out what happened.
     """
     try:
         await self.call("space_release", {"space": name, "force": force}, repeat=False)
