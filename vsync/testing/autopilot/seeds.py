@@ -6,11 +6,9 @@ import argparse
 import logging
 import time
 import traceback
-from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import NamedTuple
 from unittest.mock import patch
 
 from vsync.helpers.option_types import SEED
@@ -25,20 +23,10 @@ from vsync.testing.autopilot.routine import Routine
 from vsync.testing.autopilot.world import World
 from vsync.testing.simulator.options import SECOND
 from vsync.testing.simulator.run import seldom_collected
-from vsync.testing.tools.spread import add_seed_options, spread
+from vsync.testing.tools.spread import Outcome, add_seed_options, print_outcomes, spread
 from vsync.testing.violation import Violation
 
 __all__ = ["Outcome", "Workload", "main", "play", "run_seed"]
-
-
-class Outcome(NamedTuple):
-    """``rule`` is the broken one, or empty."""
-
-    seed: int
-    rule: str
-    text: str
-    met: Counter[str]
-    cpu: float
 
 
 class Workload:
@@ -122,14 +110,4 @@ def main(
     seeds, tell = (args.seeds, None) if args.seed is None else ([args.seed], print)
     if args.seed is not None:
         print(draw(args.seed))
-    failed, cpu, met = [], 0.0, Counter[str]()
-    for outcome in spread(partial(run_seed, workload=workload, tell=tell), seeds, args.jobs):
-        cpu, met = cpu + outcome.cpu, met + outcome.met
-        if outcome.rule:
-            failed.append(outcome.seed)
-            print(f"seed {outcome.seed}: {outcome.text}", flush=True)
-    print("; ".join(f"{name}: {count}" for name, count in sorted(met.items())))
-    again = f"repeat one: {parser.prog} --seed {failed[0]}" if failed else ""
-    verdict = f"{len(failed)} with a violation; {again}" if failed else "no violation"
-    print(f"{len(seeds)} seeds, {cpu / len(seeds):.3f} s CPU per seed, {verdict}")
-    return 1 if failed else 0
+    return print_outcomes(spread(partial(run_seed, workload=workload, tell=tell), seeds, args.jobs), parser.prog)

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import argparse
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 from random import Random
-from typing import NamedTuple
 from unittest.mock import patch
 
 from vsync.helpers.option_types import SEED
@@ -26,7 +25,7 @@ from vsync.testing.groups.workload import GroupPlugin
 from vsync.testing.simulator.options import LinkOptions, Options, draw
 from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.simulator.run import run
-from vsync.testing.tools.spread import add_seed_options, spread
+from vsync.testing.tools.spread import Outcome, add_seed_options, print_outcomes, spread
 from vsync.timing import Timing
 
 __all__ = ["KINDS", "Outcome", "kind_of", "main", "options", "print_outcomes", "run_seed"]
@@ -35,17 +34,6 @@ PROG = "python -m vsync.testing.groups"
 KINDS = ("planned", "faults", "planned", "mixed")  #: the seeds take turns
 NEVER = 10**18  #: µs between faults; even without any weights the simulator would cut links
 ACTIONS = 200  #: of each of the two workloads in one run; a quarter of them beside bursts
-
-
-class Outcome(NamedTuple):
-    """``rule`` is the broken one, or empty."""
-
-    seed: int
-    rule: str
-    text: str
-    met: Counter[str]
-    cpu: float
-    kind: str
 
 
 def kind_of(seed: int) -> str:
@@ -130,19 +118,3 @@ def main(argv: Sequence[str] | None = None) -> int:
     if args.seed is not None:
         print(" ".join(options(args.seed).lines()))
     return print_outcomes(spread(partial(run_seed, trace=print if args.trace else None), seeds, args.jobs), PROG)
-
-
-def print_outcomes(outcomes: Iterable[Outcome], command: str) -> int:
-    """Print each violation and a summary. Return 0 if no seed has broken a rule."""
-    failed, count, cpu, met = [], 0, 0.0, Counter[str]()
-    for outcome in outcomes:
-        count, cpu, met = count + 1, cpu + outcome.cpu, met + outcome.met
-        if outcome.rule:
-            failed.append(outcome.seed)
-            print(f"seed {outcome.seed} ({outcome.kind}): {outcome.text}", flush=True)
-    print("; ".join(f"{name}: {times}" for name, times in sorted(met.items())))
-    verdict = (
-        f"{len(failed)} with a violation; repeat one: {command} --seed {failed[0]}" if failed else "no violation"
-    )
-    print(f"{count} seeds, {cpu / count:.3f} s CPU per seed, {verdict}")
-    return 1 if failed else 0

@@ -16,7 +16,7 @@ from vsync.services.groups import restarts
 from vsync.testing.groups.divisions import Divisions
 from vsync.testing.groups.replicas.runtime import SECOND
 from vsync.testing.groups.replicas.thresholds import thresholds
-from vsync.testing.groups.seeds import NEVER, Outcome, print_outcomes
+from vsync.testing.groups.seeds import NEVER
 from vsync.testing.groups.snapshots.aimed import AimedStops
 from vsync.testing.groups.snapshots.stops import Stops
 from vsync.testing.groups.snapshots.workers import WorkerStops
@@ -24,7 +24,7 @@ from vsync.testing.groups.snapshots.world import SnapshotWorld
 from vsync.testing.simulator.options import LinkOptions, Options
 from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.simulator.run import run
-from vsync.testing.tools.spread import add_seed_options, spread
+from vsync.testing.tools.spread import Outcome, add_seed_options, print_outcomes, spread
 from vsync.timing import Timing
 
 __all__ = ["main", "run_seed"]
