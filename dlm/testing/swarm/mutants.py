@@ -9,7 +9,6 @@ command ignores it, so that its rates are unbiased.
 
 from __future__ import annotations
 
-import argparse
 import sys
 from collections.abc import Sequence
 
@@ -234,10 +233,7 @@ def broken_rule(index: int, seed: int) -> str:
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Print the rate of each mutant. Return 0 if all were found."""
-    parser = argparse.ArgumentParser(
-        prog="python -m dlm.testing.swarm.mutants", description=__doc__.splitlines()[0]
-    )
-    return print_rates(parser, argv, MUTANTS, broken_rule, 300)
+    return print_rates("dlm.testing.swarm.mutants", __doc__, argv, MUTANTS, broken_rule, 300)
 
 
 if __name__ == "__main__":

@@ -7,7 +7,6 @@ Each mutant fixes some options of the plan, so that its case is frequent and no 
 
 from __future__ import annotations
 
-import argparse
 import sys
 from collections.abc import Sequence
 from dataclasses import replace
@@ -267,9 +266,7 @@ def broken_rule(index: int, seed: int) -> str:
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Print which seeds find each mutant. Return 0 if all were found."""
-    prog = "python -m vsync.testing.autopilot.mutants"
-    parser = argparse.ArgumentParser(prog=prog, description=__doc__.splitlines()[0])
-    return print_rates(parser, argv, MUTANTS, broken_rule, 20)
+    return print_rates("vsync.testing.autopilot.mutants", __doc__, argv, MUTANTS, broken_rule, 20)
 
 
 if __name__ == "__main__":

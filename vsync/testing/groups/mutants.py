@@ -6,7 +6,6 @@ python -m vsync.testing.groups.mutants --seeds 1..200   how many of these seeds 
 
 from __future__ import annotations
 
-import argparse
 import sys
 from collections.abc import Sequence
 
@@ -122,10 +121,7 @@ def broken_rule(index: int, seed: int) -> str:
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Print which seeds find each mutant. Return 0 if all were found."""
-    parser = argparse.ArgumentParser(
-        prog="python -m vsync.testing.groups.mutants", description=__doc__.splitlines()[0]
-    )
-    return print_rates(parser, argv, MUTANTS, broken_rule, 0)
+    return print_rates("vsync.testing.groups.mutants", __doc__, argv, MUTANTS, broken_rule, 0)
 
 
 if __name__ == "__main__":

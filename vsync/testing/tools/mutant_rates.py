@@ -14,17 +14,19 @@ __all__ = ["print_rates"]
 
 
 def print_rates(
-    parser: argparse.ArgumentParser,
+    module: str,
+    docstring: str,
     argv: Sequence[str] | None,
     mutants: Sequence[Mutant],
     broken_rule: Callable[[int, int], str],
     count: int,
 ) -> int:
-    """Run the command. Return 0 if all mutants were found.
+    """Run the command of the module with this name and docstring. Return 0 if all mutants were found.
 
     ``broken_rule(index, seed)`` is empty if that seed does not find ``mutants[index]``. The first ``count`` seeds
     are the default; with 0 it is each mutant's known seed.
     """
+    parser = argparse.ArgumentParser(prog=f"python -m {module}", description=docstring.splitlines()[0])
     parser.add_argument("words", nargs="*", metavar="WORD", help="only mutants with such a name")
     add_seed_options(parser, count)
     args = parser.parse_args(argv)

@@ -5,7 +5,6 @@ python -m vsync.testing.groups.snapshots.mutants --seeds 1..100   how many of th
 
 from __future__ import annotations
 
-import argparse
 import sys
 from collections.abc import Sequence
 
@@ -115,10 +114,7 @@ def broken_rule(index: int, seed: int) -> str:
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Print which seeds find each mutant. Return 0 if all were found."""
-    parser = argparse.ArgumentParser(
-        prog="python -m vsync.testing.groups.snapshots.mutants", description=__doc__.splitlines()[0]
-    )
-    return print_rates(parser, argv, MUTANTS, broken_rule, 0)
+    return print_rates("vsync.testing.groups.snapshots.mutants", __doc__, argv, MUTANTS, broken_rule, 0)
 
 
 if __name__ == "__main__":
