@@ -1,9 +1,11 @@
 """The objects of the Kubernetes example, in a real cluster."""
 
+import contextlib
 import json
 import shlex
 
 from tests.packages.support import commands_of
+from tests.platforms.cluster import kubernetes_cluster
 from tests.platforms.installation import Installation, fences_in
 from tests.platforms.rig import eventually
 
@@ -105,3 +107,14 @@ class Manifests(Installation):
         script = """set +e; kubectl get pods -A -o wide; kubectl get events --sort-by=.lastTimestamp | tail -n 30
             for pod in $(kubectl get pods -o name); do echo "--- $pod"; kubectl logs --tail 30 $pod; done"""
         return f"{self.rig.logs()}\n{self.rig.attempt(script).stdout}"
+
+
+@contextlib.contextmanager
+def started_example(folder, images, source, ip_version):
+    """Yield a new cluster that has run the commands of the manual with the manifests of this source."""
+    with kubernetes_cluster(folder, images.archive, ip_version) as (rig, machines):
+        cluster = Manifests(rig, machines)
+        cluster.check_out(source)
+        cluster.follow("Start")
+        cluster.follow("Programs")
+        yield cluster

@@ -6,9 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.packages.support import commands_of
-from tests.platforms.cluster import DNS_CACHE_S, kubernetes_cluster
+from tests.platforms.cluster import DNS_CACHE_S
 from tests.platforms.installation import printed
-from tests.platforms.kubernetes import PODS, SAFE_MACHINE, Manifests, is_ready
+from tests.platforms.kubernetes import PODS, SAFE_MACHINE, is_ready, started_example
 from tests.platforms.rig import eventually, remains
 from tests.platforms.verdict import witnessed
 
@@ -20,11 +20,7 @@ OUTAGE_S = 20  #: a command that does not wait for its nodes exits several times
 @pytest.fixture(scope="module")
 def cluster(images, tmp_path_factory):
     """It has run the commands of the manual."""
-    with kubernetes_cluster(tmp_path_factory.mktemp("kubernetes"), images.archive, ip_version=4) as (rig, machines):
-        cluster = Manifests(rig, machines)
-        cluster.check_out(images.current)
-        cluster.follow("Start")
-        cluster.follow("Programs")
+    with started_example(tmp_path_factory.mktemp("kubernetes"), images, images.current, ip_version=4) as cluster:
         yield cluster
 
 

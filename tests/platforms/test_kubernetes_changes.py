@@ -5,9 +5,8 @@ from functools import partial
 
 import pytest
 
-from tests.platforms.cluster import kubernetes_cluster
 from tests.platforms.images import CURRENT, RELEASED
-from tests.platforms.kubernetes import PODS, Manifests
+from tests.platforms.kubernetes import PODS, started_example
 from tests.platforms.rig import eventually
 from tests.platforms.verdict import witnessed
 
@@ -20,11 +19,7 @@ FAILS_IN_SECOND_POD = "sh", "-ec", '[ $POD_NAME != vsync-1 ]; exec "$@"', "sh"  
 @pytest.fixture(scope="module")
 def cluster(images, tmp_path_factory):
     """It has run the commands of the manual with the manifests of the last release."""
-    with kubernetes_cluster(tmp_path_factory.mktemp("changes"), images.archive, ip_version=6) as (rig, machines):
-        cluster = Manifests(rig, machines)
-        cluster.check_out(images.released)
-        cluster.follow("Start")
-        cluster.follow("Programs")
+    with started_example(tmp_path_factory.mktemp("changes"), images, images.released, ip_version=6) as cluster:
         yield cluster
 
 
