@@ -96,8 +96,8 @@ class OrderedInputs:
         replica, (old, view, _) = self._node.replica, installed
         lease, now, decision = replica.lease, replica.now, decide_view(view)
         if old is not None and old.primary:
-            anew = view.primary and replica.me not in decision.continuing  # such a membership had no private name
-            applied = before.applied if installed.follows(before.ring) and not anew else 0
+            is_new = view.primary and replica.me not in decision.continuing  # such a membership had no private name
+            applied = before.applied if installed.follows(before.ring) and not is_new else 0
             lease.left_primary(old, view, departed, applied, now)
         if view.primary:
             lease.entered_primary(before.primary.id if before.primary else NO_RING, summaries_of(view), now)

@@ -57,7 +57,7 @@ class Transitions:
             self._freeze(State.CATCHING_UP)
             replica.fall_behind(view)
         else:
-            self._begin_anew(view, decision)
+            self._start_over(view, decision)
         node.resume_lease()
         replica.backlog.then(partial(self._entered, view, decision))
 
@@ -107,7 +107,7 @@ class Transitions:
             for key in keys_of(message) if origin == node.host.me else ():
                 node.private.note_use(key)
 
-    def _begin_anew(self, view: View, decision: ViewDecision) -> None:
+    def _start_over(self, view: View, decision: ViewDecision) -> None:
         """Start a new membership with the table of other nodes, this node's saved table, or an empty one."""
         node = self._node
         replica, saved, is_empty = node.replica, node.saving.table, not decision.with_table
@@ -137,14 +137,14 @@ class Transitions:
         Clients hear ``reason``. The log and ``vsync check`` get ``cause``, if that is more precise.
         """
         node = self._node
-        node.replica.begin_anew(view.id if view is not None else NO_RING, table)
+        node.replica.start_over(view.id if view is not None else NO_RING, table)
         node.replies.drop_all()
         node.cached.gone()
-        node.recovery.begin_anew()
-        node.fencing.begin_anew()
+        node.recovery.start_over()
+        node.fencing.start_over()
         node.private.clear()
-        node.lockspaces.begin_anew()
-        node.operations.begin_anew(reason, cause)
+        node.lockspaces.start_over()
+        node.operations.start_over(reason, cause)
 
     def _run(self) -> None:
         """This node is a member, and its table is complete: send the requests that wait."""

@@ -84,7 +84,7 @@ class Forecast:
             return self.carry(view, prefix + rest)
         self.departed, self.lagging = self._said_goodbye(), self.me in decision.lagging
         if not self.lagging:
-            self._begin_anew(view, decision.is_complete(self.me))
+            self._start_over(view, decision.is_complete(self.me))
             if self.me in decision.restored:
                 self.applied += saved_summaries(view)[self.me].applied
         return []
@@ -111,7 +111,7 @@ class Forecast:
         self.departed = self._said_goodbye()
         return counted
 
-    def _begin_anew(self, view: View, complete: bool) -> None:
+    def _start_over(self, view: View, complete: bool) -> None:
         self.ring, self.applied, self.members, self.replayable_from = NO_RING, 0, {}, 0
         self.complete, self.admitted, self.primary = complete, view.id, view
         if complete:

@@ -2,7 +2,7 @@
 
 A node can end the handles of its local clients at once. A remote client behind a cut relies on its locks until its
 lease is over. So a node with ``[remote]`` reports in the commit token how long its leases still run. If a view does
-not continue that node's locks, as it is not primary or the node begins anew, a grace period lasts for that time.
+not continue that node's locks, as it is not primary or the node starts over, a grace period lasts for that time.
 """
 
 from __future__ import annotations

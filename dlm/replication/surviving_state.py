@@ -239,7 +239,7 @@ def primary_view(
 
     1. Apply the recovered messages that belong to the old ring's common prefix, in the epoch of the *old* view:
        other members may have applied them there, in regular deliveries.
-    2. The view gives the state its new identity and position, and fencing tokens are counted anew.
+    2. The view gives the state its new identity and position, and the count of fencing tokens restarts.
     3. Apply what followed the transitional view, in the epoch of the *new* view: nobody has applied it yet.
     4. Remove every member that does not continue in this view: absent, restarted, or with another state. Whether
        the view says that it "left" does not matter.

@@ -7,7 +7,7 @@ differed is found at the next mark.
 The lowest full member multicasts its mark (CHECK): one message per mark, and none if nothing happens. Members
 with the same mark are silent. One with another mark multicasts it (VOTE), and then all members vote: full members
 with their marks, others without. When all have voted, all know the same votes in the same order, and draw the same
-conclusion: the majority is right or, without one, the lowest member. The others have *diverged* and begin anew.
+conclusion: the majority is right or, without one, the lowest member. The others have *diverged* and start over.
 
 With each mark another full member multicasts some names (LOOK), until all names have had their turn. At that
 message's position everybody adds the state of these names to the CRC. So a difference that no decision has caused,

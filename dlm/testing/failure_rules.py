@@ -44,7 +44,7 @@ class _Lock:
     delay: int  #: µs
     failed_at: int | None = None  #: true time of the first primary view that has dropped it
     forgotten: bool = False  #: a table has begun empty since, so only a lockspace that demands fencing protects it
-    back: bool = False  #: its node has begun anew
+    back: bool = False  #: its node has started over
     in_doubt_since: int | None = None  #: its node is in a primary view, and has not shown yet if it keeps its table
 
 
@@ -80,7 +80,7 @@ class FailureRules:
     def watch(self, node: int, locker: DlmService) -> None:
         """See the views and the orderly stop of a lock manager that starts."""
         view, leaving = locker.view, locker.leaving
-        self._begins_anew(node)
+        self._starts_over(node)
 
         def see_view(installed: View, now: int) -> None:
             if installed.primary and not installed.transitional and installed.id not in self._views:
@@ -119,7 +119,7 @@ class FailureRules:
             self._known = {key: known for key, known in self._known.items() if key[0] != node}
             for key in [key for key in self._held if key[0] == node]:
                 self._fail(key, self._views[seen.view])
-            self._begins_anew(node)
+            self._starts_over(node)
             self._done(FENCING, lambda lock: lock.node == node)
         first = seen.empty and seen.view not in self._empty_starts
         for lock in (*self._held.values(), *self._failed):
@@ -137,7 +137,7 @@ class FailureRules:
         if lock.in_doubt_since is not None:  # it may have failed then, and been back in the same view
             lock.failed_at, lock.needs, lock.in_doubt_since = lock.in_doubt_since, lock.needs & ~FENCING, None
 
-    def _begins_anew(self, node: int) -> None:
+    def _starts_over(self, node: int) -> None:
         for lock in (*self._held.values(), *self._failed):
             lock.back = lock.back or lock.node == node
 

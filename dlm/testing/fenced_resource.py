@@ -163,7 +163,7 @@ class FencedResource:
             if self.path is None:
                 yield lambda access: None
                 return
-            # Opened anew each time: a lock belongs to the open file, which a forked child would share.
+            # Reopened each time: a lock belongs to the open file, which a forked child would share.
             with open(self.path, "a+b") as file:
                 fcntl.flock(file, fcntl.LOCK_EX)
                 self._catch_up(file)

@@ -264,10 +264,10 @@ def _waiting(found: Diagnosis, site: Site) -> list[Step]:
         admit = site.at_daemon(
             "", "vsync autopilot set --expect 3 --secret-file PATH", "with the options of vsync up"
         )
-        anew = f"run vsync leave and delete {former} on each host, repeat vsync up, and create new client keys"
+        rebuild = f"run vsync leave and delete {former} on each host, repeat vsync up, and create new client keys"
         lost = "if all nodes have lost their disks"
         steps += only_if("all_lost", lost, [site.on_host("", "vsync restore FILE"), admit])
-        steps += only_if("start_over", f"{lost}, and there is no backup", [Step("look", anew)])
+        steps += only_if("start_over", f"{lost}, and there is no backup", [Step("look", rebuild)])
     return steps
 
 

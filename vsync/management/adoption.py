@@ -34,10 +34,10 @@ def file_key_list(node: OwnNode) -> KeyList | None:
     return read_key_list(node.key_list_file)[0] if node.key_list_file else None
 
 
-async def adopt(node: OwnNode, members: Members, local: LocalStore, changes: Changes, anew: bool) -> bool:
+async def adopt(node: OwnNode, members: Members, local: LocalStore, changes: Changes, replace_lost: bool) -> bool:
     """Return false if the cluster was managed already. Raises ``VsyncError``.
 
-    ``anew``: the key store that the node list names is lost, so that of this node takes its place.
+    ``replace_lost``: the key store that the node list names is lost, so that of this node takes its place.
     """
     tried = False
 
@@ -45,7 +45,7 @@ async def adopt(node: OwnNode, members: Members, local: LocalStore, changes: Cha
         nonlocal tried
         standing = node.primary()
         named = standing.node_list.key_store
-        if standing.node_list.is_managed and not (anew and await _is_lost(members, local, standing)):
+        if standing.node_list.is_managed and not (replace_lost and await _is_lost(members, local, standing)):
             await changes.present()
             return True
         tried = True

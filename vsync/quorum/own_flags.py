@@ -29,7 +29,7 @@ class OwnFlags:
             flags |= MemberFlags.BOOTSTRAP
         if self.override or self.override_kept:
             flags |= MemberFlags.OVERRIDE
-        return flags if self.override_kept else flags | MemberFlags.BEGINS_ANEW
+        return flags if self.override_kept else flags | MemberFlags.STARTS_OVER
 
     def view_installed(self, is_primary: bool) -> None:
         """Forget the operator's decisions, because each applies to one view only."""

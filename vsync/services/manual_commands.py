@@ -125,9 +125,9 @@ class WordCommands:
                     host.reply(command.session, command.rid, self.listing())
             elif word is None or (word != wanted and word.number != wanted.number - 1):
                 self._refuse(command, "overtaken", "a different membership list took effect first: see vsync view")
-        self._announce_anew(view)
+        self._announce_again(view)
 
-    def _announce_anew(self, view: View) -> None:
+    def _announce_again(self, view: View) -> None:
         """Form a new ring if this view was counted without the present proposal, or with one that has ended."""
         said, word = view.entries[self._host.me.node].announcements.get(PROPOSAL), word_of(view.entries)
         wanted, former = self.asides().get(PROPOSAL), Proposal.decode(said or b"")
@@ -138,7 +138,7 @@ class WordCommands:
         """A session has ended, and its command with it."""
         if self.command is not None and self.command.session == session:
             self.command = None
-            self._announce_anew(self._present()[0])
+            self._announce_again(self._present()[0])
 
     def fire(self, now: int) -> None:
         """End the command if its time is over."""
@@ -151,7 +151,7 @@ class WordCommands:
                 "timeout",
                 f"the membership list did not take effect in time: {why}; vsync view shows the current list",
             )
-            self._announce_anew(view)
+            self._announce_again(view)
 
     def _refuse(self, command: _Command, code: str, text: str) -> None:
         self.command = None

@@ -32,7 +32,7 @@ __all__ = ["QuorumRules"]
 class _Primary:
     view: View
     knows: RingId  #: the newest primary view that a member has stored
-    anew: bool  #: primary only by an override, or because all nodes are there: too few of them know the cluster
+    fresh: bool  #: primary only by an override, or because all nodes are there: too few of them know the cluster
 
 
 class QuorumRules:
@@ -121,8 +121,8 @@ class QuorumRules:
             text = f"has {said} and primary={view.primary}"
             raise Violation("QUO-Q1", f"view {view.id} of nodes {view.nodes} {text}")
         knows = max(entry.last_primary for entry in view.entries.values())
-        anew = _overridden(view) or not counted or (all_present and not self._counted_as_stored(view, node_list))
-        return _Primary(view, knows, anew) if view.primary else None
+        fresh = _overridden(view) or not counted or (all_present and not self._counted_as_stored(view, node_list))
+        return _Primary(view, knows, fresh) if view.primary else None
 
     def _counted_as_stored(self, view: View, node_list: NodeList) -> bool:
         """True if the votes suffice by the policy that the voters have stored.
@@ -201,10 +201,10 @@ class QuorumRules:
             by_operator = _vouched(later.view) or _overridden(later.view)
             if not self._is_linked(earlier.view, later) and not by_operator:
                 raise Violation("QUO-Q1", f"{names[1]} shares nobody with {names[0]}")
-            if later.knows < one and not later.anew:
+            if later.knows < one and not later.fresh:
                 text = f"nobody in {names[1]} knows of {names[0]}: the newest they know is {later.knows}"
                 raise Violation("CHAIN-K8", text)
-            if not later.anew and not self._via_new_beginning(one, later):
+            if not later.fresh and not self._via_new_beginning(one, later):
                 self._step(self._node_list(earlier.view), self._node_list(later.view), f"{one} and {other}")
         for tell in self.on_primary:
             tell(primary.view)
@@ -230,7 +230,7 @@ class QuorumRules:
         if later.knows <= one:
             return False
         if (between := self._checked.get(later.knows)) is not None:
-            return between.anew or self._via_new_beginning(one, between)
+            return between.fresh or self._via_new_beginning(one, between)
         return all(self._emptied.get(each.node, 0) > each.incarnation for each in self._in_force[one].view.members)
 
     def _step(self, before: NodeList, after: NodeList, between: str) -> None:

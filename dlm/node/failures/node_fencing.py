@@ -104,7 +104,7 @@ class Fencing:
         for target in list(self.jobs):
             self._drop(target)
 
-    def begin_anew(self) -> None:
+    def start_over(self) -> None:
         """What was said in the former life may not have been heard."""
         self.frozen()
         self._fenced = dict.fromkeys(self._fenced, False)

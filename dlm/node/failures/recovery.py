@@ -59,7 +59,7 @@ class FailureRecovery:
         """No primary view."""
         self.entered(False)
 
-    def begin_anew(self) -> None:
+    def start_over(self) -> None:
         """What was asked for may not have been heard of."""
         for asked in self._asked:
             text = "this node dropped out of the cluster before it could reply: check what still needs recovery"

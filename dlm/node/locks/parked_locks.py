@@ -1,6 +1,6 @@
 """The time of parked locks (M4), and what ends them after that time (M24).
 
-Every member counts from when it has seen a parking, so no view begins that count anew. The node that had the lock
+Every member counts from when it has seen a parking, so no view restarts that count. The node that had the lock
 may be alive in a minority and give out the rest of its lease. So the count is one lease and the keep time of the
 lock, and the ``lock_delay`` of its lockspace. A lock with only a ticket has no count: like an ordinary lock, it is
 covered by the grace period and by the failure of its node.

@@ -333,7 +333,7 @@ class LockspaceAccess:
     def _confirm(self, ticket: int, space: Space | None, row: dict[str, Any], is_stable: bool) -> None:
         """Report a success. ``row`` is the lockspace as all members have it, whatever has been applied since."""
         if not is_stable:
-            return  # ``begin_anew`` refuses the request, or has it sent again
+            return  # ``start_over`` refuses the request, or has it sent again
         pending = self._pending.pop(ticket)
         if pending.session not in self._sessions:
             return
@@ -389,7 +389,7 @@ class LockspaceAccess:
                 refuse(self._replica, pending.session, pending.rid, "no_quorum", pending.name)
                 pending.rid = 0
 
-    def begin_anew(self) -> None:
+    def start_over(self) -> None:
         """What is on its way will be asked again, but for what must not happen twice."""
         self._deferred.clear()
         for ticket, pending in list(self._pending.items()):

@@ -5,7 +5,7 @@ if its lease is still valid. The node takes it back whenever it likes (``dlm.idl
 forget it. An entry belongs to one thread or task, as deadlock detection goes by owners.
 
 Each use has a fencing token of its own: the node reserved a block of them at the grant, and those of the next
-holder are higher. When the block is used up the lock is requested anew, with a block of twice the size; with half
+holder are higher. When the block is used up the lock is requested again, with a block of twice the size; with half
 the size if less than a quarter of the last block was used.
 
 The time is an argument, in µs. There is no mutex, and an interrupt may strike between any two steps. A use

@@ -86,7 +86,7 @@ def resume(resource: Resource, op: Op, out: LockEffects) -> None:
 def expire(resource: Resource, op: Op, out: LockEffects) -> Lock | None:
     """EXPIRE. Release a lock if it is still in the parking that the message names (M4).
 
-    The key is not enough for that: a lock that is kept again has a new ticket, and its move numbers begin anew.
+    The key is not enough for that: a lock that is kept again has a new ticket, and its move numbers restart.
     Return the lock if this is its loss. A sealed lock was lost when it was broken, and one with only a ticket is
     counted like an ordinary lock, when its handle ends.
     """

@@ -31,7 +31,7 @@ class Views:
         return self._open[space]
 
     def close(self, space: str) -> None:
-        """Close a lockspace, so that its next use opens it anew."""
+        """Close a lockspace, so that its next use opens it again."""
         if (view := self._open.pop(space, None)) is not None:
             view.close()
 

@@ -26,7 +26,7 @@ class KeepsItsTable(Core):
     """Writes its entry like a member that carries an override on through a change of the nodes."""
 
     def _member_flags(self):
-        return super()._member_flags() & ~MemberFlags.BEGINS_ANEW
+        return super()._member_flags() & ~MemberFlags.STARTS_OVER
 
 
 def override(stage: Stage, at: int) -> None:

@@ -112,13 +112,13 @@ class NodeChanges(Plugin):
                 if peer.node not in cluster.nodes:
                     self._host(peer, node_list).start()
         elif not self._active and now > self._settled + cluster.patience and self._disks_lost:
-            self._write_files(anew=now > self._settled + 2 * cluster.patience)
+            self._write_files(wipe=now > self._settled + 2 * cluster.patience)
         cluster.scheduler.after(cluster.options.timing.token, self._tidy)
 
-    def _write_files(self, anew: bool) -> None:
+    def _write_files(self, wipe: bool) -> None:
         """Too many disks are lost: the operator writes the last node list into the configuration files.
 
-        ``anew``: that was not enough, so all disks are emptied.
+        ``wipe``: that was not enough, so all disks are emptied.
         """
         told = [n.core.node_list for n in self.cluster.nodes.values() if n.up]
         last = max([*told, *([self._last] if self._last else [])], key=lambda node_list: node_list.version)
@@ -127,9 +127,9 @@ class NodeChanges(Plugin):
                 self._host(peer, last).start()
         for node in list(self.cluster.nodes.values()):
             own = last.peer(node.id)
-            if anew or own is None or (node.config.peers != last.peers and not node.may_be_primary):
+            if wipe or own is None or (node.config.peers != last.peers and not node.may_be_primary):
                 node.crash()
-            if anew:
+            if wipe:
                 node.disk = None
             if own is None:
                 self._retired[node.id] = self.cluster.dismiss(node.id)

@@ -386,7 +386,7 @@ def test_success_is_said_again_in_a_new_life() -> None:
     machine.sent.clear()  # the life has ended before it was ordered
     machine.stonith.look()
     assert machine.sent == []
-    machine.stonith.begin_anew()
+    machine.stonith.start_over()
     world.view(1, 2)
     assert world.pending == []
 
@@ -445,7 +445,7 @@ def test_an_operator_hears_when_the_order_was_lost() -> None:
     machine = world.machines[2]
     machine.stonith.acknowledge(5, 6, 3, "uid 0")
     machine.sent.clear()
-    machine.stonith.begin_anew()
+    machine.stonith.start_over()
     assert machine.answers == {6: "lost"}
 
 

@@ -158,7 +158,7 @@ def test_an_expiry_is_reported_although_its_node_has_crashed(stage):
     assert sum(stage.account.counted()) == 1
 
 
-@fails_with(reverted(Transitions._begin_anew, '"table_lost" if is_empty else ""', '""'))
+@fails_with(reverted(Transitions._start_over, '"table_lost" if is_empty else ""', '""'))
 def test_a_node_that_overrides_the_quorum_has_lost_the_table_and_was_not_evicted(stage):
     stage.holder(remote=False, keep=False)
     stage.crash(2), stage.crash(3)
