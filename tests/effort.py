@@ -1,4 +1,4 @@
-"""How long the slowest tests search, and from which seed. ``THOROUGH=1 .ci/run all`` is for a release."""
+"""How long the slowest tests search, and from which seed. Only the hosted workflow sets ``THOROUGH``."""
 
 from __future__ import annotations
 
