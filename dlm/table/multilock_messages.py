@@ -69,4 +69,3 @@ def on_cancel_all(table: Table, sender: Membership, body: tuple[Any, ...], out: 
     session, flags, locks = bodies.CancelAll(*body)
     for key, h in locks:
         table.operate(key, Op(Kind.CANCEL, sender.node, sender.ring, session, h, 0, flags, None), out)
-

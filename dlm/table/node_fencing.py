@@ -55,4 +55,3 @@ def on_fence_tried(table: TableState, sender: Membership, body: tuple[Any, ...],
         before = last_attempt(table, target)
         given_up = (before.fencers_given_up if before is not None else 0) + bool(over)
         tries[target] = FenceAttempt(sender.node, attempts, code, text, bool(over), given_up)
-

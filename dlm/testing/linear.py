@@ -118,8 +118,7 @@ def judge_notes(notes: Iterable[Note], bound_us: int = 0) -> Verdict:
 
 
 def judge(history: History, bound_us: int = 0) -> Verdict:
-    """Judge all locks of a history. ``bound_us``: how long a wait for nobody may last in calm times; 0: for ever.
-    """
+    """Judge all locks of a history. Without faults, a wait for nobody may last ``bound_us``, or forever if 0."""
     verdict = Verdict(list(history.problems))
     names: dict[str, list[_LockHistory]] = defaultdict(list)
     for handle in history.handles:

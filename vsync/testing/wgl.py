@@ -75,9 +75,7 @@ class _Entry:
             self.after.before = self
 
 
-def linearize(
-    calls: Sequence[Call[W]], start: S, step: Callable[[S, W], S | None], limit: int = LIMIT
-) -> Found:
+def linearize(calls: Sequence[Call[W]], start: S, step: Callable[[S, W], S | None], limit: int = LIMIT) -> Found:
     """Search for an order. ``step(state, what)`` returns the next state, ``None`` if ``what`` is not possible then.
 
     Raises ``Undecided`` after ``limit`` situations.

@@ -20,7 +20,9 @@ MAX_FRAME = 4 << 20  #: bytes; no node sends a larger frame, so a connection tha
 
 
 class Transport(Protocol):
-    """The network of one node. Used by one thread at a time; no method blocks. Times are µs of the boot-time clock.
+    """The network of one node. One thread at a time uses it, and no method blocks.
+
+    Times are µs of the boot-time clock.
     """
 
     @property

@@ -1,5 +1,4 @@
-"""A network inside one process, for embedded examples and tests: no sockets, and no loss unless a test asks for it.
-"""
+"""A network inside one process, for examples and tests. It loses frames only if a test asks for that."""
 
 from __future__ import annotations
 

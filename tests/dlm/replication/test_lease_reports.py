@@ -17,8 +17,7 @@ SHORT, LONG = 2_000_000, 10_000_000
 def view(seq: int, words: dict[Member, LeaseReport], old: RingId = OLD, primary: bool = True) -> View:
     """Its members say this."""
     entries = {
-        member.node: Entry(member, old, 1, {TAG: b"", ASIDE: word.encode()})
-        for member, word in words.items()
+        member.node: Entry(member, old, 1, {TAG: b"", ASIDE: word.encode()}) for member, word in words.items()
     }
     return View(RingId(seq, 1), tuple(words), (), (), QuorumResult(primary), False, "", entries)
 

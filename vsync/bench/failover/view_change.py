@@ -69,9 +69,7 @@ def measure(name: str, subject: Subject, rounds: int, tell: Tell = lambda text: 
     return measured
 
 
-def measure_cables(
-    measured: Measured, subject: CabledSubject | CorosyncSubject, rounds: int, tell: Tell
-) -> None:
+def measure_cables(measured: Measured, subject: CabledSubject | CorosyncSubject, rounds: int, tell: Tell) -> None:
     """Measure the faults of cables, in addition. Raises ``NotSeen``."""
     _repeat(measured, subject.names, partial(_cable_round, subject), rounds, tell)
 

@@ -1,5 +1,4 @@
-"""The floor of everything that crosses a network here: one datagram to another process and back, and nothing else.
-"""
+"""The lower bound for everything that crosses a network: one datagram to another process and back."""
 
 from __future__ import annotations
 
