@@ -1,4 +1,4 @@
-"""Each option that models real hosts (``docs/testing.md``) catches a mutant that the same run without it misses."""
+"""Each option that models real hosts catches a mutant that the same run without it misses."""
 
 from __future__ import annotations
 
