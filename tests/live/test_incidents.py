@@ -98,8 +98,9 @@ def test_port_in_use(stage):
 
         CRITICAL  the daemon at unix:///run/vsync/vsyncd.sock is not running
           unsure  the node's files were not examined, so the reason is not known
-          remedy  find out why vsyncd exited (standard error or log_file)
-                  start vsyncd on this host
+          remedy  find out why vsyncd exited (standard error or log_file, or the log of
+                  the program that embeds the node)
+                  start vsyncd on this host, or the program that embeds the node
                   or if vsyncd is running:
                     set VSYNC_URL or --url to its socket
         c# journalctl -u vsyncd -o cat -n 1
@@ -134,15 +135,16 @@ def test_no_quorum(stage):
                     on a: vsync nodes remove c
 
         WARNING   absent: b, left gracefully 7 s ago
-          remedy  start vsyncd on b
+          remedy  start vsyncd on b, or the program that embeds the node
 
         WARNING   absent: c, its process seems to have exited 7 s ago: its address
                   refuses connections
           unsure  another machine with that address, or a firewall that rejects
                   connections, looks the same
-          remedy  find out why vsyncd exited (standard error or log_file); if it is
-                  still running, run vsync check there
-                  start vsyncd on c
+          remedy  find out why vsyncd exited (standard error or log_file, or the log of
+                  the program that embeds the node); if it is still running, run vsync
+                  check there
+                  start vsyncd on c, or the program that embeds the node
     """
     stage.leave("b")
     stage.wait_view("ac")

@@ -222,7 +222,7 @@ def test_views_that_commands_cause_are_no_breaks_even_if_another_node_began_them
 @pytest.mark.parametrize(
     ("site", "start", "variable"),
     [
-        (Site(), "start vsyncd on c", ""),
+        (Site(), "start vsyncd on c, or the program that embeds the node", ""),
         (Site(systemd=True), "on c: systemctl start vsyncd", ""),
         (Site(managed=True, systemd=True), "on c: vsync start", ""),
         (

@@ -166,14 +166,10 @@ def _as_reported(found: Diagnosis, site: Site) -> list[Step]:
 # -- parts of several remedies
 
 
-def _up(host: str) -> Step:
-    return Step("up", f"run vsync up with the cluster's seeds and join secret on {host or 'this host'}", host)
-
-
 def _join(site: Site, host: str, name: str, replaces: bool) -> list[Step]:
     """An empty ``name`` is not known."""
     if site.admits:
-        return [_up(host)]
+        return [site.up(host)]
     invite = f"vsync invite --replace {name or 'NODE'}" if replaces else "vsync invite"
     purpose = "with the name that vsync nodes shows for this host" if replaces and not name else ""
     join = f"vsync join INVITATION --name {name}" if name else "vsync join INVITATION"
@@ -306,7 +302,7 @@ def _silent(found: Diagnosis, site: Site) -> list[Step]:
 
 @_remedy_of("next_start_fails")
 def _next_start(found: Diagnosis, site: Site) -> list[Step]:
-    command = "vsync check" if site.directory else "vsyncd --check-config"
+    command = "vsync check" if site.uses_directory else "vsyncd --check-config"
     return [Step("edit_file", f"run {command} on {found.node}, and correct the errors that it reports", found.node)]
 
 
@@ -433,9 +429,9 @@ def _outside(found: Diagnosis, site: Site) -> list[Step]:
 
 def _returns_by_itself(found: Diagnosis, site: Site, host: str) -> list[Step]:
     """Only a primary view knows who has removed a node, and it tells that to the host's daemon."""
-    again = only_if("final", "if it stays out, because the removal was final", [_clear(site, host), _up(host)])
+    again = only_if("final", "if it stays out, because the removal was final", [_clear(site, host), site.up(host)])
     unwanted = only_if("unwanted", "if it should stay out of the cluster", [_clear(site, host)])
-    return [_up(host), *again, *unwanted]
+    return [site.up(host), *again, *unwanted]
 
 
 def _add_by_hand(found: Diagnosis, site: Site, host: str) -> list[Step]:
@@ -490,7 +486,7 @@ def _without_state(found: Diagnosis, site: Site) -> list[Step]:
         return as_new + restore
     rejoin = steps + _join(site, "", site.node, replaces=True)
     if not site.admits and not found.details.get("member"):  # the lost files would have told
-        as_new += only_if("autopilot", "if the cluster uses autopilot", [*steps, _up("")])
+        as_new += only_if("autopilot", "if the cluster uses autopilot", [*steps, site.up("")])
     if found.code == "disk_lost":
         mount = [Step("repair_disk", "mount it"), site.daemon("start", "")]
         return rejoin + only_if("unmounted", "if the disk is intact", mount) + as_new + restore
@@ -517,7 +513,7 @@ def _address_lost(found: Diagnosis, site: Site) -> list[Step]:
             site.daemon("start", me),
         ]
     if site.admits and found.details.get("member"):
-        move = [_up(me)]
+        move = [site.up(me)]
     steps += only_if("moved", "if the host should keep its new address", move)
     return steps + _move_all(found, site, "if all hosts have new addresses")
 

@@ -12,6 +12,7 @@ from vsync.status.node import Status
 __all__ = ["ANY_MEMBER", "Site", "Step", "alternatives", "as_text", "only_if"]
 
 ANY_MEMBER = "a member"  #: the host of a step if no member is known by name
+_PROGRAM = "the program that embeds the node"
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +67,7 @@ class Site:
     member: str = ANY_MEMBER  #: where a command that needs the quorum can run
     admits: bool = False  #: the cluster has autopilot, and admits hosts that know its join secret
     removes: bool = False  #: it also removes absent nodes
+    likely_directory: str = ""  #: ``--dir`` as the status suggests it, which counts if ``directory`` is not known
 
     @classmethod
     def of(cls, status: Status) -> Site:
@@ -79,16 +81,27 @@ class Site:
             managed,
             systemd=managed and parent == "/var/lib/vsync" and last != "state" and not is_container,
             container=is_container,
-            directory=parent if managed and last == "state" else "",
+            likely_directory=parent if managed and last == "state" else "",
             node=name,
             member=name if status["view"] and status["view"]["primary"] else ANY_MEMBER,
             admits=is_automatic and bool(autopilot and autopilot["admits"]),
             removes=is_automatic and bool(autopilot and autopilot["remove_after_ms"]),
         )
 
+    @property
+    def may_be_embedded(self) -> bool:
+        """A status does not tell a daemon from an embedded node. Only a daemon's files or its service do."""
+        return not (self.directory or self.systemd or self.container)
+
+    @property
+    def uses_directory(self) -> bool:
+        """True if the commands that act on the files of a host need ``--dir``."""
+        return bool(self.directory or (self.likely_directory and not self.systemd))
+
     def on_host(self, host: str, command: str, text: str = "") -> Step:
         """Return a command that acts on the files of a host."""
-        return Step("run", text, host, f"{command} --dir {self._directory(host)}" if self.directory else command)
+        option = f" --dir {self._directory(host)}" if self.uses_directory else ""
+        return Step("run", text, host, command + option)
 
     def at_daemon(self, host: str, command: str, text: str = "") -> Step:
         """Return a command that talks to the daemon of a host."""
@@ -103,15 +116,24 @@ class Site:
             return self.on_host(host, f"vsync {verb}")
         if self.systemd:
             return Step("run", "", host, f"systemctl {verb} vsyncd")
-        return Step(verb, f"{verb} vsyncd on {host or 'this host'}", host)
+        if self.uses_directory:
+            return self.on_host(host, f"vsync {verb}", f"{verb} {_PROGRAM}, or if there is none")
+        return Step(verb, f"{verb} vsyncd on {host or 'this host'}, or {_PROGRAM}", host)
+
+    def up(self, host: str) -> Step:
+        """Return how a host asks its seeds to admit it."""
+        text = f"run vsync up with the cluster's seeds and join secret on {host or 'this host'}"
+        return Step("up", f"{text}, or restart {_PROGRAM}" if self.may_be_embedded else text, host)
 
     def log(self, host: str = "") -> str:
         """Return where the log of a host is."""
         if self.container:
             return "docker logs or kubectl logs"
-        if self.directory:
-            return f"{self._directory(host)}/vsyncd.log"
-        return "journalctl -u vsyncd" if self.systemd else "standard error or log_file"
+        if self.uses_directory:
+            log = f"{self._directory(host)}/vsyncd.log"
+        else:
+            log = "journalctl -u vsyncd" if self.systemd else "standard error or log_file"
+        return f"{log}, or the log of {_PROGRAM}" if self.may_be_embedded else log
 
     def _directory(self, host: str) -> str:
-        return shlex.quote(self.directory) if host in ("", self.node) else "DIR"
+        return shlex.quote(self.directory or self.likely_directory) if host in ("", self.node) else "DIR"
