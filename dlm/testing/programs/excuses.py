@@ -138,81 +138,75 @@ class Excuse:
 
     name: str
     applies: Callable[[Loss], bool]
-    sentence: str
+    row: str  #: how its row in the tables of the guarantees begins
+    sentence: str  #: what that row says about the lock
 
 
-CLOSED = Excuse(
-    "closed", Loss.was_closed, "A lock becomes invalid when its program closes the client or the lockspace."
-)
-EXPIRED = Excuse("hold limit", Loss.limit_is_over, "A lock is lost when its hold limit expires.")
+CLOSED = Excuse("closed", Loss.was_closed, "The program closes the client or the lockspace", "It becomes invalid")
+EXPIRED = Excuse("hold limit", Loss.limit_is_over, "The hold limit expires", "It is lost")
 EXCUSES = (
     CLOSED,
     EXPIRED,
-    Excuse(
-        "taken",
-        Loss.was_taken,
-        "A lock is lost when it is broken or purged, or when its lockspace is released by force.",
-    ),
+    Excuse("taken", Loss.was_taken, "The lock is broken or purged", "It is lost"),
     Excuse(
         "table lost",
         Loss.table_was_lost,
-        "All locks are lost when no member of a new primary view has the current lock table, either in memory or "
-        "saved.",
+        "No member of a new primary view has the current lock table",
+        "It is lost",
     ),
     Excuse(
         "given up",
         Loss.was_given_up,
-        "A lock that has become valid again is lost if its program last saw it invalid, and gives it up or "
-        "ignores it for 90 s.",
+        "The lock returns after the program last saw it invalid",
+        "It is lost if the program gives it up or ignores it for 90 s",
     ),
     Excuse(
         "keep time over",
         Loss.keep_time_is_over,
-        "A kept lock runs out of time if its keep time expires before its program can reach a node that grants "
-        "locks.",
+        "The program reaches no node that grants locks within the keep time",
+        "A kept lock is suspended",
     ),
     Excuse(
         "node failed",
         Loss.node_has_failed,
-        "An ordinary lock runs out of time when its daemon crashes, when the cluster continues without its node, "
-        "or when a second view change interrupts its node while that node is catching up on missed messages.",
+        "The node crashes, the cluster continues without it, or a second view change interrupts it",
+        "An ordinary lock is suspended",
     ),
     Excuse(
         "not keepable",
         Loss.could_not_be_kept,
-        "When a daemon stops gracefully, its locks that cannot be kept are lost.",
+        "A daemon stops gracefully, and the lock cannot be kept",
+        "It is lost",
     ),
     Excuse(
         "stop disturbed",
         Loss.stop_was_disturbed,
-        "Its other ordinary locks can also be lost if their program stalls, or a node or link fails, during the "
-        "stop.",
+        "One daemon restarts gracefully",
+        "An ordinary lock can be lost if its program stalls, or a node or link fails, during the stop",
     ),
     Excuse(
         "remote program silent",
         Loss.remote_was_silent,
-        "A remote program can lose an ordinary lock when it stalls or its connection fails.",
+        "A remote program is paused or loses its connection",
+        "An ordinary lock can be lost",
     ),
     Excuse(
         "no lease",
         Loss.ring_was_disturbed,
-        "While a failure prevents a node outside a healthy majority from renewing its lease, its ordinary locks "
-        "are suspended, and those of remote programs can be lost.",
+        "A failure prevents a node outside a healthy majority from renewing its lease",
+        "An ordinary lock is suspended, and that of a remote program can be lost",
     ),
     Excuse(
         "loss not confirmed",
         Loss.awaits_confirmation,
-        "The program's other locks can be suspended until it has confirmed that loss.",
+        "The lock is broken or purged",
+        "The program's other locks can be suspended until it has confirmed the loss",
     ),
-    Excuse(
-        "clock fell behind",
-        Loss.clock_fell_behind,
-        "A local program with its own clock, as in a sandbox, loses its locks if that clock falls behind the "
-        "daemon's.",
-    ),
+    Excuse("clock fell behind", Loss.clock_fell_behind, "A local program has its own clock", "It is lost"),
     Excuse(
         "table damaged",
         Loss.table_was_damaged,
-        "A node whose lock table differs from that of the other members loses its ordinary locks.",
+        "The node's lock table differs from that of the other members",
+        "An ordinary lock is lost",
     ),
 )

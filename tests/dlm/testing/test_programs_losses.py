@@ -35,10 +35,25 @@ class JudgedStage(KeepStage):
         return {what.removeprefix("loss: ") for what in self.programs.met if what.startswith("loss: ")}
 
 
+#: The rows that have no excuse of their own: they give the times for a more general row, or the swarm omits them.
+OTHER_ROWS = (
+    *("A local program's daemon crashes", "A remote program's daemon crashes", "The cluster has no quorum"),
+    *("All daemons restart gracefully", "All daemons crash"),
+    *("The node closes the session", "The lock of an `AsyncClient`", "A kept lock is resumed from a table"),
+)
+
+
 def test_the_excuses_are_exactly_the_sentences_of_the_guarantees():
-    cases = GUARANTEES.read_text().split("### When a lock can be lost")[1].split("\n\n")[2]
-    text = " ".join(re.sub(r"^- ", "", cases, flags=re.MULTILINE).split())
-    assert sorted(re.split(r"(?<=\.) ", text)) == sorted(excuse.sentence for excuse in EXCUSES)
+    section = GUARANTEES.read_text().split("\n### When a lock can be lost")[1].split("\n### ")[0]
+    cells = re.findall(r"(?m)^\| (.*?) \| (.*?) \|", re.sub(r"\[([^]]*)\]\([^)]*\)", r"\1", section))
+    losses = {row: text.split(". ") for row, text in cells if re.search("lost|suspended|invalid", text)}
+
+    def row_of(beginning):
+        (row,) = (row for row in losses if row.startswith(beginning))
+        return row
+
+    assert [excuse.name for excuse in EXCUSES if excuse.sentence not in losses[row_of(excuse.row)]] == []
+    assert {*(row_of(excuse.row) for excuse in EXCUSES), *map(row_of, OTHER_ROWS)} == losses.keys()
 
 
 def break_it(stage, holder, name="r"):
