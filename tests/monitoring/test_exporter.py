@@ -192,4 +192,4 @@ def test_a_port_in_use_and_a_missing_extra_are_one_sentence(cluster, port, capsy
     assert cli.run(words) == 1
     in_use, missing = capsys.readouterr().err.splitlines()
     assert "Address already in use" in in_use
-    assert "vsync[metrics]" in missing
+    assert "prometheus_client" in missing

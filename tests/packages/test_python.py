@@ -70,7 +70,7 @@ def test_the_wheel_alone_runs_the_demo(wheel, offline, tmp_path):
     run_demo(program)
     run_init_and_join(program)
     run(program, "install", "--root", tmp_path / "root")  # this imports every command
-    assert "vsync[metrics]" in attempt(program, "metrics", "--url", tmp_path / "socket").stderr
+    assert "prometheus_client" in attempt(program, "metrics", "--url", tmp_path / "socket").stderr
 
 
 @pytest.mark.timing

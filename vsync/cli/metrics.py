@@ -48,7 +48,7 @@ def metrics(url: str | None, listen: str, jobs: tuple[str, ...], space: str) -> 
     host, port = listen_address(listen)
     path = parse(url_of(url)).path or url_of(url)
     if find_spec("prometheus_client") is None:
-        raise VsyncError("metrics need the package prometheus_client: install vsync with its extra, vsync[metrics]")
+        raise VsyncError("metrics need the package prometheus_client: install it in this Python environment")
     from vsync.metrics.server import Exporter
 
     try:

@@ -51,7 +51,8 @@ _NEW_WORK = frozenset({"join", "join_with", "join_owned", "send"})
 
 _OLD_LIBRARY = (
     "this program uses a vsync library older than 0.3.0, whose replicas this vsyncd does not support: "
-    "upgrade vsync in the program's Python environment, and restart the program"
+    "upgrade vsync in the program's Python environment from a clone, a wheel or a git URL (not from PyPI, "
+    "where the name belongs to an unrelated project), and restart the program"
 )
 
 Args = Mapping[str, Any]
