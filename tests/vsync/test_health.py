@@ -239,6 +239,11 @@ def test_commands_fit_the_kind_of_cluster(status, site, start, variable):
     assert found.remedy == f"{start}; or if c is permanently gone: on a: {variable}vsync nodes remove c"
 
 
+def test_a_node_that_has_only_just_started_does_not_blame_the_ports():
+    """Every new node logs this hint before it has met the others."""
+    assert "if it persists, open the ports" in Problem("not_joined", "cause").text(managed=True)
+
+
 @pytest.mark.parametrize("code", sorted(HINTS.keys() - {"nodes_differ"}))
 def test_a_managed_cluster_gets_no_remedy_for_files(status, code):
     problem = Problem(code, "cause")

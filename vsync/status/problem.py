@@ -33,7 +33,7 @@ HINTS = {
     "files_differ": "make them identical",
     "nodes_differ": "paste the output of vsync nodes export into the file",
     "corosync_veto": "run corosync-quorumtool there",
-    "not_joined": "open the ports of each node between all hosts",
+    "not_joined": "this is normal while nodes start; if it persists, open the ports of each node between all hosts",
 }
 #: The hints that differ in a managed cluster, which has neither key files nor ``[[nodes]]``.
 _MANAGED_HINTS = {
