@@ -11,10 +11,10 @@ import ipaddress
 import socket
 import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Mapping
 from typing import Any
 
-__all__ = ["Address", "prefetch", "remembered", "resolve"]
+__all__ = ["Address", "refresh", "remembered", "resolve"]
 
 ANSWER_S = 1.0  #: a name server that takes longer is not waited for, if the name's addresses are remembered
 
@@ -35,11 +35,11 @@ def resolve(host: Address) -> list[Address]:
     return _remembered[host]
 
 
-def prefetch(hosts: Iterable[Address], seconds: float) -> None:
-    """Look up the unknown names in the background, and wait at most that long for the answers."""
-    deadline = time.monotonic() + seconds
-    for lookup in [_running_lookup(host) for host in hosts if host not in _remembered and not _is_numeric(host)]:
-        lookup.join(max(deadline - time.monotonic(), 0))
+def refresh(waits: Mapping[Address, float]) -> None:
+    """Look up these names concurrently. Wait for each at most its number of seconds, and at most ``ANSWER_S``."""
+    began = time.monotonic()
+    for lookup in [_running_lookup(host) for host in waits if not _is_numeric(host)]:
+        lookup.join(max(min(lookup.deadline, began + waits[lookup.host]) - time.monotonic(), 0))
 
 
 def remembered(host: Address) -> list[Address]:

@@ -3,6 +3,7 @@
 import contextlib
 import socket
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -108,6 +109,34 @@ def test_a_list_follows_the_changing_addresses_of_a_name(site, name_server, monk
             dialled_node(url_with_names(site, "ab"))
     name_server.addresses = ["127.0.0.3", "127.0.0.1"]
     assert dialled_node(url_with_names(site, "ab")) in "ab"
+
+
+def test_a_hung_node_does_not_hide_the_addresses_that_a_name_has_gained(site, name_server, monkeypatch):
+    """A program may start while the name of a service has only one address."""
+    monkeypatch.setattr(dial, "PREFETCH_S", LONG_S)
+    monkeypatch.setattr(names, "ANSWER_S", LONG_S)
+    port = site.ports["a"]
+    url = f"vsync://127.0.0.3:{port},all.test:{port}?key={site.key}&order=listed"
+    assert dialled_node(url) == "a"
+    name_server.addresses = ["127.0.0.2", "127.0.0.1"]
+    with socket.create_server(("127.0.0.2", port)):
+        assert dialled_node(url) == "a"
+
+
+def test_the_names_in_a_list_are_looked_up_concurrently(site, name_server, monkeypatch):
+    """Otherwise a silent name server would use up a second of the keep time for each name."""
+    monkeypatch.setattr(names, "ANSWER_S", LONG_S)
+    name_server.addresses = ["127.0.0.1", "127.0.0.2"]
+    for node in "ab":
+        names.resolve((f"{node}.test", site.ports[node]))
+    name_server.answers.clear()
+    with ThreadPoolExecutor() as pool:
+        dialled = pool.submit(dialled_node, url_with_names(site, "ab"))
+        try:
+            until(lambda: sorted(name_server.waiting) == ["a.test", "b.test"], seconds=LONG_S / 3)
+        finally:
+            name_server.answers.set()
+        assert dialled.result() in "ab"
 
 
 def test_a_silent_name_server_does_not_block_an_address_in_the_same_list(site, name_server):
