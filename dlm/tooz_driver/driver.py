@@ -44,6 +44,8 @@ class VsyncDriver(coordination.CoordinationDriverCachedRunWatchers):
     """Locks, groups and leaders in one lockspace. Any thread may use it."""
 
     #: No order of all operations is claimed, as a list of members does not show one moment.
+    # The driver claims no consistency model: the changes of each lock and each member are totally ordered, but a
+    # list of members or groups is not an atomic snapshot. In a network partition, the minority gets errors.
     CHARACTERISTICS = (
         Characteristics.DISTRIBUTED_ACROSS_THREADS,
         Characteristics.DISTRIBUTED_ACROSS_PROCESSES,
