@@ -1,12 +1,18 @@
 """docs/ipc.md says what the code does: a client is written from that page alone."""
 
 import re
+import ssl
 import struct
 from pathlib import Path
 
 from dlm.node.requests import verbs
 from vsync.helpers.clock import boot_us, clock_id
+from vsync.helpers.url import DEFAULT_PORT
 from vsync.ipc.lease_page import LeasePage
+from vsync.ipc.remote.key_changes import add_key, certificate_of
+from vsync.ipc.remote.lease import Answer, Promise
+from vsync.ipc.remote.pace import ASKS_PER_LEASE
+from vsync.ipc.remote.tls import pem_parts
 from vsync.services import nodes, status
 
 ROOT = Path(__file__).parents[2]
@@ -60,3 +66,25 @@ def test_every_reason_of_a_loss_is_listed():
     pushed = re.findall(r'"lost", \{.*"reason": "(\w+)"', source)
     passed = re.findall(r'\b(?:lose|lose_packed|_end_membership|drop_copy)\((?:[^(),]+, )?"(\w+)"', source)
     assert {*pushed, *passed} == listed("Reasons of `lost`")
+
+
+def test_the_remote_deadline_is_that_of_the_python_client():
+    text = section("The remote lease")
+    assert f'`["lease", {", ".join(Answer._fields)}]`' in text
+    assert f"every `lease / {ASKS_PER_LEASE}`" in text
+    promise, lease, timeout = Promise(), 2_000_000, 4_000_000
+    promise.ask(1000, now=0)
+    granted, refused = (promise.answer(1, lease, lease, timeout, now) for now in (0, lease + timeout + 1))
+    assert (granted.span, refused.span) == (lease, 0)
+    assert refused.asked > granted.deadline
+    for answer in granted, refused:
+        assert eval(re.search(r"^deadline = (.*)", text, re.MULTILINE)[1], answer._asdict()) == answer.deadline
+
+
+def test_the_port_and_the_blocks_of_the_key_file(tmp_path):
+    assert f"port {DEFAULT_PORT}." in section("Remote clients")
+    keys = add_key(tmp_path / "clients.keys", "web", 1, 1, tmp_path / "web.key")
+    secret, own, of_nodes = pem_parts((tmp_path / "web.key").read_text())
+    assert secret.startswith("-----BEGIN PRIVATE KEY-----")
+    assert ssl.PEM_cert_to_DER_cert(own) == keys.clients[0].certificate
+    assert of_nodes == certificate_of(keys.node)
