@@ -11,6 +11,8 @@ import dlm
 from tests.frameworks.pages import PATIENCE_S, ROOT, lines, needs
 from tests.timers import LiveCluster, timers
 from tests.waiting import until
+from vsync.testing.local_cluster import free_ports
+from vsync.testing.remote_access import RemoteAccess
 
 pytestmark = [pytest.mark.long, pytest.mark.live]
 
@@ -70,7 +72,9 @@ assert((await client.lock("third")).valid);
 @pytest.fixture(scope="module")
 def cluster():
     needs(programs=["node"])
-    with LiveCluster(3) as cluster:
+    cluster = LiveCluster(3)
+    cluster.access = RemoteAccess(cluster)
+    with cluster:
         yield cluster
 
 
@@ -145,6 +149,22 @@ def test_modes_time_outs_and_refusals(script, locks):
         assert script(text).wait(PATIENCE_S) == 0
 
 
+def test_a_remote_client_skips_a_dead_address_and_says_bye(cluster, script, locks, monkeypatch):
+    monkeypatch.setenv("VSYNC_CLIENT_KEY", str(cluster.access.key))
+    url = f"vsync://127.0.0.1:{free_ports(1)[0]},127.0.0.1:{cluster.access.ports['a']}"
+    text = f"""
+    await assert.rejects(connect("{url}?key=missing.key"), {{ code: "invalid" }});
+    const remote = await connect("{url}");
+    const lock = await remote.lock("remote");
+    assert(lock.valid);
+    remote.close();
+    assert(!lock.valid);
+    """
+    assert script(text).wait(PATIENCE_S) == 0
+    assert cluster.status("a")["remote"]["ending"] == 0  # without "bye", the node would wait for the lease
+    locks.acquire("remote", timeout=PATIENCE_S).release()
+
+
 @pytest.mark.timing
 @pytest.mark.parametrize(
     ("fault", "reasons"), [("stop", {"expired"}), ("kill", {"disconnected"}), ("leave", {"leaving", "lost"})]
@@ -205,10 +225,14 @@ def test_another_lockspace_and_its_forced_release(cluster, script, programs, loc
 
 
 @pytest.mark.timing
-def test_the_example_runs_as_it_is(programs, locks):
+@pytest.mark.parametrize("where", ["local", "remote"])
+def test_the_example_runs_as_it_is(cluster, programs, locks, monkeypatch, where):
+    if where == "remote":
+        monkeypatch.setenv("VSYNC_URL", cluster.access.url("a"))
     example = programs.start("node", EXAMPLES / "example.mjs")
     until(lambda: "step 1" in example.log.read_text(), "its work")
     fence = re.match(r"got the lock with token (\d+)\n", example.log.read_text())[1]
+    monkeypatch.setenv("VSYNC_URL", cluster["a"].url)
     command(programs, "break", "report", "--fence", fence)
     assert example.wait(PATIENCE_S) == 1
     assert lines(example.log)[-1] == "stopped the work (broken: the lock is lost)"

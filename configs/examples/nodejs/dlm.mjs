@@ -1,22 +1,31 @@
 // A lock client for Node.js 18 or newer on Linux, written from docs/ipc.md. Copy it; example.mjs shows its use.
 //
+// It connects to the daemon of this host, or over TLS to a node on another host.
+//
 // The client does not reconnect, cache locks or keep them across a daemon restart. When the connection closes, all
 // its locks are lost, and you must connect again. A lock whose lease has expired is also permanently lost, because
-// an AbortSignal fires only once.
+// an AbortSignal fires only once. A remote client renews its lease in the event loop, so it loses its locks if your
+// code blocks that loop for most of a lease, which is 2 s by default.
 //
 // Another program may acquire a lock as soon as the listeners of the lock's signal have returned. A signal cannot
 // fire by itself while your code blocks the event loop, so check `valid` before each use. The process may still be
 // paused right after that check, so also pass the fencing token, `fence`, to your storage.
+import { X509Certificate } from "node:crypto";
 import { once } from "node:events";
-import { closeSync, openSync, readFileSync, readSync } from "node:fs";
+import { closeSync, existsSync, openSync, readFileSync, readSync } from "node:fs";
 import { createConnection } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
+import { connect as connectTls } from "node:tls";
 
 const MODES = ["NL", "CR", "CW", "PR", "PW", "EX"];
+const DEFAULT_PORT = 7412;
 const ANSWER_MS = 1000; // timeout for a reply that should be immediate, in case the daemon has stalled
 const CHECK_MS = 100; // timers pause while the machine is suspended, so every timer must be short
 
-/** `code` is an error code or loss reason from docs/ipc.md, or "expired", "unlocked", "disconnected" or "clock". */
+/**
+ * `code` is an error code or loss reason from docs/ipc.md, or "expired", "unlocked", "disconnected", "clock",
+ * "certificate" or "draining".
+ */
 export class LockError extends Error {
   constructor(code, message) {
     super(`${code}: ${message}`);
@@ -102,39 +111,92 @@ function within(ms, promise) {
   return Promise.race([promise, late]).finally(() => clearTimeout(timer));
 }
 
-/** Connect to the daemon of this host. `url` is `unix://PATH` or a path; `program` is what `dlm ls` shows. */
-export async function connect(url = process.env.VSYNC_URL || "/run/vsync/vsyncd.sock", program = "node") {
-  for (let tries = 0; tries < 3; tries++) {
-    const client = new Client(url.replace(/^unix:\/\//, ""));
-    let good = false;
+// Return the options for TLS with a client key, which trust only the nodes' certificate.
+function tlsOptions(keyFile) {
+  // The message does not repeat the value, in case that is the secret itself.
+  if (!keyFile || !existsSync(keyFile)) throw new LockError("invalid", "a remote client needs the path of its key file");
+  const [key, cert, ca] = readFileSync(keyFile, "latin1").match(/-----BEGIN [^]+?-----END [^-]+-----/g) ?? [];
+  if (!ca) throw new LockError("invalid", `${keyFile} is not a client key`);
+  const expected = new X509Certificate(ca).raw;
+  // This replaces the check of the host name, because the certificate has none.
+  const checkServerIdentity = (_, peer) =>
+    expected.equals(peer.raw) ? undefined : new LockError("certificate", "it is not the one in the client key");
+  return { key, cert, ca, checkServerIdentity, rejectUnauthorized: true, minVersion: "TLSv1.3" };
+}
+
+// Return a client for a new socket, or null if the handshake shows that another attempt would be better.
+async function open(socket, program) {
+  const client = new Client(socket);
+  let good = false;
+  try {
+    good = await within(10 * ANSWER_MS, client.greet(program));
+    return good ? client : null;
+  } finally {
+    if (!good) client.close();
+  }
+}
+
+async function connectRemote(url, program) {
+  const [, hosts, query] = url.match(/^vsync:\/\/([^?]*)\??(.*)$/);
+  const options = tlsOptions(new URLSearchParams(query).get("key") ?? process.env.VSYNC_CLIENT_KEY);
+  let failure = new LockError("draining", "all nodes are draining");
+  for (const address of hosts.split(",")) {
+    const { hostname, port } = new URL(`vsync://${address}`);
+    const node = { host: hostname.replace(/^\[|\]$/g, ""), port: Number(port || DEFAULT_PORT) };
     try {
-      if ((good = await within(10 * ANSWER_MS, client.greet(program)))) return client;
-    } finally {
-      if (!good) client.close();
+      const client = await open(connectTls({ ...options, ...node }).setNoDelay(), program);
+      if (client) return client;
+    } catch (error) {
+      failure = error;
     }
+  }
+  throw failure;
+}
+
+/**
+ * Connect to a daemon. `program` is what `dlm ls` shows. `url` is `unix://PATH` or a path for the daemon of this host,
+ * or `vsync://HOST[:PORT],...?key=FILE` for the first of these nodes that accepts the client and is not draining.
+ * Without `key`, $VSYNC_CLIENT_KEY must be the path of the key file.
+ */
+export async function connect(url = process.env.VSYNC_URL || "/run/vsync/vsyncd.sock", program = "node") {
+  if (url.startsWith("vsync://")) return connectRemote(url, program);
+  for (let tries = 0; tries < 3; tries++) {
+    const client = await open(createConnection({ path: url.replace(/^unix:\/\//, "") }), program);
+    if (client) return client;
   }
   throw new LockError("clock", "the daemon answers too slowly to compare its clock with ours");
 }
 
 class Client {
-  #socket; #page; #shift; #ended;
+  #socket; #isRemote; #ended;
+  #page; #shift; // of a local client
+  #lease = { generation: 0n, deadline: 0n }; // of a remote client, like the next field
+  #renewal; // { timer, intervalMs, timeout, leasedAt }, from the welcome on
   #input = Buffer.alloc(0);
   #count = 0; // for request ids and handles, so that none is used twice
   #waiting = new Map(); // request id (0: the greeting) -> { accept, reject }
   #locks = new Map(); // handle -> { space, loss, generation, timer }, from request to release or loss
 
-  constructor(path) {
-    this.#socket = createConnection({ path });
+  constructor(socket) {
+    this.#socket = socket;
+    this.#isRemote = Boolean(socket.encrypted);
     this.#socket.on("data", (data) => this.#receive(data));
     this.#socket.on("error", (error) => this.close(new LockError("disconnected", error.message)));
     this.#socket.on("end", () => this.close());
   }
 
-  // Used by connect(). The handshake's duration is subtracted from every lease. Returns false if it took too long.
+  // Used by connect(). Returns false if a remote node is draining, or if a local handshake took too long, because
+  // its duration is subtracted from every lease.
   async greet(name) {
-    await once(this.#socket, "connect");
+    await once(this.#socket, this.#isRemote ? "secureConnect" : "connect");
     const greeted = earliest();
     return this.#ask(0, ["vsync", 1, { name, strict: true }], (welcome) => {
+      if (this.#isRemote) {
+        this.#request("reads_marks", { in_order: true }).catch(() => {});
+        this.#renewal = { intervalMs: welcome.lease_us / 8000, timeout: 2 * welcome.lease_us, leasedAt: latest() };
+        this.#renew();
+        return welcome.wanted;
+      }
       this.#page = openSync(welcome.page, "r");
       const page = readPage(this.#page);
       if (page) this.#shift = greeted - page.written;
@@ -187,19 +249,51 @@ class Client {
     this.#ended = reason;
     for (const h of this.#locks.keys()) this.#lose(h, reason);
     for (const { reject } of this.#waiting.values()) reject(reason);
-    this.#socket.destroy();
     if (this.#page !== undefined) closeSync(this.#page);
+    if (this.#renewal) this.#sayBye();
+    else this.#socket.destroy();
   }
 
-  // How long a lock is still valid: 0 if it is suspended or lost. The page is read before the clock.
+  // Without "bye", the node retains our locks until the lease has expired. It closes the connection in response.
+  #sayBye() {
+    clearTimeout(this.#renewal.timer);
+    if (this.#socket.writable) this.#send(["bye"]);
+    setTimeout(() => this.#socket.destroy(), ANSWER_MS).unref();
+  }
+
+  #renew() {
+    const { intervalMs, timeout, leasedAt } = this.#renewal;
+    if (earliest() - leasedAt > timeout) return this.close(new LockError("disconnected", "the node gives no lease"));
+    this.#send(["lease", earliest()]);
+    this.#renewal.timer = setTimeout(() => this.#renew(), intervalMs);
+  }
+
+  #renewed([asked, generation, span, lease, timeout]) {
+    // A span of 0 means no lease. `asked` can then lie in the future.
+    const deadline = span ? BigInt(asked) + (BigInt(span) * 99n) / 101n : 0n;
+    this.#lease = { generation: BigInt(generation), deadline };
+    Object.assign(this.#renewal, { intervalMs: lease / 8000, timeout });
+    if (span) this.#renewal.leasedAt = latest();
+  }
+
+  // Return the current generation and the deadline on our clock, or null if they are unknown.
+  #readLease() {
+    if (this.#isRemote) return this.#lease;
+    const page = readPage(this.#page);
+    if (!page) return null;
+    if (page.written + this.#shift > latest()) this.close(new LockError("clock", "the daemon's clock has jumped"));
+    else return { generation: page.generation, deadline: page.deadline + this.#shift };
+    return null;
+  }
+
+  // How long a lock is still valid: 0 if it is suspended or lost. The lease is read before the clock.
   #leftMs(h) {
     const lock = this.#locks.get(h);
-    const page = lock && !this.#ended && readPage(this.#page);
-    if (!page) return 0;
-    const now = latest();
-    if (page.written + this.#shift > now) this.close(new LockError("clock", "the daemon's clock has jumped"));
-    else if (page.generation !== lock.generation) this.#lose(h, new LockError("lost", "all locks have ended"));
-    else return Math.max(0, Number(page.deadline + this.#shift - now) / 1000);
+    const lease = lock && !this.#ended && this.#readLease();
+    if (!lease) return 0;
+    if (lease.generation === lock.generation) return Math.max(0, Number(lease.deadline - latest()) / 1000);
+    const isLeaseLate = this.#isRemote && lease.generation < lock.generation; // it follows the grant
+    if (!isLeaseLate) this.#lose(h, new LockError("lost", "all locks have ended"));
     return 0;
   }
 
@@ -231,10 +325,14 @@ class Client {
   #ask(id, frame, onReply) {
     return new Promise((resolve, reject) => {
       if (this.#ended) throw this.#ended;
-      const body = encode(frame);
-      this.#socket.write(Buffer.concat([head(0, body.length).subarray(1), body]));
+      this.#send(frame);
       this.#waiting.set(id, { accept: (result) => resolve(onReply(result)), reject });
     });
+  }
+
+  #send(frame) {
+    const body = encode(frame);
+    this.#socket.write(Buffer.concat([head(0, body.length).subarray(1), body]));
   }
 
   #receive(data) {
@@ -251,7 +349,9 @@ class Client {
     }
   }
 
-  #handle([first, second, third, data]) {
+  #handle(frame) {
+    const [first, second, third, data] = frame;
+    if (first === "lease") return this.#renewed(frame.slice(1));
     if (first === "error") throw new LockError(second, third);
     if (first === 0) return second === "dlm" && this.#push(third, data);
     const id = first === "welcome" ? 0 : first;
