@@ -27,7 +27,10 @@ def write_page(monkeypatch, port=0):
 
 def test_the_service_starts(programs, monkeypatch):
     write_page(monkeypatch)
-    assert "['a']" in programs.run(sys.executable, "service.py").splitlines()
+    service = programs.start(sys.executable, "service.py")
+    until(lambda: "starts: {'a': 1}" in service.log.read_text(), "the service")
+    service.terminate()
+    assert service.wait(PATIENCE_S) == 0
 
 
 @pytest.mark.parametrize("server", ["uvicorn", "gunicorn"])
