@@ -9,8 +9,6 @@ from dlm.errors import LockLost
 from dlm.session.any_handle import AnyHandle, add_loss
 from dlm.session.callbacks import Subscription
 
-__all__ = ["CancelOnLost", "raise_loss"]
-
 
 class CancelOnLost:
     """An asynchronous context manager that cancels the task in its block if a lock is lost or suspended.

@@ -39,8 +39,6 @@ from vsync.ipc import aio
 from vsync.ipc.channel import Channel
 from vsync.ipc.socket_channel import url_of
 
-__all__ = ["AsyncClient", "HasAsyncChannel"]
-
 
 class HasAsyncChannel(Protocol):
     """What an ``AsyncClient`` needs of a ``vsync.Node``."""

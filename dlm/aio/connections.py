@@ -24,8 +24,6 @@ from dlm.session.session import Session
 from vsync.helpers.cpython import loop_or_none
 from vsync.helpers.forked import close_in_child
 
-__all__ = ["Connections", "LoopConnection"]
-
 MAX_IDLE_LOOPS = 8  #: that keep their sessions although the program seems to have dropped them without closing them
 
 

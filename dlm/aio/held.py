@@ -16,8 +16,6 @@ from dlm.session.handle_group import LockHandles
 from dlm.types.locks import Mode
 from vsync.client.attributes import ForTasks
 
-__all__ = ["AsyncHandle", "AsyncHeld", "AsyncHeldAll", "AsyncLoss", "OnBlocking", "OnLost"]
-
 #: Called with the handle and the reason, or without arguments. It may be a coroutine function.
 OnLost = Callable[["AsyncHeld", str], object] | Callable[[], object]
 #: Likewise, with the mode that another client asks for.

@@ -14,8 +14,6 @@ from contextvars import Context
 from typing import Protocol
 from weakref import WeakSet, WeakValueDictionary
 
-__all__ = ["LoopUser", "notify_at_end"]
-
 _TIMER_S = 86_400.0
 
 

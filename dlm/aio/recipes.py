@@ -18,10 +18,6 @@ from dlm.session.blocks import Entry
 from dlm.session.flows import Claims, Flow, async_call
 from vsync.client.attributes import assignable_property
 
-__all__ = [
-    "AsyncBarrier", "AsyncCounter", "AsyncElection", "AsyncPermit", "AsyncSemaphore", "AsyncTerm", "AsyncTermEnd",
-]  # fmt: skip
-
 
 class AsyncPermit(PermitBase[AsyncHeld], AsyncHandle):
     """A permit that was acquired from an :class:`~dlm.AsyncSemaphore`. See :class:`~dlm.Permit`."""

@@ -12,8 +12,6 @@ from dlm.bench.overview import TURN_S, WARM_S
 from dlm.bench.pairs import ENTITY
 from vsync.bench.report.rows import Row
 
-__all__ = ["ANSWER", "answers"]
-
 ANSWER = "answer"
 
 

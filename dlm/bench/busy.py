@@ -22,8 +22,6 @@ from vsync.bench.report.rounds import Measure
 from vsync.bench.report.rows import Row, Sample
 from vsync.testing.local_cluster import free_ports
 
-__all__ = ["busy_rows", "busy_threads"]
-
 NODES = 3
 PAIRS_S = 0.5
 BUSY = 0  #: number of the program with the busy thread

@@ -17,8 +17,6 @@ from vsync.bench.report.rounds import Measure
 from vsync.bench.report.rows import Sample, sample
 from vsync.bench.worker_processes import Handler, Workers
 
-__all__ = ["MANY", "Busy", "Callers", "at_daemons", "by_time", "callers_text", "of_daemons", "of_peer", "share"]
-
 MANY = 16  #: callers
 KEPT = 20_000  #: times of single pairs that a caller reports
 

@@ -24,8 +24,6 @@ from vsync.errors import VsyncError
 from vsync.helpers.option_types import whole
 from vsync.helpers.text_table import show_all
 
-__all__ = ["main"]
-
 TURN_S = 0.25
 
 

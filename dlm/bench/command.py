@@ -35,8 +35,6 @@ from vsync.bench.report.rows import Row
 from vsync.errors import VsyncError
 from vsync.transport.config import TransportConfig
 
-__all__ = ["WHATS", "locking"]
-
 PAIRS = ("lock-private", "lock-cached", "lock-shared", "lock-multi")  #: rows with other lock services as peers
 #: Rows with one transport. Those of "busy-thread", "matrix" and "growth" are of lock-private and lock-shared.
 OTHERS = (

@@ -23,8 +23,6 @@ from dlm.bench.peers.services import ETCD, Acquire, Server, client_of, present_p
 from vsync.bench.report.rows import Row, Sample, sample
 from vsync.bench.worker_processes import Handler, Workers
 
-__all__ = ["CONTENDED", "RIVALS", "Grant", "Waiters", "contention", "hand_overs"]
-
 CONTENDED = "contended"
 RIVALS: Sequence[str] = ("redis-py", "redlock", ETCD, "etcd-grpc", "kazoo", "postgres")
 OURS = "vsyncd"

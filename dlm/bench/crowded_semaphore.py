@@ -22,8 +22,6 @@ from vsync.errors import VsyncError
 from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.remote_access import RemoteAccess
 
-__all__ = ["SEMAPHORE", "crowded_semaphore"]
-
 SEMAPHORE = "semaphore"
 WAITERS, PERMITS = 1000, 5
 JOB_S, ROUND_S = 0.5, 10.0

@@ -41,8 +41,6 @@ from vsync.helpers.text_table import show_all
 from vsync.testing.local_cluster import LocalCluster
 from vsync.timing import Timing
 
-__all__ = ["FIGURES", "Failover", "Figure", "main", "outage_rows", "outages"]
-
 LEASE_MS = Timing().lease / 1000
 WATCHED_S = 2.5  #: how long pauses are measured after a failure
 ROUNDS = 3  #: of ``dlm bench``, at most: each node is hurt once, and a round takes ten seconds

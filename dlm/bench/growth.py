@@ -22,8 +22,6 @@ from vsync.bench.ordering.bare_hop import BareHop
 from vsync.bench.report.rounds import Measure
 from vsync.bench.report.rows import Row
 
-__all__ = ["growth"]
-
 OTHERS: Sequence[int] = (100_000,)
 ALL_OTHERS: Sequence[int] = (1_000, 100_000, 1_000_000)
 NODES: Sequence[int] = (2, 4, 8, 16)

@@ -20,8 +20,6 @@ from vsync.helpers.clock import boot_us
 from vsync.ipc import socket_channel as ipc
 from vsync.testing.local_cluster import LocalCluster, LocalNode
 
-__all__ = ["KINDS", "POLL_S", "Holder", "Locker", "Waiter", "connect_all", "shared_name", "until", "victims"]
-
 KINDS = ("private", "shared")
 WAIT_S = 120.0
 POLL_S = 0.01

@@ -23,8 +23,6 @@ from vsync.bench.report.rounds import Measure
 from vsync.bench.report.rows import Row
 from vsync.testing.local_cluster import free_ports
 
-__all__ = ["Locking"]
-
 PAIRS_S = 0.4
 REDIS = "redis-py"
 ONE = "one name"

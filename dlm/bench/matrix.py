@@ -18,8 +18,6 @@ from vsync.bench.ordering.bare_hop import ONE_BY_ONE, BareHop
 from vsync.bench.report.rounds import Measure
 from vsync.bench.report.rows import Row
 
-__all__ = ["in_cluster", "matrix"]
-
 NODES: Sequence[int] = (1, 2, 3)
 PAIRS_S = 0.25
 MOST_ROUNDS = 3

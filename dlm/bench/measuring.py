@@ -20,8 +20,6 @@ from vsync.errors import VsyncError
 from vsync.settings import INIT_SETTINGS
 from vsync.testing.local_cluster import LocalCluster, LocalNode
 
-__all__ = ["Bench", "Daemons", "Spent", "allow_files", "views_at", "wakeups", "wakeups_by_thread"]
-
 SPARE_FILES = 200
 
 

@@ -16,8 +16,6 @@ from dlm.modes import EX
 from vsync.bench.report.rows import Row, Sample
 from vsync.errors import VsyncError
 
-__all__ = ["memory", "memory_rows", "rss_bytes"]
-
 NAMES = 100_000
 SIZE = 20  #: bytes of a name
 WARM = 12_000  #: names before: buffers have their size then, and the history its 10,000 events

@@ -24,8 +24,6 @@ from dlm.bench.peers.services import PEERS, Server, present_peers
 from vsync.bench.report.rounds import Measure
 from vsync.bench.report.rows import Row, Sample
 
-__all__ = ["OVERVIEW", "WHATS", "WITH_PEERS", "overview"]
-
 OVERVIEW = "overview"
 BATCH = "entities-batch"
 WITH_PEERS = (OVERVIEW, "entities", "sparse", "lock-first")

@@ -23,25 +23,6 @@ from vsync.bench.ordering.embedded_ring import configs, joined
 from vsync.errors import VsyncError
 from vsync.transport.config import TransportConfig
 
-__all__ = [
-    "BATCHES",
-    "ENTITY",
-    "MULTI",
-    "NEW_NAME",
-    "SPARSE",
-    "TIMEOUT_S",
-    "WAYS",
-    "Caller",
-    "Pair",
-    "Sparse",
-    "at_daemon",
-    "at_peer",
-    "embedded",
-    "keep",
-    "sent_by",
-    "with_timeout",
-]
-
 MULTI = 10  #: names of a multi-lock, and of pipelined requests
 PATIENCE_S = 10.0
 TIMEOUT_S = 60.0  #: Every lock call has a timeout, as in most programs. It is not meant to expire.

@@ -22,8 +22,6 @@ from vsync.bench.worker_processes import Handler, Workers
 from vsync.errors import VsyncError
 from vsync.helpers.clock import boot_us
 
-__all__ = ["pingpong", "rated"]
-
 NAME = "bench/pingpong"
 PLAY_S = 0.5
 HOPS = 400

@@ -23,8 +23,6 @@ from vsync.bench.worker_processes import cpu_s
 from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.remote_access import RemoteAccess
 
-__all__ = ["CLIENTS", "clients", "remote"]
-
 PAIRS, SESSIONS = 2000, 100  #: in one round
 CLIENTS = "clients"
 LOCAL, REMOTE = "vsyncd", "TLS"  #: the column ``via``

@@ -41,8 +41,6 @@ from vsync.helpers.text_table import show_all
 from vsync.testing.local_cluster import LocalCluster
 from vsync.timing import Timing
 
-__all__ = ["FIGURES", "Figure", "Scale", "main", "recovery", "recovery_rows"]
-
 WATCHED_S = 2.5
 CALM_S = 10.0
 SELDOM_S = 0.1  #: where asking often would be noticed

@@ -10,8 +10,6 @@ import click
 import dlm
 from vsync.errors import VsyncError
 
-__all__ = ["bench"]
-
 
 @click.command()
 @click.option(

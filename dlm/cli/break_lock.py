@@ -15,8 +15,6 @@ from vsync.helpers.habits import url_option
 from vsync.helpers.text import as_word, process_text
 from vsync.helpers.text_table import say
 
-__all__ = ["break_lock"]
-
 REFUSED = re.compile(r"( stays with process \d+ of node )(\d{1,10})(?=: )")  #: the library knows only ids
 
 

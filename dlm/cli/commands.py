@@ -33,8 +33,6 @@ from vsync import __version__
 from vsync.helpers.habits import url_option, with_habits
 from vsync.helpers.text_table import any_text, say
 
-__all__ = ["main"]
-
 NO_QUORUM = 3
 
 

@@ -13,8 +13,6 @@ from vsync.errors import RequestFailed
 from vsync.ipc import socket_channel as ipc
 from vsync.ipc.channel import Channel
 
-__all__ = ["connection", "find_node"]
-
 
 @contextmanager
 def connection(url: str | None, program: str) -> Iterator[ipc.SocketChannel]:

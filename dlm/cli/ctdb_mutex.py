@@ -23,8 +23,6 @@ from vsync.helpers.habits import url_option, with_habits
 from vsync.helpers.text import one_line
 from vsync.helpers.text_table import any_text
 
-__all__ = ["ctdb_mutex", "main"]
-
 HELD, CONTENTION, ERROR = "0", "1", "3"
 LOOK_S = 0.2  #: so often a holder looks whether CTDB is still there
 STDOUT = 1

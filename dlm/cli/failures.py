@@ -22,8 +22,6 @@ from vsync.helpers.text import one_line
 from vsync.helpers.text_table import say
 from vsync.node_list import MAX_NODE
 
-__all__ = ["failures", "fence_ack", "fence_check", "fences", "recovered"]
-
 WARNING = """\
 Node {name} (id {node}) counts as down once you confirm, and its locks can then be granted to other nodes.
 If the node is still running, it may still write to the resources that these locks protect. Nothing checks this.

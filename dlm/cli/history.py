@@ -16,8 +16,6 @@ from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import MAX_COUNT
 from vsync.helpers.text_table import say
 
-__all__ = ["COLUMNS", "cells", "history"]
-
 COLUMNS = ("POSITION", "AGO", "EVENT", "NODE", "PID", "PROGRAM", "MODE", "FENCE", "REMARK")
 WORDS = {"shared": "replicated"}  #: for people, who take "shared" for the lock mode
 

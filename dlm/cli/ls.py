@@ -22,8 +22,6 @@ from vsync.helpers.option_types import MAX_COUNT
 from vsync.helpers.text_table import say
 from vsync.status.recipes import ELECTION, SEMAPHORE, in_recipe_terms
 
-__all__ = ["ls"]
-
 WAIT_COLUMNS = ("RESOURCE", "SPACE", "WAITED", "ASKED", "NODE", "PID", "PROGRAM", "BLOCKED BY")
 ROLES = {ELECTION: "leader", SEMAPHORE: "permit"}  #: what the holders of a recipe have instead of a mode
 

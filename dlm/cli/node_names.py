@@ -8,8 +8,6 @@ from dlm.types.names import NO_NAMES
 from vsync.errors import VsyncError
 from vsync.ipc.channel import Channel
 
-__all__ = ["node_names"]
-
 PATIENCE_S = 2.0
 
 

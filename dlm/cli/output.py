@@ -15,11 +15,6 @@ from dlm.types.names import NO_NAMES, name_text
 from vsync.helpers.json_output import json_text
 from vsync.helpers.text_table import say, show
 
-__all__ = [
-    "fresh_option", "in_space", "json_option", "print_json", "print_lock", "print_locks", "print_recorded_locks",
-    "print_table", "where_queues_are",
-]  # fmt: skip
-
 LOCK_COLUMNS = ("RESOURCE", "MODE", "HOLDERS", "WAITERS", "FENCE", "VALUE", "PROGRAMS")
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")

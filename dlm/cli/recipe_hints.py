@@ -11,8 +11,6 @@ from dlm.cli.recipe_state import RecipeState, state_of
 from dlm.types.names import name_bytes
 from vsync.helpers.text import shell_words
 
-__all__ = ["RecipeInUse", "break_hints", "recipe_hints", "recipes_in_use"]
-
 #: Each recipe, and the suffix of a name on which it has a lock while it is in use.
 _SUFFIXES = {"election": "/leader", "semaphore": "/permits", "barrier": "/barrier", "counter": "/counter"}
 

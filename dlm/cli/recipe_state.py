@@ -11,8 +11,6 @@ from dlm.types.names import name_text
 from vsync.helpers.text import as_word
 from vsync.status.recipes import ELECTION, gate_of, recipe_of
 
-__all__ = ["RecipeState", "folded", "state_of"]
-
 MAX_WAITERS = 20  #: that are listed one by one
 
 

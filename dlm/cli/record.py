@@ -32,8 +32,6 @@ from vsync.helpers.text_table import say
 from vsync.ipc import socket_channel as ipc
 from vsync.ipc.reply import SIGNAL_S
 
-__all__ = ["record", "replay"]
-
 STOP = "stop"  #: in the queue of rows: this program has to stop
 
 

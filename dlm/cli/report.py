@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import dlm
 
-__all__ = ["locks_without_values"]
-
 SPACES = 50
 NAMES = 1000  #: of each lockspace
 

@@ -9,8 +9,6 @@ from dlm.cli.output import in_space
 from vsync.helpers.habits import url_option
 from vsync.helpers.text_table import say
 
-__all__ = ["reset_once"]
-
 WAIT_S = 2.0  #: long enough for hosts that only look at the record
 
 

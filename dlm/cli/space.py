@@ -17,8 +17,6 @@ from dlm.table.lockspace_options import ANSWERS, MAX_DELAY_MS
 from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import MAX_COUNT, time_type
 
-__all__ = ["space"]
-
 COLUMNS = ("SPACE", "OWNER", "GROUP", "PERMISSIONS", "VALUE", "NAMES", "STATE", "OPTIONS")
 
 

@@ -7,8 +7,6 @@ from dlm.session.flows import blocking
 from dlm.types.names import name_bytes
 from vsync.helpers.text import as_word, process_text
 
-__all__ = ["describe", "owner_of", "suspended_locks"]
-
 
 @blocking
 async def suspended_locks(locks: dlm.Client, name: str) -> list[dlm.Holder]:

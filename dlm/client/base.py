@@ -18,8 +18,6 @@ from dlm.session.lock_client import LockClient
 from dlm.session.requests import WhenNoQuorum
 from dlm.types.locks import Mode
 
-__all__ = ["ClientBase"]
-
 
 class ClientBase(LockClient[H], Copyable, Generic[H, G]):
     """``G`` is the class of the handles of multi-locks."""

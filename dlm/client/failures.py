@@ -12,8 +12,6 @@ from dlm.session.deadline import Deadline, Timeout
 from dlm.session.lock_client import LockClient
 from dlm.session.session import Session
 
-__all__ = ["failures", "next_recovery", "purge", "recovered", "recoveries"]
-
 
 async def failures(self: LockClient[Any]) -> list[records.FailureInfo]:
     """Return the node failures that currently delay grants.

@@ -20,8 +20,6 @@ from dlm.session.session import Session
 from dlm.types.locks import Mode
 from dlm.types.names import name_text
 
-__all__ = ["G", "Lock", "LockAll", "LockAllBase"]
-
 G = TypeVar("G", bound=LockHandles[Any])
 
 

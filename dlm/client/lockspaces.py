@@ -11,8 +11,6 @@ from dlm.errors import InvalidRequest, SpaceBusy
 from dlm.session.lock_client import LockClient
 from dlm.session.requests import WhenNoQuorum
 
-__all__ = ["create_space", "release_space", "set_space", "space", "spaces"]
-
 Answer = Literal["delivery", "stable"]
 C = TypeVar("C", bound=LockClient[Any])
 

@@ -14,8 +14,6 @@ from typing import Any
 from dlm.session.lock_client import LockClient
 from vsync.ipc.socket_channel import url_of
 
-__all__ = ["restore", "state_of"]
-
 #: The attributes of ``Client`` and ``AsyncClient`` that belong to the connection. All others are pickled.
 _OF_CONNECTION = ("connection", "_connections", "_users", "_session", "_is_copy")
 

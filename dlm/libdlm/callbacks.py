@@ -16,8 +16,6 @@ from collections.abc import Callable
 from dlm.errors import InvalidRequest
 from vsync.helpers.polling import nonblocking_pipe
 
-__all__ = ["Callbacks"]
-
 IDLE_S = 5.0  #: a thread that has been idle for so long ends; the next callback starts another
 
 _log = logging.getLogger("dlm")

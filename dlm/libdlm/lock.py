@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from dlm.session.core.base_session import BaseSession
     from dlm.session.session import Session
 
-__all__ = ["UNCHANGED", "Ast", "Bast", "CallbackLock", "OnLost", "Unchanged"]
 
 Ast = Callable[[Any], object]
 Bast = Callable[[Any, Mode], object]

@@ -44,7 +44,6 @@ from vsync.ipc.channel import OnReply
 if TYPE_CHECKING:
     from typing import Self
 
-__all__ = ["Lockspace"]
 
 UNLOCK_FLAGS = CANCEL | VALBLK | IVVALBLK | FORCEUNLOCK
 RESNAME_MAXLEN = 64  #: bytes, as in libdlm

@@ -13,7 +13,6 @@ if TYPE_CHECKING:
     from dlm.libdlm.lock import CallbackLock
     from dlm.session.session import Session
 
-__all__ = ["LeaseWatch"]
 
 LAG_US = 250_000  #: a grant may come before its lease; for so long that is no loss
 

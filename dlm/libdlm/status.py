@@ -14,8 +14,6 @@ from vsync.errors import RequestFailed
 from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.reply import Reply, wait_until
 
-__all__ = ["Lksb", "Status", "status_of"]
-
 
 class Status(IntEnum):
     """The status of a :class:`~dlm.Lockspace` operation. The numeric values are those of errno and libdlm.

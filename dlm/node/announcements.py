@@ -14,8 +14,6 @@ from dlm.replication.saved_table import SAVED_ASIDE
 from dlm.replication.surviving_state import NOTHING, StateSummary, summary_if_installed
 from vsync.types import NO_RING, View
 
-__all__ = ["asides", "state_summary"]
-
 
 def state_summary(node: LockNode, forecast: Forecast, attempts: Sequence[View]) -> bytes:
     """Describe the table after all delivered messages, as if the pending views had been installed."""

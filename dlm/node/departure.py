@@ -20,8 +20,6 @@ from dlm.replication.schedule import NEXT_TURN, Stage
 from dlm.table.messages import Kind
 from vsync.service import PREPARE_LIMIT_US
 
-__all__ = ["Departure"]
-
 
 class Departure:
     """The graceful stop of one node."""

@@ -21,8 +21,6 @@ from dlm.table.grants.lock import NOBODY, Lock
 from dlm.table.messages import RESUME, Kind
 from dlm.table.names.history import Held
 
-__all__ = ["HoldLimits"]
-
 PAUSE_US = 5_000  #: while too many messages of this node are under way
 RETRY_US = 20_000  #: until the next look at a lock that is about to be parked
 

@@ -13,8 +13,6 @@ from dlm.table.names.packing import contents
 from dlm.table.table import Table
 from vsync.status.rows import LockRow
 
-__all__ = ["MAX_NAMED", "MAX_SCANNED", "blocking_holders", "lock_row"]
-
 MAX_NAMED = 3  #: holders in one refusal
 MAX_SCANNED = 256  #: locks of one name, because all of its waiters may time out together
 

@@ -12,8 +12,6 @@ from collections.abc import Iterator
 from dlm.replication.outbox import Mark, Outbox
 from dlm.table import budget
 
-__all__ = ["WINDOW", "PacedJobs"]
-
 WINDOW = 128  #: locks about which one job may have messages under way
 _WAIT = -1  #: yielded in place of a cost
 

@@ -18,8 +18,6 @@ from vsync import limits
 from vsync.limits import MemoryUse, user_of
 from vsync.status.locks import ServiceFinding
 
-__all__ = ["SHORT", "MemoryGuard"]
-
 SHORT = "dlm.memory_short"
 NAME_BYTES = 2000  #: the load of a name, about that of a lock. It stands for the locks of other nodes, too
 SMALL_USER = 100  #: a user whose locks are charged with at most this part of the limit is never refused

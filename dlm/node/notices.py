@@ -22,7 +22,6 @@ from vsync.status.problem import Problem
 if TYPE_CHECKING:
     from dlm.node.node import LockNode
 
-__all__ = ["EVENTS", "findings", "notices", "without_agent"]
 
 KEEP_LEASES = 4  #: a move needs two for the silence of the former node, one for the grace period, and some spare
 LEASES, OPTIONS, AGENTS = EVENTS = "dlm.leases_differ", "dlm.options_differ", "dlm.no_fence_agent"

@@ -18,8 +18,6 @@ from dlm.replication.surviving_state import decide_view, summaries_of
 from dlm.table.messages import Message, is_forced_release, released_space
 from vsync.types import NO_RING, Member, View
 
-__all__ = ["OrderedInputs"]
-
 
 class OrderedInputs:
     """The ordered sequence of one node."""

@@ -32,8 +32,6 @@ from enum import Enum, IntEnum, auto
 from dlm.arguments import BadArgument
 from dlm.modes import EX, NL
 
-__all__ = ["BY_STOP", "Event", "Phase", "Stop"]
-
 BY_STOP = "a stop"  #: Who has begun the drain of a node that stops.
 LEAVES = "this node is leaving"
 DRAINS = "this node is draining for a restart and grants no new locks; vsync drain --undo cancels the drain"

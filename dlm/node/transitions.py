@@ -32,8 +32,6 @@ from dlm.table.messages import Message, keys_of
 from dlm.table.table import Table
 from vsync.types import NO_RING, View
 
-__all__ = ["Transitions"]
-
 TRANSFERS = 3  #: corrupt transfers in a row after which this node stops asking for another view
 
 

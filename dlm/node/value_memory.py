@@ -18,8 +18,6 @@ from dlm.replication.replica import Replica
 from dlm.table.names.directory import SHARED
 from vsync.status.locks import ServiceFinding
 
-__all__ = ["TOO_LARGE", "ValueMemory"]
-
 CODE = "values_exceed_memory"
 TOO_LARGE = "dlm.values_exceed_memory"
 DAEMON_BYTES = 72 << 20  #: a daemon without locks, with a full flight recorder and messages in flight

@@ -32,8 +32,6 @@ from dlm.session.session import Session
 from dlm.types.locks import NO_FLAGS, Flag, Mode
 from dlm.types.names import name_text
 
-__all__ = ["MAX_PARTIES", "Barrier", "BarrierBase", "Passage"]
-
 MAX_PARTIES = 256
 FIRST_LOOK = 8  #: seats that an arriving party checks first
 _STATE = struct.Struct(">4sIQ")  #: the gate's value block: magic, parties, generation

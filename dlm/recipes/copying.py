@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Any, Self
 
-__all__ = ["Copyable", "Portable", "ProcessBound"]
-
 
 class Copyable:
     """``copy.copy`` returns an object that shares all attributes, and so the connection and the locks."""

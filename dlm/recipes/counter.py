@@ -30,8 +30,6 @@ from dlm.session.session import Session
 from dlm.types.locks import NO_FLAGS, Flag, Mode
 from dlm.types.names import name_bytes, name_text
 
-__all__ = ["Counter", "CounterBase"]
-
 
 class OutcomeUnknown(LockLost, NotConnected):
     """The lock or the daemon was lost during a change, which was made once or not at all."""

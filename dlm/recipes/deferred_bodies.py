@@ -20,8 +20,6 @@ from typing import Any, NamedTuple
 
 from vsync.helpers.cpython import GeneratorManager
 
-__all__ = ["Body", "body_in", "discard", "inner_code", "is_future", "is_lazy", "may_run_later", "wrapped_code"]
-
 MAX_LAYERS = 100  #: of decorators; ``__wrapped__`` may form a cycle
 
 _PREFIXES: dict[type, str] = {GeneratorType: "gi", CoroutineType: "cr", AsyncGeneratorType: "ag"}

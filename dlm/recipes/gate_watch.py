@@ -18,8 +18,6 @@ from dlm.session.session import Session
 from vsync.helpers.cpython import from_c
 from vsync.ipc.reply import Reply, Signal
 
-__all__ = ["GateWatch"]
-
 POLL_MS = 500  #: the shortest pause between two polls of a session
 FEW_SESSIONS = 4  #: up to this many waiting sessions use the shortest pause
 LONGEST_PAUSE_MS = 60_000  #: a session must notice that a long queue has dissolved

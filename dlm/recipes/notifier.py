@@ -19,8 +19,6 @@ from dlm.types.names import name_text
 from vsync.helpers.cpython import sha256
 from vsync.ipc.reply import Reply
 
-__all__ = ["Notifier", "group_of"]
-
 SERVICE = "group"
 MAX_GROUP = 128  #: bytes
 FULL_POLL_S = 0.01  #: between attempts while the node's send queue is full; no event says when it has room

@@ -49,10 +49,6 @@ from dlm.types.periods import (
 )
 from vsync.helpers.text import one_line
 
-__all__ = [
-    "CLOCK_SHIFT", "Attempt", "once_per", "once_per_in_thread", "requiring_job", "reset_once", "write_and_release",
-]  # fmt: skip
-
 F = TypeVar("F", bound=Callable[..., Any])
 
 PIN_PAUSE_S = 0.01  #: between requests for a pin

@@ -45,8 +45,6 @@ from dlm.types.locks import NO_FLAGS, Flag, LockInfo, Mode
 from dlm.types.names import name_text
 from vsync.ipc.reply import Reply
 
-__all__ = ["MAX_PERMITS", "Permit", "PermitBase", "Semaphore", "SemaphoreBase"]
-
 MAX_PERMITS = 1024
 FIRST_LOOK = 8  #: permits that are looked at together at first
 _COUNT = struct.Struct(">4sI")  #: the gate's value block

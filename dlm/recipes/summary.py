@@ -9,8 +9,6 @@ from dlm.session.session import Session
 from dlm.types.locks import Holder, LockInfo, Mode
 from vsync.ipc.reply import Reply
 
-__all__ = ["Summary", "summary_of"]
-
 _OLD_DAEMON = "lacks summary"  #: a key of ``Session.shared``
 
 

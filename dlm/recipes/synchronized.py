@@ -25,8 +25,6 @@ from dlm.recipes.mistakes import warn
 from dlm.session.deadline import Timeout, checked_max_hold, checked_timeout
 from dlm.types.locks import Mode
 
-__all__ = ["synchronized"]
-
 P = ParamSpec("P")
 R = TypeVar("R")
 

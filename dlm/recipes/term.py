@@ -22,7 +22,6 @@ from vsync.client.attributes import assignable_property
 if TYPE_CHECKING:
     from dlm.recipes.election import ElectionBase
 
-__all__ = ["LEADER_HEAD", "Term", "TermBase", "TermEnd", "TermEndBase"]
 
 LEADER_HEAD = struct.Struct(">QIQ")  #: of the value block: term, node, session; the identity follows
 

@@ -17,8 +17,6 @@ from dlm.table.budget import ITEM_COST, UNLIMITED
 from dlm.table.messages import Message
 from vsync.types import Member, RingId, View
 
-__all__ = ["Backlog", "Delivered", "HeldBack", "Installed"]
-
 PORTION = 256 * ITEM_COST  #: more than a background job gets, because clients wait for it
 INPUT_COST = 8 * ITEM_COST
 

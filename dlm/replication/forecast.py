@@ -18,8 +18,6 @@ from dlm.table.members import Membership
 from dlm.table.messages import Kind, Message
 from vsync.types import NO_RING, Member, RingId, View
 
-__all__ = ["Forecast"]
-
 
 @dataclass(slots=True)
 class Forecast:

@@ -23,8 +23,6 @@ from vsync.quorum.policy import newest_primary
 from vsync.service import Host
 from vsync.types import NO_RING, View
 
-__all__ = ["KEEP_ASIDE", "KeepTime"]
-
 KEEP_ASIDE = 0x900 | TAG
 WHY = "the lock table started empty, and kept locks may still be held"
 WHY_EMPTY_DISKS = "no node remembers this cluster, and kept locks may still be held if the disks were lost"

@@ -34,8 +34,6 @@ from vsync.quorum.policy import newest_primary
 from vsync.service import Host
 from vsync.types import Entry, Member, RingId, View
 
-__all__ = ["ASIDE", "DRIFT", "Lease", "LeaseReport", "Leases", "leases_of", "stretched"]
-
 DRIFT = (101, 99)  #: clocks may drift by 1 % in either direction: L·(1+ρ)/(1−ρ)
 COLD_START = "the cluster has just started, and earlier locks may still be held"
 _NO_LIMIT = 1 << 64

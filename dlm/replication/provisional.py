@@ -18,8 +18,6 @@ from vsync.helpers.shapes import PAIR, unpacked
 from vsync.quorum.policy import PolicyFlags, eligible, newest_primary
 from vsync.types import NO_RING, Entry, RingId, View
 
-__all__ = ["PROVISIONAL_ASIDE", "Provisional", "may_yield", "newest_table_view"]
-
 #: In the commit token: this member knows provisional tables, and has a keep time. It is empty or a ``Provisional``.
 PROVISIONAL_ASIDE = 0xF00 | TAG
 #: Under these, primary views need not share a member, or an operator decides whose state counts.

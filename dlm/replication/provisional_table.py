@@ -18,8 +18,6 @@ from dlm.table.messages import Kind
 from vsync.service import Host
 from vsync.types import View
 
-__all__ = ["ProvisionalTable"]
-
 _LOCKSPACE_CHANGES = frozenset({
     Kind.SPACE_CREATE, Kind.SPACE_SET, Kind.SPACE_SET_IN_VIEW, Kind.SPACE_RELEASE, Kind.SPACE_RELEASE_IN_VIEW,
 })  # fmt: skip

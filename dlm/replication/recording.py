@@ -39,8 +39,6 @@ from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import node_list_of
 from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
 
-__all__ = ["MAGIC", "Replay", "frame", "header", "message_row", "read", "word_row"]
-
 MAGIC = b"dlmrec"
 VERSION = 4
 OLDEST = 3  #: its views do not say which members know the present rules, as none does

@@ -12,8 +12,6 @@ from dlm.replication.surviving_state import ViewDecision
 from dlm.table.messages import TAG
 from vsync.types import View
 
-__all__ = ["REMOTE_ASIDE", "report", "wait_for_remote"]
-
 REMOTE_ASIDE = 0x300 | TAG
 _BYTES = 4  # a lease is an hour at most
 WHY = "remote clients of a node may still hold locks"

@@ -20,8 +20,6 @@ from dlm.table.messages import TAG
 from vsync.helpers.shapes import COUNT, PAIR, unpacked
 from vsync.types import NO_RING, RingId, View
 
-__all__ = ["GOODBYE_ASIDE", "GoodbyeReport", "Wait", "goodbyes_in", "reported_wait"]
-
 GOODBYE_ASIDE = 0x1600 | TAG  #: In the commit token: a ``GoodbyeReport``.
 
 

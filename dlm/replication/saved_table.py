@@ -21,8 +21,6 @@ from vsync.helpers.shapes import COUNT, PAIR, unpacked
 from vsync.quorum.policy import eligible
 from vsync.types import RingId, View
 
-__all__ = ["SAVED_ASIDE", "SavedSummary", "SavedTable", "newest_saved", "saved_summaries", "table_pieces"]
-
 #: In the commit token: this member knows saved tables and the message STOP. It is empty or has a ``SavedSummary``.
 SAVED_ASIDE = 0xE00 | TAG
 FORMAT = 1  #: of the header. It must rise with the format of the snapshot, which is not checked before it is used.

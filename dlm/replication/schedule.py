@@ -19,8 +19,6 @@ from itertools import compress
 from operator import attrgetter, call
 from typing import Protocol
 
-__all__ = ["ALWAYS", "NEVER", "NEXT_TURN", "Schedule", "Stage"]
-
 NEVER = 1 << 64  #: Later than any deadline.
 #: The deadline of unfinished long work. Later tasks are not asked, because the table may be half changed.
 NEXT_TURN = -NEVER

@@ -30,8 +30,6 @@ from dlm.table.table import Table
 from vsync.helpers.shapes import fits
 from vsync.types import Member, RingId
 
-__all__ = ["CHUNK_SIZE", "RATE", "READ", "ROWS", "Donor", "Joiner"]
-
 CHUNK_SIZE = 16 * 1024  #: bytes in one message, about
 ROWS = 50  #: names in one message, at most
 LARGEST = 256 * 1024  #: a larger name is sent in pieces of this size

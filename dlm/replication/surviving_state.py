@@ -27,19 +27,6 @@ from vsync.quorum.manual import is_guest, was_guest
 from vsync.quorum.policy import PolicyFlags, newest_primary
 from vsync.types import NO_RING, Entry, Member, RingId, View
 
-__all__ = [
-    "HeldMessage",
-    "Recovered",
-    "StateSummary",
-    "ViewDecision",
-    "decide_view",
-    "empty_view",
-    "ended_members",
-    "primary_view",
-    "summaries_of",
-    "summary_if_installed",
-]
-
 NOTHING = 1 << 62  #: a position that no state reaches: this member can replay nothing
 _SUMMARY = (PAIR, int, bool, PAIR, bool, [PAIR], int, (bool, int, bool, bool), bool, [int], [int])
 

@@ -24,8 +24,6 @@ from dlm.session.owners.callers import Caller, only_acquisition, own_acquisition
 from vsync.client.attributes import ForThreads
 from vsync.helpers.cpython import LOOKUP_HELPERS, get_frame
 
-__all__ = ["Block", "Entry", "enclosing_owners", "expect_entry", "pop_entry", "sweep_blocks", "take_expectation"]
-
 T = TypeVar("T")
 
 

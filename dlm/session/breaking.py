@@ -12,8 +12,6 @@ from dlm.session.lock_client import LockClient
 from dlm.types.locks import Holder, Mode
 from dlm.types.names import name_bytes, name_text
 
-__all__ = ["break_lock"]
-
 FIRST_PAUSE_S = 0.002
 TOO_OLD = "this host's daemon is too old to break locks: upgrade it"
 

@@ -22,8 +22,6 @@ from vsync.ipc.reply import Reply
 if TYPE_CHECKING:
     from dlm.session.handle import LockHandle
 
-__all__ = ["Conversion", "both", "certain_mode", "convert"]
-
 
 async def convert(
     held: LockHandle, deadline: Deadline, new: Mode, value: bytes | str | None, invalidate: bool, flags: Flag

@@ -11,11 +11,6 @@ from typing import SupportsFloat
 
 from vsync.helpers.timeouts import MAX_SECONDS
 
-__all__ = [
-    "CLOCK", "FOREVER", "GRACE_S", "TRY_PATIENCE_S", "Deadline", "Keep", "Timeout", "checked_keep",
-    "checked_max_hold", "checked_timeout",
-]  # fmt: skip
-
 Timeout = SupportsFloat | timedelta | None  #: seconds; ``None``: no limit
 Keep = bool | float | timedelta | None  #: see ``dlm.connect``
 

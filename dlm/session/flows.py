@@ -17,11 +17,6 @@ from typing import Any, Concatenate, NamedTuple, ParamSpec, Protocol, TypeVar
 
 from vsync.ipc.reply import Signal
 
-__all__ = [
-    "CANCEL_SCOPE", "Cancellation", "Claim", "Claims", "Driver", "Flow", "Owner", "async_call", "blocking",
-    "blocking_call", "run",
-]  # fmt: skip
-
 P = ParamSpec("P")
 R = TypeVar("R")
 S = TypeVar("S")

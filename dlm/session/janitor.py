@@ -16,8 +16,6 @@ from typing import Any
 from vsync.helpers.forked import call_in_child
 from vsync.ipc.thread_start import start_thread
 
-__all__ = ["Note", "do", "janitor"]
-
 _log = logging.getLogger("dlm")
 
 

@@ -17,8 +17,6 @@ from dlm.session.flows import Driver
 from dlm.types.names import name_text
 from vsync.helpers.forked import call_in_child
 
-__all__ = ["Loss", "LossLog", "forget_unwritten", "keep_off_stderr"]
-
 PAUSE_US = 1_000_000
 NAMES_PER_LINE = 10
 _WAKING = 8  #: So many queued losses wake the worker. One would not do, as an interrupt may prevent its call.

@@ -17,8 +17,6 @@ from dlm.session.owners.surroundings import spawned_greenlet
 from vsync.ipc.reply import Signal, ring, wait_until
 from vsync.ipc.thread_start import start_thread
 
-__all__ = ["ThreadDriver"]
-
 
 class ThreadDriver:
     """A ``Driver`` that blocks the calling thread."""

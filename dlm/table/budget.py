@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterator
 from typing import TypeVar
 
-__all__ = ["ITEM_COST", "TURN_BUDGET", "UNLIMITED", "BackgroundJobs", "Start", "Steps", "result_of", "run_for"]
-
 ITEM_COST = 16  #: for a message, a lock or a name that changes, 5 to 10 µs; a mere look costs 1
 TURN_BUDGET = 128 * ITEM_COST  #: for one kind of work in one turn
 UNLIMITED = 1 << 62

@@ -34,8 +34,6 @@ from vsync.errors import Backpressure
 from vsync.service import Host
 from vsync.types import NO_RING, Member, RingId
 
-__all__ = ["DivergenceCheck", "diverged", "on_look", "take_mark"]
-
 NAMES = 128  #: names in one LOOK
 NAME_BYTES = 8192  #: about how long they may be together
 KEPT = 16  #: marks that are remembered

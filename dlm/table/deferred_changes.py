@@ -28,8 +28,6 @@ from dlm.table.names.directory import DirectoryEntry, Placement
 if TYPE_CHECKING:
     from dlm.table.state import TableState
 
-__all__ = ["DeferredChange", "MembersRemoved"]
-
 
 class DeferredChange:
     """One change to all names that exist at its position."""

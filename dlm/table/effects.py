@@ -6,12 +6,6 @@ from typing import Any, NamedTuple
 
 from dlm.table.grants.lock import Effect
 
-__all__ = [
-    "AskForLocks", "Effects", "Expired", "FailureEvent", "FailureResolved", "FailureStarted", "KeptInTheWay",
-    "LockspaceEnded", "LockspaceEvent", "LockspaceReply", "PurgeOrphans", "ReviewName", "SendContents",
-    "TicketsInTheWay",
-]  # fmt: skip
-
 
 class SendContents(NamedTuple):
     """This node is the master of a name in handover and multicasts its locks, as they are at this position."""

@@ -37,8 +37,6 @@ from dlm.table.names.directory import DirectoryEntry, Placement
 from dlm.table.names.sharded import MAX_PLAIN, ShardedDict, sharded
 from vsync.types import Member
 
-__all__ = ["EVERYWHERE", "Failure", "Failures", "affected_names"]
-
 EVERYWHERE = "*"  #: all lockspaces
 _EVERYWHERE = prefix_of(EVERYWHERE)
 

@@ -12,8 +12,6 @@ from dlm.table.names.directory import DirectoryEntry, Placement
 from dlm.table.names.packing import contents
 from dlm.table.state import TableState
 
-__all__ = ["check", "check_resource"]
-
 
 def check(table: TableState) -> None:
     """Raise ``AssertionError`` with a text if anything is wrong."""

@@ -15,11 +15,6 @@ from dlm.table.members import Membership
 from dlm.table.names.directory import DirectoryEntry
 from dlm.table.state import TableState
 
-__all__ = [
-    "KEPT", "TICKETS", "VOID", "nodes_gone", "on_answer", "on_create", "on_forced_release", "on_release",
-    "on_release_in_view", "on_set", "on_set_in_view", "remove_contended",
-]  # fmt: skip
-
 VOID = "void"  #: the code of a reply: the members have changed, so the node has to ask again
 KEPT = "space_kept"  #: the code of a reply: kept locks are in the way
 TICKETS = "space_tickets"  #: the same if all of them have only a ticket, which their nodes withdraw (M26)

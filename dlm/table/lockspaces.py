@@ -30,8 +30,6 @@ from dlm.table import protocol
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.table.messages import prefix_of
 
-__all__ = ["CREATE", "DEFAULT", "EXCLUSIVE", "FORCE_OTHERS", "OPEN", "Release", "Space", "Spaces"]
-
 OPEN, CREATE, EXCLUSIVE = range(3)  #: how to open: only if it exists, create it if not, only if it does not exist
 FORCE_OTHERS = 1  #: a release that fails only for locks of the releasing node; 0: for all locks, 2: for none
 

@@ -9,8 +9,6 @@ from typing import Any
 
 from vsync.types import RingId
 
-__all__ = ["Membership"]
-
 
 class Membership:
     """One uninterrupted membership of a node, and the serial number of its last applied message.

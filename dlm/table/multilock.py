@@ -27,19 +27,6 @@ from dlm.table.messages import Kind, Op
 from dlm.table.names.directory import Placement
 from dlm.table.state import TableState
 
-__all__ = [
-    "Part",
-    "enter",
-    "grant",
-    "grantable",
-    "keys_of",
-    "parts",
-    "refuse",
-    "refuse_request",
-    "settle",
-    "settling",
-]
-
 Part = tuple[Resource, Lock]  #: one member: the locks of its name, and its own lock
 
 # -- granting ------------------------------------------------------------------------------------------------

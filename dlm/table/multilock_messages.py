@@ -16,8 +16,6 @@ from dlm.table.names.directory import DirectoryEntry, Placement
 if TYPE_CHECKING:
     from dlm.table.table import Table
 
-__all__ = ["on_cancel_all", "on_lock_all", "on_unlock_all"]
-
 
 def on_lock_all(table: Table, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
     """Make all names private to the sender, or all shared: nobody can decide about queues that only others see."""

@@ -10,8 +10,6 @@ from dlm.table.members import Membership
 from dlm.table.state import TableState
 from vsync.types import Member
 
-__all__ = ["FenceAttempt", "fencer_of", "last_attempt", "on_fence_tried"]
-
 
 class FenceAttempt(NamedTuple):
     """What was tried to fence a node, as all members know it. It can be packed with msgpack."""

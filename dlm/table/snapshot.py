@@ -34,8 +34,6 @@ from dlm.table.names.sharded import ShardedDict
 from dlm.table.state import TableState
 from vsync.types import RingId
 
-__all__ = ["Damage", "NoteFor", "StateCopy", "StateReader", "decode", "digest", "encode"]
-
 FORMAT = 3  #: says that the table has ``small_blocks``; nothing else differs from format 2
 FORMER = 2  #: in recordings of views that had a node of wire version 3 or older
 MODULUS = 1 << 64

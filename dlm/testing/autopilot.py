@@ -28,8 +28,6 @@ from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.violation import Violation
 from vsync.types import ClusterConfig, View
 
-__all__ = ["Locks", "has_locks"]
-
 _SHARED = b"shared"
 _USUAL = INIT_SETTINGS.timing.lease, INIT_SETTINGS.timing.keep
 _PROGRESS_S = 40.0  #: a table that starts empty may have to wait twice

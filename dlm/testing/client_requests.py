@@ -14,8 +14,6 @@ from dlm.testing.simulated_clients import Client, Handle, Operation, Page
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SimNode
 
-__all__ = ["ClientRequests"]
-
 
 class ClientRequests:
     """All clients of a cluster, and the requests that they can send to their nodes."""

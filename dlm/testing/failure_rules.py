@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from dlm.node.service import DlmService
     from vsync.testing.simulator.cluster import SimCluster
 
-__all__ = ["FailureRules"]
 
 _BITS = {"fencing": FENCING, "recovery": RECOVERY, "lock_delay_ms": DELAY}
 _ALL = FENCING | RECOVERY | DELAY

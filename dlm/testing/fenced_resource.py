@@ -27,7 +27,6 @@ from dlm.errors import StaleFence
 if sys.platform != "win32":  # there ``from dlm import *`` must succeed
     import fcntl
 
-__all__ = ["Access", "FencedResource"]
 
 Kind = Literal["write", "claim", "read"]
 

@@ -24,8 +24,6 @@ from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.trace import Noted
 from vsync.testing.violation import Violation
 
-__all__ = ["BESIDE_SICK", "COVERED", "OUTAGES", "STALLS", "HealthRules"]
-
 SAMPLES_PER_TOKEN = 5
 #: What is counted until the faults end. The first three are in ms; each also has a count of seeds.
 WATCHED, COVERED, BESIDE_SICK = "HEALTHY, watched", "HEALTHY, applied", "HEALTHY, applied beside an unhealthy node"

@@ -26,8 +26,6 @@ from vsync.types import NO_RING, RingId, View
 if TYPE_CHECKING:
     from dlm.node.service import DlmService
 
-__all__ = ["check_losses", "watch_freezes"]
-
 
 def check_losses(node: int, service: DlmService, clients: Iterable[Client]) -> None:
     """LOSS: check that the table has every lock in which the clients of this node believe. The node is in a primary

@@ -66,8 +66,6 @@ from vsync.testing.mutants import FIRST, Mutant
 from vsync.testing.simulator.options import LinkOptions, Options, scaled
 from vsync.testing.tools.seeds import Plugins
 
-__all__ = ["KEPT", "MUTANTS", "NO_ROLL_CALL", "main"]
-
 # ------------------------------------------------------------ faults
 
 _CUT = LinkOptions(cut_in_flight=True)

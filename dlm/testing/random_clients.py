@@ -21,8 +21,6 @@ from dlm.testing.programs.habits import Habits
 from dlm.testing.simulated_clients import Client, Handle, join_name
 from vsync.testing.simulator.host import SimNode
 
-__all__ = ["LockOptions", "RandomClients"]
-
 ANYWHERE = ("headque", "noorder", "altpr", "altcw", "noqueuebast", "nodlckwt", "nodlckblk", "persistent")
 
 

@@ -22,8 +22,6 @@ from dlm.testing.linear import Stretch, fence_text
 from dlm.types.locks import Mode
 from vsync.testing.wgl import NEVER, Call, Undecided, linearize
 
-__all__ = ["judge_registers"]
-
 State = tuple[int, int]  #: the value, and the largest fence seen
 NOBODY = "the judge"
 GUARDED = frozenset({int(Mode.PR), int(Mode.PW), int(Mode.EX)})

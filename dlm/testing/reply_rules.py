@@ -8,8 +8,6 @@ from dlm.modes import ALTMODE, CW, DEMOTED, PR, VALNOTVALID
 from dlm.testing.simulated_clients import Operation
 from vsync.testing.violation import Violation
 
-__all__ = ["EXPECTED", "OUTCOMES", "check_failure", "check_outcome"]
-
 EXPECTED = {  #: error codes that a correct client may get, by verb
     "lock": {"again", "canceled", "no_quorum", "lost", "deadlock", "timeout", "unknown"},
     "lock_all": {"again", "canceled", "no_quorum", "lost", "deadlock", "timeout"},

@@ -16,8 +16,6 @@ from dlm.modes import CR, CW, NL, NONE, PR, is_down, is_middle
 if TYPE_CHECKING:
     from vsync.testing.simulator.host import SimNode
 
-__all__ = ["Client", "Handle", "Operation", "Page", "join_name", "split_name"]
-
 
 def join_name(space: str, name: bytes) -> bytes:
     """Return what clients and rules call a name: ``b"space/name"``, and in ``default`` the name alone."""

@@ -15,8 +15,6 @@ from vsync.types import RingId
 if TYPE_CHECKING:
     from dlm.node.service import DlmService
 
-__all__ = ["Entered", "watch_table"]
-
 
 class Entered(NamedTuple):
     """A node has entered a primary view."""

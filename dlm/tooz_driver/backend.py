@@ -21,8 +21,6 @@ from dlm.types.locks import NO_FLAGS, Flag, Mode
 from dlm.types.names import name_text
 from vsync import errors
 
-__all__ = ["Backend", "gone", "log", "translated"]
-
 log = logging.getLogger("dlm.tooz")
 
 POLL_S = 0.1  #: a release looks so often whether the lease has run out

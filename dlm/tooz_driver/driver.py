@@ -26,7 +26,6 @@ from vsync.helpers.forked import close_in_child
 if TYPE_CHECKING:
     from tooz.coordination import Capabilities  # since tooz 9
 
-__all__ = ["VsyncDriver"]
 
 R = TypeVar("R")
 

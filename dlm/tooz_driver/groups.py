@@ -18,8 +18,6 @@ from dlm.tooz_driver.layout import EXISTS, GROUPS, group_in, group_name
 from dlm.types.locks import Flag, Mode
 from dlm.types.names import name_text
 
-__all__ = ["Groups"]
-
 
 class Groups:
     """The groups, for the worker thread of one coordinator."""

@@ -20,8 +20,6 @@ from typing import Any, TypeVar, cast
 
 from tooz import ToozError
 
-__all__ = ["Hub", "at_hub", "caller"]
-
 F = TypeVar("F", bound=Callable[..., Any])
 R = TypeVar("R")
 

@@ -10,8 +10,6 @@ from urllib.parse import unquote_to_bytes
 from dlm.arguments import MAX_NAME
 from dlm.errors import InvalidRequest
 
-__all__ = ["EXISTS", "GROUPS", "Record", "group_in", "group_name", "leader_name", "lock_name", "member_name"]
-
 GROUPS = b"tooz/group/"
 EXISTS = b"exists"  #: the value block of a group
 

@@ -11,8 +11,6 @@ from dlm.tooz_driver.backend import Backend, gone
 from dlm.tooz_driver.layout import leader_name
 from dlm.types.locks import Mode
 
-__all__ = ["Leaders"]
-
 
 class Leaders:
     """The elections, for the worker thread of the coordinator ``me``."""

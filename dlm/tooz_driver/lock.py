@@ -23,8 +23,6 @@ from dlm.types.locks import Mode
 from dlm.types.names import name_bytes, name_text
 from vsync.helpers.forked import close_in_child
 
-__all__ = ["VsyncLock"]
-
 
 class _Hold(NamedTuple):
     """One ``acquire`` that has had no ``release`` yet. It stays if its lock is lost."""

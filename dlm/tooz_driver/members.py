@@ -21,8 +21,6 @@ from dlm.tooz_driver.layout import Record, member_name
 from dlm.types.locks import Flag, LockInfo, Mode
 from dlm.types.names import name_text
 
-__all__ = ["Members"]
-
 
 class _Joined(NamedTuple):
     held: Held

@@ -12,8 +12,6 @@ from tooz import ToozError
 from vsync.helpers import url as urls
 from vsync.helpers.timeouts import MAX_SECONDS
 
-__all__ = ["Options"]
-
 
 @dataclass(frozen=True, slots=True)
 class Options:

@@ -15,8 +15,6 @@ from dlm.tooz_driver.groups import Groups
 from dlm.tooz_driver.leaders import Leaders
 from dlm.tooz_driver.members import Members
 
-__all__ = ["Worker"]
-
 R = TypeVar("R")
 
 IDLE_S = 0.5  #: between looks for lost memberships

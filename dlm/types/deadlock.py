@@ -10,8 +10,6 @@ from dlm.types.names import HIDDEN, NO_NAMES, name_text
 from dlm.types.rows import Row, frozen_row
 from vsync.helpers.text import as_word
 
-__all__ = ["Waiting", "cycle_from", "cycle_text"]
-
 
 @frozen_row
 class Waiting(Row):

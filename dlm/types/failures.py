@@ -7,8 +7,6 @@ from typing import Any, ClassVar
 
 from dlm.types.rows import Row, frozen_row
 
-__all__ = ["FailureInfo", "Recovery"]
-
 
 @frozen_row
 class FailureInfo(Row):

@@ -9,8 +9,6 @@ from dlm.types.locks import Holder, Mode
 from dlm.types.names import NO_NAMES
 from dlm.types.rows import Row, frozen_row
 
-__all__ = ["HeldAt", "LockEvent", "NameHistory"]
-
 _OF_NAMES = ("private", "handover", "shared", "free")
 
 

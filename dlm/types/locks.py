@@ -11,8 +11,6 @@ from dlm.types.names import NO_NAMES
 from dlm.types.rows import Row, frozen_row
 from vsync.helpers.text import as_word
 
-__all__ = ["LOW_LEVEL", "NO_FLAGS", "Flag", "Holder", "LockInfo", "Mode", "Outcome"]
-
 
 class Mode(IntEnum):
     """A lock mode, which determines the modes that other clients can hold on the same name simultaneously.

@@ -6,8 +6,6 @@ from typing import Any
 
 from dlm.types.rows import Row, frozen_row
 
-__all__ = ["SpaceInfo"]
-
 
 @frozen_row
 class SpaceInfo(Row):

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from types import MappingProxyType
 
-__all__ = ["HIDDEN", "NO_NAMES", "name_bytes", "name_text"]
-
 HIDDEN = "in a lockspace you may not see"  #: stands in the place of a name
 NO_NAMES: Mapping[int, str] = MappingProxyType({})  #: of nodes, by their ids: a text then has the ids
 

@@ -11,8 +11,6 @@ import re
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
-__all__ = ["RECORD_SIZE", "UNFINISHED", "Periods", "decode_record", "encode_record", "is_unfinished", "time_text"]
-
 RECORD_SIZE = 31  #: bytes of a record without its remark
 #: Begins the remark of a run that was recorded before it started. Programs that ignore remarks see a completed run.
 UNFINISHED = "(unfinished)"

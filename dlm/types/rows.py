@@ -25,7 +25,6 @@ from dlm.types.names import name_text
 if TYPE_CHECKING:
     from typing import Self
 
-__all__ = ["WHOLE_ROW", "Row", "frozen_row"]
 
 WHOLE_ROW = ""  #: the key of a field that is made from the same row, not from a value in it
 _AS_IN_JSON = frozenset({bool, float, int, str, NoneType})

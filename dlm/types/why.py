@@ -10,8 +10,6 @@ from dlm.types.names import HIDDEN, NO_NAMES, name_text
 from dlm.types.rows import WHOLE_ROW, Row, frozen_row
 from vsync.helpers.text import as_word
 
-__all__ = ["Blocker", "Party", "Wait", "Why", "Withheld"]
-
 
 @frozen_row
 class Party(Row):

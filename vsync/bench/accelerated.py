@@ -19,8 +19,6 @@ from vsync.helpers.text_table import show_all
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig
 
-__all__ = ["main"]
-
 SETTINGS = {"0": 0, "0 again": 0, "4": 4, "8": 8, "16": 16}
 NETWORKS = {"zmq": ("zmq", 0), "udp": ("udp", 0), "udp-1500": ("udp", 1500)}  #: transport, mtu
 #: By size: how many messages of a sender are under way, a megabyte of the large ones; or one, for its latency.

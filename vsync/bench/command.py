@@ -26,8 +26,6 @@ from vsync.helpers.text_table import show_all
 from vsync.testing import network_namespaces as netns
 from vsync.transport.config import TRANSPORTS
 
-__all__ = ["report", "view_change"]
-
 Asked = TypeVar("Asked", bound=Options)
 
 #: What is shown of ``summary``.

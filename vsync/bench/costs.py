@@ -24,8 +24,6 @@ from vsync.transport import Transport
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TRANSPORTS, TransportConfig, open_transport
 
-__all__ = ["frame_us", "idle_percent", "main"]
-
 BATCH = 20  #: frames that are sent before they are received; any queue has room for them
 SIZES = (100, 60_000)
 GIVE_UP_S = 10.0

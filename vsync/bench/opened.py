@@ -6,8 +6,6 @@ from abc import ABC, abstractmethod
 from contextlib import ExitStack
 from typing import Self
 
-__all__ = ["Opened"]
-
 
 class Opened(ABC):
     """A context manager. If one of its parts cannot be opened, those before it are closed."""

@@ -20,8 +20,6 @@ from typing import Any
 from vsync.bench.opened import Opened
 from vsync.errors import VsyncError
 
-__all__ = ["Body", "Handler", "Job", "Workers", "cpu_s"]
-
 Handler = Callable[..., Any]
 Body = Callable[..., AbstractContextManager[Handler]]
 Job = tuple[Body, tuple[Any, ...]]  #: and its arguments; both go to another process

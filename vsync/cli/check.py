@@ -25,8 +25,6 @@ from vsync.ipc.socket_channel import connect
 from vsync.replication.driver.report import survey
 from vsync.status.node import Status
 
-__all__ = ["check"]
-
 WIDTH = 80
 CATCH_UP_S = 1.0  #: a replica lags if it needs longer to catch up
 OLD = "this daemon is too old to report paths, pauses, disks, descriptors, clocks, missing agents and long waits"

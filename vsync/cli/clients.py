@@ -19,8 +19,6 @@ from vsync.helpers.text_table import say, show
 from vsync.keystore.ports import client_address
 from vsync.node_list import parse_address
 
-__all__ = ["clients"]
-
 _USUAL_CONFIG = "/etc/vsync/vsyncd.toml"
 _config = click.option(
     "-c",

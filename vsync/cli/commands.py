@@ -39,8 +39,6 @@ from vsync.helpers.option_types import MAX_COUNT
 from vsync.helpers.text_table import say
 from vsync.replication.driver.report import survey
 
-__all__ = ["cli"]
-
 
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(vsync.__version__, message="vsync %(version)s")

@@ -21,8 +21,6 @@ from vsync.ipc.framing import encode
 from vsync.presets import Preset, lease_advice
 from vsync.status.node import Status
 
-__all__ = ["config"]
-
 
 @click.group()
 def config() -> None:

@@ -14,8 +14,6 @@ from vsync.errors import RequestFailed, VsyncError
 from vsync.helpers.text import as_word, process_text
 from vsync.helpers.text_table import say
 
-__all__ = ["drain"]
-
 POLL_S = 0.1
 CALL_S = 10.0
 NAMES_PER_S = 7000  #: of keep time: so many a restart has time for (docs/restarts.md)

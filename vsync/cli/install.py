@@ -10,8 +10,6 @@ import click
 from vsync.helpers.text_table import say
 from vsync.install import system
 
-__all__ = ["install"]
-
 
 def _plain_path(context: click.Context, parameter: click.Parameter, text: str | None) -> Path | None:
     if text is not None and not system.is_plain(text):

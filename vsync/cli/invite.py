@@ -13,8 +13,6 @@ from vsync.helpers.option_types import time_type
 from vsync.helpers.text_table import say, show
 from vsync.keystore.invitation import MAX_VALID_S
 
-__all__ = ["invite"]
-
 
 @click.command()
 @daemon_options

@@ -12,8 +12,6 @@ from vsync.client.client import Client, connect
 from vsync.errors import VsyncError
 from vsync.helpers.text_table import say, show
 
-__all__ = ["keys"]
-
 _RELOAD_S = 30.0
 
 

@@ -14,8 +14,6 @@ from vsync.helpers.text_table import say
 from vsync.helpers.url import parse
 from vsync.ipc.socket_channel import url_of
 
-__all__ = ["metrics"]
-
 
 @click.command()
 @click.option(

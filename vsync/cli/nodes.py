@@ -16,8 +16,6 @@ from vsync.helpers.text import as_word
 from vsync.helpers.text_table import say, show
 from vsync.node_list import MAX_NODE, MAX_VOTES
 
-__all__ = ["nodes"]
-
 _Kind = Literal["add", "remove", "replace", "set"]
 
 

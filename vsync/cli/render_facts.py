@@ -11,8 +11,6 @@ from vsync.helpers.text import duration, one_line
 from vsync.helpers.text_table import show
 from vsync.status.node import Status
 
-__all__ = ["matrix", "nodes", "troubles"]
-
 Row = Mapping[str, Any]
 
 COLUMNS = 16  #: of one block of the matrix

@@ -15,8 +15,6 @@ import click
 from vsync.errors import VsyncError
 from vsync.helpers.text_table import say
 
-__all__ = ["report"]
-
 
 @click.command()
 @click.option(

@@ -15,8 +15,6 @@ from vsync.helpers.text_table import say
 from vsync.helpers.url import parse
 from vsync.ipc.socket_channel import url_of
 
-__all__ = ["status"]
-
 BUSY_S = 10  #: for a daemon that runs, and in which nothing wrong is found
 LAST_S = 2  #: the same at the end of --wait
 AGAIN_S = 0.1

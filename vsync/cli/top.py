@@ -9,8 +9,6 @@ import click
 from vsync.cli.options import EXIT_NOT_PRIMARY, EXIT_UNREACHABLE, url_option
 from vsync.helpers.option_types import time_type
 
-__all__ = ["top"]
-
 
 @click.command()
 @url_option

@@ -12,8 +12,6 @@ from vsync.client.client import connect
 from vsync.helpers.option_types import MAX_COUNT
 from vsync.helpers.text_table import say
 
-__all__ = ["view"]
-
 
 @click.group(invoke_without_command=True)
 @daemon_options

@@ -14,8 +14,6 @@ from vsync.cli.options import listen_address, url_option
 from vsync.errors import VsyncError
 from vsync.helpers.text_table import say
 
-__all__ = ["web"]
-
 SECRET_VARIABLE = "VSYNC_WEB_SECRET"
 
 

@@ -14,8 +14,6 @@ from vsync.helpers.forked import close_in_child
 from vsync.ipc.channel import Channel
 from vsync.ipc.reply import longest_block_s
 
-__all__ = ["ClusterViews"]
-
 
 class ClusterViews:
     """The session subscribes once, when the first iterator is created. Each iterator has its own queue."""

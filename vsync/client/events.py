@@ -10,8 +10,6 @@ import msgpack
 
 from vsync.errors import ProtocolError
 
-__all__ = ["Claim", "ClusterView", "Message", "NodeLife", "Part", "Process", "View", "messages_of"]
-
 
 @dataclass(frozen=True, slots=True)
 class NodeLife:

@@ -14,8 +14,6 @@ from vsync.client.membership import Membership, Order, checked_message, translat
 from vsync.errors import RequestFailed, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
 
-__all__ = ["Group"]
-
 
 class Group(Membership):
     """A membership in a process group, with the group's ordered stream of events.

@@ -13,8 +13,6 @@ from vsync.errors import NotConnected, NotMember, RequestFailed, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.reply import Signal, wait_until
 
-__all__ = ["Ended", "Inbox", "Queued"]
-
 Queued = ViewChange | Message | Claim | Iterator[Message] | VsyncError | None
 
 

@@ -17,8 +17,6 @@ from vsync.errors import RequestFailed
 from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.channel import Channel
 
-__all__ = ["change_list"]
-
 _COLLISIONS = frozenset({"busy", "overtaken", "lost"})
 _PAUSE_S = 0.02
 

@@ -14,8 +14,6 @@ from vsync.errors import ForkedProcess, NotConnected, NotMember, RequestFailed, 
 from vsync.ipc.channel import Channel, OnReply
 from vsync.ipc.reply import Reply
 
-__all__ = ["Membership", "Order", "checked_message", "translated"]
-
 Order = Literal["agreed", "safe"]
 
 

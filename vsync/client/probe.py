@@ -23,8 +23,6 @@ from vsync.ipc.restart_note import why_waiting
 from vsync.ipc.socket_channel import CONNECT_S, IS_IT_STOPPED, RECEIVE, connect, socket_path, url_of
 from vsync.status.node import Status
 
-__all__ = ["Probe", "Trouble", "probe"]
-
 TIMEOUT_S = 0.5
 SECOND_S = 0.1  #: for the answer at the second socket
 HUNG_US = 400_000  #: a write that lasts this long is why the daemon does not answer

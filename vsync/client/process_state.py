@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 import re
 
-__all__ = ["holder_of", "is_frozen", "lacks_descriptors", "thread_states"]
-
 
 def holder_of(lock_file: str) -> int | None:
     """Return the process that has locked this file."""

@@ -5,8 +5,6 @@ from __future__ import annotations
 from vsync.client.probe import Probe
 from vsync.status.locks import LockStatus
 
-__all__ = ["TROUBLES", "why_not_live", "why_not_ready"]
-
 _NOT_LIVE = {
     "not_running": "vsyncd is not running",
     "stopped": "vsyncd is stopped or frozen",

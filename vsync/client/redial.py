@@ -22,7 +22,6 @@ from vsync.ipc.socket_channel import connect, program_name
 if TYPE_CHECKING:
     from vsync.ipc.aio import LoopChannel
 
-__all__ = ["EmbeddedNode", "Redial", "ThreadRedial"]
 
 RETRY_S = 0.1  #: the longest pause between attempts to reach a local daemon
 LONGEST_RETRY_S = 1.0  #: it grows to this for remote nodes, whose many clients all try together

@@ -22,8 +22,6 @@ from vsync.ipc.channel import OnReply
 from vsync.ipc.reply import Signal, wait_until
 from vsync.types import MAX_MESSAGE
 
-__all__ = ["KINDS", "SendBuffer", "Way"]
-
 BATCH = 48_000  #: bytes of messages in one request: less than a packet, unless one alone is larger
 MOST = 4096  #: messages in one request
 ROOM = 1 << 20  #: bytes that may wait

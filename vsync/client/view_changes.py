@@ -9,8 +9,6 @@ from typing import Any
 
 from vsync.client.events import Process, View
 
-__all__ = ["ViewChange"]
-
 _ORDER = attrgetter("node", "session")
 
 

@@ -8,8 +8,6 @@ from typing import Self, cast
 from vsync.client.events import View
 from vsync.client.inbox import Ended, Inbox
 
-__all__ = ["GroupWatch", "Watching"]
-
 
 class Watching(Inbox):
     """A watch without a call that waits."""

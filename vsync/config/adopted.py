@@ -15,8 +15,6 @@ from vsync.keystore.ports import client_address, join_address
 from vsync.node_list import Peer
 from vsync.transport.address import is_lost
 
-__all__ = ["default_client_port", "name_in_paths"]
-
 
 def name_in_paths(state_dir: Path, cluster: object, named: str) -> str:
     """Return what ``{node}`` stands for. ``named`` is the name or id that the user gave, if any.

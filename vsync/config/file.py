@@ -36,13 +36,6 @@ from vsync.transport.config import NEEDS_KEY, TRANSPORTS, TransportConfig, check
 from vsync.transport.key_change import Keys
 from vsync.types import POLICIES, ClusterConfig, Peer, QuorumConfig
 
-__all__ = [
-    "DEFAULT_CLUSTER", "DEFAULT_CONFIG", "DEFAULT_SOCKET", "MAX_SOCKET_PATH", "DaemonConfig", "Settings", "Site",
-    "check_declared", "declared_settings", "directory_option", "key_files", "listed_node", "listen_addresses",
-    "load", "load_daemon", "load_keys", "load_site", "load_without_file", "local_daemon", "refuse_client_keys",
-    "timing_table", "transport_name", "with_paths",
-]  # fmt: skip
-
 DEFAULT_CLUSTER = "vsync"
 DEFAULT_CONFIG = Path("/etc/vsync/vsyncd.toml")
 DEFAULT_SOCKET = Path("/run/vsync/vsyncd.sock")

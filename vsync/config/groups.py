@@ -11,8 +11,6 @@ from typing import Any
 from vsync.config.table import Section
 from vsync.services.groups.service import NAME_LIMIT
 
-__all__ = ["read_groups"]
-
 
 def read_groups(section: Section) -> dict[str, dict[str, int]]:
     """Return the tables with a number for each key. Raises ``ConfigError``."""

@@ -16,8 +16,6 @@ from collections.abc import MutableMapping
 from vsync.ring.state_record import StateRecord
 from vsync.types import ClusterConfig
 
-__all__ = ["declaration", "keep_at_start", "take_declaration"]
-
 VARIABLE = "_VSYNC_DECLARED_NEW_AT"
 VALID_US = 60_000_000  #: a busy machine starts programs slowly
 

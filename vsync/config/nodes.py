@@ -8,8 +8,6 @@ from vsync.config.table import Section, meant
 from vsync.node_list import MAX_BYTES, MAX_NODE, MAX_VOTES, NodeList, parse_address
 from vsync.types import Peer
 
-__all__ = ["on_corosync", "own_peer", "read_peers"]
-
 
 def on_corosync(cluster: Section) -> bool:
     """True if corosync carries the frames, so that nodes need no addresses."""

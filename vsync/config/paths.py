@@ -15,8 +15,6 @@ from pathlib import Path
 
 from vsync.config.table import Section
 
-__all__ = ["anchored", "base_of", "possible_bases"]
-
 _DESCRIPTOR = re.compile(r"/dev/stdin|/(dev|proc/[^/]+)/fd/\d+")
 #: What a host leaves behind, as endings of its paths. The marker of ``vsync up`` outlasts a lost disk.
 _TRACES = {"state_dir": ("/record", "/pledge", "/key_store", ".used"), "socket": (".lock",)}

@@ -15,8 +15,6 @@ from vsync.errors import ConfigError
 from vsync.service import Service
 from vsync.types import ClusterConfig
 
-__all__ = ["ENTRY_POINT_GROUP", "check_services", "load_services", "program_modules", "service_names"]
-
 ENTRY_POINT_GROUP = "vsync.services"
 
 

@@ -9,8 +9,6 @@ from vsync.config.table import Section
 from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
 from vsync.helpers.url import host_and_port, host_text
 
-__all__ = ["key_list_path", "read_remote"]
-
 
 def read_remote(table: Section, default: str = "") -> dict[str, Any]:
     """Return the checked table; nothing if ``listen`` or its ``default`` is empty. Raises ``ConfigError``."""

@@ -14,8 +14,6 @@ from vsync.config.toml import read_toml
 from vsync.errors import ConfigError, StateDirectoryError
 from vsync.keystore.folder import Folder
 
-__all__ = ["as_service", "as_user"]
-
 
 @contextlib.contextmanager
 def as_service(file: str, state_dir: Path, user: str | None, managed: bool = False) -> Iterator[str | None]:

@@ -14,8 +14,6 @@ from typing import Any, NoReturn, Self
 from vsync.errors import ConfigError
 from vsync.node_list import NAME, parse_address
 
-__all__ = ["Section", "meant"]
-
 
 def meant(text: str, known: list[str]) -> str:
     """Return ``; did you mean 'x'?`` if one of ``known`` is similar to ``text``, otherwise nothing."""

@@ -11,8 +11,6 @@ from vsync.errors import ConfigError
 from vsync.helpers.files import read_file
 from vsync.helpers.text import one_line
 
-__all__ = ["parse_toml", "read_toml"]
-
 MAX_MIB = 4
 MAX_DEPTH = 32
 _TOO_DEEP = f"has tables or lists nested more than {MAX_DEPTH} deep: remove them, because no setting uses them"

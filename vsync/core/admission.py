@@ -31,8 +31,6 @@ from typing import NamedTuple
 from vsync import limits
 from vsync.ring import Engine
 
-__all__ = ["Admission", "Waiting"]
-
 LEAST = 16
 #: Of ``Timing.hold``. The roll call tolerates the delays of an idle ring, but the work is known only afterwards,
 #: and the kernel stops a daemon with a CPU limit for up to 100 ms at a time.

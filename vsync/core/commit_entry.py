@@ -23,8 +23,6 @@ from vsync.status.problem import Problem
 from vsync.types import NO_RING, ClusterConfig, QuorumResult, RingId, View
 from vsync.wire.frames import pack
 
-__all__ = ["as_view", "compose", "decode_payload", "without_bootstrap"]
-
 
 def compose(
     config: ClusterConfig,

@@ -9,8 +9,6 @@ from __future__ import annotations
 from vsync.ring.ordering.window import RingWindow
 from vsync.types import NO_RING
 
-__all__ = ["DeliveryLag"]
-
 
 class DeliveryLag:
     """Remembers one visit until the deliveries have reached it, so the lease goes on under any load."""

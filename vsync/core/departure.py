@@ -12,8 +12,6 @@ from vsync.ring import Engine
 from vsync.ring.states import OPERATIONAL, State
 from vsync.service import Service
 
-__all__ = ["Departure"]
-
 LEAVE_PATIENCE = 2_000_000  #: µs that services have for their last messages
 
 

@@ -15,8 +15,6 @@ from vsync.ring import Engine
 from vsync.ring.outputs import Outdated
 from vsync.types import Member
 
-__all__ = ["NEW_INCARNATIONS", "Incarnations"]
-
 #: How often a process may raise its incarnation. Without a limit, two with one node id would never stop.
 NEW_INCARNATIONS = 3
 

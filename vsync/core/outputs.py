@@ -10,8 +10,6 @@ from vsync.ring.outputs import LogEvent, Persist, Send, SendOnce, Stopped, Store
 from vsync.service import Kill, Spawn
 from vsync.services.groups.stored import StoreReplicas
 
-__all__ = ["CoreOutput", "Push", "Reply", "StoreIncarnation", "WriteRecording"]
-
 
 @dataclass(slots=True)
 class Reply:

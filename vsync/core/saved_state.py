@@ -20,8 +20,6 @@ from vsync.helpers.shapes import COUNT, unpacked
 from vsync.ring.state_record import StateRecord
 from vsync.types import ClusterConfig
 
-__all__ = ["VERSION", "SaveState", "Stamp", "UnusableFile", "content_of", "file_pieces", "stamp_and_content"]
-
 VERSION = 1  #: of the stored format
 _MAGIC = b"vsync-saved\n"
 _START = struct.Struct(f">{len(_MAGIC)}sHI")  # magic, version, length of the header

@@ -16,8 +16,6 @@ from itertools import takewhile
 
 from vsync import limits
 
-__all__ = ["UnderWay"]
-
 
 class UnderWay:
     """The messages that requests have put behind others in the send queue."""

@@ -8,8 +8,6 @@ from typing import Any
 from vsync.quorum.policy import MemberFlags
 from vsync.types import ClusterConfig, View
 
-__all__ = ["decision_events", "view_fields", "why_alone"]
-
 #: By whether the former view and the new one are primary.
 _QUORUM = {(True, True): "kept", (True, False): "lost", (False, True): "gained", (False, False): "missing"}
 _DECISIONS = {MemberFlags.BOOTSTRAP: "bootstrapped", MemberFlags.OVERRIDE: "quorum_overridden"}

@@ -25,8 +25,6 @@ from vsync.helpers.url import DEFAULT_PORT, host_text
 from vsync.ipc.remote.key_changes import add_key
 from vsync.testing.local_cluster import LocalCluster, LocalNode
 
-__all__ = ["DEFAULT_LISTEN", "DevelopmentCluster", "development_cluster"]
-
 DEFAULT_LISTEN = f"127.0.0.1:{DEFAULT_PORT}"
 _LOCK, _NODE, _SOCKET, _KEY, _KEY_LIST = "demo.lock", "node", "vsyncd.sock", "client.key", "clients.keys"
 _NOBODY = 65_534

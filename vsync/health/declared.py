@@ -9,8 +9,6 @@ from vsync.helpers.text import setting
 from vsync.status.declared import WAITED_FOR, Declared, differences, excess_ms
 from vsync.status.node import Status
 
-__all__ = ["check", "short_wait"]
-
 
 def check(status: Status) -> Iterator[Diagnosis]:
     """A daemon of 0.4.0 does not report whether it has seeds."""

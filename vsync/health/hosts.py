@@ -20,8 +20,6 @@ from vsync.helpers.lately import LATELY_US
 from vsync.helpers.text import duration
 from vsync.status.node import NodeFacts, Status
 
-__all__ = ["check", "unreachable"]
-
 CLOCK_US = 10_000_000  #: by which wall clocks may differ
 
 

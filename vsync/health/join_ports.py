@@ -8,8 +8,6 @@ from vsync.health.finding import Diagnosis, critical, fresh_facts, is_primary, n
 from vsync.node_list import parse_address
 from vsync.status.node import NodeRow, Sighting, Status
 
-__all__ = ["check", "explained_nodes", "sightings"]
-
 _JOIN_PORT = 3  #: its distance from the ring's port
 _NO_ANSWER = ("closed", "silent", "stalled")
 _CONFLICTS = {

@@ -9,8 +9,6 @@ from vsync.quorum.policy import evaluate, policy_flags
 from vsync.status.node import NodeRow, Status
 from vsync.types import NO_RING, Entry, Member, QuorumConfig, RingId
 
-__all__ = ["Margin", "margin", "needed_members", "not_named"]
-
 _STORED = RingId(seq=1, rep=1)  #: stands for the last primary view
 
 

@@ -23,8 +23,6 @@ from vsync.health.signs_of_life import RUNNING, has_looked, signs_of_life
 from vsync.helpers.text import duration
 from vsync.status.node import NODES_CHANGED, Dropped, NodeRow, PastView, Status
 
-__all__ = ["SEPARATED_BY_LOSS", "check", "dropped"]
-
 LATELY_US = 60_000_000
 BREAKS = 4  #: of the ring in that time, if they cost the same node or none
 SEPARATED_BY_LOSS = "running, but separated from this node by packet loss"

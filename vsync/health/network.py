@@ -20,18 +20,6 @@ from vsync.node_list import parse_address
 from vsync.status.node import Corosync, Refusal, Status
 from vsync.status.problem import Problem
 
-__all__ = [
-    "STARTED_US",
-    "broken_paths",
-    "check",
-    "closed_direct_paths",
-    "lossy_hosts",
-    "reached_by_tcp_only",
-    "refusals",
-    "refused_nodes",
-    "troubled_nodes",
-]
-
 STARTED_US = 5_000_000  #: a younger daemon may not have its connections yet
 _MAY_BE_OUTDATED = (
     "run vsync check on the hosts that are in the cluster now, which this node may not list: "

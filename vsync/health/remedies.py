@@ -15,8 +15,6 @@ from vsync.health.steps import ANY_MEMBER, Site, Step, as_text, only_if
 from vsync.health.uncertainty import UNCERTAINTY
 from vsync.presets import CALM
 
-__all__ = ["CODES", "with_remedy"]
-
 _REPAIR_PATH = "repair the network fault that the finding about paths reports"
 #: Parts of the reasons for which a host waits for its cluster.
 _SECRET_REFUSED, _FORMER_NODE = "does not accept this join secret", "has been a node"

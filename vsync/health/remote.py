@@ -12,8 +12,6 @@ from vsync.health.finding import (
 )
 from vsync.status.node import KeyStoreStatus, Status
 
-__all__ = ["check"]
-
 _SEEN_AT_JOIN_PORTS = ("removed", "replaced", "missed_key")  #: ``join_ports`` reports these, and names a member
 
 

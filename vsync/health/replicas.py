@@ -10,8 +10,6 @@ from vsync.health.finding import Diagnosis, names, warning
 from vsync.status.node import Status
 from vsync.status.replicas import ReplicaRow
 
-__all__ = ["check", "is_suspect"]
-
 SHOWN = 5  #: findings of one kind; ``vsync groups`` lists all replicas
 _KEY = itemgetter("group", "node", "session")
 

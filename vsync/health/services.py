@@ -25,8 +25,6 @@ from vsync.status.locks import LockStatus, ServiceFinding, longest_blocked
 from vsync.status.node import NodeListStatus, Status
 from vsync.status.rows import Blocker, WaitReason
 
-__all__ = ["check", "longest_wait"]
-
 #: By what grants wait for: check, level, and the seconds for which that is normal. The rest ends by itself.
 _WAITS = {
     "fencing": ("fencing", Level.CRITICAL, 0),

@@ -15,8 +15,6 @@ from vsync.helpers.text import duration
 from vsync.presets import CALM
 from vsync.status.node import NodeFacts, Status
 
-__all__ = ["check", "stalled_nodes"]
-
 VIEW_CHANGE_US = 2_000_000  #: a node counts as dropped when the view without it is installed, which takes time
 
 

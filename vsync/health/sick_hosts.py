@@ -12,8 +12,6 @@ from vsync.health.steps import ANY_MEMBER
 from vsync.helpers.text import duration
 from vsync.status.node import SickNode, Status
 
-__all__ = ["SYMPTOMS", "check", "condition", "consequence", "diagnosed_nodes", "sick_nodes"]
-
 
 class _Words(NamedTuple):
     observed: str

@@ -12,8 +12,6 @@ from vsync.health.network import STARTED_US, refusals
 from vsync.health.sick_hosts import sick_nodes
 from vsync.status.node import Status
 
-__all__ = ["ALL_OTHERS", "RUNNING", "has_looked", "signs_of_life"]
-
 #: Who must be off before an override.
 ALL_OTHERS = "all nodes outside this view, including any that were added while this one was away"
 RUNNING = ("cut", "apart", "disk_hung")  #: causes for which a node is absent although its daemon runs

@@ -9,8 +9,6 @@ from itertools import groupby
 
 from vsync.status.node import Status
 
-__all__ = ["ANY_MEMBER", "Site", "Step", "alternatives", "as_text", "only_if"]
-
 ANY_MEMBER = "a member"  #: the host of a step if no member is known by name
 _PROGRAM = "the program that embeds the node"
 

@@ -5,8 +5,6 @@ A code that is not listed here reports what a node has observed directly.
 
 from __future__ import annotations
 
-__all__ = ["UNCERTAINTY"]
-
 _PATH = "the check cannot tell where the packets are lost"
 _SYMPTOM = "only the symptom is known, not what causes it"
 _UNKNOWN = "the reason is not known"

@@ -8,8 +8,6 @@ from collections.abc import Iterator
 from vsync.health.finding import Diagnosis, fresh_facts, warning
 from vsync.status.node import Status
 
-__all__ = ["check", "pending_restart", "pending_upgrade"]
-
 _STAGES = ("dev", "a", "b", "rc", None, "post")
 _VERSION = re.compile(r"(\d{1,9}(?:\.\d{1,9})*)(?:\.?(dev|a|b|rc|post)(\d{1,9}))?")
 

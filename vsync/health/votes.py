@@ -11,8 +11,6 @@ from vsync.health.finding import Details, Diagnosis, is_primary, names, quorum_c
 from vsync.health.margin import needed_members, not_named
 from vsync.status.node import Status
 
-__all__ = ["check"]
-
 LEAST_MEMBERS = 3
 SETTLING_US = 30_000_000  #: after a join, the next change of votes follows each view within this time
 MOST_CHANGES = 10  #: of one vote each, in one remedy

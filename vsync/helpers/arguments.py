@@ -13,8 +13,6 @@ from typing import Any
 
 from vsync.errors import RequestFailed
 
-__all__ = ["SLIPS", "Arguments"]
-
 #: Codes of refusals that a strict session gets as a push if its request has no reply.
 SLIPS = frozenset({"unknown_argument", "unknown_verb", "unknown_service", "invalid"})
 _LONGEST = 100  #: characters of an unknown name that a refusal repeats

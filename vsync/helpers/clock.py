@@ -18,8 +18,6 @@ from collections.abc import Callable
 from vsync.errors import ConfigError
 from vsync.helpers.cpython import sha256
 
-__all__ = ["EPOCH_2024_S", "boot_us", "clock_id", "first_ring_seq", "wall_us"]
-
 EPOCH_2024_S = 1_704_067_200  #: 2024-01-01T00:00:00Z in seconds since 1970
 
 _CLOCKS = {"linux": "CLOCK_BOOTTIME", "darwin": "CLOCK_MONOTONIC_RAW"}

@@ -12,8 +12,6 @@ from pathlib import Path
 
 from vsync.helpers.polling import new_poll
 
-__all__ = ["MAX_RECORDING_MIB", "as_text", "read_file", "read_standard_input", "replace_file"]
-
 MAX_RECORDING_MIB = 8192  #: twice the largest flight recorder
 SILENT_S = 60  #: a pipe may be silent for this time
 _PIECE = 1 << 20

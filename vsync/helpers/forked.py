@@ -10,8 +10,6 @@ from collections.abc import Callable
 from types import MethodType
 from weakref import ref
 
-__all__ = ["call_in_child", "close_in_child"]
-
 #: Names by object. A ``WeakMethod`` prints a traceback if object and class end together, as at a program's end.
 #: A ``WeakKeyDictionary`` runs Python code when an object ends, where the exception of a signal handler is lost.
 _methods: dict[ref[object], list[str]] = {}

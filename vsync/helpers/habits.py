@@ -15,8 +15,6 @@ import click
 
 from vsync.helpers.option_types import for_click, whole
 
-__all__ = ["url_option", "with_habits"]
-
 URL_HELP = (
     "The daemon to connect to: a socket path or vsync://HOST:PORT. Default: $VSYNC_URL if set, otherwise "
     "unix:///run/vsync/vsyncd.sock."

@@ -6,8 +6,6 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-__all__ = ["json_text"]
-
 SCHEMA = 1  #: the "v" of every JSON object
 #: Fields with numbers of 63 bits: fencing tokens and ids of transactions. jq and JavaScript round above 2**53.
 LARGE = frozenset({"fence", "xid"})

@@ -15,8 +15,6 @@ from importlib import import_module
 from types import ModuleType
 from typing import Any
 
-__all__ = ["check_release", "late_attributes", "late_import"]
-
 FORK_WAIT_S = 2.0
 POLL_S = 0.001
 

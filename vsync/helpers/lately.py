@@ -2,6 +2,4 @@
 
 from __future__ import annotations
 
-__all__ = ["LATELY_US"]
-
 LATELY_US = 300_000_000  #: long enough for a monitoring system to see it

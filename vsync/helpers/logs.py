@@ -22,8 +22,6 @@ import structlog
 
 from vsync.helpers.text import as_word, one_line
 
-__all__ = ["configure", "get_logger", "print_error", "set_format"]
-
 WAITING = 4096  #: texts for standard error, most of them lines of the log, that may wait for its reader
 CLOSE_S = 1.0  #: how long the end of the process waits for the reader
 

@@ -14,8 +14,6 @@ from typing import TypeVar
 
 from vsync.helpers.timeouts import MAX_SECONDS
 
-__all__ = ["MAX_COUNT", "SEED", "bare", "duration", "for_click", "leading_url", "number", "time_type", "whole"]
-
 MAX_COUNT = (1 << 63) - 1  #: what a request can carry
 UNIT_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 

@@ -6,8 +6,6 @@ import os
 import re
 from collections.abc import Iterable
 
-__all__ = ["PASTED_KEY", "is_pasted_key", "may_be_secret", "quotes_secret", "unescaped", "without_secrets"]
-
 #: The end of the error message, after the name of the setting.
 PASTED_KEY = "contains a key, not a path; save the key in a file with permissions 0600, and give that file's path"
 

@@ -7,8 +7,6 @@ import select
 import sys
 from typing import Any
 
-__all__ = ["PollSet", "new_poll", "nonblocking_pipe"]
-
 
 class _GreenPoll:
     """Waits with eventlet's ``select``. That refuses plain files and a second reader, so ``poll`` looks."""

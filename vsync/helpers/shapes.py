@@ -19,8 +19,6 @@ from typing import Any
 
 import msgpack
 
-__all__ = ["COUNT", "PAIR", "either", "fits", "unpacked"]
-
 COUNT = range(1 << 64)
 PAIR = (COUNT, COUNT)  #: such as a ring id, or a member
 

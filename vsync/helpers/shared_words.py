@@ -6,8 +6,6 @@ interface, which takes long to import.
 
 from __future__ import annotations
 
-__all__ = ["SHARED_WORDS", "SharedMemory"]
-
 SHARED_WORDS = 2048
 
 

@@ -8,8 +8,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import zip_longest
 
-__all__ = ["Column", "fit", "lines", "split", "width_of"]
-
 GAP = "  "
 CUT = "..."
 ROOMY, NARROW = 24, 10  #: text is cut to the first width before a spare column goes, to the second before others

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import shlex
 
-__all__ = ["as_word", "duration", "one_line", "process_text", "setting", "shell_words"]
-
 #: Python takes these for printable, and they look like nothing or like a blank.
 _UNSEEN = frozenset("\u034f\u115f\u1160\u17b4\u17b5\u2800\u3164\uffa0")
 

@@ -16,8 +16,6 @@ from contextlib import contextmanager
 from vsync.helpers.table_layout import Column, fit, lines, split
 from vsync.helpers.text import one_line
 
-__all__ = ["any_text", "plain", "say", "show", "show_all"]
-
 _DIGITS = 20  #: of a fence; a longer row of digits is a name
 
 

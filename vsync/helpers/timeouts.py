@@ -8,8 +8,6 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import SupportsFloat
 
-__all__ = ["MAX_SECONDS", "countdown", "seconds_to_wait"]
-
 MAX_SECONDS = int(threading.TIMEOUT_MAX)  #: 292 years; Python cannot wait for a longer time
 
 

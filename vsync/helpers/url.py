@@ -13,8 +13,6 @@ from typing import NamedTuple
 from vsync.errors import NotConnected
 from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
 
-__all__ = ["DEFAULT_PORT", "Url", "host_and_port", "host_text", "lacks_scheme", "parse", "stripped"]
-
 DEFAULT_PORT = 7412
 _FORMS = "use unix:///run/vsync/vsyncd.sock or a path, or vsync://HOST:PORT,HOST:PORT"
 

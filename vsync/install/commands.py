@@ -17,8 +17,6 @@ import click
 from vsync.config.plugins import program_modules
 from vsync.helpers.cpython import actions_of
 
-__all__ = ["Command", "Option", "all_commands"]
-
 
 @dataclass(frozen=True, slots=True)
 class Option:

@@ -11,8 +11,6 @@ from shlex import quote
 
 from vsync.install.commands import Command
 
-__all__ = ["bash", "fish", "zsh"]
-
 #: For bash and zsh. It takes the words before the cursor, and sets what may follow.
 _OFFERS = """\
 _{program}_offers() {{

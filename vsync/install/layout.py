@@ -10,8 +10,6 @@ from vsync.install import completion
 from vsync.install.commands import all_commands
 from vsync.install.man_pages import man_pages
 
-__all__ = ["layout", "temporary_environment", "write"]
-
 _LOGROTATE = Path("/etc/logrotate.d/vsync")
 _PLACES = {
     "vsyncd.service": "lib/systemd/system/vsyncd.service",

@@ -7,8 +7,6 @@ from collections.abc import Iterator, Mapping
 import vsync
 from vsync.install.commands import Command
 
-__all__ = ["man_pages"]
-
 _ESCAPES = {"\\": r"\e", "-": r"\-", "'": r"\(aq", "`": r"\(ga", '"': r"\(dq", "~": r"\(ti", "^": r"\(ha"}
 
 

@@ -10,8 +10,6 @@ from pathlib import Path
 
 from vsync.errors import VsyncError
 
-__all__ = ["OWN_UNIT", "PREFIX", "install_service", "is_plain", "own_folder", "run", "set_up", "write_all"]
-
 PREFIX = Path("/usr/local")
 OWN_UNIT = Path("/etc/systemd/system/vsyncd.service")  #: an operator's; it goes before the installed one
 _PACKAGE_UNIT = Path("/usr/lib/systemd/system/vsyncd.service")

@@ -27,8 +27,6 @@ from vsync.ipc.portability import NO_SIGPIPE, refuse_windows
 from vsync.ipc.sessions import LocalHost
 from vsync.ipc.socket_writer import hang_up
 
-__all__ = ["LocalLoopChannel", "LoopChannel", "SocketLoopChannel", "connect", "connect_local", "running_loop"]
-
 BACKLOG_POLL_S = 0.01  #: between attempts while the daemon's backlog is full; nothing reports its end
 
 

@@ -7,8 +7,6 @@ import socket
 from socketserver import BaseRequestHandler, ThreadingTCPServer
 from typing import Any
 
-__all__ = ["BoundedServer"]
-
 
 class BoundedServer(ThreadingTCPServer):
     """The oldest connection gives way to a new one. Else slow clients could keep all others out."""

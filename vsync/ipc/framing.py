@@ -10,8 +10,6 @@ import msgpack
 from vsync.errors import ProtocolError
 from vsync.helpers.cpython import from_c
 
-__all__ = ["MAX_IPC_FRAME", "PROTOCOL_VERSION", "Decoder", "decode", "encode"]
-
 MAX_IPC_FRAME = 2 << 20  #: bytes without the length; twice the largest message: listings are long
 PROTOCOL_VERSION = 1
 

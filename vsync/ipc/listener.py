@@ -13,8 +13,6 @@ from vsync.errors import TransportError
 from vsync.helpers.polling import PollSet
 from vsync.ipc.portability import NO_SIGPIPE
 
-__all__ = ["Listener", "listen", "second_socket"]
-
 
 class Listener:
     """Listens at ``path`` and holds its lock. ``epoll`` reports new clients. Raises ``OSError``.

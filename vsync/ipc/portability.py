@@ -12,11 +12,6 @@ from typing import TypeVar, TypeVarTuple
 from vsync.errors import ConfigError
 from vsync.helpers.cpython import plain_signal as signal
 
-__all__ = [
-    "IS_LINUX", "NO_SIGPIPE", "has_systemd", "if_systemd", "ignores_sigpipe", "needs_linux", "refuse_windows",
-    "require_linux", "without_sigpipe",
-]  # fmt: skip
-
 A = TypeVarTuple("A")
 R = TypeVar("R")
 

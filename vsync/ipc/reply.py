@@ -14,8 +14,6 @@ from typing import Any, TypeVar
 
 from vsync.helpers.cpython import from_c
 
-__all__ = ["SIGNAL_S", "Reply", "Signal", "longest_block_s", "ring", "run_blocking", "wait_until"]
-
 R = TypeVar("R")
 
 #: The longest that the main thread blocks at a time. Only that thread runs signal handlers, and a signal does not

@@ -29,8 +29,6 @@ from vsync.helpers.cpython import from_c
 from vsync.ipc.reply import SIGNAL_S, Reply
 from vsync.ipc.socket_writer import hang_up
 
-__all__ = ["FIRST_DIRECT_RID", "MAX_DIRECT_REPLY", "RIDS_PER_SOCKET", "ReplySocket", "has_native_threads"]
-
 FIRST_DIRECT_RID = 1 << 62  #: where the range of a session's first reply socket begins
 RIDS_PER_SOCKET = 1 << 44
 MAX_DIRECT_REPLY = 1 << 13  #: bytes, including the length

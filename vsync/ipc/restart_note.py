@@ -11,8 +11,6 @@ import os
 
 from vsync.helpers.clock import wall_us
 
-__all__ = ["WaitingNote", "is_expected", "remaining_us", "remove", "why_waiting", "write"]
-
 _NO_WAIT = getattr(os, "O_NONBLOCK", 0)  #: a named pipe must not block the client; Windows lacks the flag
 _MAX_BYTES = 64
 _MAX_REASON_BYTES = 2048

@@ -11,8 +11,6 @@ from vsync.ipc.portability import if_systemd
 from vsync.ipc.socket_session import SocketSession
 from vsync.limits import Shares
 
-__all__ = ["KEPT_DESCRIPTORS", "NO_DESCRIPTORS", "OWN_DESCRIPTORS", "Room"]
-
 OWN_DESCRIPTORS = 32  #: for the node itself: connections to other nodes, recordings, fence agents
 KEPT_DESCRIPTORS = 32  #: for operators; as many more are for users with few connections
 NO_DESCRIPTORS = f"it has too few file descriptors for more clients (ulimit -n{if_systemd(', LimitNOFILE')})"

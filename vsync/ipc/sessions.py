@@ -10,8 +10,6 @@ from vsync.ipc.framing import PROTOCOL_VERSION
 from vsync.ipc.lease_page import LeasePage
 from vsync.service import Credentials
 
-__all__ = ["MAX_UNSENT", "Encoded", "LocalHost", "Session", "SessionHost"]
-
 MAX_UNSENT = 16 << 20  #: bytes; a client that leaves more than this unread is disconnected
 
 #: The pushes of one list of outputs, by service, kind and ``id`` of the data: many sessions may get the same one.

@@ -18,8 +18,6 @@ from vsync.ipc.portability import IS_LINUX, NO_SIGPIPE
 from vsync.ipc.reply import Reply, ring, wait_until
 from vsync.ipc.thread_start import start_thread
 
-__all__ = ["SocketWriter", "hang_up"]
-
 WHOLE = 1 << 15 if IS_LINUX else 0  #: bytes that the kernel does not cut
 QUEUED_S = 1.0  #: how long a caller waits until its queued frame is written; the daemon may be stopped
 _AT_ONCE = int(getattr(socket, "MSG_DONTWAIT", 0) | NO_SIGPIPE)  # Windows lacks it, and cannot connect

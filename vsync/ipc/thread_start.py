@@ -20,8 +20,6 @@ from types import BuiltinFunctionType
 from vsync.helpers.cpython import starting_threads
 from vsync.helpers.forked import call_in_child
 
-__all__ = ["start_thread"]
-
 IS_AFFECTED = sys.version_info[:3] < (3, 11, 6) or sys.version_info[:3] == (3, 12, 0)
 EXIT_WAIT_S = 5.0  #: an interrupted ``Thread.start`` can leave a thread that is listed as new and never runs
 POLL_S = 0.001

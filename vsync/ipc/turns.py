@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from vsync.ipc.socket_session import SocketSession
 
-__all__ = ["FRAMES_IF_LIGHT", "UserQueue"]
 
 FRAMES_IF_LIGHT = 2  #: requests in a row of a connection that is light: a release, and the next lock
 FRAMES_IF_BUSY = 16

@@ -8,8 +8,6 @@ from typing import Any, NamedTuple
 from vsync.helpers.shapes import COUNT, PAIR, either
 from vsync.transport.cluster_key import KEY_BYTES, ClusterKey
 
-__all__ = ["MOST_EXPECTED", "REMOVE_AFTER_MS", "VOTERS", "Autopilot", "Identity", "Stopping", "is_key"]
-
 MOST_EXPECTED = 32
 #: The shortest time is longer than a graceful restart takes, and the longest is a year.
 REMOVE_AFTER_MS = range(5_000, 366 * 86_400_000 + 1)

@@ -22,8 +22,6 @@ from vsync.helpers.shapes import COUNT, unpacked
 from vsync.keystore.contents import Client
 from vsync.settings import Settings
 
-__all__ = ["Backup", "FormerNode", "is_standard_input", "read_backup"]
-
 VERSION = 1
 _MAX_MIB = 8
 _SUM_BYTES = 16

@@ -16,8 +16,6 @@ from vsync.quorum.due_votes import Due, still_due
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
 
-__all__ = ["MAX_BYTES", "VERSION", "Client", "Invited", "KeyStore"]
-
 VERSION = 3  #: the newest; see ``KeyStore.version``
 MAX_BYTES = 2 << 20
 

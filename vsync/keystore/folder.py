@@ -23,8 +23,6 @@ from vsync.keystore.contents import KeyStore
 from vsync.keystore.sealed import read_with, seal, unseal
 from vsync.node_list import NodeList, Peer
 
-__all__ = ["REJOIN", "Folder", "StoredNode"]
-
 REJOIN = "run vsync invite --replace {node} on a member, then run the printed command on this host"
 _MAGIC = b"vsync-key-store-1\n"
 

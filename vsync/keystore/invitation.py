@@ -18,8 +18,6 @@ from vsync.errors import ConfigError
 from vsync.helpers.shapes import unpacked
 from vsync.node_list import parse_address
 
-__all__ = ["MAX_VALID_S", "NUMBER_BYTES", "SECRET_BYTES", "Invitation"]
-
 MAX_VALID_S = 30 * 86400
 NUMBER_BYTES = 4
 SECRET_BYTES = 16

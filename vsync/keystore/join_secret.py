@@ -16,8 +16,6 @@ from vsync.helpers.files import as_text, read_file
 from vsync.helpers.option_types import bare
 from vsync.transport.cluster_key import KEY_BYTES, ClusterKey
 
-__all__ = ["TAKEN_LITERALLY", "VARIABLE", "JoinSecret", "parse_secret", "read_secret"]
-
 VARIABLE = "VSYNC_SECRET"
 #: Anybody who reaches a join port sees a public key that is derived from the secret, and can test guesses with it.
 SHORTEST = 32

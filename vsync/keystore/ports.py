@@ -5,8 +5,6 @@ from __future__ import annotations
 from vsync.helpers.url import host_text
 from vsync.node_list import parse_address
 
-__all__ = ["COUNT", "FIRST", "client_address", "join_address"]
-
 FIRST = 7410  #: of the ring; transport udp takes the next one, too
 COUNT = 4
 

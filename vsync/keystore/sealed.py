@@ -13,8 +13,6 @@ from vsync.errors import StateDirectoryError
 from vsync.helpers.files import read_file, replace_file
 from vsync.helpers.shapes import unpacked
 
-__all__ = ["read", "read_with", "seal", "unseal", "write"]
-
 _SUM_BYTES = 16
 
 _T = TypeVar("_T")

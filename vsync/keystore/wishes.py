@@ -15,8 +15,6 @@ from vsync.keystore import sealed
 from vsync.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS, VOTERS, is_key
 from vsync.transport.cluster_key import ClusterKey
 
-__all__ = ["FILE", "Wishes", "split_seeds"]
-
 FILE = "seeds"
 _MAGIC = b"vsync-seeds-1\n"
 _SHAPE = ([str], is_key, COUNT, COUNT, bool, str, [str])

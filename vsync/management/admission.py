@@ -21,8 +21,6 @@ from vsync.quorum.due_votes import Due
 from vsync.quorum.node_changes import Change
 from vsync.status.lifecycle import Command, HostState, Names, refusal
 
-__all__ = ["NOT_VALID", "admit", "check_quorum_lasts", "check_readable", "invited", "time_text"]
-
 _NEW = "run vsync invite on a member to get a new invitation"
 NOT_VALID = f"the invitation is not valid: it has expired, or the cluster key has been changed; {_NEW}"
 

@@ -20,8 +20,6 @@ from vsync.management.own_node import OwnNode, Standing
 from vsync.node_list import ADOPTING
 from vsync.transport.key_change import Keys
 
-__all__ = ["adopt", "file_key_list", "first_store"]
-
 
 def first_store(keys: Keys, key_list: KeyList | None = None) -> KeyStore:
     """Return the key store with which a cluster begins."""

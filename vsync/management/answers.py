@@ -24,8 +24,6 @@ from vsync.management.members import Members
 from vsync.management.messages import SEEKER_VERBS, Request
 from vsync.management.own_node import OwnNode, Standing
 
-__all__ = ["Answers"]
-
 JOIN_S = 4.0  #: then the host tries another member
 
 _log = get_logger("vsync.keys")

@@ -20,8 +20,6 @@ from vsync.keystore.ports import join_address
 from vsync.management import messages
 from vsync.management.certificates import SEEKER_NAME, caller_context, pin_shown
 
-__all__ = ["PAUSE_PER_CALL_S", "HandshakeFailed", "HandshakeTimedOut", "call", "certificate_at"]
-
 CONNECT_S = 2.0  #: for the connection, and again for the handshake
 #: A host that asks all others again and again pauses this long for each one that has answered. Otherwise the
 #: handshakes grow with the square of the cluster's size, and peak just when the ring is struggling to form.

@@ -28,10 +28,6 @@ from vsync.transport.key_change import Keys
 if TYPE_CHECKING:  # cryptography 38, which Debian 12 has, lacks this name
     from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 
-__all__ = [
-    "SEEKER_NAME", "Roster", "caller_context", "invitation_secret", "is_ahead", "is_of_seeker", "member_secret",
-    "pin_of", "pin_shown", "port_context", "roster_shown", "seeker_context", "seeker_secret",
-]  # fmt: skip
 
 SEEKER_NAME = "seeds.vsync.invalid"
 _SEEKER_SUBJECT = "vsync seed"

@@ -19,8 +19,6 @@ from vsync.management.members import Members
 from vsync.management.own_node import OwnNode, Standing
 from vsync.quorum.node_changes import Change
 
-__all__ = ["NOT_MANAGED", "PASSING", "PATIENCE_S", "Changes", "Draft", "keep_trying", "persist"]
-
 PATIENCE_S = 10.0  #: for one change; a failure of a member takes a few seconds to pass
 #: Codes of refusals that another attempt may not meet.
 PASSING = frozenset({"busy", "overtaken", "lost", "no_quorum", "unreachable", "absent", "backpressure"})

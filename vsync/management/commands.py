@@ -32,8 +32,6 @@ from vsync.management.own_node import OwnNode, Standing
 from vsync.management.rotation import Rotation
 from vsync.status.node import ConflictKind
 
-__all__ = ["Commands"]
-
 MAX_INVITATIONS = 200
 REMEMBERED_S = 86400  #: after an invitation has expired, so that its host can be told why it is refused
 

@@ -9,8 +9,6 @@ from typing import get_args
 from vsync.helpers.logs import get_logger
 from vsync.status.node import ConflictKind, ConflictRow
 
-__all__ = ["ConflictBoard", "is_kind"]
-
 SHOWN_S = 30.0  #: a host repeats a conflict every few seconds for as long as it lasts
 MOST_ROWS = 64
 

@@ -17,8 +17,6 @@ from vsync.management.own_node import OwnNode, Standing
 from vsync.management.port import JoinPort
 from vsync.status.problem import Problem
 
-__all__ = ["Follower"]
-
 AGAIN_S = 1.0  #: while something is wrong
 VOTE_S = 0.2  #: while a new node opens its port and fetches its state
 QUIET_FAILURES = 10  #: in a row; only more are told

@@ -15,8 +15,6 @@ from vsync.management.certificates import member_secret, pin_of
 from vsync.node_list import NodeList
 from vsync.transport.address import Resolve
 
-__all__ = ["Answer", "ask_nodes", "call_as_node", "process_id", "runs_elsewhere"]
-
 ANSWER_S = 3.0
 
 _process_ids: dict[int, bytes] = {}  # by pid, so that a forked child gets its own

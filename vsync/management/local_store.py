@@ -19,8 +19,6 @@ from vsync.management.members import Members
 from vsync.management.own_node import OwnNode, Standing
 from vsync.node_list import NodeList
 
-__all__ = ["LocalStore", "key_list_of"]
-
 _log = get_logger("vsync.keys")
 
 

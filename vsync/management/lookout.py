@@ -16,8 +16,6 @@ from vsync.management.sightings import sight_all
 from vsync.node_list import Peer
 from vsync.status.node import JoinPortRow, Sighting
 
-__all__ = ["Lookout"]
-
 CALM_S = 10.0  #: between two probes of a member whose port works, on average
 ALERT_S = 3.0  #: between two rounds while a node is absent or has a fault
 CONFIRM_S = 1.0  #: after a new view, and after a round that has seen something new

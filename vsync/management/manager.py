@@ -19,8 +19,6 @@ from vsync.management.lookout import Lookout
 from vsync.management.members import Members
 from vsync.management.own_node import OwnNode
 
-__all__ = ["Management"]
-
 
 class Management:
     """It opens no port before ``start``. Raises ``VsyncError`` if the key store cannot be read."""

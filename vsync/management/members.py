@@ -14,8 +14,6 @@ from vsync.management.certificates import member_secret
 from vsync.management.own_node import OwnNode
 from vsync.node_list import Peer
 
-__all__ = ["Members"]
-
 CALL_S = 5.0
 
 

@@ -14,11 +14,6 @@ from vsync.helpers.shapes import COUNT, PAIR, either, fits, unpacked
 from vsync.ipc.portability import without_sigpipe
 from vsync.keystore import contents
 
-__all__ = [
-    "MAX_REPLY", "MAX_REQUEST", "SEEKER_VERBS", "STORE_VERBS", "Request", "decode_reply", "encode_reply",
-    "receive", "send", "time_left",
-]  # fmt: skip
-
 VERSION = 1
 MAX_REQUEST = 8192  #: anybody may send one
 MAX_REPLY = contents.MAX_BYTES + 65536

@@ -26,7 +26,6 @@ from vsync.types import View
 if TYPE_CHECKING:
     from vsync.management.manager import Management
 
-__all__ = ["OnDemand", "attach"]
 
 MOST_COMMANDS = 16  #: at a time; each has a thread
 MANAGED = "a managed cluster reads its keys from the key store, not from files; change them with vsync keys rotate"

@@ -18,8 +18,6 @@ from vsync.settings import Settings
 from vsync.transport.key_change import Keys
 from vsync.transport.redundant import RedundantLinks
 
-__all__ = ["OwnNode", "Standing", "standing_of"]
-
 ANSWER_S = 5.0
 RECOVERY_S = 3.0  #: at most, because the roll call can continue for a whole probation
 RECOVERY_POLL_S = 0.1

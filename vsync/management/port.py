@@ -22,8 +22,6 @@ from vsync.management import messages
 from vsync.transport.address import ip_version
 from vsync.transport.host_names import FOLLOW_US, HostNames
 
-__all__ = ["JoinPort"]
-
 CALL_S = 5.0  #: for handshake, request and reply together; the node's own work does not count
 
 Answer = Callable[[messages.Request, str], Mapping[str, Any]]  #: gets the caller's IP address, too

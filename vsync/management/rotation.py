@@ -17,8 +17,6 @@ from vsync.management.own_node import Standing
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
 
-__all__ = ["Rotation"]
-
 
 class Rotation:
     """One command. ``force``: go on without the absent nodes.

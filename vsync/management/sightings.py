@@ -12,8 +12,6 @@ from vsync.management.certificates import Roster, is_ahead, is_of_seeker, pin_of
 from vsync.node_list import Peer
 from vsync.status.node import Sighting
 
-__all__ = ["judge", "sight", "sight_all"]
-
 
 def sight(address: str, stored: StoredNode) -> Sighting:
     """Return what the node with this address is to the ``stored`` one."""

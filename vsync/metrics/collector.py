@@ -17,8 +17,6 @@ from vsync.metrics.locks import LOCKS
 from vsync.metrics.metric import Metric, one_of
 from vsync.metrics.node import NODE
 
-__all__ = ["StatusCollector"]
-
 Source = TypeVar("Source")
 
 

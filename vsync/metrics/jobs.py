@@ -15,8 +15,6 @@ from vsync.metrics.metric import Metric
 from vsync.status.jobs import last_run
 from vsync.status.rows import NameRow
 
-__all__ = ["JOBS", "JobReader", "Successes"]
-
 Successes = dict[tuple[str, str], float]  #: Unix times, by lockspace and name
 
 # fmt: off

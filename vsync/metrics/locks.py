@@ -5,8 +5,6 @@ from __future__ import annotations
 from vsync.metrics.metric import Metric, one_of, seconds
 from vsync.status.locks import LockStatus, longest_blocked
 
-__all__ = ["LOCKS"]
-
 STATES = ("running", "no_quorum", "catching_up", "joining")
 REASONS = (
     "quorum", "catch-up", "transfer", "lease", "leaving", "draining", "horizon", "fencing", "recovery", "delay",

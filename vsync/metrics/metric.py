@@ -6,8 +6,6 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
-__all__ = ["Metric", "one_of", "seconds"]
-
 Source = TypeVar("Source")
 
 

@@ -10,8 +10,6 @@ from vsync.health.sick_hosts import SYMPTOMS
 from vsync.metrics.metric import Metric, one_of, seconds
 from vsync.status.node import Link, NodeFacts, Status
 
-__all__ = ["NODE"]
-
 RING_STATES = ("operational", "gather", "commit", "recovery")
 DISK_STATES = ("ok", "slow", "hung", "full", "failed", "none")
 LINK = ("peer", "link")

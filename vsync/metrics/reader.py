@@ -7,8 +7,6 @@ import time
 
 from vsync.client.probe import Probe, probe
 
-__all__ = ["Reader"]
-
 KEEP_S = 1.0
 TIMEOUT_S = 2.0
 

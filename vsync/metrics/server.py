@@ -17,8 +17,6 @@ from vsync.metrics.collector import StatusCollector
 from vsync.metrics.jobs import JobReader
 from vsync.metrics.reader import Reader
 
-__all__ = ["Exporter"]
-
 MAX_CONNECTIONS = 64
 PROBES = {"/livez": why_not_live, "/readyz": why_not_ready}
 

@@ -20,8 +20,6 @@ from vsync.node_list import MAX_VOTES, NodeList
 from vsync.quorum.node_changes import Change, overlap
 from vsync.settings import QuorumConfig
 
-__all__ = ["Due", "Step", "extra_vote", "is_harmless", "lasting_votes", "next_vote", "still_due"]
-
 
 class Due(NamedTuple):
     """A change of votes that is to come. It lapses if an operator changes that node first."""

@@ -17,8 +17,6 @@ from vsync.settings import FILE_SETTINGS, Settings
 from vsync.status.problem import Problem
 from vsync.types import Entry, QuorumResult, RingId, VoterSet
 
-__all__ = ["invited", "is_guest", "judge", "names", "proposals", "was_guest", "word_of"]
-
 
 def word_of(entries: Mapping[int, Entry]) -> Word | None:
     """Return the word by which these entries have been counted; ``None`` under another policy."""

@@ -17,8 +17,6 @@ from vsync.quorum.manual import invited, names, proposals, word_of
 from vsync.quorum.policy import MemberFlags, evaluate, newest_primary
 from vsync.types import Entry
 
-__all__ = ["count_by_word", "left_out", "objection"]
-
 
 def count_by_word(entries: Mapping[int, Entry], word: Word) -> dict[int, Entry]:
     """Return the entries as they count by the first proposal that can follow ``word``, or else by ``word``."""

@@ -7,8 +7,6 @@ from dataclasses import dataclass
 from vsync.quorum.policy import MemberFlags
 from vsync.types import Member
 
-__all__ = ["OwnFlags"]
-
 
 @dataclass(slots=True)
 class OwnFlags:

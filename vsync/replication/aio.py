@@ -25,8 +25,6 @@ from vsync.replication.driver.runtime import Event, ProcessRuntime
 from vsync.replication.driver.snapshot import Snapshot, SnapshotPath, snapshot_of
 from vsync.types import REPLICA_DATA
 
-__all__ = ["AsyncReplica"]
-
 TURN_S = 0.005  #: after handling events for so long, the replica lets other tasks run
 
 

@@ -28,8 +28,6 @@ from vsync.replication.entries import (
     update_arguments,
 )
 
-__all__ = ["AsyncReplicatedDict"]
-
 
 class AsyncReplicatedDict:
     """The asyncio version of :class:`~vsync.ReplicatedDict`. Open it with ``async with``.

@@ -16,8 +16,6 @@ from typing import Any
 from vsync.helpers.forked import call_in_child
 from vsync.replication.driver.snapshot import Snapshot
 
-__all__ = ["close_all", "close_at_exit", "next_turn"]
-
 EXIT_S = 30.0  #: for all replicas together, because a callback or a disk may hang
 TURN_S = 0.001
 

@@ -18,8 +18,6 @@ from vsync.helpers.cpython import is_last_turn, loop_or_none
 from vsync.ipc.aio import LoopChannel
 from vsync.replication.driver.flows import Driver
 
-__all__ = ["defer_exit_on_sigterm"]
-
 _EVENT_LOOPS = ("asyncio.", "uvloop")  #: their own handlers never raise
 
 

@@ -27,8 +27,6 @@ from vsync.replication.entries import (
 )
 from vsync.replication.replica import Joins, Replica
 
-__all__ = ["ReplicatedDict"]
-
 
 class ReplicatedDict:
     """A dictionary that is replicated in the memory of all programs that have it open.

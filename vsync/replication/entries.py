@@ -13,11 +13,6 @@ import msgpack
 from vsync.errors import MessageTooLarge
 from vsync.ipc.channel import report
 
-__all__ = [
-    "BULK_VERSION", "CLEAR", "DIGEST_VERSION", "MISSING", "Entries", "Key", "OnChange", "Source", "change",
-    "change_if", "changes", "is_bulk", "update_arguments",
-]  # fmt: skip
-
 
 class _Missing(enum.Enum):
     """A marker that is used in place of a value when a key is absent from a replicated dictionary."""

@@ -10,8 +10,6 @@ from vsync.client.membership import Membership
 from vsync.replication.messages import encode
 from vsync.replication.peers import Peers
 
-__all__ = ["Link"]
-
 NOTICES_KEPT = 100
 
 

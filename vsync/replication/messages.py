@@ -13,13 +13,6 @@ import msgpack
 from vsync.client.events import Process
 from vsync.helpers.shapes import COUNT, PAIR, either, fits
 
-__all__ = [
-    "ACK", "ANNOUNCE", "BYTES_UNDER_WAY", "EPOCH", "FAILED", "FETCH", "KEEP", "NEED", "NO_EPOCH", "OFFER",
-    "OUTCOME", "PIECE", "REQUIRES", "RESUME", "STATUS", "WRITES", "Announcement", "Batch", "Epoch", "Key",
-    "Outcome", "Place", "Raised", "Status", "backlog_limit", "decode", "encode", "is_batch", "may_be_skipped",
-    "place_of",
-]  # fmt: skip
-
 WRITES, NEED, OFFER, FETCH, PIECE, ACK, RESUME, STATUS, KEEP, FAILED, OUTCOME = range(11)
 ANNOUNCE, REQUIRES = range(11, 13)  # the library of 0.3.0 ignores these
 

@@ -16,8 +16,6 @@ from vsync.replication.messages import ANNOUNCE, BYTES_UNDER_WAY, NO_EPOCH, WRIT
 from vsync.replication.versions import Versions
 from vsync.replication.writers import Failed, lost_result
 
-__all__ = ["Call", "Outbox"]
-
 BATCH_BYTES = 32_000
 BATCH_CALLS = 1000
 UNDER_WAY = 4  #: batches

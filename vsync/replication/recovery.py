@@ -22,8 +22,6 @@ from vsync.replication.peers import key_of
 from vsync.replication.snapshot.origin import Origin
 from vsync.types import RingId
 
-__all__ = ["CLAIM_AGAIN_S", "PROBE", "Recovery", "Stage"]
-
 YIELD_S = 0.5  #: a smaller part lets the largest one claim first, so that fewer members may need a transfer
 CLAIM_AGAIN_S = 1.0  #: a node without room drops a claim
 GATHER_S = 5.0  #: for other copies to reconnect, if the nodes have no record of the state

@@ -25,8 +25,6 @@ from vsync.replication.driver.runtime import Event, ProcessRuntime
 from vsync.replication.driver.snapshot import SnapshotPath, snapshot_of
 from vsync.types import REPLICA_DATA
 
-__all__ = ["Joins", "Replica"]
-
 
 class Joins(Protocol):
     """A ``Client`` or a ``Node``."""

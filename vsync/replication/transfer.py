@@ -18,8 +18,6 @@ from vsync.replication.link import Link
 from vsync.replication.messages import ACK, FAILED, FETCH, NEED, NO_EPOCH, PIECE, REQUIRES, Key, encode
 from vsync.replication.peers import Peer, describe, key_of
 
-__all__ = ["Receiver", "Receiving", "Sender", "Sending"]
-
 PIECE_BYTES = 128_000
 UNDER_WAY = 4  #: pieces
 STALLED_S = 10.0  #: without a piece, until another member is asked; it doubles each time, as ``save`` may be slow

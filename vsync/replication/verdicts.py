@@ -14,8 +14,6 @@ import msgpack
 
 from vsync.replication.messages import Outcome, Raised
 
-__all__ = ["VERDICTS", "Verdicts"]
-
 VERDICTS_KEPT = 256
 VERDICTS = (int, int, bytes, [(int, [int])])  #: the shape of ``Verdicts.saved``
 

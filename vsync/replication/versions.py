@@ -14,8 +14,6 @@ from vsync.errors import OutdatedMember
 from vsync.replication.link import Link
 from vsync.replication.peers import Peer, describe
 
-__all__ = ["Versions"]
-
 IDENTIFY_S = 5.0  #: a member that has not told its version so long after it joined counts as version 0
 
 

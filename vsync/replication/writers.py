@@ -18,8 +18,6 @@ from vsync.helpers.shapes import PAIR
 from vsync.replication.messages import Batch, Key
 from vsync.replication.peers import key_of
 
-__all__ = ["ROWS", "Failed", "Writers", "lost_result", "pack_result", "unpack_result"]
-
 DEPARTED_KEPT = 256  #: writers whose session has ended without ``close``, and which may reconnect
 ROWS = [(PAIR, bytes, int, [(int, tuple)])]  #: the shape of ``Writers.rows``
 _PLAIN = (type(None), bool, int, float, str, bytes)

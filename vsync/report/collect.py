@@ -25,8 +25,6 @@ from vsync.report import host
 from vsync.report.redaction import Redaction, to_json
 from vsync.report.timelines import of_failure, timeline
 
-__all__ = ["Report", "Sources"]
-
 PART_S = 30.0
 ANSWER_S = 5.0  #: a daemon that is silent for this time is not asked any more
 RECORDINGS = 2  #: of those that the daemon has written by itself

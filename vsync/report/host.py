@@ -17,8 +17,6 @@ from pathlib import Path
 import vsync
 from vsync.helpers.text import one_line
 
-__all__ = ["listing", "machine", "output", "process", "tail"]
-
 COMMAND_S = 20
 LOG_BYTES = 4 << 20
 _KERNEL = (

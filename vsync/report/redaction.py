@@ -11,8 +11,6 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-__all__ = ["HIDDEN", "Redaction", "to_json"]
-
 HIDDEN = "***"
 SHORTEST = 4  #: shorter values are not looked for in other texts, as they are everywhere
 

@@ -20,8 +20,6 @@ from vsync.report.redaction import to_json
 from vsync.testing.tools.replay import Divergence, check_rules, rerun
 from vsync.testing.trace import Delivered, Event, Noted
 
-__all__ = ["of_failure", "timeline"]
-
 MAX_MIB = 256  #: a larger one would take too much of the host
 
 

@@ -13,8 +13,6 @@ from vsync.node_list import Moves, NodeList
 from vsync.types import NO_RING, ClusterConfig, RingId, VoterSet, VoterSets
 from vsync.wire.frames import MAX_RING_SEQ, pack
 
-__all__ = ["PendingView", "StateRecord", "stored_lease"]
-
 VERSION = 8  #: the newest; a record is written in the oldest version that can hold its node lists
 READABLE = (5, 6, 7, VERSION)  #: in 5, node lists have no settings
 _PLACE = either(int, None)  #: of a node list

@@ -21,8 +21,6 @@ from vsync.ipc.listener import listen, second_socket
 from vsync.runtime.state_directory import SLOW_US
 from vsync.status.node import Disk
 
-__all__ = ["DiskWatch"]
-
 HUNG_US = 1_000_000  #: other nodes are told of a write that lasts this long
 SLOW_SHOWN_US = 300_000_000  #: for this time after a slow write the disk counts as slow
 FULL_BYTES = 1 << 20

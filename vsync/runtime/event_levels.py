@@ -8,8 +8,6 @@ from vsync.ring.outputs import LogEvent
 from vsync.ring.states import State
 from vsync.service import Service
 
-__all__ = ["EventLevels"]
-
 DEBUG, INFO, WARNING, ERROR = "debug", "info", "warning", "error"
 
 _PHASES = (

@@ -22,8 +22,6 @@ from vsync.ipc.room import KEPT_DESCRIPTORS, OWN_DESCRIPTORS
 from vsync.keystore.folder import Folder
 from vsync.types import ClusterConfig
 
-__all__ = ["Gauges", "edition", "free_space"]
-
 LOOK_S = 1.0
 _SESSION_DESCRIPTORS = 2  #: a socket and a lease page
 #: With no more free descriptors than this, a new session may not fit beside the reserves, and is then refused.

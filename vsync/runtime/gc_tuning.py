@@ -10,8 +10,6 @@ from __future__ import annotations
 import gc
 from collections.abc import Mapping
 
-__all__ = ["spare_survivors"]
-
 OLDEST = 2  #: generation: what a full collection looks at, beside all that is younger
 THRESHOLDS = 700, 5, 2  #: new objects, then collections of one generation before one of the next: 10000 objects
 

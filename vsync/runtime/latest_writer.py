@@ -6,8 +6,6 @@ import os
 import threading
 from collections.abc import Callable
 
-__all__ = ["LatestWriter"]
-
 
 class LatestWriter:
     """Calls ``write`` in a thread that exists while there is work. Newer content replaces content that waits.

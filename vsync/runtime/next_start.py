@@ -17,8 +17,6 @@ from vsync.runtime.reload import needs_restart
 from vsync.transport.facts import Facts
 from vsync.transport.key_change import Keys
 
-__all__ = ["NextStart"]
-
 LOOKS_PER_READ = 5  #: while all is well; a finding should go as soon as its cause has
 KEYS_SHOWN = 200  #: characters
 

@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from vsync.runtime.seeds.embedded import Seeded
     from vsync.runtime.seeds.supervisor import Supervisor
 
-__all__ = ["Node", "post_to_ring"]
 
 RECORDER_BYTES = 16 << 20
 JOIN_S = 120.0

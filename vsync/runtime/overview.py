@@ -10,8 +10,6 @@ from vsync.status.node import Absent, SaidFacts
 from vsync.transport.facts import FRESH_US, KEY_LIST, LEFT, TELL_US, FactExchange, Facts
 from vsync.types import ClusterConfig
 
-__all__ = ["Overview"]
-
 Row = dict[str, Any]
 
 _UNKNOWN = dict.fromkeys((

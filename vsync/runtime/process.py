@@ -38,7 +38,6 @@ from vsync.transport.config import TransportConfig
 if TYPE_CHECKING:
     from vsync.ipc.aio import LoopChannel
 
-__all__ = ["NodeProcess", "check_settings", "main"]
 
 START_S = 30.0
 LOOK_S = 0.2  #: between two looks whether the parent is there

@@ -9,8 +9,6 @@ import signal
 
 from vsync.runtime.gc_tuning import spare_survivors
 
-__all__ = ["set_up_process"]
-
 #: Enough for all clients, which take two each. Not more: programs that inherit the limit, fence agents among them,
 #: may close every number below it.
 DESCRIPTORS = 16_384

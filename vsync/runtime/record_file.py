@@ -25,8 +25,6 @@ import struct
 import zlib
 from typing import NamedTuple
 
-__all__ = ["SLOT", "Damaged", "RecordFile", "blank"]
-
 SLOT = 64 * 1024  #: bytes, the header included
 _SECTOR = 512
 _MAGIC = b"vsync-2\n"

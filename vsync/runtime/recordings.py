@@ -20,8 +20,6 @@ from vsync.errors import RecordingError
 from vsync.helpers.clock import boot_us, wall_us
 from vsync.helpers.logs import get_logger
 
-__all__ = ["Recordings"]
-
 KEPT = 8  #: files of one cause; older ones are removed
 _NAME = re.compile(r"\d{8}T\d{6}\.\d{6}Z-[a-z0-9-]*\.rec")  # a file with any other name belongs to the user
 

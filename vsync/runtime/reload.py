@@ -11,8 +11,6 @@ from vsync.config.file import DaemonConfig, Settings
 from vsync.errors import RequestFailed, VsyncError
 from vsync.helpers.logs import get_logger, set_format
 
-__all__ = ["needs_restart", "not_applied", "reload", "reload_log_settings"]
-
 _log = get_logger("vsync.daemon")
 
 _APPLIED = ("log_level", "log_format", "base")  #: the last is no key, and counts only through the paths

@@ -17,8 +17,6 @@ from pathlib import Path
 from vsync.helpers.clock import first_ring_seq
 from vsync.types import ClusterConfig
 
-__all__ = ["RingNote"]
-
 MOST_AHEAD = 30 * 86_400  #: a number that is further ahead of the clock is not believed
 
 

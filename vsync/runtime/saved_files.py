@@ -15,8 +15,6 @@ from vsync.helpers.clock import boot_us
 from vsync.helpers.files import read_file
 from vsync.helpers.logs import get_logger
 
-__all__ = ["SavedFiles"]
-
 _log = get_logger("vsync.node")
 
 

@@ -25,8 +25,6 @@ from typing import IO
 
 from vsync.service import Spawn
 
-__all__ = ["OUTPUT_LIMIT", "Subprocesses", "run"]
-
 OUTPUT_LIMIT = 64 << 10  #: bytes
 PIECE = 16 << 10
 LOOK_MS = 20  #: between two looks whether a program has ended

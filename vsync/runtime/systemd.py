@@ -12,8 +12,6 @@ from collections.abc import Callable
 from vsync.errors import NotConnected
 from vsync.helpers.logs import get_logger
 
-__all__ = ["Systemd"]
-
 FEEDS = 4  #: in each period of the watchdog
 SEND_S = 5.0  #: how long a message waits for a systemd that does not read
 

@@ -42,8 +42,6 @@ if TYPE_CHECKING:
     from vsync.ipc.aio import LoopChannel
 from vsync.service import PREPARE_LIMIT_US
 
-__all__ = ["LEAVE_S", "STOP_S", "LaunchSettings", "NodeThread", "leave_limit_s"]
-
 LEAVE_S = 5.0  #: how long ``stop`` waits for a graceful leave, beside the time for holders
 STOP_S = 3.0
 

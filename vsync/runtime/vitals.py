@@ -30,8 +30,6 @@ from vsync.transport.facts import KEY_LIST, LEFT, FactExchange, Facts
 from vsync.transport.redundant import RedundantLinks
 from vsync.types import ClusterConfig
 
-__all__ = ["Vitals"]
-
 LAST_WORDS = 300  #: characters
 RUNNING = "running"  #: an empty file in the state directory, from the start to the goodbye
 

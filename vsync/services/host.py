@@ -13,8 +13,6 @@ from vsync.service import Credentials, Host, Service
 from vsync.services.groups import GroupService
 from vsync.settings import Settings
 
-__all__ = ["NodeHost", "check_administrator"]
-
 
 class NodeHost(Host, Protocol):
     """The core, for its own services."""

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from vsync.helpers.arguments import Arguments
 
-__all__ = ["GROUP", "NODE", "NODES"]
-
 NODE = {
     **dict.fromkeys(("members", "groups", "watch", "window", "record", "invitations", "clients"), Arguments()),
     "status": Arguments(flags="brief"),

@@ -21,8 +21,6 @@ from vsync.quorum.manual_proposals import objection
 from vsync.services.host import NodeHost
 from vsync.types import View
 
-__all__ = ["WordCommands"]
-
 WAIT_MS = 10_000
 MAX_WAIT_MS = 3_600_000
 NOT_MANUAL = 'setting the members manually requires [quorum] policy = "manual": see docs/manual-membership.md'

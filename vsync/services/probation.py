@@ -8,8 +8,6 @@ from vsync.errors import RequestFailed
 from vsync.services.host import NodeHost, check_administrator
 from vsync.status.node import SickNode
 
-__all__ = ["end_probation"]
-
 
 def end_probation(host: NodeHost, session: int, named: object) -> SickNode:
     """End the probation of the node with this name or id, and return its last row. Raises ``RequestFailed``."""

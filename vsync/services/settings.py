@@ -10,8 +10,6 @@ from vsync.quorum.counted_node_list import file_settings
 from vsync.settings import Settings
 from vsync.types import View
 
-__all__ = ["file_differences", "settings_listing"]
-
 Edited = Callable[[int], Settings | None] | None  #: what a member's file says, if it was edited since its start
 
 

@@ -19,8 +19,6 @@ from vsync.status.node import MemberRow, NodeRow, Quorum, Services, Status, View
 from vsync.status.problem import Problem
 from vsync.types import ClusterConfig, Member, QuorumResult, View
 
-__all__ = ["StatusService"]
-
 BRIEF_GROUPS = 50  #: in a brief status
 #: Commands on the key store. They need files and TLS, so ``vsync.management`` carries them out.
 MANAGEMENT_VERBS = (

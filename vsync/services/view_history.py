@@ -14,8 +14,6 @@ from vsync.ring.states import Reason
 from vsync.status.node import PastView
 from vsync.types import ClusterConfig, View
 
-__all__ = ["VIEWS", "ViewHistory"]
-
 VIEWS = 32  #: that are kept
 
 _CAUSES = {Reason.LEAVE: "left", Reason.CONNECTION: "died", Reason.STALLED: "stalled", Reason.LOSSY: "lossy"}

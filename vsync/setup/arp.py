@@ -7,8 +7,6 @@ import socket
 import struct
 import time
 
-__all__ = ["claimants"]
-
 WAIT_S = 0.3
 _ARP, _IPV4, _ETHERNET, _REQUEST = 0x0806, 0x0800, 1, 1
 _PACKET = struct.Struct("!HHBBH6s4s6s4s")

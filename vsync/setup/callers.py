@@ -13,8 +13,6 @@ from vsync.node_list import parse_address
 from vsync.transport.refusals import USES_ZMQ
 from vsync.transport.udp_encryption import ENCRYPTED, PLAIN
 
-__all__ = ["Call", "first_call"]
-
 #: Members call several times a second. The longest gaps are 1.7 s after a TCP connect that timed out, and 2 s
 #: between two pings of an idle link.
 LISTEN_S = 2.5

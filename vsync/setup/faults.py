@@ -25,8 +25,6 @@ from vsync.setup.survey import Host, survey
 from vsync.status.lifecycle import HostState
 from vsync.status.node import Status
 
-__all__ = ["of_running_node", "of_stopped_node"]
-
 _CANNOT_START = "vsyncd cannot start"
 
 #: The states that need more than a start: the code, and the cause with the names of ``lifecycle.Names``.

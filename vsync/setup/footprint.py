@@ -7,8 +7,6 @@ from typing import NamedTuple
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon
 
-__all__ = ["Footprint", "footprint"]
-
 
 class Footprint(NamedTuple):
     """Omits what other nodes can change while the command runs, such as keys and votes."""

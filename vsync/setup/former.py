@@ -10,8 +10,6 @@ from vsync.errors import ConfigError
 from vsync.node_list import Peer, parse_address
 from vsync.setup.place import Place
 
-__all__ = ["check_unchanged", "node_of_file", "own_listen"]
-
 
 def node_of_file(place: Place) -> tuple[str, Peer] | None:
     """Return cluster and node of a configuration that lists the nodes. Raises ``ConfigError``."""

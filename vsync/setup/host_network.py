@@ -20,8 +20,6 @@ from vsync.node_list import parse_address
 from vsync.setup.arp import claimants
 from vsync.status.node import NodeRow, Status
 
-__all__ = ["network_faults"]
-
 #: What ``connect`` says without a route, and for the route types unreachable, prohibit and blackhole.
 _NO_ROUTE = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EACCES, errno.EINVAL)
 

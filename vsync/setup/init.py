@@ -24,8 +24,6 @@ from vsync.status.lifecycle import Action, Command, HostState, decide
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
 
-__all__ = ["Wishes", "check_nobody_calls", "init"]
-
 NODES = 3  #: the smallest cluster that goes on when one fails
 VALID_S = 3600
 _CALL_S = 60.0

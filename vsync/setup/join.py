@@ -21,8 +21,6 @@ from vsync.setup.service import Daemon
 from vsync.setup.survey import Host, survey
 from vsync.status.lifecycle import Action, Command, HostState, decide
 
-__all__ = ["join"]
-
 ANSWER_S = 15.0
 AGAIN_S = 0.3
 FOREIGN = (

@@ -27,8 +27,6 @@ from vsync.setup.service import Daemon
 from vsync.setup.survey import Host, survey
 from vsync.status.lifecycle import Action, Command, HostState
 
-__all__ = ["Outcome", "leave", "take_votes_back"]
-
 REMOVAL_S = 10.0
 DRAIN_S = 10.0
 LOOK_S = 0.1

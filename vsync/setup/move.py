@@ -30,8 +30,6 @@ from vsync.setup.survey import Host, survey
 from vsync.status.lifecycle import Command, HostState, refusal
 from vsync.transport.config import check_addresses
 
-__all__ = ["THIS_NODE", "Moved", "move"]
-
 THIS_NODE = ""  #: in the place of a name
 START_S = 60.0  #: until the daemon answers
 ORDER_S = 2.0  #: how long a stopped node waits for a primary view; the others may be waiting for this node, too

@@ -21,8 +21,6 @@ from vsync.keystore.folder import StoredNode
 from vsync.node_list import Moves, NodeList
 from vsync.setup.place import writing
 
-__all__ = ["MovedConfig"]
-
 
 class MovedConfig:
     """The file as it will be after the ``moves``. The constructor writes nothing. Raises ``ConfigError``."""

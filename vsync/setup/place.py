@@ -26,8 +26,6 @@ from vsync.ring.state_record import StateRecord
 from vsync.runtime.seeds import disk
 from vsync.runtime.state_directory import StateDirectory, StateReader, delete_node, node_files
 
-__all__ = ["USER", "Displaced", "Place", "writing"]
-
 USER = "vsync"  #: of the service
 _SYSTEM_STATE = Path("/var/lib/vsync")
 _SECRET_BYTES = 16

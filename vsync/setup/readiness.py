@@ -7,8 +7,6 @@ from typing import Any
 
 from vsync.keystore import ports
 
-__all__ = ["for_a_primary_view", "for_first_votes", "for_work"]
-
 _UNSETTLED = "the votes have not been assigned yet; run vsync check on the first node"
 
 

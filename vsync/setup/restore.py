@@ -35,8 +35,6 @@ from vsync.status.lifecycle import Action, Command, HostState, decide
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
 
-__all__ = ["restore"]
-
 _HALF_ID_BYTES = 4
 _FIRST_SERIAL = 1  #: of the key store, until the first invitation or client key is made
 _START_S = 60.0

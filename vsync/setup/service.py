@@ -23,8 +23,6 @@ from vsync.keystore.join_secret import VARIABLE
 from vsync.runtime.seeds import disk
 from vsync.setup.place import Place, writing
 
-__all__ = ["Daemon", "NotReady", "Status", "daemon_environment", "last_line"]
-
 STOP_S = 60.0  #: as in the unit
 LOOK_S = 0.05
 _HOST = ("root", "ns/net")  #: a container has others, and its paths mean other files

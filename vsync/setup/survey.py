@@ -21,8 +21,6 @@ from vsync.status.lifecycle import Action, Command, HostState, Names, decide
 from vsync.transport.address import may_be_elsewhere
 from vsync.transport.host_names import HostNames
 
-__all__ = ["Host", "survey"]
-
 
 @dataclass(frozen=True, slots=True)
 class Host:

@@ -16,8 +16,6 @@ from vsync.keystore.backup import Backup
 from vsync.keystore.ports import client_address, join_address
 from vsync.management.certificates import caller_context, is_of_seeker
 
-__all__ = ["survivors"]
-
 ANSWER_S = 2.0
 _THREADS = 32
 

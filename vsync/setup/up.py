@@ -34,8 +34,6 @@ from vsync.setup.survey import survey
 from vsync.status.lifecycle import Action, Command, HostState
 from vsync.transport.address import may_be_elsewhere
 
-__all__ = ["Network", "become_daemon", "prepare"]
-
 
 class Network(NamedTuple):
     """The options that go into the configuration file; empty where the user has not chosen."""

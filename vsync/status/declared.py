@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NotRequired, TypedDict
 
-__all__ = ["WAITED_FOR", "Declared", "differences", "excess_ms"]
-
 WAITED_FOR = ("timing.lease_ms", "timing.keep_ms")  #: a new cluster waits for their sum before its first grant
 
 

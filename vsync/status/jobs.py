@@ -9,8 +9,6 @@ from typing import Any, NamedTuple
 
 from vsync.status.rows import NameRow
 
-__all__ = ["Run", "is_job", "is_pin", "last_run"]
-
 _RECORD = re.compile(rb"ran ([-\d]{10}T[:.\d]{15}Z)( \(unfinished\))?")
 
 

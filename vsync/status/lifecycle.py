@@ -11,8 +11,6 @@ from typing import NamedTuple
 
 from vsync.errors import ConfigError
 
-__all__ = ["TABLE", "Action", "Command", "HostState", "Names", "decide", "refusal"]
-
 
 class HostState(Enum):
     """What a host is to its cluster."""

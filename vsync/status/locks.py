@@ -6,11 +6,6 @@ from typing import NotRequired, TypedDict
 
 from vsync.status.rows import Blocker, RecipeWait, WaitReason
 
-__all__ = [
-    "Draining", "FencingRow", "LockStatus", "LongestWait", "ServiceFinding", "TableOrigin", "Waiting",
-    "longest_blocked",
-]  # fmt: skip
-
 
 class ServiceFinding(TypedDict):
     """What a service wants ``vsync check`` to report."""

@@ -9,42 +9,6 @@ from vsync.status.declared import Declared
 from vsync.status.locks import LockStatus
 from vsync.status.problem import ProblemRow
 
-__all__ = [
-    "NODES_CHANGED",
-    "Absent",
-    "ClientPort",
-    "ConflictKind",
-    "ConflictRow",
-    "Corosync",
-    "Descriptors",
-    "Disk",
-    "Dropped",
-    "FileSetting",
-    "HostStatus",
-    "JoinPortRow",
-    "KeyStatus",
-    "Link",
-    "LinkHealth",
-    "LinkStatus",
-    "MemberRow",
-    "NodeFacts",
-    "NodeKeys",
-    "NodeListStatus",
-    "NodeRow",
-    "PastView",
-    "PathLoss",
-    "Pauses",
-    "Quorum",
-    "Refusal",
-    "RingStatus",
-    "SaidFacts",
-    "Services",
-    "Sighting",
-    "Status",
-    "TransportStatus",
-    "ViewRow",
-]  # fmt: skip
-
 # -- membership
 
 

@@ -9,8 +9,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NotRequired, TypedDict
 
-__all__ = ["HINTS", "Problem", "ProblemRow"]
-
 _JOIN_AGAIN = (
     "unless autopilot lets it join again, run vsync leave on its host; it can then join with a new invitation"
 )

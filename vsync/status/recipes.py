@@ -12,11 +12,6 @@ from collections.abc import Iterable
 
 from vsync.status.rows import Wait
 
-__all__ = [
-    "ELECTION", "MAX_PERMITS", "SEMAPHORE", "SUFFIXES", "gate_of", "in_recipe_terms", "is_standby", "permits_of",
-    "recipe_of",
-]  # fmt: skip
-
 ELECTION, SEMAPHORE = "election", "semaphore"
 SUFFIXES = {ELECTION: b"/leader", SEMAPHORE: b"/permits"}
 MAX_PERMITS = 1024

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import TypedDict
 
-__all__ = ["ReplicaRow"]
-
 
 class ReplicaRow(TypedDict):
     """``None`` stands for what is unknown. Writes are counted in batches, as their writers have sent them."""

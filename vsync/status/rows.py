@@ -4,11 +4,6 @@ from __future__ import annotations
 
 from typing import NotRequired, TypedDict
 
-__all__ = [
-    "Blocker", "DeadlockStep", "Explained", "HeldRow", "Holder", "LockRow", "NameRow", "NameSummary", "Party",
-    "RecipeWait", "SpaceRow", "Wait", "WaitReason", "Waits",
-]  # fmt: skip
-
 
 class Holder(TypedDict):
     """A lock in the history of a name."""

@@ -11,8 +11,6 @@ from vsync.testing.trace import Trace
 from vsync.timing import Timing
 from vsync.types import Peer, QuorumConfig
 
-__all__ = ["Checkers"]
-
 
 class Checkers:
     """EVS-E1..E24, E27, QUO-Q1/Q2, CHAIN-C7, K7 and K8, incremental: each event costs a few dictionary look-ups."""

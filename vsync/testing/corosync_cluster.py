@@ -13,8 +13,6 @@ from vsync.testing import network_namespaces
 from vsync.testing.local_cluster import LocalNode, start_child
 from vsync.transport.corosync.library import load
 
-__all__ = ["CorosyncCluster", "missing"]
-
 _MOUNTS = 'mount -n --bind "$0/shm" /dev/shm && mount -n --bind "$0/run" /run && exec "$@"'
 
 

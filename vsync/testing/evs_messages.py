@@ -18,8 +18,6 @@ from vsync.testing.trace import Crashed, Delivered, Sent, Started, Viewed, Withd
 from vsync.testing.violation import Violation
 from vsync.types import Member, RingId
 
-__all__ = ["MessageRules"]
-
 _Key = tuple[Member, int]  # sender and its number
 
 

@@ -12,8 +12,6 @@ from vsync.testing.trace import Crashed, Started, Viewed, node
 from vsync.testing.violation import Violation
 from vsync.types import NO_RING, Member, RingId, View
 
-__all__ = ["ViewRules"]
-
 
 @dataclass(slots=True)
 class _Process:

@@ -21,11 +21,6 @@ from vsync.testing.violation import Violation
 from vsync.wire.frames import COMPLETE, DATA, FORWARD, FORWARDED, author_of, decode_data
 from vsync.wire.membership_frames import Join, decode_join
 
-__all__ = [
-    "ACTIONS", "CELLS", "MESSAGE_FRAMES", "NEVER_SENT", "POINTLESS", "SIDES", "STATES", "TYPES", "TYPE_AT",
-    "Cell", "Rule", "check_sent", "draw_rule",
-]  # fmt: skip
-
 Cell = tuple[str, str, str, str]  #: type, state, side, action
 
 #: As in ``vsync.wire.FrameType``, from 1 on. The later types are no steps of the protocol.

@@ -17,8 +17,6 @@ from vsync.testing.trace import Viewed
 from vsync.testing.violation import Violation
 from vsync.types import Member, RingId, View
 
-__all__ = ["InterruptedViewRules"]
-
 
 @dataclass(slots=True)
 class _Life:

@@ -14,8 +14,6 @@ from vsync.testing.trace import Viewed
 from vsync.testing.violation import Violation
 from vsync.timing import Timing
 
-__all__ = ["LivenessRules", "views_to_merge"]
-
 
 def views_to_merge(nodes: int) -> int:
     """Return how many regular views a node may have after the last disturbance until all nodes are in one ring.

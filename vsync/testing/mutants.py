@@ -38,8 +38,6 @@ from vsync.testing.tools.seeds import Plugins
 from vsync.testing.violation import Violation
 from vsync.types import QuorumConfig
 
-__all__ = ["FIRST", "KNOWN_SEEDS", "MUTANTS", "Caught", "Change", "Mutant", "hunt", "main", "options"]
-
 LIMIT = 400  #: seeds that a mutant may survive
 NODES = (5, 3, 5, 4, 5, 2, 5, 7)  #: by seed
 KNOWN_SEEDS = Path(__file__).with_name("known_seeds.toml")  #: for the mutants of all simulators

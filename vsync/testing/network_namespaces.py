@@ -17,8 +17,6 @@ from typing import Self
 from vsync.errors import VsyncError
 from vsync.testing.local_cluster import LocalCluster, LocalNode
 
-__all__ = ["NetnsCluster", "Network", "missing"]
-
 NOBODY = "02:00:00:00:00:ee"  #: a link-layer address that no interface has
 _IFF_UP = 1
 _UDP_TABLE = "7"  # a routing table whose only route leads to ``NOBODY``

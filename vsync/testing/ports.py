@@ -13,8 +13,6 @@ from collections import deque
 
 from vsync.errors import VsyncError
 
-__all__ = ["ClusterError", "free_ports"]
-
 #: Below the range from which the kernel takes the ports of outgoing connections: a node that is down must find its
 #: port free when it comes back.
 PORTS = range(20_000, 32_000, 2)

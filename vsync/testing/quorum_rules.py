@@ -25,8 +25,6 @@ from vsync.testing.trace import Started, Viewed
 from vsync.testing.violation import Violation
 from vsync.types import Entry, Peer, QuorumConfig, RingId, View
 
-__all__ = ["QuorumRules"]
-
 
 @dataclass(frozen=True, slots=True)
 class _Primary:

@@ -9,8 +9,6 @@ import threading
 
 from vsync.testing.local_cluster import free_ports
 
-__all__ = ["TcpRelay", "UdpRelay"]
-
 
 class TcpRelay:
     """Connections to ``port`` go to ``target`` on the loopback. Usable from any thread."""

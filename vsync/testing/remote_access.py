@@ -7,8 +7,6 @@ from pathlib import Path
 from vsync.ipc.remote.key_changes import add_key
 from vsync.testing.local_cluster import LocalCluster, free_ports
 
-__all__ = ["RemoteAccess"]
-
 USER = 54_321
 
 

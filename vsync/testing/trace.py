@@ -16,11 +16,6 @@ import msgpack
 
 from vsync.types import Member, View
 
-__all__ = [
-    "Crashed", "Delivered", "Event", "Frame", "Noted", "Sent", "Started", "Trace", "Viewed", "Withdrawn",
-    "at", "node",
-]  # fmt: skip
-
 
 @dataclass(slots=True)
 class Event:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["Violation"]
-
 
 class Violation(AssertionError):
     """``rule`` is an id that ``docs/design/rules.md`` defines, ``text`` says what was seen."""

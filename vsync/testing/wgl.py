@@ -12,8 +12,6 @@ from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
-__all__ = ["NEVER", "Call", "Found", "Undecided", "linearize"]
-
 NEVER = sys.maxsize  #: ``returned`` of a call that may take effect at any time from its invocation on
 LIMIT = 1_000_000
 

@@ -14,11 +14,6 @@ from vsync.errors import ConfigError
 from vsync.node_list import parse_address
 from vsync.types import Peer
 
-__all__ = [
-    "Resolve", "Target", "check_loopback", "doubt_about", "ip_version", "is_local", "is_loopback", "is_lost",
-    "join_address", "may_be_elsewhere", "not_bound", "target_of",
-]  # fmt: skip
-
 Target = tuple[socket.AddressFamily, tuple[Any, ...]]  #: what ``socket.connect`` wants
 #: ``HostNames.resolve``; or ``iter``, which leaves the names to lookups that have no time limit.
 Resolve = Callable[[Iterable[str]], Iterable[str]]

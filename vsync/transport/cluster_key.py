@@ -24,8 +24,6 @@ from vsync.errors import ConfigError
 from vsync.helpers.files import as_text
 from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
 
-__all__ = ["KEY_BYTES", "ClusterKey", "create_key_file", "load_key"]
-
 KEY_BYTES = 32
 _TAG = "vsync-key-1"
 _COMMENT = "# vsync cluster key. Keep it secret; every node needs this same file, with permissions 0600 or 0640.\n"

@@ -13,8 +13,6 @@ from vsync.transport.host_names import HostNames
 from vsync.transport.key_change import Keys
 from vsync.types import ClusterConfig
 
-__all__ = ["NEEDS_KEY", "TRANSPORTS", "TransportConfig", "check_addresses", "name_warnings", "open_transport"]
-
 TRANSPORTS = ("zmq", "udp")
 NEEDS_KEY = "engine corosync needs a key, because corosync may not protect messages: make one with vsync keygen"
 

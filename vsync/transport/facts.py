@@ -18,11 +18,6 @@ import msgpack
 from vsync.helpers.shapes import either, fits, unpacked
 from vsync.transport.link_monitor import NEVER
 
-__all__ = [
-    "FACTS_MAGIC", "FRESH_US", "KEY_LIST", "LEFT", "TELL_US", "FactExchange", "Facts", "decode_facts",
-    "encode_facts",
-]  # fmt: skip
-
 TELL_US = 1_000_000  #: between two notices to a peer
 SOON_US = 100_000  #: from a change to the next notice
 FRESH_US = 3_000_000  #: for this time a node counts as heard, and its facts as true

@@ -13,8 +13,6 @@ from vsync.helpers.clock import boot_us
 from vsync.node_list import parse_address
 from vsync.transport.address import ip_version, is_loopback, is_lost, join_address
 
-__all__ = ["FOLLOW_US", "HostNames"]
-
 HOSTS = Path("/etc/hosts")
 AGAIN_US = 2_000_000  #: the least time between two lookups of a name
 PATIENCE_US = 1_000_000  #: a name without an answer counts as unknown after this time

@@ -11,8 +11,6 @@ from dataclasses import dataclass
 
 from vsync.transport.cluster_key import ClusterKey
 
-__all__ = ["Fingerprints", "Keys", "decode_notice", "encode_notice", "obstacle"]
-
 # Magic, cluster tag, sender, three fingerprints. A release that does not know it drops it for its size.
 _NOTICE = struct.Struct("!3sQI4s4s4s")
 _MAGIC = b"VLk"

@@ -25,8 +25,6 @@ from enum import Enum
 
 from vsync.status.node import LinkHealth
 
-__all__ = ["NEVER", "Link", "LinkState", "LinkTiming", "PeerLinks"]
-
 HISTORY = 100  #: pings that the loss is computed over
 _MASK = (1 << HISTORY) - 1
 MISSES = 4  #: pings without a reply in a row: the link is down

@@ -11,8 +11,6 @@ from typing import Any
 from vsync.transport import MAX_FRAME, new_counters
 from vsync.types import Peer
 
-__all__ = ["MemoryHub", "MemoryTransport"]
-
 _QUEUE = 4096  # frames per node
 _BATCH = 32
 

@@ -13,8 +13,6 @@ from vsync.helpers.logs import get_logger
 from vsync.status.node import Refusal
 from vsync.status.problem import Problem
 
-__all__ = ["USES_UDP", "USES_ZMQ", "Refusals", "other_transport", "transport_notice"]
-
 WARN_EVERY_US = 10_000_000  #: after this time the same warning about the same stranger is logged again
 WARNINGS = 20  #: in that time, so that strangers cannot fill the log
 SHOWN_US = 10_000_000  #: the status has a refusal for this time

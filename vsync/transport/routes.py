@@ -19,8 +19,6 @@ from vsync.transport.address import doubt_about, is_lost
 from vsync.transport.host_names import HostNames
 from vsync.transport.link_monitor import NEVER
 
-__all__ = ["NoRoutes", "Routes", "Sockets"]
-
 CHECK_US = 1_000_000  #: between two looks at what does not work
 ANSWER_US = 20_000  #: the same while the answer for a new name is expected
 TRY_US = 3_000_000  #: for each IP address of a name

@@ -14,8 +14,6 @@ from vsync.transport.redundant import RedundantLinks
 from vsync.transport.routes import Routes, Sockets
 from vsync.types import ClusterConfig
 
-__all__ = ["SocketLinks"]
-
 
 class SocketLinks(RedundantLinks, Sockets):
     """Base of ``ZmqTransport`` and ``UdpTransport``, which have sockets of their own."""

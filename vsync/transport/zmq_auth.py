@@ -17,8 +17,6 @@ from zmq.utils import z85
 from vsync.status.problem import Problem
 from vsync.transport.cluster_key import ClusterKey
 
-__all__ = ["FAILURES", "Curve", "open_handler", "other_key", "reason"]
-
 FAILURES = (
     zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL,
     zmq.EVENT_HANDSHAKE_FAILED_PROTOCOL,

@@ -11,8 +11,6 @@ import zmq
 
 from vsync.transport import MAX_FRAME
 
-__all__ = ["close_tcp_ports", "descriptor_of", "open_socket"]
-
 _SEND_QUEUE = 512  # frames per peer and link
 _RECEIVE_QUEUE = 2048  # frames per connection
 _LINK_MS = 1500  # a connection that is silent for this time is closed and made again

@@ -10,8 +10,6 @@ from vsync.health.sick_hosts import condition, diagnosed_nodes
 from vsync.helpers.text import duration
 from vsync.status.node import Link, NodeFacts, NodeRow, Status
 
-__all__ = ["Row", "describe"]
-
 Row = dict[str, Any]  #: for the page's script
 
 

@@ -14,8 +14,6 @@ from vsync.helpers.table_layout import Column, fit, lines
 from vsync.helpers.text import duration
 from vsync.web.cluster import Row
 
-__all__ = ["PARTS", "Scroll", "frame"]
-
 PARTS = {"f": "findings", "w": "waits", "n": "nodes", "v": "views"}  #: by the key that shows one alone
 COLOURS = {"ok": "green", "warning": "yellow", "critical": "red", "unknown": "magenta"}
 PROSE_WIDTH = 80  #: in a pipe

@@ -11,8 +11,6 @@ from collections.abc import Collection, Hashable, Mapping
 from itertools import pairwise
 from typing import NamedTuple
 
-__all__ = ["Layout"]
-
 
 class _Passage(NamedTuple):
     """A cell that is reserved for arrows."""

@@ -24,8 +24,6 @@ from vsync.status.rows import LockRow, NameRow, SpaceRow, Wait, Waits
 from vsync.web.cluster import Row
 from vsync.web.one_lock import MAX_EVENTS, LockAddress, events, job, permit, queue, reasons, suspended, who
 
-__all__ = ["LockReader", "Query"]
-
 MAX_WAITS = 200
 MAX_WITH_STANDBYS = 1000  #: the most that a daemon lists
 PAGE_NAMES = 25

@@ -19,8 +19,6 @@ from vsync.web.locks import LockReader, Query
 from vsync.web.one_lock import LockAddress
 from vsync.web.wait_graph import wait_graph
 
-__all__ = ["Monitor"]
-
 STATUS_S = 1.0
 RATE_US = 90_000_000  #: counters that are further apart say nothing about the present
 NO_ANSWER = "The daemon does not answer."

@@ -14,19 +14,6 @@ from vsync.status.jobs import is_job, is_pin, last_run
 from vsync.status.rows import Explained, LockRow, NameRow, WaitReason
 from vsync.web.cluster import Row
 
-__all__ = [
-    "MAX_EVENTS",
-    "LockAddress",
-    "events",
-    "job",
-    "node_name",
-    "permit",
-    "queue",
-    "reasons",
-    "suspended",
-    "who",
-]
-
 MAX_QUEUE = 100  #: holders that are shown, and as many waiting requests
 MAX_EVENTS = 50
 

@@ -21,8 +21,6 @@ from vsync.web.cluster import Row
 from vsync.web.frame import PARTS, Scroll, frame
 from vsync.web.monitor import Monitor
 
-__all__ = ["is_interactive", "print_once", "watch"]
-
 KEYS = {**PARTS, "a": "all", "j/k": "scroll", "q": "quit"}
 LOOK_S = 0.2  #: for another size of the terminal
 SUSPEND = "\x1a"  #: Ctrl-Z

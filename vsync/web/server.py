@@ -18,8 +18,6 @@ from vsync.web.locks import Query
 from vsync.web.one_lock import LockAddress
 from vsync.web.shared_answers import SharedAnswers
 
-__all__ = ["PageServer"]
-
 MAX_CONNECTIONS = 128
 MAX_PATH = 4096
 TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}

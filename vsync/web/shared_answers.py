@@ -12,8 +12,6 @@ from vsync.web.locks import Query
 from vsync.web.monitor import Monitor
 from vsync.web.one_lock import LockAddress
 
-__all__ = ["SharedAnswers"]
-
 SNAPSHOT_US = 1_000_000  #: between two snapshots
 SEARCH_US = 250_000  #: between any search and a new one
 REPEAT_US = 2_000_000  #: between any search and a repeated one

@@ -12,8 +12,6 @@ from vsync.status.recipes import SEMAPHORE
 from vsync.web.cluster import Row
 from vsync.web.graph_layout import Layout
 
-__all__ = ["wait_graph"]
-
 MAX_BOXES = 24  #: no further lock is drawn once there are so many
 CROWD = 3  #: so many requests for one lock share a box, if their programs appear nowhere else
 

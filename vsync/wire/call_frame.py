@@ -9,8 +9,6 @@ from typing import Any, NamedTuple
 from vsync.wire.frames import HEADER_SIZE, bad, pack, unpack
 from vsync.wire.membership_frames import MAX_MEMBERS, NodeInfo, node_info_fields, read_node_info
 
-__all__ = ["Call", "Grade", "Objection", "Symptom", "decode_call", "encode_call", "without_padding"]
-
 _FIELDS = [list, int, int, int, list, list, list, list, bool, bool, bool]
 
 

@@ -17,13 +17,6 @@ from vsync.node_list import MAX_NODE
 from vsync.types import NO_RING, Member, RingId
 from vsync.wire.frames import HEADER_SIZE, MAGIC, MAX_RING_SEQ, MAX_U64, FrameType, bad, pack, read_ring, unpack
 
-__all__ = [
-    "MAX_MEMBERS", "Commit", "CommitEntry", "Join", "MergeDetect", "NodeInfo", "NodeListFrame", "PathsFrame",
-    "RecoveredView", "Row", "claimed_address", "decode_commit", "decode_join", "decode_merge_detect",
-    "decode_node_list", "decode_paths", "encode_commit", "encode_join", "encode_merge_detect", "encode_node_list",
-    "encode_paths", "node_info_fields", "read_node_info",
-]  # fmt: skip
-
 MAX_MEMBERS = 1024
 MAX_WHY = 200  #: characters
 _NODE_INFO = [str, str, int, int, list, int, list, int, bytes]  #: types of its fields, as they are sent

@@ -12,8 +12,6 @@ from pathlib import Path
 from vsync.bench.worker_processes import cpu_s
 from vsync.testing.local_cluster import LocalCluster, LocalNode
 
-__all__ = ["OWN_TREE", "CheckoutCluster", "library_of", "source_tree"]
-
 PACKAGES = ("vsync", "dlm")
 OWN_TREE = Path(__file__).parents[3]
 

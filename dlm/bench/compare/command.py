@@ -22,8 +22,6 @@ from vsync.helpers.text_table import show_all
 from vsync.testing.remote_access import RemoteAccess
 from vsync.transport.config import TRANSPORTS, TransportConfig
 
-__all__ = ["main", "speedups"]
-
 PEERS = ("etcd-grpc", "redlock", "postgres")
 WARM_UP_ROUNDS = 2
 

@@ -26,8 +26,6 @@ from vsync.bench.report.rows import Sample, sample
 from vsync.bench.worker_processes import Workers
 from vsync.errors import VsyncError
 
-__all__ = ["DEFAULT_LOADS", "LOADS", "RATE", "Load", "Site"]
-
 RATE = "1/s"  #: the only unit in which a higher value is better
 WAITERS = 12
 MESSAGE_BYTES = 64

@@ -17,8 +17,6 @@ from dlm.bench.peers.etcd import Address, Etcd
 from dlm.bench.peers.services import Acquire
 from vsync.bench.worker_processes import Handler, Workers
 
-__all__ = ["Bystander", "Seen", "Target"]
-
 Target = str | Address  #: where a bystander locks: the URL of a daemon, or the address of a member of etcd
 
 PAUSE_S = 0.01

@@ -22,8 +22,6 @@ from dlm.bench.measuring import Bench
 from vsync.bench.report.rows import Row, Sample
 from vsync.testing.network_namespaces import NetnsCluster
 
-__all__ = ["HEAVY_LOSS", "heavy_loss", "names_host"]
-
 HEAVY_LOSS = "loss-heavy"
 NODES = 4
 PERCENT = 20

@@ -22,8 +22,6 @@ from vsync.bench.report.rows import Row, Sample, sample
 from vsync.testing.local_cluster import start_child
 from vsync.testing.network_namespaces import NetnsCluster, Network
 
-__all__ = ["LOSS", "loss"]
-
 LOSS = "loss"
 HOSTS = ("a", "b", "c")
 PERCENT = 5  #: in both directions

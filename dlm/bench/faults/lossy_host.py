@@ -11,8 +11,6 @@ from vsync.errors import VsyncError
 from vsync.testing import network_namespaces
 from vsync.testing.network_namespaces import Network
 
-__all__ = ["HEALTHY", "LOSSY", "losing", "missing"]
-
 HEALTHY, LOSSY = "a", "c"  #: the hosts of the bystander and of the loss
 TABLE = "table ip lossy_host"
 

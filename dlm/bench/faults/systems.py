@@ -16,8 +16,6 @@ from dlm.bench.peers.etcd import Address, Etcd
 from vsync.bench.opened import Opened
 from vsync.testing.local_cluster import LocalCluster, free_ports, start_child
 
-__all__ = ["NODES", "EtcdCluster", "Ours", "System"]
-
 NODES = range(3)
 LOOPBACK = "127.0.0.1"
 ANSWER_S = 1.0  #: after which a question to etcd is asked again

@@ -20,8 +20,6 @@ from dlm.bench.measuring import Bench
 from dlm.bench.peers.services import ETCD, present_peers
 from vsync.bench.report.rows import Row, sample_ms
 
-__all__ = ["BYSTANDER", "FAULTS", "waits"]
-
 BYSTANDER = "bystander"
 ANSWERS: Sequence[str] = ("delivery", "stable")
 FOLLOWER, LEADER = "etcd, follower", "etcd, leader"

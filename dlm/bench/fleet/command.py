@@ -15,8 +15,6 @@ from vsync.errors import VsyncError
 from vsync.helpers.option_types import whole
 from vsync.helpers.text_table import show_all
 
-__all__ = ["main"]
-
 COLUMNS = ("SCENARIO", "SYSTEM", "SIZE", "LOST", "INTERRUPTED", "COST", "UNIT", "RATIO", "WAKES/S")
 
 

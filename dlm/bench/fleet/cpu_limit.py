@@ -11,8 +11,6 @@ from collections.abc import Iterator, Sequence
 
 from vsync.bench.worker_processes import cpu_s
 
-__all__ = ["cpu_limit"]
-
 PERIOD_S = 0.1  #: that of Kubernetes
 LOOK_S = 0.004
 

@@ -21,8 +21,6 @@ from vsync.bench.opened import Opened
 from vsync.bench.worker_processes import Handler, Workers
 from vsync.testing.local_cluster import LocalCluster, die_with_parent
 
-__all__ = ["Programs", "lock_name"]
-
 FILES_PER_PROGRAM = 4
 POLL_S = 0.1
 SUSPENDED = "locks are still suspended"

@@ -21,8 +21,6 @@ from dlm.restart_limits import MAX_KEPT_PER_SESSION, keep_ms_for
 from vsync.settings import INIT_SETTINGS
 from vsync.testing.remote_access import RemoteAccess
 
-__all__ = ["SCENARIOS", "Result", "Scenario"]
-
 SETTLE_S = 4.0  #: until new locks are kept, and their clients rest
 IDLE_S = 6.0
 STALL_S = 5.0

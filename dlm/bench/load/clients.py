@@ -15,8 +15,6 @@ from dlm.bench.lockers import Holder
 from dlm.bench.measuring import Bench
 from dlm.modes import EX, NL, PR
 
-__all__ = ["many_clients", "overload"]
-
 CLIENTS = (50, 500, 2000)
 LOCKS = 5  #: of each client
 IDLE_S = 2.0  #: one lease

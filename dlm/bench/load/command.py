@@ -22,8 +22,6 @@ from vsync.bench.report.rows import machine
 from vsync.errors import VsyncError
 from vsync.transport.config import TRANSPORTS, TransportConfig
 
-__all__ = ["LOAD", "PARTS", "load"]
-
 LOAD = "load"  #: all parts
 #: Each part yields its rows: of all sizes with ``bench.options.full``, else of the small ones.
 PARTS: dict[str, Callable[[Bench], Iterator[LoadRow]]] = {

@@ -15,8 +15,6 @@ from vsync.errors import VsyncError
 from vsync.ipc.framing import Decoder, encode
 from vsync.ipc.socket_channel import RECEIVE, hello
 
-__all__ = ["Crowd", "Member", "request"]
-
 PATIENCE_S = 60.0
 
 

@@ -28,8 +28,6 @@ from vsync.settings import INIT_SETTINGS
 from vsync.setup.service import STOP_S
 from vsync.testing.local_cluster import LocalCluster
 
-__all__ = ["full_restart", "full_stop"]
-
 #: Each has the default, and the value with ``--full``.
 KEPT = (10_000, 100_000)
 HELD = ((2000,), (5000, 10_000, 20_000))

@@ -20,8 +20,6 @@ from vsync.bench.worker_processes import Handler, Workers
 from vsync.errors import VsyncError
 from vsync.ipc.framing import PROTOCOL_VERSION, Decoder, encode
 
-__all__ = ["many_groups", "many_members"]
-
 GROUPS = (100, 2000, 20_000)
 MEMBERS = (20, 200, 1000)
 AT_ONCE = 100  #: joins under way

@@ -10,8 +10,6 @@ from dlm.bench.measuring import Bench
 from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.remote_access import RemoteAccess
 
-__all__ = ["local_holders", "remote_holders"]
-
 #: Each has the default size, and the size with ``--full``.
 PROGRAMS = (2, 20)
 LOCKS = (2000, 20_000)

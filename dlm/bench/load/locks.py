@@ -16,8 +16,6 @@ from dlm.bench.measuring import Bench
 from dlm.modes import EX
 from vsync.errors import VsyncError
 
-__all__ = ["SPACE", "many_locks", "many_permits", "wait_status"]
-
 LOCKS = (10_000, 100_000, 1_000_000)
 PERMITS = (100, 1000)
 SPACE = "many"

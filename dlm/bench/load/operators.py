@@ -24,8 +24,6 @@ from dlm.modes import EX, NL
 from vsync.errors import VsyncError
 from vsync.testing.local_cluster import LocalCluster, free_ports, start_child
 
-__all__ = ["operators"]
-
 
 class Size(NamedTuple):
     """How large the cluster is."""

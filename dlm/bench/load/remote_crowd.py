@@ -19,8 +19,6 @@ from vsync.ipc.remote.lease import Answer
 from vsync.ipc.remote.tls import client_context
 from vsync.ipc.socket_channel import CONNECT_S, RECEIVE, hello
 
-__all__ = ["RemoteCrowd"]
-
 CONNECT_US = int(CONNECT_S * 1e6)  #: for the handshake, and again for the welcome
 TICK_US = 50_000
 AT_ONCE = 32  #: connections that are read between two looks at the clock

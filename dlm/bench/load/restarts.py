@@ -17,8 +17,6 @@ from vsync.settings import INIT_SETTINGS
 from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.remote_access import RemoteAccess
 
-__all__ = ["many_remote_clients", "restart"]
-
 LOCKS = (10_000, 100_000, 300_000)
 KEPT = 1000  #: of the node that restarts
 KEEP_MS = INIT_SETTINGS.timing.keep // 1000

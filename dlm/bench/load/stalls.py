@@ -13,8 +13,6 @@ from collections.abc import Iterable, Iterator
 
 from vsync.bench.worker_processes import Handler, Workers
 
-__all__ = ["LATE_S", "Sleepers", "Span", "net"]
-
 SLEEP_S = 0.005
 LATE_S = 0.02  #: a shorter delay is no stall
 MOST_CPUS = 4  #: with more, a stall of one says little about the cluster

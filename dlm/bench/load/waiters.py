@@ -21,8 +21,6 @@ from dlm.modes import EX
 from vsync.errors import RequestFailed, VsyncError
 from vsync.ipc import socket_channel as ipc
 
-__all__ = ["many_waiters"]
-
 WAITERS = (2000, 20_000, 100_000)
 POLL_S = 0.5  #: a status costs much while many requests wait
 GRANTED = "granted"

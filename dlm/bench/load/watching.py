@@ -17,8 +17,6 @@ from vsync.bench.worker_processes import Handler, Workers
 from vsync.errors import VsyncError
 from vsync.testing.local_cluster import LocalCluster
 
-__all__ = ["LoadRow", "Watched", "watched"]
-
 PACE_S = 0.005  #: between two operations of a bystander
 WAIT_S = 100.0
 

@@ -28,8 +28,6 @@ from vsync.settings import INIT_SETTINGS
 from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.remote_access import RemoteAccess
 
-__all__ = ["OVERLOAD", "PEER", "USUAL", "Conditions", "overload", "recovery_s"]
-
 OVERLOAD, PEER = "overload", "etcd-grpc"
 CALLERS: Sequence[int] = (16, 64, 256)  #: the closed loops that search for the capacity
 MULTIPLES = (4, 10)

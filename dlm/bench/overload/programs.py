@@ -18,8 +18,6 @@ import dlm
 from dlm.bench.peers.etcd_grpc import AsyncEtcdGrpc, keep_alive, new_lease
 from vsync.bench.worker_processes import Handler
 
-__all__ = ["GREEDY_USER", "TIMEOUT_S", "Call", "etcd_greedy", "etcd_holders", "greedy", "holders"]
-
 TIMEOUT_S = 1.0
 TICK_S = 0.01
 CALLS_PER_TICK = 100  #: a process that cannot keep up must still read its replies

@@ -14,8 +14,6 @@ from typing import Any, NamedTuple
 from dlm.bench.peers.certificate import Tls
 from vsync.errors import VsyncError
 
-__all__ = ["Address", "Etcd", "commands"]
-
 Address = tuple[str, int]  #: host and port
 
 LEASE_S = 3600  #: longer than a bench, so it is never renewed

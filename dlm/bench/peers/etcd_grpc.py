@@ -16,8 +16,6 @@ from dlm.bench.peers.certificate import Tls
 from dlm.bench.peers.etcd import LEASE_S, RETRY_S, Etcd
 from vsync.errors import VsyncError
 
-__all__ = ["AsyncEtcdGrpc", "EtcdGrpc", "keep_alive", "new_lease"]
-
 _CREATE = 1  # Compare.target: the revision that created the key, which is 0 if the key does not exist
 _TRANSACTION, _DELETE = "/etcdserverpb.KV/Txn", "/etcdserverpb.KV/DeleteRange"
 _OPTIONS = [("grpc.enable_http_proxy", 0)]

@@ -17,8 +17,6 @@ from vsync.bench.opened import Opened
 from vsync.errors import VsyncError
 from vsync.testing.local_cluster import die_with_parent, free_ports
 
-__all__ = ["PROGRAM", "AdvisoryLocks", "Postgres"]
-
 PROGRAM = "/usr/lib/postgresql/*/bin/postgres"  #: where Debian installs it
 START_S = 60.0
 POLL_S = 0.05

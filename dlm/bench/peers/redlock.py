@@ -15,8 +15,6 @@ from typing import Any, NamedTuple
 
 from dlm.bench.peers.certificate import Tls
 
-__all__ = ["Redlock"]
-
 DRIFT = 0.01  #: share of the time to live that is kept for clocks that differ
 #: Deletes the key if it still has this client's value.
 RELEASE = 'if redis.call("get", KEYS[1]) == ARGV[1] then return redis.call("del", KEYS[1]) else return 0 end'

@@ -29,19 +29,6 @@ from vsync.bench.opened import Opened
 from vsync.errors import VsyncError
 from vsync.testing.local_cluster import die_with_parent, free_ports
 
-__all__ = [
-    "ALL_PEERS",
-    "ETCD",
-    "PEERS",
-    "TLS_PEERS",
-    "Acquire",
-    "Server",
-    "absent_peers",
-    "client_of",
-    "missing",
-    "present_peers",
-]
-
 Acquire = Callable[[str], Any]  #: waits for the lock of a name, and returns something with ``release()``
 Started = tuple[list[int], Sequence[Sequence[str]]]  #: the port of each server for clients, and their commands
 

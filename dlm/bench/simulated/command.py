@@ -9,8 +9,6 @@ from dlm.bench.simulated import fences, loss, round_trips, views
 from vsync.bench.report.options import Options, Tell
 from vsync.bench.report.rows import Row
 
-__all__ = ["SIMULATED_WHATS", "simulated"]
-
 SIMULATED = "simulated"  #: all parts
 PARTS: dict[str, Callable[[Options, Tell], Iterator[Row]]] = {
     loss.WHAT: loss.rows,

@@ -14,8 +14,6 @@ from vsync.bench.report.options import Options, Tell
 from vsync.bench.report.rows import Row, Sample
 from vsync.errors import VsyncError
 
-__all__ = ["WHAT", "rows"]
-
 WHAT = "sim-fences"
 NODES = 3
 DELAY = 500

@@ -17,7 +17,6 @@ from vsync.types import ClusterConfig
 if TYPE_CHECKING:
     from dlm.bench.simulated.lab import Lab
 
-__all__ = ["LOCAL_US", "Host"]
 
 LOCAL_US = 20  #: the way between a program and its node
 PACKET_US = 15  #: CPU time outside the core for each input and each packet that is sent, if CPU time counts

@@ -12,8 +12,6 @@ from vsync.testing.simulator.scheduler import Scheduler
 from vsync.timing import Timing
 from vsync.types import ClusterConfig, Peer
 
-__all__ = ["MS", "Lab", "S"]
-
 MS, S = 1000, 1_000_000
 JITTER = 0.05  #: share by which the delay of a packet differs at most
 PATIENCE = 60 * S

@@ -10,8 +10,6 @@ from dlm.bench.simulated.rows import simulated_rows
 from vsync.bench.report.options import Options, Tell
 from vsync.bench.report.rows import Row, Sample, sample
 
-__all__ = ["WHAT", "rows"]
-
 WHAT = "sim-loss"
 NODES = 3
 DELAY = 250

@@ -13,8 +13,6 @@ from dlm.modes import EX
 from vsync.core.core import Reply
 from vsync.service import Credentials
 
-__all__ = ["Grant", "Program"]
-
 
 class Grant(NamedTuple):
     """When a program asked for a lock, when it had it, and when it released it."""

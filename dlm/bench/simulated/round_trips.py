@@ -22,8 +22,6 @@ from dlm.bench.simulated.rows import simulated_rows
 from vsync.bench.report.options import Options, Tell
 from vsync.bench.report.rows import Row, Sample
 
-__all__ = ["WHAT", "rows"]
-
 WHAT = "sim-round-trips"
 UNIT = "round trips"
 NODES: Sequence[int] = (3, 5, 9, 16)

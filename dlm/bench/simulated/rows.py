@@ -6,8 +6,6 @@ from collections.abc import Mapping
 
 from vsync.bench.report.rows import Row, Sample, rows_of
 
-__all__ = ["simulated_rows"]
-
 
 def simulated_rows(
     what: str, case: str, nodes: int, unit: str, own: Sample, peers: Mapping[str, Sample] | None = None

@@ -13,8 +13,6 @@ from vsync.testing.simulator.sick_ports import Link, SickPorts
 from vsync.timing import Timing
 from vsync.types import ClusterConfig
 
-__all__ = ["SickLab", "Steps", "WatchedHost"]
-
 Steps = Iterator[int]  #: yields how many µs it waits
 DELAY, WRITE, RESEND = 250, 2 * MS, 50 * MS
 PAYLOAD_BYTES = 1_300  #: about what a packet of ``udp`` holds

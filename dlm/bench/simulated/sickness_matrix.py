@@ -19,8 +19,6 @@ from dlm.bench.simulated.sicknesses import ONE_PAUSE, SICKNESSES
 from vsync.helpers.option_types import whole
 from vsync.timing import Timing
 
-__all__ = ["TIMERS", "Outcome", "main", "measure"]
-
 _DEFAULT = Timing(keep=10 * S)
 TIMERS = {"default": _DEFAULT, "fast": replace(_DEFAULT, token=250 * MS, token_retransmit=80 * MS, hold=60 * MS)}
 PAUSE = 100 * MS  #: of the bystander, after each lock

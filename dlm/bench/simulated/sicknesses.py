@@ -11,8 +11,6 @@ from dlm.bench.simulated.program import Program
 from dlm.bench.simulated.sick_lab import SickLab, Steps, WatchedHost
 from vsync.testing.simulator.sick_ports import PortFault
 
-__all__ = ["ONE_PAUSE", "SICKNESSES", "Sickness"]
-
 Course = Callable[..., Steps]  #: takes the lab and the sick hosts
 DEAD, NARROW = PortFault(1, 1), PortFault(mtu=600)
 ONE_PAUSE = "one pause of 0.8 s"

@@ -14,8 +14,6 @@ from dlm.bench.simulated.rows import simulated_rows
 from vsync.bench.report.options import Options, Tell
 from vsync.bench.report.rows import Row, Sample, sample_ms
 
-__all__ = ["CASES", "Case", "rows"]
-
 DELAY = 250
 GIVE_UP = 4  #: times the limit
 

@@ -14,8 +14,6 @@ from dlm.cli.run.job import SIGNALS, kill_group, not_ignored, repeat_while
 from dlm.cli.run.processes import process
 from dlm.cli.run.terminal import STOPS, Terminal
 
-__all__ = ["ChildJob"]
-
 REAP_S = 1.0  #: between looks for orphans that are not the command's; process 1 inherits them
 
 

@@ -20,8 +20,6 @@ from vsync.helpers.text import one_line
 from vsync.helpers.url import parse as parse_url
 from vsync.ipc.socket_channel import url_of
 
-__all__ = ["command_line", "main", "parse"]
-
 EPILOG = """
 Put all options before NAME, including -h and --url. Everything after NAME
 belongs to the command.

@@ -10,8 +10,6 @@ from collections import defaultdict
 
 from dlm.cli.run.processes import Process, all_processes
 
-__all__ = ["GUARD_NAME", "adopt_orphans", "descendants", "kill_descendants", "send"]
-
 GUARD_NAME = b"job-guard"  #: what ``ps`` shows for the guard of a ``dlm run``
 _PR_SET_CHILD_SUBREAPER = 36
 

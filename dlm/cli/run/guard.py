@@ -32,8 +32,6 @@ from dlm.cli.run.guard_process import MESSAGE_LIMIT, GuardProcess, Report
 from dlm.cli.run.processes import ready_descriptors
 from dlm.cli.run.terminal import Terminal
 
-__all__ = ["Guard"]
-
 
 class Guard:
     """Make it while there is only one thread: it forks, and the child goes on in Python. Raises ``OSError``.

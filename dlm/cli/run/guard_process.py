@@ -22,8 +22,6 @@ from dlm.cli.run.terminal import Terminal
 from vsync.helpers.clock import boot_us
 from vsync.ipc.lease_page import LeasePageError, LeasePageReader
 
-__all__ = ["LOOK_US", "MESSAGE_LIMIT", "GuardProcess", "LocalLease", "Report", "take_guard_name"]
-
 MESSAGE_LIMIT = 1 << 16
 CONNECTIONS = 2  #: the newest ones stay open; the others have ended
 LOOK_US = 100_000  #: between looks at the lease: it may end early, and timers stand still during a suspend

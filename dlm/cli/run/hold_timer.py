@@ -16,8 +16,6 @@ from dlm.cli.run.guard_process import LOOK_US, MESSAGE_LIMIT, take_guard_name
 from dlm.cli.run.processes import close_all_but
 from vsync.helpers.clock import boot_us
 
-__all__ = ["HoldTimer"]
-
 
 class HoldTimer:
     """Make it while there is only one thread, because it forks. Raises ``OSError``.

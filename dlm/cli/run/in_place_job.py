@@ -23,8 +23,6 @@ from dlm.cli.run.hold_timer import HoldTimer
 from dlm.cli.run.job import FIRST_PAUSE_S, OWN_FAILURE, SIGNALS, not_ignored, not_started, repeat_while, say
 from dlm.cli.run.processes import Process, all_processes, close_all_but, has_open, process
 
-__all__ = ["InPlaceJob"]
-
 FIRST_DESCRIPTOR = 10  #: scripts use the lower ones as they like
 MESSAGE_LIMIT = 1 << 16
 

@@ -12,11 +12,6 @@ from typing import Protocol
 
 from vsync.helpers.text import one_line
 
-__all__ = [
-    "FIRST_PAUSE_S", "OWN_FAILURE", "SIGNALS", "Job", "kill_group", "not_ignored", "not_started", "repeat_while",
-    "say",
-]  # fmt: skip
-
 OWN_FAILURE = 125
 CANNOT_EXECUTE = 126
 NOT_FOUND = 127

@@ -21,8 +21,6 @@ from dlm.types.locks import Mode
 from dlm.types.names import name_text
 from vsync.ipc.reply import wait_until
 
-__all__ = ["explaining"]
-
 QUIET_S = 1.0
 AGAIN_S = 5.0  #: between questions after a trouble was reported, because an outage can have many waiters
 

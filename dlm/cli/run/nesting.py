@@ -21,8 +21,6 @@ from dlm.session.transaction import XID_BITS
 from dlm.types.locks import Mode
 from vsync.ipc.reply import Reply
 
-__all__ = ["VARIABLE", "acquire_inside", "outer_xids"]
-
 VARIABLE = "DLM_XIDS"
 
 

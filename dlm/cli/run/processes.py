@@ -8,11 +8,6 @@ import select
 from collections.abc import Iterable
 from typing import NamedTuple
 
-__all__ = [
-    "Process", "all_processes", "close_all_but", "has_open", "inherited_descriptors", "process",
-    "ready_descriptors", "reserve_standard_descriptors",
-]  # fmt: skip
-
 
 class Process(NamedTuple):
     """One process. A zombie is not ``alive``. ``began`` tells it from a later one with the same ``pid``."""

@@ -15,8 +15,6 @@ from collections.abc import Callable
 from dlm.cli.run.job import kill_group
 from dlm.cli.run.processes import all_processes
 
-__all__ = ["STOPS", "Terminal"]
-
 WANTS_TERMINAL = (signal.SIGTTIN, signal.SIGTTOU)
 STOPS = (signal.SIGTSTP, *WANTS_TERMINAL)
 RETRY_S = 0.2  #: a job whose shell has gone cannot stop, so its command asks for the terminal again and again

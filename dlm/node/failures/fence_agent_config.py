@@ -18,8 +18,6 @@ from dlm.table.lockspace_options import SECTION
 from vsync.config.table import Section
 from vsync.types import ClusterConfig
 
-__all__ = ["ACTIONS", "STAGGER_US", "Agent", "agents_of", "gist", "unfenced_peers", "unused_agents"]
-
 SECOND = 1_000_000
 STAGGER_US = 5 * SECOND  #: between two shots of a cut cluster's parts at each other, if nothing else is said
 ACTIONS = ("reboot", "off")

@@ -18,8 +18,6 @@ from dlm.table.failures import Failure
 from dlm.table.lockspace_options import RECOVERY
 from vsync.types import View
 
-__all__ = ["GoodbyeWait"]
-
 KEEP_TIMES = 3  #: A cluster with a short keep time expects quick restarts, so it waits for at most so many of them.
 
 

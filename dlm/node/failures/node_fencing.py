@@ -32,8 +32,6 @@ from dlm.table.node_fencing import FenceAttempt, fencer_of, last_attempt
 from vsync.status.locks import FencingRow
 from vsync.types import Member
 
-__all__ = ["Fencing"]
-
 SECOND = 1_000_000
 RETRY_US = SECOND  #: between two attempts of an actor
 PAUSE_US = 5 * SECOND  #: before an attempt in the second round; doubles with each

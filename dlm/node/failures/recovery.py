@@ -23,8 +23,6 @@ from dlm.table.failures import Failure
 from dlm.table.lockspace_options import DELAY, FENCING, RECOVERY, words
 from dlm.table.messages import Kind
 
-__all__ = ["FailureRecovery"]
-
 
 class Asked(NamedTuple):
     """A client waits until all know that an application has recovered from these failures."""

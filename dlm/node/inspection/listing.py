@@ -14,9 +14,6 @@ from dlm.table.names.packing import contents
 from dlm.table.table import Table
 from vsync.status.rows import LockRow, NameRow, NameSummary
 
-__all__ = ["local_row", "locks_of", "look", "row", "size", "summary"]
-
-
 _FORMS = {Placement.PRIVATE: "private", Placement.SHARED: "shared", Placement.HANDOVER: "handover"}
 
 

@@ -15,8 +15,6 @@ from dlm.table.grants.resource import Key, Resource
 from dlm.table.names.directory import DirectoryEntry, Placement
 from vsync.status.rows import LockRow, NameRow
 
-__all__ = ["Answer", "Answers"]
-
 ANSWER_BYTES = 1 << 16  #: of one message, unless its first name needs more
 
 #: A name; its row if it is private and has locks; if it is shared, when this node's locks were requested.

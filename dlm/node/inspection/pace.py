@@ -10,8 +10,6 @@ from __future__ import annotations
 
 from dlm.replication.schedule import Schedule, Stage
 
-__all__ = ["TURN", "Pace"]
-
 TURN = 256  #: names and locks after which a turn begins no further step, as its time is known only afterwards
 CREDIT_US = 30_000  #: of rest that may be owed, so that one page on an idle node is made without a pause
 #: No turn needs this much CPU time. The daemon has used up its CPU quota, or is busy with locks.

@@ -35,8 +35,6 @@ from vsync.errors import Backpressure
 from vsync.status.rows import NameRow
 from vsync.types import NO_RING, Member, View
 
-__all__ = ["PATIENCE_US", "Questions"]
-
 PAGE_BYTES = 1 << 20  #: of one reply: half of what a frame to a client may have
 PAGE_NAMES = 2048  #: looked at for one reply
 BATCH = 128  #: names whose rows one node makes in one turn; fewer if they have several locks

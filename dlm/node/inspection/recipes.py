@@ -12,8 +12,6 @@ from dlm.table.messages import key_of, split_key
 from dlm.table.table import Table
 from vsync.status.recipes import ELECTION, MAX_PERMITS, SEMAPHORE, SUFFIXES, gate_of, recipe_of
 
-__all__ = ["holders_of", "recipe_at"]
-
 
 def recipe_at(table: Table, resource: Resource) -> tuple[str, bytes] | None:
     """Return the kind and the name of the recipe in which the requests for this lock wait."""

@@ -28,8 +28,6 @@ from dlm.table.snapshot import StateCopy
 from dlm.table.table import Table
 from vsync.types import Member, View
 
-__all__ = ["Recorders"]
-
 PIECE = 256 * 1024  #: bytes of snapshot in one answer
 MOST = 4  #: recorders at a time
 

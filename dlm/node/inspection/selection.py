@@ -12,8 +12,6 @@ from dlm.table.names.directory import PRIVATE
 from dlm.table.table import Table
 from vsync.status.rows import NameRow
 
-__all__ = ["EVERYTHING", "Selection"]
-
 
 class Selection(NamedTuple):
     """All conditions must hold. An empty one holds always."""

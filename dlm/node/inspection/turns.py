@@ -14,8 +14,6 @@ from dlm.node.inspection.selection import EVERYTHING, Selection
 from dlm.node.locks.cached_locks import Uses
 from vsync.status.rows import NameRow
 
-__all__ = ["Question", "Turns"]
-
 AT_ONCE = 16  #: questions of one user that have begun in one lane
 LISTS_AT_ONCE = 2  #: the same for ``ls`` and ``waits``, whose unfinished replies take megabytes
 FULL_SHARES = 4  #: a lane has room for this many times the share of one user

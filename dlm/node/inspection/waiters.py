@@ -23,8 +23,6 @@ from vsync.status.locks import LongestWait, Waiting
 from vsync.status.recipes import ELECTION
 from vsync.status.rows import Blocker, Party, RecipeWait, Wait
 
-__all__ = ["Waiter", "Waiters", "began"]
-
 MAX_BLOCKERS = 4  #: in one row
 FOR_STATUS = 4096  #: requests among which the status looks for the oldest
 

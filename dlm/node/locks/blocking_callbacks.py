@@ -13,8 +13,6 @@ from dlm.modes import COMPATIBLE, NONE, PR
 from dlm.node.locks.handles import Handle
 from vsync.service import Host
 
-__all__ = ["BlockingCallbacks"]
-
 
 class BlockingCallbacks:
     """Those that the clients of one node have still to get."""

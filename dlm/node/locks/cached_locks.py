@@ -27,8 +27,6 @@ from dlm.table.budget import ITEM_COST
 from dlm.table.grants.lock import Key
 from vsync.service import SharedMemory
 
-__all__ = ["AT_ONCE", "CACHED_FOR_US", "MOST", "CachedLocks", "HandleId", "Uses"]
-
 CACHED_FOR_US = 10_000_000  #: after its request
 MOST = 8192  #: cached locks of one node; of more, the oldest are taken back
 AT_ONCE = 128  #: taken back in one turn

@@ -21,8 +21,6 @@ from dlm.table.messages import Kind
 from vsync.service import Credentials
 from vsync.types import RingId
 
-__all__ = ["Closings"]
-
 END_BATCH = 128  #: locks in one END message
 
 

@@ -19,8 +19,6 @@ from dlm.node.locks.handles import BY_NODE, Handle, Sessions
 from dlm.replication.replica import Replica
 from vsync.types import RingId
 
-__all__ = ["Confirmations"]
-
 _UNCONFIRMED = "this node dropped out of the cluster before it could reply, so the result is unknown"
 
 

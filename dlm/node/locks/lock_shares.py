@@ -15,8 +15,6 @@ from dlm.table.lockspaces import Space
 from vsync import limits
 from vsync.limits import Shares
 
-__all__ = ["LockShares", "lock_size"]
-
 RECOUNT_US = 100_000
 LOCK_BYTES = 900  #: of a packed lock on a private name, with the longest program name
 KEY_COPIES = 2  #: in the table and in the packed handle

@@ -10,8 +10,6 @@ from dlm.node.locks.handles import Session
 from dlm.table.lockspaces import Spaces
 from vsync.status.rows import DeadlockStep
 
-__all__ = ["hidden_wait", "history_begins", "may_see", "may_see_group"]
-
 
 def may_see(spaces: Spaces, client: Session | None, name: str) -> bool:
     """True if the client has this lockspace open, or may open it."""

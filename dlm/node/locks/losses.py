@@ -27,8 +27,6 @@ from dlm.table.messages import split_key
 from dlm.types.names import name_text
 from vsync.helpers.lately import LATELY_US
 
-__all__ = ["CAUSES", "LOST", "Losses", "RecentLosses"]
-
 LOST = "dlm.locks_lost"
 ABANDONED = "dlm.locks_abandoned"  #: The node cannot tell whether the program has exited, so these are not counted.
 NAMES_PER_LINE = 10

@@ -17,8 +17,6 @@ from dlm.table.grants.lock import Lock
 from dlm.table.messages import Kind
 from dlm.table.multilock import Part
 
-__all__ = ["MAX_BATCH", "MultiLocks", "weight"]
-
 MAX_BATCH = 128  #: names in one multi-lock
 UNIT = 128  #: bytes of names that weigh as much as one lock
 

@@ -15,8 +15,6 @@ from dlm.table.messages import Kind, split_key
 from vsync.limits import user_of
 from vsync.service import Credentials
 
-__all__ = ["acting_uid", "administers", "may_adopt", "may_drop"]
-
 
 def administers(replica: Replica, who: Credentials) -> bool:
     """True if this session of this node is an operator's."""

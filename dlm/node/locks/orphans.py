@@ -8,8 +8,6 @@ from typing import NamedTuple
 
 from dlm.table.names.sharded import MAX_PLAIN, sharded
 
-__all__ = ["Orphan", "Orphans"]
-
 
 class Orphan(NamedTuple):
     """A persistent lock whose session has ended: its name, and the process and user that had it."""

@@ -28,8 +28,6 @@ from dlm.table.grants.lock import NOBODY, Lock
 from dlm.table.grants.resource import Resource
 from dlm.table.messages import Kind
 
-__all__ = ["ParkedLocks", "TimeLeft"]
-
 AT_ONCE = 128  #: locks that are looked at in one turn
 #: The most EXPIRE messages ahead of one request. That suffices for the gate of the largest semaphore. If there are
 #: more, the request waits for the rest, or is repeated if it is a try.

@@ -11,8 +11,6 @@ import itertools
 
 from dlm.node.locks.handles import Handle, Request
 
-__all__ = ["Entry", "Timeouts"]
-
 SLACK = 64  #: entries of answered requests that are not worth a clean-up
 LOOKED_AT = 4  #: older entries with each new one, while there is a clean-up
 MET = 64  #: entries of answered requests that are dropped at once

@@ -48,8 +48,6 @@ from dlm.table.lockspaces import CREATE, DEFAULT, EXCLUSIVE, FORCE_OTHERS, Space
 from dlm.table.messages import Kind
 from vsync.types import RingId, View
 
-__all__ = ["LockspaceAccess"]
-
 Made = tuple[int, int, Options]  #: permissions, value limit, options
 
 #: How long a change of options is repeated while tickets are in its way. A node cannot withdraw every ticket.

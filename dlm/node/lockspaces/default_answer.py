@@ -20,8 +20,6 @@ from dlm.table.messages import Kind
 from vsync.quorum.counted_node_list import node_list_of
 from vsync.types import View
 
-__all__ = ["DefaultAnswer"]
-
 
 class DefaultAnswer:
     """Notices changes of the setting at one node."""

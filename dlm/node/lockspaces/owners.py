@@ -16,8 +16,6 @@ from dlm.table.lockspaces import CREATE, Spaces
 from vsync.helpers.text import as_word, shell_words
 from vsync.status.problem import Problem
 
-__all__ = ["creation", "other_owners", "without_room"]
-
 
 def creation(configured: Configured, name: str, answer: str) -> tuple[Any, ...] | None:
     """Return the end of the message that creates a lockspace as the file says; ``None`` if that names no owner."""

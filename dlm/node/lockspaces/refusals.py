@@ -5,8 +5,6 @@ from __future__ import annotations
 from dlm import arguments
 from dlm.replication.replica import Replica
 
-__all__ = ["refusal", "refuse"]
-
 _WORDS = {
     "no_space": "there is no lockspace {!r}: create it with dlm.connect(space=...) or `dlm space create`",
     "space_exists": "lockspace {!r} already exists",

@@ -16,8 +16,6 @@ from dlm.table.budget import ITEM_COST
 from dlm.table.lockspaces import Space
 from dlm.table.messages import Kind
 
-__all__ = ["Revocation"]
-
 
 class Revocation:
     """Notifies the holders in a lockspace, breaks their locks, and refuses the requests that wait there."""

@@ -40,9 +40,6 @@ from vsync.helpers.text import as_word
 from vsync.service import Credentials, Host
 from vsync.types import Member, View
 
-__all__ = ["Breaks", "caller_text"]
-
-
 DENIED = "another user holds it: only that user, the lockspace's owner, root or the daemon's user may break it"
 
 Send = Callable[[Kind, tuple[Any, ...]], None]

@@ -29,8 +29,6 @@ from vsync.quorum.policy import evaluate_without
 from vsync.status.locks import Draining
 from vsync.status.rows import HeldRow
 
-__all__ = ["Drain"]
-
 MAX_ROWS = 50  #: in one reply
 PER_SESSION = 3
 

@@ -16,8 +16,6 @@ from dlm.replication.replica import Replica
 from dlm.table.budget import ITEM_COST
 from dlm.table.names.sharded import walk
 
-__all__ = ["Purges"]
-
 OTHERS = (
     "the persistent locks of process {} belong to another user: only that user, the lockspace's owner, "
     "root or the daemon's user may purge them"

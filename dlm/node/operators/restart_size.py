@@ -7,8 +7,6 @@ from dlm.node.locks.handles import Session, Sessions
 from vsync.helpers.text import as_word, process_text
 from vsync.status.locks import ServiceFinding
 
-__all__ = ["restart_warnings"]
-
 
 def restart_warnings(sessions: Sessions, keep_us: int) -> list[ServiceFinding]:
     """Return one warning for each limit that is exceeded. The limits do not apply without a keep time."""

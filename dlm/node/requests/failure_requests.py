@@ -10,8 +10,6 @@ from dlm.arguments import BadArgument
 from dlm.node.locks.orphan_permissions import administers
 from dlm.node.node import LockNode
 
-__all__ = ["VERBS"]
-
 Args = Mapping[str, Any]
 
 

@@ -7,8 +7,6 @@ from dlm.modes import NONE
 from dlm.node.node import LockNode
 from dlm.node.requests.lock_requests import Args, Verb, handle_of
 
-__all__ = ["VERBS"]
-
 
 def _hold_left(service: LockNode, session: int, rid: int, args: Args) -> None:
     """A client that has waited for its lock cannot tell when it was granted, so it asks (H2)."""

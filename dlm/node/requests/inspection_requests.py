@@ -22,8 +22,6 @@ from dlm.table.names import past
 from dlm.table.names.directory import Placement
 from vsync.status.locks import LockStatus
 
-__all__ = ["VERBS", "status"]
-
 Args = Mapping[str, Any]
 Verb = Callable[[LockNode, int, int, Args], None]
 

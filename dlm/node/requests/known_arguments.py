@@ -5,8 +5,6 @@ from __future__ import annotations
 from dlm.arguments import FLAGS
 from vsync.helpers.arguments import Arguments
 
-__all__ = ["DLM"]
-
 _FLAGS = " ".join(FLAGS)  # the handlers refuse those that do not fit, and name the rule
 _NEW_LOCK = "h space no_quorum timeout_us max_hold_us xid owner parent range"
 _SELECTION = "space prefix contains node pid limit"

@@ -17,8 +17,6 @@ from dlm.table.failures import EVERYWHERE
 from dlm.table.lockspaces import CREATE, EXCLUSIVE, OPEN
 from dlm.table.messages import prefix_of
 
-__all__ = ["VERBS"]
-
 Args = Mapping[str, Any]
 
 #: Its options would block the locks of all lockspaces. A change or a release would end their wait for fencing.

@@ -18,8 +18,6 @@ from dlm.node.requests import wait_reasons
 from dlm.table.messages import split_key
 from vsync.status.rows import Wait, Waits
 
-__all__ = ["MAX_WAITS", "waits"]
-
 MAX_WAITS = 1000  #: in one reply
 LOOKS, ROWS = 1024, 64  #: requests that are looked at, and rows that are made, in one turn
 DATING_US = 500_000  #: for other nodes to say when their waits began; after it the times are lower bounds

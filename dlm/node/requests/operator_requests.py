@@ -11,8 +11,6 @@ from dlm.node.node import LockNode
 from dlm.node.operators.breaks import caller_text
 from dlm.table.messages import key_of
 
-__all__ = ["VERBS"]
-
 Args = Mapping[str, Any]
 
 

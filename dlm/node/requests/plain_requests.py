@@ -17,8 +17,6 @@ from dlm.node.node import LockNode
 from dlm.table.messages import LOCK
 from vsync import limits
 
-__all__ = ["PLAIN_VERBS"]
-
 #: The arguments of a plain lock request, each with its default, or with an invalid value of the right type.
 _DEFAULTS: dict[str, Any] = {
     "h": 0, "space": "default", "name": b"", "mode": NONE, "valblk": False, "xid": 0, "owner": 0, "timeout_us": 0,

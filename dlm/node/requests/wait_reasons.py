@@ -17,8 +17,6 @@ from dlm.table.messages import split_key
 from vsync.helpers.text import as_word, shell_words
 from vsync.status.rows import WaitReason
 
-__all__ = ["FOR", "records"]
-
 FOR = (
     "quorum", "catch-up", "transfer", "lease", "leaving", "draining", "horizon", "fencing", "recovery", "delay",
     "stable",

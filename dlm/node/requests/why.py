@@ -32,8 +32,6 @@ from dlm.table.table import Table
 from vsync.status.recipes import SEMAPHORE
 from vsync.status.rows import Explained
 
-__all__ = ["MAX_BLOCKERS", "MAX_DEPTH", "MAX_WAITS", "explain"]
-
 MAX_WAITS = 20  #: waiting locks of one name
 MAX_BLOCKERS = 10  #: of one of them
 MAX_THEN = 5  #: other waits of one who is waited for

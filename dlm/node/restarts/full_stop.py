@@ -24,8 +24,6 @@ from vsync.errors import Backpressure
 from vsync.quorum.policy import evaluate_without
 from vsync.types import NO_RING, Member, View
 
-__all__ = ["FullStop"]
-
 
 class FullStop:
     """What one node knows about the stops of all members."""

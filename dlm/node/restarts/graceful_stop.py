@@ -24,8 +24,6 @@ from dlm.node.locks.handles import Sessions
 from dlm.node.locks.replies import Replies
 from dlm.replication.replica import Replica, State
 
-__all__ = ["GracefulStop"]
-
 MOVING_TOGETHER = 8  #: How many remote clients look for another node simultaneously.
 #: As a share of the lease. A running node has inputs more often, so a longer gap is a stall of the node itself.
 LONGEST_GAP = 1 / 2

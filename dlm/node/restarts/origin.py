@@ -11,8 +11,6 @@ from vsync.quorum.policy import newest_primary
 from vsync.status.locks import TableOrigin
 from vsync.types import NO_RING, View
 
-__all__ = ["origin_of"]
-
 
 def origin_of(view: View, decision: ViewDecision, name: Callable[[int], str], own_problem: str) -> TableOrigin:
     """Describe the table of this primary view. ``own_problem`` says why this node's file was of no use."""

@@ -13,8 +13,6 @@ from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.locks.replies import Replies
 from dlm.replication.replica import Replica
 
-__all__ = ["Pause"]
-
 #: As a share of the lease. A lock that looks kept may not be: its client has yet to read the reply to KEEP, or it
 #: has given up the keep time before telling the node (M11). Those messages must have time to arrive.
 SETTLING = 1 / 8

@@ -15,8 +15,6 @@ from dlm.table.table import Table
 from vsync.service import Undelivered
 from vsync.types import NO_RING, RingId
 
-__all__ = ["Saving"]
-
 
 class Saving:
     """The saved table of one node."""

@@ -22,8 +22,6 @@ from dlm.node.lockspaces.access import LockspaceAccess
 from dlm.replication.replica import Replica
 from dlm.replication.schedule import Stage
 
-__all__ = ["StalledHolders"]
-
 #: As a share of the lease. A running client asks for its lease, and keeps a new lock, in less time than this.
 STALL = 3 / 8
 PAUSE_US = 5_000  #: While too many messages of this node are in flight.

@@ -22,8 +22,6 @@ from dlm.idle_page import SLOTS, begin_use, end_use
 from dlm.modes import EX, MAX_FENCES, PR, PW
 from vsync.helpers.shared_words import SharedMemory
 
-__all__ = ["FIRST_FENCES", "MODES", "CachedLocks", "Entry", "Key"]
-
 Key = tuple[str, bytes, int, int]  #: lockspace, name, mode, owner
 MODES = (PR, PW, EX)  #: in other modes others may write the value block, so a copy would be out of date
 FIRST_FENCES = 16  #: fencing tokens of the first grant

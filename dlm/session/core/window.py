@@ -26,8 +26,6 @@ from vsync.ipc.channel import Channel
 from vsync.ipc.framing import encode
 from vsync.ipc.reply import Reply, Signal
 
-__all__ = ["Unsent", "Window"]
-
 FIRST_SIZE = 16  #: until the node has named one
 OLD_NODE_SIZE = 64  #: for a node of 0.5.0, which refuses the question
 #: A request needs about so many of the node's answers to be granted. One that has less time left is passed over.

@@ -12,8 +12,6 @@ from typing import Any, Generic, TypeVar
 from dlm.session.core.base_session import BaseSession
 from vsync.ipc.reply import Reply, Signal
 
-__all__ = ["BATCH", "Batches"]
-
 T = TypeVar("T")
 BATCH = 512  #: requests of one kind that a client has in flight
 

@@ -11,8 +11,6 @@ from dlm.session.core.base_session import BaseSession
 from dlm.session.core.dialer import Dialer
 from dlm.session.core.kept import Kept
 
-__all__ = ["needs_lease", "worth_until"]
-
 #: A rest uses up to two thirds of a lease. A lock that is kept for fewer leases than this cannot spare that.
 RESTING_KEEP_LEASES = 2
 

@@ -26,8 +26,6 @@ from dlm.session.core.states import FORGOTTEN, Attention, Event
 from dlm.session.deadline import GRACE_S, Deadline
 from dlm.session.keeping.moves import Moves
 
-__all__ = ["UNATTENDED", "Verdicts"]
-
 REVIEWS_PER_LEASE = 4
 LOCKS_PER_REVIEW = 1000  #: on average; more locks are reviewed less often
 LONG_WAIT_US = 5_000_000  #: a wait for a suspended lock is logged after this time

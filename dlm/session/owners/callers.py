@@ -28,8 +28,6 @@ from dlm.session.owners.surroundings import (
     spawned_greenlet,
 )
 
-__all__ = ["Acquisition", "Caller", "only_acquisition", "own_acquisition"]
-
 
 class _Thread(threading.local):
     def __init__(self) -> None:

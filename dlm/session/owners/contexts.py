@@ -28,8 +28,6 @@ from dlm.session.owners.surroundings import (
     running_job,
 )
 
-__all__ = ["ThreadOwners"]
-
 
 class _Period:
     """The time from an owner's first request until it has no lock left."""

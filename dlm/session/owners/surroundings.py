@@ -16,12 +16,6 @@ from typing import Any
 
 from vsync.helpers.cpython import LOOP_GETTER, THREAD_CONTEXT, get_frame, referenced_context
 
-__all__ = [
-    "ENCLOSING", "ClientBlock", "context_of", "entered_contexts", "in_child_greenlet", "in_event_loop",
-    "in_plain_pool", "is_initial_context", "is_of_asgiref", "is_of_dlm", "running_generator", "running_job",
-    "running_loop", "running_task", "spawned_greenlet", "warn",
-]  # fmt: skip
-
 #: The modules of pools that run a job in the thread's initial context, unless the job brings its own.
 _PLAIN_POOLS = frozenset({"concurrent.futures.thread", "multiprocessing.pool", "twisted.python.threadpool"})
 _POOLS = _PLAIN_POOLS | {"anyio._backends._asyncio"}

@@ -25,8 +25,6 @@ from dlm.table.grants.resource import Resource
 from dlm.table.multilock import Part, enter, refuse_request
 from dlm.table.state import TableState
 
-__all__ = ["break_cycles", "break_private_cycle", "enter_multilock", "mark_in_use"]
-
 
 def break_cycles(table: TableState, out: LockEffects) -> Iterator[int]:
     """A job at the end of an event: refuse requests until there is no deadlock.

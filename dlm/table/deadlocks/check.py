@@ -20,8 +20,6 @@ from dlm.table.grants.lock import Key, Lock
 from dlm.table.grants.resource import Resource
 from dlm.table.multilock import keys_of
 
-__all__ = ["closed_a_cycle"]
-
 FEW = 16  #: an owner with more waiting requests gets a summary
 NEAR = 32  #: how far the check looks around one request for a shorter way
 

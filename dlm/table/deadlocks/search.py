@@ -26,8 +26,6 @@ from dlm.table.budget import Steps, result_of
 from dlm.table.grants.lock import Key, Lock, State
 from dlm.table.grants.resource import Resource
 
-__all__ = ["Blocker", "Graph", "Holders", "Node", "Queued", "blockers", "cycle_through", "find_cycle", "has_cycle"]
-
 Queued = Mapping[Key, Mapping[Lock, Resource]]  #: the waiting locks by owner, each with its name
 
 _CLASH = tuple(sum(1 << mode for mode in modes) for modes in CONFLICTING)

@@ -12,8 +12,6 @@ from typing import TypeVar
 from dlm.table.grants.lock import Key, Lock
 from dlm.table.grants.resource import Resource
 
-__all__ = ["Summaries", "Summary", "Targets"]
-
 Targets = tuple[Key | Lock, ...]  #: the owners and requests at which a search continues in place of a request
 
 _T = TypeVar("_T")

@@ -15,7 +15,6 @@ from dlm.table.grants.lock_counts import CONFLICTS
 if TYPE_CHECKING:
     from dlm.table.grants.resource import Resource
 
-__all__ = ["queued", "refused", "remaining"]
 
 _HOLDERS, _WITH_CONVERTERS = (State.GRANTED,), (State.GRANTED, State.CONVERTING)
 

@@ -22,8 +22,6 @@ from dlm.table.grants.lock_counts import CONFLICTS, UNITS
 if TYPE_CHECKING:
     from dlm.table.grants.resource import Resource
 
-__all__ = ["blocked_only_by_cached", "first_to_refuse", "mark_in_use"]
-
 
 def blocked_only_by_cached(resource: Resource, lock: Lock) -> bool:
     """True if a request, queued or new, would be granted in its turn if all cached locks were released."""

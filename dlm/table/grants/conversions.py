@@ -26,8 +26,6 @@ from dlm.table.grants.lock import Effect, EffectKind, Key, Lock, LockEffects, St
 from dlm.table.grants.lock_counts import UNITS
 from dlm.table.grants.resource import Resource
 
-__all__ = ["convert"]
-
 
 def convert(
     resource: Resource, key: Key, asked: int, flags: int, value: bytes | None, now: int, out: LockEffects

@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from dlm.table.grants.resource import Resource
     from dlm.table.messages import Op
 
-__all__ = ["SEAL", "SEALED", "expire", "keep", "park", "raise_token", "resume"]
 
 SEAL = b""  #: in KEEP, in place of a ticket: the lock is being broken, so its holder may not escape by a move
 SEALED = 1 << 32  #: the move number of such a lock, which no RESUME can exceed

@@ -12,10 +12,6 @@ from dlm.modes import NONE, NOTIFY, PERSISTENT
 if TYPE_CHECKING:
     from dlm.table.messages import Op
 
-__all__ = [
-    "GONE", "GRANTED", "NOBODY", "Effect", "EffectKind", "Keeping", "Key", "Lock", "LockEffects", "State", "Step",
-    "effect_of",
-]  # fmt: skip
 
 REQUESTERS_CACHED = 1024
 _FIELDS = 17  #: of an encoded lock that is not kept; snapshot format 2 has no more

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from dlm.modes import CONFLICTING, CR, CW, EX, NL, NONE, PR, PW
 
-__all__ = ["CONFLICTS", "UNITS", "highest", "mask_of"]
-
 _FIELDS = {EX: (0, 4), PW: (4, 4), PR: (8, 24), CW: (32, 24), CR: (56, 24), NL: (80, 24)}  #: lowest bit, bits
 
 

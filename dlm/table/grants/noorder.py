@@ -14,8 +14,6 @@ from dlm.table.grants.lock import LockEffects
 if TYPE_CHECKING:
     from dlm.table.grants.resource import Resource
 
-__all__ = ["grant_all"]
-
 
 def grant_all(resource: Resource, out: LockEffects) -> None:
     """Grant queued requests until none fits."""

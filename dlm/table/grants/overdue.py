@@ -15,8 +15,6 @@ from dlm.table.grants.lock import Lock
 from dlm.table.grants.lock_counts import CONFLICTS, UNITS, mask_of
 from dlm.table.grants.resource import Resource
 
-__all__ = ["NOT_TIMED", "Overdue", "without_overdue"]
-
 NOT_TIMED = 1 << 62  #: In place of the time at which a lock became overdue, until the node has looked at it.
 
 _WRITERS = mask_of(PW) | mask_of(EX)

@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from dlm.table.deadlocks.waits import WaitIndex
     from dlm.table.grants.resource import Resource
 
-__all__ = ["PIN", "count_pins", "set_pin"]
 
 #: The key of a name's pin. Its session number is above that of any parked lock.
 PIN = NOBODY, 1 << 33, 0

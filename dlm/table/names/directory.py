@@ -16,8 +16,6 @@ from dlm.table.grants.resource import Context, Resource
 from dlm.table.messages import Op
 from vsync.types import RingId
 
-__all__ = ["HANDOVER", "PRIVATE", "SHARED", "DirectoryEntry", "FenceReserve", "Placement", "Thin"]
-
 
 class Placement(IntEnum):
     """Where the locks of a name are recorded. An unused name has no entry at all."""

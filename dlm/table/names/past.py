@@ -8,8 +8,6 @@ from dlm.modes import NONE
 from dlm.table.names.history import PLACEMENTS, Event, Held, Past, _holders, _people, plain
 from dlm.table.state import TableState
 
-__all__ = ["held_at", "past", "recent"]
-
 
 def held_at(table: TableState, key: bytes, position: int) -> Past:
     """Return who held ``key`` after the event at ``position``. Raise ``ValueError`` if that is not known; the text

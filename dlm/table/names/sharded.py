@@ -14,8 +14,6 @@ from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from itertools import chain
 from typing import Any, TypeVar
 
-__all__ = ["MAX_PLAIN", "ShardedDict", "sharded", "walk"]
-
 K = TypeVar("K")
 V = TypeVar("V")
 

@@ -8,8 +8,6 @@ from collections.abc import Iterator
 from heapq import merge
 from itertools import takewhile
 
-__all__ = ["SortedKeys"]
-
 RUN = 1024  #: keys in one list, at most
 
 

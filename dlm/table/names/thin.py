@@ -21,8 +21,6 @@ from dlm.table.names.directory import DirectoryEntry, FenceReserve, Thin
 if TYPE_CHECKING:
     from dlm.table.state import TableState
 
-__all__ = ["as_objects", "lock", "unlock"]
-
 
 def lock(
     table: TableState, entry: DirectoryEntry, key: bytes, who: Key, mode: int, flags: int, pid: int, program: str,

@@ -24,8 +24,6 @@ from vsync.config.file import load
 from vsync.config.plugins import load_services
 from vsync.testing.local_cluster import ClusterError, LocalCluster
 
-__all__ = ["LOG_LINES", "NO_TIMING", "Cluster", "environment"]
-
 MAX_NODES = 16
 LOG_LINES = 10  #: of each node in a report
 NO_TIMING = {"keep_ms": 0}  #: so that the files have no [timing] before ``config`` is added

@@ -17,8 +17,6 @@ from vsync.ipc.portability import require_linux
 from vsync.runtime.loop.leases import STEP_US
 from vsync.testing.local_cluster import LocalCluster, LocalNode
 
-__all__ = ["DaemonCluster"]
-
 
 class DaemonCluster(Cluster):
     """A test cluster of real ``vsyncd`` processes, which run on the loopback interface in real time.

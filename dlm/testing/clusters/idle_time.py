@@ -15,8 +15,6 @@ from vsync.ring.states import FORWARD_TIMER, OPERATIONAL
 from vsync.testing import SimCluster
 from vsync.testing.simulator.host import SimNode
 
-__all__ = ["IdleTime"]
-
 SECOND = 1_000_000
 MARGIN_US = 5 * SECOND  #: of quiet beyond the lease, so that the aftermath of a view change is simulated
 LONGEST_SKIP_US = 60 * SECOND  #: a service that looks at the clock only when the token passes is at most so late

@@ -8,8 +8,6 @@ import tomllib
 
 from vsync.settings import INIT_SETTINGS
 
-__all__ = ["with_init_settings"]
-
 
 def with_init_settings(config: str) -> str:
     """Return the TOML with those settings of ``vsync init`` that it does not have itself."""

@@ -37,8 +37,6 @@ from vsync.testing.simulator.options import LinkOptions
 from vsync.testing.trace import Event, Noted, Trace
 from vsync.types import ClusterConfig
 
-__all__ = ["MemoryCluster"]
-
 HOP_US = 50  #: from node to node. What is due so soon happens at once, also while the clock is frozen
 BURST = 200  #: such events between two looks at the sockets
 TURNS = 100  #: in which a verb reads what clients have sent before it; they may never cease

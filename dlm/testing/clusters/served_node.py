@@ -14,8 +14,6 @@ from vsync.runtime.loop import welcome_of
 from vsync.service import Credentials
 from vsync.testing.simulator.host import SESSION, SimNode
 
-__all__ = ["ServedNode"]
-
 REQUEST_US = 5_000  #: may pass until a reply, also while the clock is frozen: some replies need a short timer
 
 

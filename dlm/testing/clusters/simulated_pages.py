@@ -21,8 +21,6 @@ from vsync.helpers.clock import boot_us
 from vsync.ipc.lease_page import SIMULATED_CLOCK, overdue_word
 from vsync.ipc.sessions import Session
 
-__all__ = ["SimulatedPages"]
-
 FAR_US = 86_400_000_000
 
 

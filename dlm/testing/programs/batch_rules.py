@@ -13,8 +13,6 @@ from vsync.types import Member
 if TYPE_CHECKING:
     from dlm.node.service import DlmService
 
-__all__ = ["watch_batches"]
-
 
 def watch_batches(locker: DlmService, seen: Counter[str]) -> None:
     """STEP: no batch is too large. ``seen`` counts them by their kinds."""

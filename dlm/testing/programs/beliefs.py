@@ -15,7 +15,6 @@ from dlm.testing.simulated_clients import join_name
 if TYPE_CHECKING:
     from dlm.testing.programs.program import Program
 
-__all__ = ["Belief", "would_be_valid"]
 
 _NO_KEEPER: Any = SimpleNamespace(attend=bool)
 _FIELDS = [name for name in Record.__slots__ if not name.startswith("__")]

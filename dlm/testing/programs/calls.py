@@ -28,8 +28,6 @@ from dlm.testing.simulated_clients import join_name
 from dlm.types.locks import NO_FLAGS, Flag, Mode
 from vsync.testing.violation import Violation
 
-__all__ = ["EXPECTED", "PERMITS", "RandomCalls"]
-
 R = TypeVar("R")
 ANYWHERE = (
     Flag.HEADQUE, Flag.NOORDER, Flag.ALTPR, Flag.ALTCW, Flag.NOQUEUEBAST, Flag.NODLCKWT, Flag.NODLCKBLK,

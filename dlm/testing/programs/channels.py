@@ -18,8 +18,6 @@ from vsync.ipc.remote.lease import Answer
 from vsync.ipc.remote.pace import Pace, Step
 from vsync.service import SharedMemory
 
-__all__ = ["LocalChannel", "RemoteChannel", "Seat", "SimChannel"]
-
 
 @dataclass(frozen=True, slots=True)
 class Seat:

@@ -19,8 +19,6 @@ from vsync.runtime.loop.leases import Leases
 from vsync.service import Credentials
 from vsync.testing.simulator.host import SimNode
 
-__all__ = ["Door", "LocalEnd", "NodeEnd", "RemoteEnd"]
-
 SILENT_LEASES = 2  #: a remote session ends after so long a silence, as with the default timers
 
 

@@ -10,8 +10,6 @@ from dlm.testing.programs.beliefs import Belief
 from dlm.testing.programs.channels import SimChannel
 from dlm.testing.programs.incidents import Incidents
 
-__all__ = ["CLOSED", "EXCUSES", "EXPIRED", "Excuse", "Loss"]
-
 NOTICE_LEASES = 2  #: An incident explains the loss of an ordinary lock for this long.
 PROMPT = 1 / 15  #: Of a lease. A program that needs longer to read a frame counts as stalled during a stop.
 LIMIT_ERROR = 0.04  #: Of a hold limit: two clocks drift, and the wait for the grant may use up a little.

@@ -10,8 +10,6 @@ from dlm.modes import CR, CW, EX, MODES, PR, PW
 from dlm.node.restarts.graceful_stop import MOVING_TOGETHER
 from dlm.session.keeping.batches import BATCH
 
-__all__ = ["CACHING", "CONVERTING", "HEALTHY", "Habits"]
-
 #: Some seeds do one thing, as independent choices seldom give all that it needs. Here a weak lock is in the way
 #: of a conversion, and a third one waits for its result.
 CONVERTING: dict[str, Any] = {

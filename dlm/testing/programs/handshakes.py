@@ -14,8 +14,6 @@ from dlm.testing.programs.process import SECOND, Process
 from vsync.ipc.remote.admission import LISTENER, TICK_US, Admission
 from vsync.ipc.reply import Signal
 
-__all__ = ["ClientPort"]
-
 STEPS = 2  #: The node answers the client's first message, and verifies its second one.
 TIMEOUT_LEASES = 2.5  #: A client waits this long for each answer, as with the default timers.
 STALL_LEASES = 0.15  #: After this time, a client that knows other nodes tries them if its node is stalled.

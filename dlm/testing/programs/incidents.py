@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from dlm.testing.programs.plugin import Programs
     from dlm.testing.programs.program import Program
 
-__all__ = ["NEVER", "Incidents"]
 
 NEVER = -(1 << 60)
 

@@ -16,8 +16,6 @@ from dlm.testing.programs.program import Program
 from dlm.types.locks import Flag, Mode
 from vsync.testing.violation import Violation
 
-__all__ = ["Counting", "Hanging", "Holding", "Rival"]
-
 
 class Holding(RandomCalls):
     """Waits for one lock or leadership, and rarely gives it up while its node works."""

@@ -21,8 +21,6 @@ from vsync.testing.simulator.host import SimNode
 from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.violation import Violation
 
-__all__ = ["LimitRule"]
-
 SAMPLES_PER_LEASE = 4
 MARGIN = 1.03  #: A node adds 2 % for drifting clocks.
 

@@ -26,8 +26,6 @@ from vsync.testing.simulator.host import SimNode
 from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.violation import Violation
 
-__all__ = ["RETURN_LEASES", "LossRules"]
-
 SAMPLES_PER_LEASE = 8
 RETURN_LEASES = 3  #: The rest of the last lease, and time to notice that the quorum is gone.
 

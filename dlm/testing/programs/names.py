@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from dlm.testing.simulated_clients import split_name
 
-__all__ = ["JOB", "LONG_JOB", "SPARE_JOB", "has_recipes_value"]
-
 JOB, SPARE_JOB = b"job", b"spare job"  #: the second one is also reset, so ONCE does not apply to it
 LONG_JOB = b"job of "  #: the start of the names of jobs that outlast an outage
 

@@ -13,8 +13,6 @@ from dlm.testing.programs.program import Program
 from dlm.testing.table_watch import Entered
 from vsync.testing.violation import Violation
 
-__all__ = ["ConfirmedRuns", "Periodic"]
-
 PAUSES_PER_PERIOD = 20
 
 

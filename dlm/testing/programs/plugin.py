@@ -25,8 +25,6 @@ from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SimNode
 from vsync.testing.simulator.plugin import Plugin
 
-__all__ = ["Programs"]
-
 FIRST_NUMBER = 1 << 24  #: of sessions and processes: above those of all other clients
 USERS = (1000, 1001)
 

@@ -23,8 +23,6 @@ from vsync.ipc.reply import Signal
 from vsync.testing.simulator.scheduler import Scheduler
 from vsync.testing.violation import Violation
 
-__all__ = ["Interrupted", "Process"]
-
 R = TypeVar("R")
 SECOND = 1_000_000
 WAKE_US = 60  #: a task runs at most so long after its signal; more frames may be read meanwhile

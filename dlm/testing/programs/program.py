@@ -22,7 +22,6 @@ from vsync.testing.simulator.host import SimNode
 if TYPE_CHECKING:
     from dlm.testing.programs.plugin import Programs
 
-__all__ = ["Program"]
 
 HOUR = 3_600_000_000
 MILLION = 1_000_000

@@ -10,8 +10,6 @@ import msgpack
 
 from vsync.testing.simulator.scheduler import Scheduler
 
-__all__ = ["END", "Frame", "Wire"]
-
 Frame = list[Any]
 END: Frame = []  #: the other side has closed the connection
 

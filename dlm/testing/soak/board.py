@@ -5,8 +5,6 @@ from __future__ import annotations
 import mmap
 from pathlib import Path
 
-__all__ = ["Board"]
-
 _BEGAN, _SERVED, _ROUNDS = range(3)
 _WORDS = 3
 

@@ -23,8 +23,6 @@ from dlm.testing.soak.plan import PROBLEMS, SoakPlan, append
 from dlm.testing.storm.client import Book
 from vsync.helpers.clock import boot_us
 
-__all__ = ["main"]
-
 #: What a program must expect during faults. Any other exception is a problem.
 EXPECTED = (dlm.LockLost, dlm.NotConnected, vsync.NotConnected, TimeoutError)
 COLLECT_S = 10.0

@@ -22,8 +22,6 @@ from dlm.testing.storm import __main__ as storm
 from vsync.errors import VsyncError
 from vsync.testing.network_namespaces import missing
 
-__all__ = ["main"]
-
 PROG = "python -m dlm.testing.soak"
 CLIENTS_PER_KEPT_NAME = 16
 

@@ -12,8 +12,6 @@ from collections.abc import Callable, Iterator
 
 from dlm.testing.storm.faults import Faults
 
-__all__ = ["KINDS", "NEED_ROOT", "SoakFaults"]
-
 FEW_DESCRIPTORS = 16  #: fewer than a daemon has without clients; not 0, as ``poll`` refuses more than the limit
 
 

@@ -9,8 +9,6 @@ from pathlib import Path
 from statistics import median_low
 from typing import NamedTuple
 
-__all__ = ["SHORTEST_S", "Sample", "Trend", "measure", "trends"]
-
 SHORTEST_S = 150  #: in a shorter run the buffers are still filling
 SLACK = {"memory": 2048, "descriptors": 8, "threads": 8}
 

@@ -20,8 +20,6 @@ from dlm.testing.storm.client import CONVERSIONS, MODES, Book, Grip, Session
 from dlm.testing.storm.registers import OWN_NAMES, Registers, hot_name, kept_name, own_name
 from vsync.ipc import socket_channel as ipc
 
-__all__ = ["LOADS", "Place", "forgetful_registers", "kind_of"]
-
 FOR_EVER_S = 86_400.0
 RECONNECTS = 0.05  #: of the rounds begin with a new session
 KEPT_SHARE, OWN_SHARE = 0.1, 0.25  #: of the noted rounds; the others use hot names

@@ -9,8 +9,6 @@ from typing import Any, Self
 
 from dlm.testing.storm.run import Plan
 
-__all__ = ["PROBLEMS", "SAMPLES", "SUMMARY", "SoakPlan", "append", "rows"]
-
 PROCESSES = 4
 PLAN = "plan.json"
 PROBLEMS = "problems.jsonl"  #: those that were found during the run: rule and text

@@ -21,8 +21,6 @@ from dlm.testing.storm.run import Storm, StormError
 from vsync.helpers.clock import boot_us
 from vsync.testing.local_cluster import start_child
 
-__all__ = ["Soak"]
-
 BETWEEN_S = (5.0, 20.0)  #: from the begin of one fault to that of the next, if the cluster has recovered by then
 STUCK_S = 120.0  #: a client is stuck if it waits for so long in a cluster without a fault
 UNSERVED_PACES = 15  #: the next fault waits for a client that had only failures for so many of its pauses

@@ -19,8 +19,6 @@ from dlm.testing.storm.registers import from_data
 from dlm.testing.storm.run import NEMESIS
 from vsync.testing.wgl import NEVER
 
-__all__ = ["judge_folder"]
-
 
 def judge_folder(folder: Path) -> bool:
     """Print the verdict, and return whether it is good. Raises ``OSError`` or ``ValueError`` for other folders."""

@@ -42,8 +42,6 @@ from vsync.helpers.clock import boot_us
 from vsync.ipc import socket_channel as ipc
 from vsync.ipc.channel import Channel
 
-__all__ = ["Worker", "main"]
-
 HOT_SHARE, OWN_SHARE = 0.6, 0.3  #: of the rounds; the others use names on which clients keep locks
 HEIR_SHARE = 0.7  #: of the rounds of an heir use those, so that somebody waits when a holder fails
 MODES = {dlm.Mode.EX: 42, dlm.Mode.PR: 20, dlm.Mode.PW: 12, dlm.Mode.CW: 12, dlm.Mode.CR: 10, dlm.Mode.NL: 4}

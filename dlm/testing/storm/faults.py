@@ -23,7 +23,6 @@ from vsync.testing.network_namespaces import NetnsCluster, Network
 if TYPE_CHECKING:
     from dlm.testing.storm.run import Storm
 
-__all__ = ["COROSYNC_FAULTS", "FAULTS", "UDP_BLOCKED", "Fault", "Faults", "possible_faults"]
 
 END_S = 20.0
 HEIR_S = 2.0

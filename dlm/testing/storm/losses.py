@@ -9,8 +9,6 @@ from collections.abc import Sequence
 from dlm.testing.calls import PASSING, Note, Result, Verb, What
 from dlm.testing.storm.registers import is_kept
 
-__all__ = ["KEPT", "MOVED", "fates", "revivals"]
-
 KEPT, MOVED = 1, 2  #: bits of ``value`` in a note that says that a lock is valid
 
 

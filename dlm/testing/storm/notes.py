@@ -9,8 +9,6 @@ from pathlib import Path
 from dlm.testing.calls import Note, Result, Verb, What, parse
 from dlm.testing.storm.registers import is_kept
 
-__all__ = ["Notes"]
-
 
 class Notes:
     """All notes in ``folder`` so far, and what they say about the clients now."""

@@ -6,11 +6,6 @@ from pathlib import Path
 
 from dlm.testing.fenced_resource import FencedResource
 
-__all__ = [
-    "OWN_NAMES", "SPACES", "Registers", "all_names", "from_data", "hot_name", "in_space", "is_kept", "kept_name",
-    "own_name", "split_name", "to_data",
-]  # fmt: skip
-
 OWN_NAMES = 4
 SPACES = ("red", "blue")  #: the lockspaces besides ``default``, if a storm has any
 

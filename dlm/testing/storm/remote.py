@@ -14,8 +14,6 @@ from vsync.testing.local_cluster import LocalCluster, LocalNode
 from vsync.testing.network_namespaces import NetnsCluster
 from vsync.testing.remote_access import RemoteAccess
 
-__all__ = ["RemoteStorm"]
-
 LOCAL = 2  #: the index of that client
 CUT_LEASES = (2.5, 0.4, 1.2)  #: how long the cuts last, in turn
 BEHIND_CUT = ("kill", "leave", "configure")  #: these faults come while the cable is cut

@@ -37,8 +37,6 @@ from vsync.testing.local_cluster import KEEP_LEASES, LocalCluster, LocalNode, st
 from vsync.testing.network_namespaces import NetnsCluster
 from vsync.timing import Timing
 
-__all__ = ["Plan", "Storm", "StormError"]
-
 #: Timers for more view changes in less time.
 FAST_MS = {
     "token_ms": 400,

@@ -16,8 +16,6 @@ from dlm.testing.storm.faults import VIEW_S, Fault, Faults
 from dlm.testing.storm.registers import SPACES, split_name
 from vsync.helpers.clock import boot_us
 
-__all__ = ["SPACE_FAULTS"]
-
 DELAYS = (0.0, 0.05, 0.3)  #: lock delays, in leases
 #: What an operator must expect while clients work and nodes fail. Any other exception ends the storm.
 REFUSALS = (dlm.SpaceBusy, dlm.NoSuchSpace, dlm.NotConnected)

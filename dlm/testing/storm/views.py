@@ -10,8 +10,6 @@ from functools import partial
 
 import dlm
 
-__all__ = ["Views"]
-
 
 class Views:
     """Opens each lockspace at its first use. Only the client's main thread calls it."""

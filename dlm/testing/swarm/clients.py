@@ -18,8 +18,6 @@ from vsync.testing.simulator.host import SimNode
 if TYPE_CHECKING:
     from dlm.testing.swarm.plugin import SwarmPlugin
 
-__all__ = ["SwarmClients"]
-
 
 class SwarmClients(RandomClients):
     """Decides what the model clients of a swarm run do."""

@@ -14,8 +14,6 @@ from vsync.helpers.option_types import SEED
 from vsync.testing.tools.seeds import counts
 from vsync.testing.tools.spread import add_seed_options, spread
 
-__all__ = ["main"]
-
 PROG = "python -m dlm.testing.swarm"
 
 

@@ -17,8 +17,6 @@ from dlm.testing.table_watch import Entered
 from vsync.testing.violation import Violation
 from vsync.types import NO_RING, RingId
 
-__all__ = ["ConfirmedOptions"]
-
 _WORDS = ("fencing", "recovery", "lock_delay_ms")  #: not ``answer``, which a setting of the cluster can change too
 
 

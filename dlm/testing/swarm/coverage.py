@@ -23,8 +23,6 @@ from dlm.testing.swarm.plan import draw_outages, draw_plan, draw_short_memory
 from dlm.testing.swarm.run import run_plan
 from vsync.testing.tools.spread import add_seed_options, spread
 
-__all__ = ["GOAL", "Place", "main", "statements", "unreached"]
-
 PACKAGES = ("table", "replication", "node")
 GOAL = 0.95
 

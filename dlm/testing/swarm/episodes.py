@@ -26,8 +26,6 @@ from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.violation import Violation
 
-__all__ = ["Episodes"]
-
 Steps = Iterator[int]
 POLL = TOKEN // 10
 LONGEST_WAIT = 40 * LEASE

@@ -21,8 +21,6 @@ from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.trace import Noted
 from vsync.testing.violation import Violation
 
-__all__ = ["MemoryLimit"]
-
 _IDLE, _NAME = 60_000, 2_000  #: the bytes of a daemon without locks, and of a name
 _NEVER_REFUSED = frozenset({"resume", "keep", "unkeep", "convert", "unlock", "unlock_all", "cancel", "space_open"})
 

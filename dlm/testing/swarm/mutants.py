@@ -56,8 +56,6 @@ from vsync.ring.ordering.window import RingWindow
 from vsync.testing.mutants import FIRST, Mutant
 from vsync.testing.tools.mutant_rates import print_rates
 
-__all__ = ["MUTANTS", "broken_rule", "main", "run_for"]
-
 _CHECK_MEMORY = "service.memory.check(service.sessions[session].account, 2000)"
 #: Their seeds run as with ``--memory``.
 _OF_MEMORY = (

@@ -8,8 +8,6 @@ from typing import Any
 from dlm.arguments import FLAGS
 from dlm.node.requests.verbs import VERBS
 
-__all__ = ["draw_request"]
-
 #: What msgpack can carry. No number is a valid lock delay or time-out that would outlast a run.
 _ODD: tuple[Any, ...] = (
     None, True, False, 0, 1, -1, 7, (1 << 63) - 1, 1 << 63, (1 << 64) - 1, -(1 << 63), 1.5, float("nan"),

@@ -20,7 +20,6 @@ from vsync.testing.violation import Violation
 if TYPE_CHECKING:
     from dlm.testing.swarm.plugin import SwarmPlugin
 
-__all__ = ["Operators"]
 
 FIRST_SESSION = 500_000
 _USERS = (0, 1001, 1002)

@@ -23,8 +23,6 @@ from dlm.table.grants.overdue import Overdue
 from dlm.table.lockspaces import Spaces
 from vsync.testing.mutants import FIRST, Mutant
 
-__all__ = ["OF_OUTAGES"]
-
 OF_OUTAGES = (
     # M8 and M27: the library
     Mutant("late: a lock is lost when its time runs out", "UNWANTED",

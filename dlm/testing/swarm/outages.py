@@ -23,8 +23,6 @@ from dlm.testing.swarm.plan import LEASE, TOKEN, Plan
 from vsync.testing.frame_faults import MESSAGE_FRAMES, TYPE_AT
 from vsync.testing.simulator.host import SESSION, SimNode
 
-__all__ = ["Outages"]
-
 _PROGRAMS = 2  #: with holders, for each outage
 _HOLDERS = 3  #: in each of them
 _STYLES = (*((Working, each) for each in Working.STYLES), *((Storing, each) for each in Storing.STYLES))

@@ -16,11 +16,6 @@ from vsync.testing.faults.health import LEAST_LEASE, ROTATIONS
 from vsync.testing.simulator.options import LinkOptions, Options, scaled
 from vsync.types import QuorumConfig
 
-__all__ = [
-    "ACTS", "KEEP_TIMES", "LEASE", "TIMING", "TOKEN", "Plan", "draw_full_stop", "draw_outages", "draw_overload",
-    "draw_plan", "draw_short_memory",
-]  # fmt: skip
-
 #: Few rotations of an idle token and a short lease: a run spends its time on requests, not on waiting.
 TIMING = replace(scaled(0.1), hold=22_000, lease=150_000)
 TOKEN, LEASE = TIMING.token, TIMING.lease

@@ -46,8 +46,6 @@ from vsync.testing.trace import Noted
 from vsync.testing.violation import Violation
 from vsync.types import ClusterConfig
 
-__all__ = ["SwarmPlugin"]
-
 _COMPARED_EVERY = 8  #: positions from one comparison of the tables to the next
 
 

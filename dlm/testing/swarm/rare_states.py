@@ -4,11 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 
-__all__ = [
-    "ENOUGH_SEEDS", "FULL_STOP_SEED", "FULL_STOP_STATES", "KEPT_SEED", "OUTAGE_SEED", "OUTAGE_STATES",
-    "OVERLOAD_SEED", "OVERLOAD_STATES", "RARE_STATES", "gaps", "report",
-]  # fmt: skip
-
 KEPT_SEED = "seed with a keep time"
 FULL_STOP_SEED = "seed with a full stop"
 OUTAGE_SEED = "seed with outages"

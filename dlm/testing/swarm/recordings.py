@@ -14,8 +14,6 @@ from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SimNode
 from vsync.testing.violation import Violation
 
-__all__ = ["Recordings"]
-
 FIRST_SESSION = 400_000
 
 

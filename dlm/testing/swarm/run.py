@@ -20,8 +20,6 @@ from vsync.testing.simulator.deadline import Deadline
 from vsync.testing.simulator.run import seldom_collected
 from vsync.testing.violation import Violation
 
-__all__ = ["Outcome", "run_full_stop", "run_outages", "run_plan", "run_seed"]
-
 SECOND = 1_000_000
 MAX_EVENTS = 200_000  #: a run with more is taken for one that spins; the usual one has a thousand
 MAX_CPU_S = 20.0  #: likewise, for a loop within one event

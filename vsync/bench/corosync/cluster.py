@@ -27,8 +27,6 @@ from vsync.bench.opened import Opened
 from vsync.testing import network_namespaces as netns
 from vsync.testing.local_cluster import die_with_parent
 
-__all__ = ["CorosyncSubject", "missing"]
-
 PREFIX = "vsbench"
 NET = "10.97"
 START_S = 30.0

@@ -15,8 +15,6 @@ from typing import Any
 
 from vsync.helpers.clock import boot_us
 
-__all__ = ["main"]
-
 CS_OK = 1
 CS_DISPATCH_BLOCKING = 3
 GROUP = b"vsync-bench"

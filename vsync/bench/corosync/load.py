@@ -16,8 +16,6 @@ from vsync.bench.opened import Opened
 from vsync.bench.report.rows import Sample, sample
 from vsync.errors import VsyncError
 
-__all__ = ["CorosyncLoad", "missing"]
-
 SOURCE = Path(__file__).with_name("cpg_load.c")
 
 

@@ -14,8 +14,6 @@ from vsync.bench.failover.subject import CabledSubject, LocalSubject
 from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.relay import TcpRelay, UdpRelay
 
-__all__ = ["Cables", "RelayCables", "namespaces", "relays"]
-
 
 class RelayCables:
     """Puts a relay in front of link 0 of every node of a cluster that has not been started."""

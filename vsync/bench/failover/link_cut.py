@@ -18,8 +18,6 @@ from vsync.bench.failover.message_flow import longest_us, sessions_flow, wrong
 from vsync.bench.failover.subject import LocalSubject
 from vsync.helpers.clock import boot_us
 
-__all__ = ["LinkCut", "summary", "watch_a_cut"]
-
 BEFORE_S = 1.0
 AFTER_S = 2.0
 TOLD_S = 30.0

@@ -19,8 +19,6 @@ from vsync.errors import NotConnected
 from vsync.helpers.clock import boot_us
 from vsync.testing.local_cluster import LocalNode
 
-__all__ = ["Arrival", "Flow", "longest_us", "sessions_flow", "wrong"]
-
 INTERVAL_S = 0.02  #: between two messages of a node
 DRAIN_S = 30.0
 GROUP = "bench"

@@ -13,8 +13,6 @@ from vsync.helpers.clock import boot_us
 from vsync.testing.local_cluster import LocalCluster
 from vsync.testing.network_namespaces import NetnsCluster
 
-__all__ = ["CabledSubject", "LocalSubject", "NotSeen", "Watch", "follow"]
-
 REST_S = 0.7  #: more than a merge interval and a hold: nothing of the last change goes on
 
 

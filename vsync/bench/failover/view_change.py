@@ -20,8 +20,6 @@ from vsync.bench.failover.subject import CabledSubject, LocalSubject
 from vsync.bench.report.options import Tell
 from vsync.helpers.clock import boot_us
 
-__all__ = ["CABLE_FAULTS", "FAULTS", "Measured", "measure", "measure_cables"]
-
 TIMEOUT_S = 60.0
 Subject = LocalSubject | CorosyncSubject
 

@@ -13,8 +13,6 @@ from vsync.bench.worker_processes import Handler, Workers
 from vsync.errors import VsyncError
 from vsync.helpers.clock import boot_us
 
-__all__ = ["ONE_BY_ONE", "BareHop"]
-
 ONE_BY_ONE = "bare hops, one by one"  #: the name of ``BareHop.rate`` as a peer
 
 BIGGEST = 60_000

@@ -11,8 +11,6 @@ from vsync.settings import INIT_SETTINGS
 from vsync.transport.config import TransportConfig
 from vsync.types import ClusterConfig, Peer
 
-__all__ = ["configs", "joined"]
-
 
 def configs(ports: Iterable[int]) -> list[ClusterConfig]:
     """Return the configuration of each node of such a ring: one node for each port."""

@@ -26,8 +26,6 @@ from vsync.testing.local_cluster import LocalCluster, free_ports
 from vsync.transport.config import TransportConfig
 from vsync.types import ClusterConfig
 
-__all__ = ["COUNT", "ClientMembers", "EmbeddedMembers", "Members", "client_jobs"]
-
 GROUP = "bench"
 COUNT = 400  #: messages whose latency is measured
 START_S = 0.3

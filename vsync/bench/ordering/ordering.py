@@ -27,8 +27,6 @@ from vsync.bench.report.rows import Row, Sample, rows_of, sample
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig
 
-__all__ = ["WHATS", "OrderingOptions", "run"]
-
 WHATS = ("order-latency", "order-throughput", "order-after-idle", "idle-cpu")  #: rows that can be measured
 
 Way = tuple[str, str]  #: via, case

@@ -26,8 +26,6 @@ from vsync.testing.local_cluster import free_ports
 from vsync.transport.config import TransportConfig
 from vsync.types import ClusterConfig, Member
 
-__all__ = ["WINDOWS", "Load", "Measurement", "Nodes"]
-
 WINDOWS = {64: 1024, 1000: 512, 8000: 128}  #: messages under way, by their size
 LATENCY_S = 0.2
 REQUEST_S = 20.0

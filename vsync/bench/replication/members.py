@@ -22,8 +22,6 @@ from vsync.runtime.node import Node
 from vsync.transport.config import TransportConfig
 from vsync.types import ClusterConfig
 
-__all__ = ["as_client", "as_node", "as_pysyncobj"]
-
 KEYS = 1000  #: that are written again and again
 VALUE = bytes(64)
 ENTRY_BYTES = 1000  #: of a value in a large state

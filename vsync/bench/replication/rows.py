@@ -21,8 +21,6 @@ from vsync.errors import VsyncError
 from vsync.testing.local_cluster import LocalCluster, free_ports
 from vsync.transport.config import TransportConfig
 
-__all__ = ["WHATS", "run"]
-
 WHATS = ("dict-writes", "dict-transfer", "dict-snapshot")
 NODES = 3
 VIAS = ("embedded", "vsyncd")

@@ -14,8 +14,6 @@ from pathlib import Path
 from vsync.bench.report.rows import Row
 from vsync.errors import VsyncError
 
-__all__ = ["svg", "write_svg"]
-
 LEFT, WIDTH, RIGHT = 430, 460, 110  #: pixels: labels, bars, figures
 LINE, TOP = 22, 54
 BETTER, WORSE = "#2a7f62", "#b4543c"

@@ -7,8 +7,6 @@ from dataclasses import replace
 
 from vsync.bench.report.rows import Row
 
-__all__ = ["without_floor", "without_floors"]
-
 FLOORS = ("bare hop", "one core")  #: beginnings of their names
 
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-__all__ = ["Options", "Tell"]
-
 Tell = Callable[[str], None]  #: is called with the progress, as text
 
 

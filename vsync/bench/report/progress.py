@@ -9,8 +9,6 @@ from typing import Self
 
 from vsync.bench.report.options import Tell
 
-__all__ = ["Progress"]
-
 QUIET_S = 30.0  #: without a terminal, a step is told only after so long a silence
 WIDTH = 80  #: of a terminal that does not know its size
 ERASE = "\r\x1b[K"

@@ -6,8 +6,6 @@ from collections.abc import Callable, Mapping
 
 from vsync.bench.report.rows import Sample, middle
 
-__all__ = ["Measure", "contest", "take_turns"]
-
 Measure = Callable[[], Sample]
 
 

@@ -17,10 +17,6 @@ from typing import Any
 
 from vsync.helpers.text_table import show_all
 
-__all__ = [
-    "Row", "Sample", "machine", "middle", "print_rows", "row_text", "rows_of", "sample", "sample_ms", "to_json",
-]  # fmt: skip
-
 #: Options of Python's ``configure`` that change its speed.
 BUILD_OPTIONS = ("--enable-optimizations", "--with-lto", "--with-pydebug", "--disable-gil")
 COLUMNS = (

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from vsync.keystore.backup import Backup
     from vsync.setup.place import Place
 
-__all__ = ["backup", "restore"]
-
 
 @click.command()
 @click.argument("file")

@@ -18,17 +18,6 @@ from vsync.node_list import parse_address
 if TYPE_CHECKING:
     from vsync.setup.place import Place
 
-__all__ = [
-    "directory_option",
-    "json_option",
-    "listen_option",
-    "node_options",
-    "opened_place",
-    "report_invitations",
-    "report_node",
-    "tell",
-    "wait_option",
-]
 
 directory_option = click.option(
     "--dir",

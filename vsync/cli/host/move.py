@@ -9,8 +9,6 @@ import click
 from vsync.cli.host.common import directory_option, json_option, tell
 from vsync.cli.options import EXIT_NOT_PRIMARY, print_json, seconds
 
-__all__ = ["move"]
-
 QUORUM_S = 5.0  #: without ``--wait``; the other hosts may be moved only after this one
 
 

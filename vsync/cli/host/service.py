@@ -16,7 +16,6 @@ from vsync.status.lifecycle import Command
 if TYPE_CHECKING:
     from vsync.setup.place import Place
 
-__all__ = ["leave", "start", "stop"]
 
 START_S = 60.0  #: until the daemon answers
 QUORUM_S = 3.0  #: without ``--wait``; the other hosts may be started only after this one

@@ -16,8 +16,6 @@ from vsync.helpers.files import as_text
 from vsync.helpers.text_table import say
 from vsync.ipc.portability import require_linux
 
-__all__ = ["adopt", "init", "join"]
-
 _MOST_INPUT = 1 << 16
 
 

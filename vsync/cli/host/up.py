@@ -18,8 +18,6 @@ from vsync.ipc.portability import require_linux
 from vsync.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS, VOTERS
 from vsync.keystore.join_secret import TAKEN_LITERALLY, VARIABLE, read_secret
 
-__all__ = ["autopilot", "up"]
-
 _SECRET_FILE = "--secret-file"
 
 

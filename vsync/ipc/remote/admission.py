@@ -22,8 +22,6 @@ from dataclasses import dataclass
 
 from vsync import limits
 
-__all__ = ["LISTENER", "MAX_PENDING", "TICK_US", "Admission"]
-
 LISTENER = -1  #: Stands for the listening socket among the numbers of connections.
 MAX_PENDING = 128  #: One more connection displaces the oldest one of the address that has the most.
 ANSWER_US = 500_000  #: For so long after the node's answer, a handshake is not displaced.

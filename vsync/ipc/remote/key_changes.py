@@ -21,11 +21,6 @@ from vsync.ipc.remote.key_list import MAX_ID, OPERATOR_MARK, ClientKey, KeyList,
 from vsync.ipc.remote.tls import pem_parts
 from vsync.node_list import NAME
 
-__all__ = [
-    "add_key", "certificate_of", "check_name", "check_new_key", "fingerprint_of_file", "new_pem", "revoke_key",
-    "self_signed", "write_key",
-]  # fmt: skip
-
 MAX_KEYS = 1000
 
 

@@ -15,8 +15,6 @@ import ssl
 import struct
 from collections.abc import Callable, Hashable, Sequence
 
-__all__ = ["ClientContexts", "offered_groups"]
-
 # The numbers of groups are from RFC 8446, section 4.2.7.
 P256, X25519 = 23, 29
 FIRST_POST_QUANTUM = 0x200  #: Lower numbers are elliptic curves and finite fields.

@@ -17,8 +17,6 @@ from vsync.errors import ConfigError
 from vsync.helpers.files import as_text, read_file
 from vsync.ipc.remote.tls import node_context, pem_parts, reason
 
-__all__ = ["MAX_ID", "OPERATOR_MARK", "ClientKey", "KeyList", "key_fingerprint", "read_key_list"]
-
 MAX_ID = (1 << 31) - 1  #: of a user or a group
 #: Begins the name in the certificate of an operator's key. Every release stores and passes on a certificate
 #: unchanged, and a node admits only the exact bytes that it has stored, so a client cannot add the mark.

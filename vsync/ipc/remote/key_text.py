@@ -10,8 +10,6 @@ from dataclasses import dataclass, field
 from vsync.helpers.files import as_text
 from vsync.helpers.pasted_keys import may_be_secret, unescaped
 
-__all__ = ["KEY_VARIABLE", "KeyText", "key_from_environment"]
-
 KEY_VARIABLE = "VSYNC_CLIENT_KEY"
 _FIRST_LINE = re.compile(r"""["']?vsync client key \S+\s*""")
 

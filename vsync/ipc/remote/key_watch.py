@@ -12,8 +12,6 @@ from vsync.helpers.logs import get_logger
 from vsync.ipc.remote.key_list import ClientKey, read_key_list
 from vsync.ipc.remote.stored_lists import StoredLists
 
-__all__ = ["Admitted", "ClientKeys", "KeyWatch"]
-
 LOOK_S = 0.25
 
 _log = get_logger("vsync.ipc")

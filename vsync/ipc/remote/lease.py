@@ -11,8 +11,6 @@ from typing import Any, NamedTuple
 
 from vsync.errors import ProtocolError
 
-__all__ = ["Answer", "Promise"]
-
 DRIFT = (99, 101)  #: each clock may be off by 1 %
 
 

@@ -14,8 +14,6 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
-__all__ = ["Address", "refresh", "remembered", "resolve"]
-
 ANSWER_S = 1.0  #: a name server that takes longer is not waited for, if the name's addresses are remembered
 
 Address = tuple[str, int]

@@ -18,8 +18,6 @@ from typing import Protocol
 
 from vsync.ipc.remote.lease import Answer
 
-__all__ = ["ASKS_PER_LEASE", "Owner", "Pace", "Step"]
-
 ASKS_PER_LEASE = 8  #: of a session that does not rest
 SEARCHES_PER_LEASE = 4  #: at most, just before a kept lock expires
 

@@ -30,8 +30,6 @@ from vsync.ipc.reply import Signal, wait_until
 from vsync.ipc.reply_socket import has_native_threads
 from vsync.ipc.socket_channel import RECEIVE
 
-__all__ = ["SharedTls"]
-
 SHORT = 1 << 12  #: bytes that a caller may write. They fit into one record
 TURN_S = 0.02  #: how long a thread waits for another one's turn; a few of the interpreter's switch intervals
 _NOT_NOW = BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError  # eventlet makes no ``TlsSocket``

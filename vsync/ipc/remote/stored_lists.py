@@ -11,8 +11,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from vsync.ipc.remote.key_watch import Admitted
 
-__all__ = ["StoredLists"]
-
 
 class StoredLists:
     """The ring's thread calls ``view`` and reads. The management's threads add and forget lists."""

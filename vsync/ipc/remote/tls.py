@@ -17,8 +17,6 @@ from vsync.helpers.cpython import has_tls_state
 from vsync.helpers.files import as_text, read_file
 from vsync.ipc.remote.key_text import KEY_VARIABLE, KeyText
 
-__all__ = ["TlsSocket", "client_context", "load_own", "node_context", "pem_parts", "reason", "verify_node"]
-
 _PART = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----([^-]*+)-----END \1-----")
 _PEM_LINE = 64
 _CLOEXEC = 1

@@ -13,8 +13,6 @@ from vsync.management.autopilot.greetings import Running, Verdict
 from vsync.node_list import NodeList
 from vsync.status.node import ConflictKind
 
-__all__ = ["conflict", "dismisses", "is_newer"]
-
 
 def is_newer(seed: Running, stored: StoredNode) -> bool:
     """True if the seed's node list can have been made from the stored one."""

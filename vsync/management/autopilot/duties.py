@@ -25,8 +25,6 @@ from vsync.node_list import NodeList
 from vsync.transport.cluster_key import ClusterKey
 from vsync.types import View
 
-__all__ = ["KEEP_QUORUM_S", "RESIGN_S", "Duties", "listing"]
-
 ENTER_S = 4.0  #: then the host tries another member
 LOOK_S = 0.5  #: between two looks at the clock while a node is absent
 #: A stopping node waits until no other node has announced its stop for this time. Nodes that are stopped together

@@ -11,10 +11,6 @@ from vsync.keystore.autopilot import MOST_EXPECTED, Identity
 from vsync.keystore.folder import StoredNode
 from vsync.node_list import NodeList
 
-__all__ = [
-    "Former", "Founder", "Founding", "Greeting", "Newcomer", "Running", "Verdict", "decode", "encode", "terms_of",
-]  # fmt: skip
-
 
 class Founder(NamedTuple):
     """A host that has never been a node."""

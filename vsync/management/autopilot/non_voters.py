@@ -18,8 +18,6 @@ from vsync.node_list import NodeList
 from vsync.quorum.due_votes import Due, still_due
 from vsync.quorum.node_changes import Change
 
-__all__ = ["entry_with_vote", "entry_without_vote", "never_votes", "noted", "withhold_vote"]
-
 _NOTE = 1 << 63  #: in ``Identity.added``; no node list reaches this version
 
 

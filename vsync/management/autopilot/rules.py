@@ -26,11 +26,6 @@ from vsync.quorum.due_votes import Due
 from vsync.quorum.node_changes import Change, overlap
 from vsync.transport.cluster_key import ClusterKey
 
-__all__ = [
-    "Absences", "Announcements", "announce_stop", "configured", "enter", "entry_number", "free_name",
-    "has_resigned", "keep_quorum", "may_need_standby", "next_duty", "resign", "stopping_members", "verdict",
-]  # fmt: skip
-
 MOST_RETIRED = 1000  #: the hosts of earlier ones need an operator, like those that an operator has removed
 ENTRY_VALID_S = 3600  #: for about this time, a host that repeats its request gets the same node
 #: The end of that time is rounded down to this. Attempts that keep failing then make the same draft, and do not

@@ -21,8 +21,6 @@ from vsync.management.messages import Request
 from vsync.management.port import JoinPort
 from vsync.transport.cluster_key import ClusterKey
 
-__all__ = ["Answer", "Flow", "Mutex", "Runtime"]
-
 Flow = Callable[[], Coroutine[Any, Any, object]]
 Answer = Callable[[Request, str], Coroutine[Any, Any, Mapping[str, Any]]]  #: gets the caller's IP address, too
 

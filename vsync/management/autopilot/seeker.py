@@ -41,8 +41,6 @@ from vsync.settings import INIT_SETTINGS
 from vsync.status.node import ConflictKind
 from vsync.transport.cluster_key import ClusterKey
 
-__all__ = ["Answers", "Enter", "Found", "Move", "Own", "Pledge", "Run", "Seeker", "Step", "Stop", "Store", "Wait"]
-
 #: By address: the greeting, or the reason why there is none.
 Answers = Mapping[str, Greeting | str]
 

@@ -24,8 +24,6 @@ from vsync.management.own_node import Standing
 from vsync.quorum.due_votes import Due, Step, extra_vote, is_harmless, next_vote
 from vsync.quorum.node_changes import Change
 
-__all__ = ["HANDOVER_MS", "Readiness", "is_pending", "next_change", "standbys"]
-
 HANDOVER_MS = 3_000  #: a quick restart moves no vote
 
 

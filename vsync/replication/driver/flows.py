@@ -21,8 +21,6 @@ from vsync.replication.driver.runtime import Runtime
 from vsync.replication.driver.snapshot import Snapshot
 from vsync.replication.driver.succession import WAIT_S
 
-__all__ = ["Driver"]
-
 #: How long the close of a replica with a snapshot file waits for a quorum, or for another member. When everything
 #: stops, neither comes, and a supervisor kills the program soon, often after 10 s.
 ISOLATED_S = 2.0

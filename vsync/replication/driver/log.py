@@ -7,8 +7,6 @@ from collections.abc import Callable
 
 from vsync.replication.member import Member
 
-__all__ = ["ReplicaLog"]
-
 QUIET_S = 2.0  #: a copy that is current again within this time, as after a view change, is not worth a line
 REPEAT_S = 60.0  #: between warnings of a member that keeps falling behind
 

@@ -17,8 +17,6 @@ from vsync.ipc.channel import Channel
 from vsync.replication.member import Member
 from vsync.status.replicas import ReplicaRow
 
-__all__ = ["answer_surveys", "survey"]
-
 MAX_AWAITED = 12  #: names of nodes that fit into a report
 _SHAPE = (str, int, str, COUNT, COUNT, [str], ...)
 

@@ -20,8 +20,6 @@ from vsync.client.inbox import Inbox
 from vsync.ipc.reply import Reply, Signal
 from vsync.replication.driver.succession import Succession
 
-__all__ = ["Event", "ProcessRuntime", "Runtime"]
-
 Event = View | Message | Claim
 
 

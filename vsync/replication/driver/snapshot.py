@@ -17,8 +17,6 @@ from vsync.replication.snapshot.disk import Disk
 from vsync.replication.snapshot.file import Condition, Contents, SnapshotFile
 from vsync.replication.snapshot.position import Position
 
-__all__ = ["Snapshot", "SnapshotPath", "snapshot_of"]
-
 SnapshotPath = str | os.PathLike[str] | None
 
 LOOK_AGAIN_S = 0.2  #: between searches for a newer file in a directory, while no member has the state

@@ -19,8 +19,6 @@ from vsync.errors import NotConnected
 from vsync.replication.copy import Machine
 from vsync.replication.entries import MISSING, Entries, Key
 
-__all__ = ["WAIT_S", "Succession", "same_function"]
-
 WAIT_S = 0.01  #: between calls of ``may_step``; the predecessor may run in any thread or event loop
 
 _IMMUTABLE = (type(None), int, float, str, bytes, tuple, frozenset)

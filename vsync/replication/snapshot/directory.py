@@ -19,8 +19,6 @@ from vsync.replication.messages import place_of
 from vsync.replication.snapshot.disk import Disk
 from vsync.replication.snapshot.file import Condition, Contents, SnapshotFile
 
-__all__ = ["SnapshotDirectory"]
-
 Taken = tuple[SnapshotFile, Contents]
 
 

@@ -10,8 +10,6 @@ import sys
 from collections.abc import Callable
 from typing import BinaryIO
 
-__all__ = ["Disk"]
-
 
 class Disk:
     """The real file system. All methods may block, and raise ``OSError``."""

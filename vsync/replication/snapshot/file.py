@@ -38,8 +38,6 @@ from vsync.replication.snapshot.disk import Disk
 from vsync.replication.snapshot.position import POSITION, Position
 from vsync.types import FILE_IDS
 
-__all__ = ["Condition", "Contents", "SnapshotFile"]
-
 VERSION = 1
 BUFFER_BYTES = 1 << 20  #: smaller chunks of a state are collected up to this size
 

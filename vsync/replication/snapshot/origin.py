@@ -11,8 +11,6 @@ from vsync.replication.copy import Copy
 from vsync.replication.link import Link
 from vsync.replication.snapshot.file import Condition, Contents
 
-__all__ = ["Origin"]
-
 #: The verdicts on a file that does not continue: a word for ``vsync groups``, and its reason for the log.
 _REASONS = {
     "missing": "it does not exist",

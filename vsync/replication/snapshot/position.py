@@ -10,8 +10,6 @@ from vsync.replication.messages import EPOCH, Epoch, place_of
 from vsync.replication.verdicts import VERDICTS
 from vsync.replication.writers import unpack_result
 
-__all__ = ["POSITION", "Position"]
-
 
 class Position(NamedTuple):
     """A copy that is restored from this is the same as one whose member has lost its connection."""

@@ -7,8 +7,6 @@ from vsync.ring.membership import node_lists, survey
 from vsync.ring.roll_call import probation
 from vsync.types import Member
 
-__all__ = ["MAX_BACKOFF", "back_off", "backing_off"]
-
 MAX_BACKOFF = 4  #: token timeouts between two attempts, at most
 REMEMBERED = 8  #: a delay is forgotten after this many times its length
 

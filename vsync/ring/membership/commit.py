@@ -25,8 +25,6 @@ from vsync.types import Member, RingId
 from vsync.wire.frames import FrameType, Token
 from vsync.wire.membership_frames import Commit, CommitEntry, decode_commit, encode_commit
 
-__all__ = ["on_commit", "start"]
-
 
 def start(e: EngineState, members: tuple[Member, ...], now: int) -> None:
     """There is consensus, and this node is the representative: form a ring."""

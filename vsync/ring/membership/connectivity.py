@@ -19,8 +19,6 @@ from collections.abc import Iterable, Mapping, Set
 from vsync.types import Member
 from vsync.wire.membership_frames import Row
 
-__all__ = ["clique", "largest_clique", "misfits", "unreachable"]
-
 EXACT = 20  #: candidates up to which the largest clique is searched for exactly
 
 Rows = Mapping[Member, Row]

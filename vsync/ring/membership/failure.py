@@ -12,8 +12,6 @@ from vsync.ring.engine_state import EngineState
 from vsync.ring.roll_call import budget
 from vsync.types import Member
 
-__all__ = ["Ground", "fail"]
-
 
 class Ground(Enum):
     """On what evidence a member is failed."""

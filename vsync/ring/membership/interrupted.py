@@ -34,11 +34,6 @@ from vsync.ring.state_record import PendingView
 from vsync.types import NO_RING, Entry, Member, RingId
 from vsync.wire.membership_frames import Commit, RecoveredView
 
-__all__ = [
-    "chain", "configuration", "entries_of", "pending_views", "recovered_node_lists", "recovered_views", "resolve",
-    "ring_before", "ring_lost", "store_result", "view_installed",
-]  # fmt: skip
-
 MAX_NOT_RECOVERED = 16  #: views that a node remembers as not recovered; a forgotten one may be confirmed in error
 MAX_PENDING = 16  #: pending views that a node remembers, so that a commit entry stays small
 

@@ -26,12 +26,6 @@ from vsync.types import NO_RING, Entry, Member, RingId
 from vsync.wire.frames import FrameType
 from vsync.wire.membership_frames import NodeInfo, NodeListFrame, encode_node_list
 
-__all__ = [
-    "apply", "exclude_removed", "is_predecessor", "learn", "learn_from_entries", "may_not_probe", "named_by",
-    "on_node_list", "refuse_unlisted", "removal_is_news", "send", "send_if_newer", "send_now_and_then",
-    "send_to_stranger", "store_removal",
-]  # fmt: skip
-
 REMIND = 8  #: MERGE_DETECT frames to absent nodes between two that come with the node list
 
 

@@ -15,8 +15,6 @@ from vsync.types import Member
 from vsync.wire.frames import FrameType
 from vsync.wire.membership_frames import Join, encode_join
 
-__all__ = ["refuse_younger_self", "tell"]
-
 SPREAD = 1 << 24  #: processes that are told the same number take different ones, up to this much higher
 HIGHEST = 1 << 62  #: no clock gives this number, and a state directory can count on from it
 

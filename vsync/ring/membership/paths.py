@@ -10,8 +10,6 @@ from typing import NamedTuple
 from vsync.types import Member
 from vsync.wire.membership_frames import Row
 
-__all__ = ["Paths"]
-
 
 class Report(NamedTuple):
     """The newest row of a node."""

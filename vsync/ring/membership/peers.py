@@ -14,8 +14,6 @@ from vsync.ring.state_record import StateRecord
 from vsync.types import Member, RingId
 from vsync.wire.membership_frames import NodeListFrame
 
-__all__ = ["Peers", "names_successor"]
-
 
 def names_successor(node_list: NodeList, own: Peer, stored: NodeList | None) -> bool:
     """True if the list has given this node's id to another machine since the ``stored`` one.

@@ -21,8 +21,6 @@ from vsync.types import Member
 from vsync.wire.frames import FrameType
 from vsync.wire.membership_frames import PathsFrame, encode_paths
 
-__all__ = ["has_broken_path", "keeps_out", "on_merge_interval", "on_paths", "ring_installed"]
-
 WINDOW = 4  #: merge intervals for which a frame proves a path
 FORGOTTEN = 4  #: such times after which a node that none has heard counts as dead
 

@@ -8,8 +8,6 @@ from typing import Any
 
 from vsync.ring.states import Reason, State
 
-__all__ = ["ViewChangeLog"]
-
 _FOLLOWS = {Reason.NO_CONSENSUS, Reason.SILENT}  #: consequences of a change, not its cause
 
 

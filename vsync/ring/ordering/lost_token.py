@@ -16,8 +16,6 @@ from vsync.ring.ordering.window import RingWindow
 from vsync.ring.states import RETRANSMIT_TIMER
 from vsync.wire.frames import FrameType, encode_hold_cancel
 
-__all__ = ["ask_all", "end_wait", "expect", "long_patience", "patience", "repeat", "seen_elsewhere"]
-
 SLACK = 32  #: this part of ``Timing.hold`` is added to the time that the token should take
 
 

@@ -17,12 +17,6 @@ from vsync.types import Member
 from vsync.wire.call_frame import Call, Grade, Symptom
 from vsync.wire.membership_frames import Join
 
-__all__ = [
-    "awaited", "awaits_stragglers", "awaits_verdict", "charge", "distrusts", "fresh_since", "is_outvoted",
-    "is_stalled", "leave_ring", "majority", "note_failures", "note_pause", "overdue", "postponed_to",
-    "predates_return", "protected", "speaks_for_majority",
-]  # fmt: skip
-
 FORGIVENESS = 20  #: a debt shrinks by this part of the time that passes
 
 

@@ -17,8 +17,6 @@ from vsync.types import Member
 from vsync.wire.call_frame import Call, Symptom, encode_call
 from vsync.wire.frames import FrameType
 
-__all__ = ["on_call", "on_timer", "pardon", "start", "watch"]
-
 ETHERNET, JUMBO = 1500, 9000  #: bytes of a packet on the network
 ENCAPSULATION = 128  #: the most that the ring adds to the payload of a packet
 RECOVERY_VISITS = 5  #: of the token count as steps; a token that only circles after that is no progress

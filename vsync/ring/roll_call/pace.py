@@ -7,8 +7,6 @@ from typing import NamedTuple
 
 from vsync.timing import Timing
 
-__all__ = ["CLEARLY_SLOWER", "HISTORY", "LEASE_PARTS", "MANY_MISSED", "OUTLIER", "OUTLIER_LAG", "Pace", "pace_of"]
-
 HISTORY = 20  #: calls that count for a grade
 MANY_MISSED = HISTORY // 2  #: of those calls; one short pause does not explain this many
 #: A debt, or a number of points, counts only beyond this multiple of the majority's. If all hosts are overloaded,

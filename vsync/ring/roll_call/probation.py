@@ -15,11 +15,6 @@ from vsync.types import Member
 from vsync.wire.call_frame import Objection, Symptom
 from vsync.wire.membership_frames import Join
 
-__all__ = [
-    "brought_along", "count_failures", "decides", "end", "forgive", "has_to_wait", "in_restart_loop", "keeps_out",
-    "needed", "objections", "on_interval", "sick_nodes", "waiting",
-]  # fmt: skip
-
 STALL_POINTS = 2  #: for a failure that has stalled the ring
 VIEW_CHANGE_POINTS = 1  #: for one that has only cost a view change
 POINTS = (4, 6)  #: for the short and the long probation

@@ -17,8 +17,6 @@ from vsync.ring.roll_call.state import RollCall
 from vsync.types import Member
 from vsync.wire.call_frame import Grade, Symptom
 
-__all__ = ["Evidence", "Verdict"]
-
 PERFECT = Grade()
 NOISE = 2  #: a difference in lag below this says nothing
 

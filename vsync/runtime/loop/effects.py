@@ -26,8 +26,6 @@ from vsync.runtime.vitals import Vitals
 from vsync.service import Kill, Spawn
 from vsync.services.groups.stored import StoreReplicas
 
-__all__ = ["Effects"]
-
 _Write = Persist | StoreLease | StoreKeep | StoreIncarnation | StoreReplicas
 
 _log = get_logger("vsync.node")

@@ -11,8 +11,6 @@ from collections.abc import Callable, Container, Mapping
 from vsync.ipc.sessions import Session
 from vsync.timing import Timing
 
-__all__ = ["Leases"]
-
 PASS_US = 10_000  #: leases that differ between sessions are all looked at this often
 STEP_US = 50_000  #: a deadline that moves by less is not published
 STEPS_PER_LEASE = 40  #: a short lease has shorter steps, or they would use up the time for excluding a sick host

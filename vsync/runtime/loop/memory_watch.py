@@ -15,8 +15,6 @@ from pathlib import Path, PurePosixPath
 
 from vsync.helpers.clock import boot_us
 
-__all__ = ["MemoryWatch", "limit_of", "used_by"]
-
 LONGEST_S, SHORTEST_S = 1.0, 0.05  #: between two measurements
 #: The next measurement is due when the free memory would last for so many bytes a second. That is far more than
 #: clients can fill, so they get only a small part of it in between.

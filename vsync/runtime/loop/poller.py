@@ -10,8 +10,6 @@ import zmq
 
 from vsync.helpers.polling import new_poll
 
-__all__ = ["Poller"]
-
 _MAX_EVENTS = 32  # descriptors that one call of epoll reports; a larger buffer would need malloc for each call
 _MAX_EVENTS_IF_BUSY = 512
 

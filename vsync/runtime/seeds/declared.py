@@ -16,8 +16,6 @@ from vsync.runtime.gauges import edition
 from vsync.settings import INIT_SETTINGS
 from vsync.status.declared import WAITED_FOR, Declared, differences, excess_ms
 
-__all__ = ["Declarations"]
-
 _log = get_logger("vsync.seeds")
 
 

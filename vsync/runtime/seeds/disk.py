@@ -28,8 +28,6 @@ from vsync.management.autopilot.greetings import Founding
 from vsync.management.autopilot.seeker import Pledge
 from vsync.runtime.state_directory import StateDirectory, delete_node, lock_directory, write_moves
 
-__all__ = ["FILES", "LOCK", "Disk"]
-
 _PLEDGE, _WAITING, LOCK = "pledge", "waiting", "host.lock"
 FILES = (wishes.FILE, _PLEDGE, _WAITING, LOCK)
 _MAGIC = b"vsync-pledge-1\n"

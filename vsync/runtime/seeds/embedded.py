@@ -26,8 +26,6 @@ from vsync.runtime.thread import LaunchSettings, NodeThread
 from vsync.transport.config import TRANSPORTS, TransportConfig
 from vsync.types import ClusterConfig, Peer
 
-__all__ = ["Seeded", "wishes_of"]
-
 _log = get_logger("vsync.seeds")
 
 

@@ -15,8 +15,6 @@ from vsync.keystore.wishes import Wishes
 from vsync.node_list import parse_address
 from vsync.transport.address import ip_version, is_loopback, may_be_elsewhere, target_of
 
-__all__ = ["aliases", "own_addresses", "resolve", "with_ports"]
-
 
 def with_ports(seeds: Sequence[str], given: Sequence[str]) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Return the seeds and the own addresses with ports. Raises ``ConfigError``."""

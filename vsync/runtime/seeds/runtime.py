@@ -18,8 +18,6 @@ from vsync.runtime.thread import NodeThread
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
 
-__all__ = ["ID_BYTES", "HostRuntime", "RunningNode"]
-
 ID_BYTES = 16
 
 RunningNode = NodeThread | NodeProcess

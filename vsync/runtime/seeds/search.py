@@ -31,8 +31,6 @@ from vsync.runtime.seeds.runtime import HostRuntime
 from vsync.status.node import ConflictKind
 from vsync.transport.address import is_local, is_loopback
 
-__all__ = ["Search"]
-
 ROUND_S = 5.0  #: for the lookups of a round, and again for its greetings
 RESTART_ROUND_S = 0.5  #: the same for a node that has its address, because kept locks are waiting for its start
 ENTER_S = 15.0

@@ -24,7 +24,6 @@ from vsync.runtime.thread import NodeThread
 if TYPE_CHECKING:
     from vsync.ipc.aio import LoopChannel
 
-__all__ = ["Supervisor"]
 
 LOOK_S = 2.0  #: between two looks whether the node has a quorum, and between two calls to a missing seed
 ASK_S = 30.0  #: at most between two rounds of a node that has one, unless a round has shown a conflict

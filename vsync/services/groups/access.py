@@ -11,8 +11,6 @@ from typing import Any, NamedTuple
 
 from vsync.service import Credentials
 
-__all__ = ["READ", "USE", "Access", "Rules"]
-
 READ = 0o4  #: to watch and to list
 USE = 0o6  #: to be a member
 

@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 
-__all__ = ["Backlog", "Job"]
-
 PORTION = 500  #: units of work for one input of the node; a unit is about one small push
 MAX_BYTES = 32 << 20  #: of messages that wait. Beyond it, each new one makes room for itself, and the ring waits
 JOB_BYTES = 600  #: what a job takes besides its message

@@ -9,8 +9,6 @@ from typing import Any, NamedTuple
 from vsync.services.groups.access import Access
 from vsync.services.groups.clients import Membership, Watch
 
-__all__ = ["Group", "Key", "Process", "Ring"]
-
 Key = tuple[int, int]  #: node and session. A view removes the processes of an incarnation before the next one comes
 #: What a pushed view says besides its members: ``id`` of the ring, ``primary``, ``transitional``, its own id as
 #: ``place``, and in the first view of a ring ``parts``.

@@ -26,8 +26,6 @@ from vsync.services.groups.epochs import END_OF_RING, NO_EPOCH, Epoch
 from vsync.services.groups.messages import EPOCH, SEND, encode, pack
 from vsync.types import NO_RING, RingId, View
 
-__all__ = ["Claims", "LastClaims"]
-
 ENDED_GROUPS = 1000  #: whose last claims are remembered; all nodes must agree on which epochs are later ones
 
 _CLAIMS = (PAIR, EPOCH, [(str, EPOCH)])

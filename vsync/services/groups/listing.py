@@ -10,8 +10,6 @@ from vsync.services.groups.group import Group
 from vsync.services.groups.messages import pack
 from vsync.services.groups.table import ROWS_PER_UNIT, Table
 
-__all__ = ["OnListed", "collect"]
-
 MAX_BYTES = 2_000_000  #: a frame has 2 MiB, and the rest of a status needs some
 
 #: Takes the members by group, and whether more groups follow.

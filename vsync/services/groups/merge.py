@@ -16,8 +16,6 @@ from vsync.services.groups.epochs import KNOWLEDGE, Knowledge
 from vsync.services.groups.roster import Listed
 from vsync.types import View
 
-__all__ = ["Heading", "Merge", "Part"]
-
 _HEADING = (str, (str, bool, [COUNT]), KNOWLEDGE, ...)
 
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from vsync.types import FILE_IDS
 
-__all__ = ["FILE_PLACES", "PLACEHOLDER", "file_of", "file_place", "is_expected", "without_promise"]
-
 PLACEHOLDER = 1 << 48  #: from this number on, a keeper only holds the place of a replica that is away
 _SPAN = len(FILE_IDS)
 #: The places of snapshot files. The lower half is for files that are expected to have the newest copy.

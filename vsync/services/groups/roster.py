@@ -9,8 +9,6 @@ from vsync.services.groups.access import Access
 from vsync.services.groups.group import Process
 from vsync.services.groups.messages import ACCESS, DATA
 
-__all__ = ["Listed", "Roster"]
-
 
 class Listed(NamedTuple):
     """A process as its node has named it. A list may have very many, so data and permissions are looked up late."""

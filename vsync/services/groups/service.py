@@ -39,8 +39,6 @@ from vsync.services.known_arguments import GROUP
 from vsync.types import FILE_IDS, MAX_MESSAGE, Member, View
 from vsync.wire.versions import CLAIMS_ASIDE
 
-__all__ = ["DATA_LIMIT", "GROUP_DATA_LIMIT", "GroupService"]
-
 NAME_LIMIT = 128  #: bytes of a group's name, as in CPG
 DATA_LIMIT = 1024  #: bytes of one member's data
 GROUP_DATA_LIMIT = 1 << 18  #: of all members of a group: a view must fit into one push, also after a merge

@@ -14,8 +14,6 @@ from vsync.services.groups.last_claims import Claims
 from vsync.services.groups.messages import EPOCH, HISTORY
 from vsync.services.groups.places import FILE_PLACES
 
-__all__ = ["Expected", "StoreReplicas", "Stored"]
-
 #: Of the stored format. A node ignores a file of a version that it does not know. Version 2 appends ``files``, and
 #: is written only if there are some.
 VERSION = 2

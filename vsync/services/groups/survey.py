@@ -22,8 +22,6 @@ from vsync.services.groups.messages import SEND, encode, pack
 from vsync.services.groups.table import Table
 from vsync.types import REPLICA_DATA, Member
 
-__all__ = ["MAX_REPLICAS", "Surveys", "replicas_of"]
-
 REPLICA_WAIT_US = 500_000  #: how long a node waits for its replicas
 NODE_WAIT_US = 1_500_000  #: how long the asking node waits for the other nodes
 MAX_REPLICAS = 500  #: in one survey, so that each answer fits into a message

@@ -15,8 +15,6 @@ from vsync.services.groups.clients import Clients, Membership, Watch
 from vsync.services.groups.group import Group, Key, Process, Ring
 from vsync.types import REPLICA_DATA
 
-__all__ = ["ROWS_PER_UNIT", "Table"]
-
 ROWS_PER_UNIT = 8  #: members that are looked at or sent
 BYTES_PER_UNIT = 8192
 STEP = 32  #: units of pushes after which a job may be interrupted

@@ -8,8 +8,6 @@ import msgpack
 
 from vsync.helpers.shapes import PAIR, unpacked
 
-__all__ = ["continues_generation", "former_sessions", "has_write"]
-
 _WRITES, _OUTCOME = b"\x96\x00", b"\x97\x0a"  #: how these messages begin; their epoch follows
 _LONGEST_READ = 100  #: bytes
 

@@ -17,8 +17,6 @@ from vsync.runtime.seeds.disk import Disk
 if TYPE_CHECKING:
     from vsync.testing.autopilot.host import Host
 
-__all__ = ["HostDisk", "NodeFiles", "NodeFolder", "SimDisk", "StatedCase", "identities"]
-
 
 class StatedCase(Exception):
     """What the guarantees leave to the operator has happened, so nothing more can be judged."""

@@ -18,8 +18,6 @@ from vsync.testing.simulator.host import SESSION
 from vsync.testing.simulator.options import SECOND
 from vsync.testing.violation import Violation
 
-__all__ = ["Endings"]
-
 _PATIENCE = 30 * SECOND
 _CALL = 8 * SECOND  #: for a view change, and a look of a supervisor that has just made a round
 _LOOK = SECOND // 4

@@ -16,8 +16,6 @@ from vsync.testing.autopilot.tasks import Process, Task, Thread
 from vsync.testing.autopilot.world import World
 from vsync.testing.simulator.options import SECOND
 
-__all__ = ["Faults"]
-
 _PORT = 7410
 _HANDOVER_STEPS = 4
 _AT_STEP = 0.1  #: the chance that the next fault comes early, to meet a durable step of some host

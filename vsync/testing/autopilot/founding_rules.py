@@ -15,8 +15,6 @@ from vsync.management.autopilot.seeker import Pledge
 from vsync.testing.autopilot.disk import SimDisk
 from vsync.testing.violation import Violation
 
-__all__ = ["FoundingRules", "Round", "Witnessed"]
-
 
 class Witnessed(NamedTuple):
     """The host behind a seed, at the moment of its answer."""

@@ -23,8 +23,6 @@ from vsync.testing.simulator.options import SECOND
 from vsync.testing.violation import Violation
 from vsync.transport.cluster_key import ClusterKey
 
-__all__ = ["Host"]
-
 _SITE = Site(CLUSTER, TRANSPORT)
 _NAME, _NO_NAME = "seeds.invalid:7410", "none.invalid:7410"  #: the second one stands for an empty list
 _CALLED = 60 * SECOND

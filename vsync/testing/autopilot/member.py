@@ -29,8 +29,6 @@ from vsync.transport.config import TransportConfig
 from vsync.transport.key_change import Keys
 from vsync.types import View
 
-__all__ = ["TRANSPORT", "SimMember"]
-
 TRANSPORT = TransportConfig()
 
 

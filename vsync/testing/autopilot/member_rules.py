@@ -22,7 +22,6 @@ from vsync.types import Member, View
 if TYPE_CHECKING:
     from vsync.testing.autopilot.ring import Daemon, Ring
 
-__all__ = ["Entry", "MemberRules"]
 
 _CLOCK_ERROR = 0.001  #: the share by which a node's clock may be fast
 

@@ -25,8 +25,6 @@ from vsync.testing.mutants import Change, Mutant
 from vsync.testing.simulator.options import SECOND
 from vsync.testing.tools.mutant_rates import print_rates
 
-__all__ = ["MUTANTS", "PlannedMutant", "broken_rule", "main"]
-
 _Options = dict[str, Any]
 
 

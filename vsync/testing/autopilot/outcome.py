@@ -11,8 +11,6 @@ from vsync.testing.autopilot.world import World
 from vsync.testing.simulator.options import SECOND
 from vsync.testing.violation import Violation
 
-__all__ = ["PATIENCE", "await_outcome", "can_vote"]
-
 PATIENCE = 60 * SECOND  #: a probation of the roll call and several removals fit into it
 _LOOK = SECOND // 4
 _DOUBT = 3 * SECOND  #: an excuse must last this long, because a change may still be in flight

@@ -7,8 +7,6 @@ from random import Random
 
 from vsync.testing.simulator.options import SECOND
 
-__all__ = ["MOST_HOSTS", "Plan", "draw"]
-
 MOST_HOSTS = 8
 _LONG_LEASE, _LONG_KEEP = (3 * SECOND, 10 * SECOND), (2 * SECOND, 13 * SECOND)
 _DECLARED = (*[()] * 8, (_LONG_LEASE,), (_LONG_KEEP,), (_LONG_LEASE, _LONG_KEEP), (_LONG_KEEP, _LONG_LEASE))

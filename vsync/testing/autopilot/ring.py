@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from vsync.testing.autopilot.host import Host
     from vsync.testing.autopilot.world import World
 
-__all__ = ["CLUSTER", "Daemon", "Ring"]
 
 CLUSTER = "sim"
 _DRIFT_PPM = 100

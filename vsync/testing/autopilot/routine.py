@@ -14,8 +14,6 @@ from vsync.testing.autopilot.world import World
 from vsync.testing.simulator.options import SECOND
 from vsync.testing.violation import Violation
 
-__all__ = ["Routine"]
-
 _ROLLED = 3  #: hosts in one rollout
 _LARGEST, _SMALLEST = 12, 3  #: hosts in a cluster that grows and shrinks
 

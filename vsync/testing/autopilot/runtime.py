@@ -22,7 +22,6 @@ from vsync.transport.cluster_key import ClusterKey
 if TYPE_CHECKING:
     from vsync.testing.autopilot.host import Host
 
-__all__ = ["SimPort", "SimRuntime"]
 
 _TIMEOUTS = 0.1  #: the share of failed calls that time out; if all did, a fault would meet few rounds
 #: A change needs several calls to each member, so it would hardly ever succeed if these were as bad as a seeker's.

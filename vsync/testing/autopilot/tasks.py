@@ -10,8 +10,6 @@ from vsync.errors import RequestFailed
 from vsync.ipc.reply import Signal
 from vsync.testing.simulator.scheduler import Scheduler
 
-__all__ = ["Killed", "Process", "Task", "Thread", "Wait"]
-
 _T = TypeVar("_T")
 Task = Generator[int, None, _T]
 _Flow = Task[_T] | Coroutine[Any, Any, _T]

@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from vsync.testing.autopilot.member_rules import Entry
     from vsync.testing.autopilot.ring import Daemon, Ring
 
-__all__ = ["VoteRules"]
 
 _PATIENCE = HANDOVER_MS * 999  #: in µs, on a clock that may be fast
 

@@ -23,7 +23,6 @@ from vsync.transport.key_change import Keys
 if TYPE_CHECKING:
     from vsync.testing.autopilot.host import Host
 
-__all__ = ["World"]
 
 _LINKS = LinkOptions(1_000, 4_000)
 

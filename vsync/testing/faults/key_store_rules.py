@@ -15,8 +15,6 @@ from vsync.testing.trace import Viewed
 from vsync.testing.violation import Violation
 from vsync.types import View
 
-__all__ = ["KeyStoreRules"]
-
 
 class KeyStoreRules:
     """Hears of each proposal, and of each primary view in force. No disk may be lost unless it is replaced."""

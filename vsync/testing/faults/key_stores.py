@@ -32,8 +32,6 @@ from vsync.testing.violation import Violation
 from vsync.transport.cluster_key import KEY_BYTES, ClusterKey
 from vsync.transport.key_change import Keys
 
-__all__ = ["KeyStores", "managed"]
-
 FIRST_RID = 1 << 21
 SPARE = 3  #: nodes more than at the beginning, at most
 

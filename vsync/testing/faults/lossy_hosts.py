@@ -6,8 +6,6 @@ from random import Random
 
 from vsync.testing.simulator.cluster import SimCluster
 
-__all__ = ["LossyHosts"]
-
 
 class LossyHosts:
     """Draws one such host after another until ``end``, beside all other faults and from its own random numbers."""

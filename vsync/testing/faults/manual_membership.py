@@ -16,8 +16,6 @@ from vsync.testing.simulator.options import Options
 from vsync.testing.simulator.plugin import Plugin
 from vsync.types import QuorumConfig
 
-__all__ = ["Words", "by_hand"]
-
 RID = 900_000_000
 
 

@@ -18,8 +18,6 @@ from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.simulator.plugin import Plugin
 
-__all__ = ["AddressChanges"]
-
 RID = 1 << 19
 
 

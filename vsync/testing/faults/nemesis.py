@@ -18,9 +18,6 @@ from vsync.testing.simulator.host import SimNode
 from vsync.testing.trace import Crashed
 from vsync.types import MAX_MESSAGE, RingId
 
-__all__ = ["Nemesis", "Traffic"]
-
-
 PIECES = (1.5, 2.0, 3.7, 5.0, 30.0)  #: packets that a large message takes: 30 are more than a visit may send
 SIZES = (150, 250, 400, 1_400, 9_000)  #: bytes that a narrow path lets through: of small packets or of large ones
 

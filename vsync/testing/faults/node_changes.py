@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from vsync.testing.simulator.cluster import SimCluster
     from vsync.testing.simulator.host import SimNode
 
-__all__ = ["NodeChanges"]
 
 SESSION = 1  #: of the operator at every node: the recorder's
 FIRST_RID = 1 << 20

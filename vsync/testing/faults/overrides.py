@@ -13,8 +13,6 @@ from random import Random
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SESSION
 
-__all__ = ["lose_the_majority"]
-
 PATIENCE_S = 60
 FIRST_RID = 1 << 21
 SUCCESSOR_PORTS = 8000  #: no successor starts, because the simulator has one host for each id

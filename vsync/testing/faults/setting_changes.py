@@ -17,8 +17,6 @@ from vsync.testing.simulator.options import other_leases
 from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.violation import Violation
 
-__all__ = ["SettingChanges"]
-
 
 class SettingChanges(Plugin):
     """Draws a change every ``interval`` µs on average, until the faults end."""

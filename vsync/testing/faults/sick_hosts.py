@@ -13,8 +13,6 @@ from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.simulator.sick_ports import PortFault
 from vsync.testing.trace import Noted
 
-__all__ = ["LONGEST_OUTAGE", "SickHosts"]
-
 Steps = Iterator[int]  #: yields how many µs it waits
 LONGEST_OUTAGE = 1.5  #: token timeouts
 #: Token timeouts for which a host is away, and for which it then works.

@@ -13,8 +13,6 @@ from random import Random
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.network import Link
 
-__all__ = ["Silences"]
-
 
 class Silences:
     """Draws one silence after another until ``end``, beside all other faults and from its own random numbers."""

@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from vsync.testing.simulator.cluster import SimCluster
     from vsync.testing.simulator.host import SimNode
 
-__all__ = ["SlowPaths"]
 
 TICK_US = 100_000  #: between two runs of the transports' timers
 CHANGE_US = 2 * SECOND  #: mean time between two changes of the delays

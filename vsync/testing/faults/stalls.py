@@ -7,8 +7,6 @@ from random import Random
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SimNode
 
-__all__ = ["SPREAD", "Stalls", "stall_majority"]
-
 SPREAD = 0.2  #: token timeouts within which the nodes pause, and within which they continue
 #: Ranges of lengths, in token timeouts: up to the token timeout, up to the lease, around the moment at which the
 #: other nodes give up, and beyond it.

@@ -10,8 +10,6 @@ from random import Random
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.plugin import Plugin
 
-__all__ = ["Upgrades"]
-
 
 class Upgrades(Plugin):
     """Upgrades a node every ``interval`` µs on average, until the faults end."""

@@ -11,8 +11,6 @@ from random import Random
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.plugin import Plugin
 
-__all__ = ["Divisions"]
-
 
 class Divisions(Plugin):
     """One fault at a time, each when the rings have formed. ``bursts`` make the programs act at once."""

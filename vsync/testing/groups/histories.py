@@ -12,8 +12,6 @@ from typing import NamedTuple
 from vsync.testing.violation import Violation
 from vsync.testing.wgl import NEVER, Call, Undecided, linearize
 
-__all__ = ["ABSENT", "Operation", "check_history", "generation_order"]
-
 ABSENT = 0  #: in place of a value; values are positive
 _ANY = -1  #: the value with which a generation begins that was resumed from an older copy
 

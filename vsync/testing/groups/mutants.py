@@ -28,8 +28,6 @@ from vsync.testing.groups.seeds import run_seed
 from vsync.testing.mutants import FIRST, Mutant
 from vsync.testing.tools.mutant_rates import print_rates
 
-__all__ = ["MUTANTS", "broken_rule", "main"]
-
 MUTANTS = (
     Mutant("parts give their transitional views one id", "CPG-G1",
         (Stream._transitional, "-{min(nodes)}", "")),

@@ -23,8 +23,6 @@ from typing import Any
 from vsync.client.events import Message, Process, View
 from vsync.testing.violation import Violation
 
-__all__ = ["GroupRules", "Reader", "payload"]
-
 _Ring = tuple[int, int]
 
 

@@ -13,8 +13,6 @@ from vsync.testing.simulator.plugin import Plugin
 if TYPE_CHECKING:
     from vsync.testing.simulator.host import SimNode
 
-__all__ = ["SessionsPlugin", "SimSession"]
-
 
 class SimSession(Channel):
     """A channel without a thread. ``groups`` has what it has joined."""

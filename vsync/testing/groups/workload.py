@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from vsync.testing.simulator.cluster import SimCluster
     from vsync.testing.simulator.host import SimNode
 
-__all__ = ["GroupPlugin"]
 
 FIRST_SESSION = 1_000  #: smaller numbers are of the recorder and of other plug-ins
 NAMES = ("red", "green", "blue")

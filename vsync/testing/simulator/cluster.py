@@ -34,8 +34,6 @@ from vsync.testing.violation import Violation
 from vsync.timing import Timing
 from vsync.types import ClusterConfig, Peer
 
-__all__ = ["SimCluster"]
-
 SECOND = 1_000_000
 
 

@@ -13,8 +13,6 @@ from vsync.testing.violation import Violation
 from vsync.types import INDEX_BITS
 from vsync.wire.frames import SAFE
 
-__all__ = ["check_confirmed"]
-
 
 def check_confirmed(reporter: Engine, position: int, engines: Iterable[Engine]) -> None:
     """Check that each member has the messages below ``position``, and that none waits behind a SAFE packet."""

@@ -10,8 +10,6 @@ from vsync.ring.roll_call.pace import pace_of
 if TYPE_CHECKING:
     from vsync.testing.simulator.cluster import SimCluster
 
-__all__ = ["Deadline"]
-
 
 class Deadline:
     """Ends ``span`` µs from now, or that long after the probation that a node is serving.

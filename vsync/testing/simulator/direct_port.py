@@ -14,7 +14,6 @@ from vsync.types import Peer
 if TYPE_CHECKING:
     from vsync.testing.simulator.host import SimNode
 
-__all__ = ["DATAGRAM", "KINDS", "DirectPort"]
 
 #: What begins with one of these is not a frame of the ring.
 DATAGRAM, _CONTROL, _PING, _PONG = KINDS = b"udp:", b"tcp:", b"ping", b"pong"

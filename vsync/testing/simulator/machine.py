@@ -14,7 +14,6 @@ from vsync.types import ClusterConfig
 if TYPE_CHECKING:
     from vsync.testing.simulator.cluster import SimCluster
 
-__all__ = ["SimMachine"]
 
 _START_SEQ = 50_000_000  # what the wall clock shows at the beginning of a run
 _TICK = 1_000  # µs per tick of the wall clock: less than a second, because simulated rings change so often

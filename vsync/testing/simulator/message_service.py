@@ -16,8 +16,6 @@ from vsync.service import Service
 from vsync.testing.trace import Delivered, Sent, Viewed, Withdrawn
 from vsync.types import Member, View
 
-__all__ = ["NOTE", "TAG", "MessageService"]
-
 TAG = 250  #: the recorder's tag in ordered payloads
 NOTE = "sim-trace"  #: name of the notes that carry trace events
 _HEADER = struct.Struct(">BIQQ")  # tag, node, incarnation, number

@@ -12,8 +12,6 @@ from random import Random
 from vsync.timing import Timing
 from vsync.types import QuorumConfig
 
-__all__ = ["LinkOptions", "Options", "draw", "other_leases", "quiet", "scaled"]
-
 SECOND = 1_000_000
 
 

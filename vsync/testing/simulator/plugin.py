@@ -12,8 +12,6 @@ if TYPE_CHECKING:
     from vsync.testing.simulator.cluster import SimCluster
     from vsync.testing.simulator.host import SimNode
 
-__all__ = ["Plugin", "no_plugins"]
-
 
 class Plugin:
     """Override what is needed. Every method may raise ``Violation``, and none may use a core directly.

@@ -32,8 +32,6 @@ from vsync.testing.trace import Trace
 from vsync.testing.violation import Violation
 from vsync.wire.frames import DATA, FORWARD
 
-__all__ = ["Measured", "Result", "run", "seldom_collected"]
-
 Measured = dict[str, tuple[int, int]]
 
 SECOND = 1_000_000

@@ -7,8 +7,6 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
-__all__ = ["Scheduler"]
-
 
 class Scheduler:
     """The only clock of a simulated world, in µs of *true* time, and the events to come.

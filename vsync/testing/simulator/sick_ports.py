@@ -9,8 +9,6 @@ from typing import NamedTuple
 
 from vsync.testing.simulator.scheduler import Scheduler
 
-__all__ = ["Link", "PortFault", "SickPorts"]
-
 Link = tuple[int, int]  #: from which node to which
 QUEUE = 50  #: frames that a link keeps while it repeats the first one
 QUICK_TRIES, DOUBLINGS = 5, 3  #: after so many tries, the time between two doubles so many times

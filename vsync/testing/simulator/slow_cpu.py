@@ -15,7 +15,6 @@ from vsync.core.outputs import Push, Reply
 if TYPE_CHECKING:
     from vsync.testing.simulator.host import SimNode
 
-__all__ = ["PAIR_US", "CpuOptions", "SlowCpu"]
 
 Input = Callable[[int], None]  #: takes the time
 

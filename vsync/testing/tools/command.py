@@ -14,8 +14,6 @@ from vsync.testing.tools.seeds import Plugins, bounds, counts, coverage, hunt
 from vsync.testing.tools.shrink import parse, shrink, spell
 from vsync.testing.tools.timeline import story
 
-__all__ = ["main"]
-
 
 def main(argv: Sequence[str] | None, prog: str, plugins: Plugins) -> int:
     """Run seeds. Return 0 if every rule held, 1 if one was broken, 2 for wrong arguments.

@@ -10,8 +10,6 @@ from functools import partial
 from vsync.testing.mutants import Mutant
 from vsync.testing.tools.spread import add_seed_options, spread
 
-__all__ = ["print_rates"]
-
 
 def print_rates(
     module: str,

@@ -32,8 +32,6 @@ from vsync.testing.trace import Delivered, Event, Noted, Started, Trace, Viewed
 from vsync.testing.violation import Violation
 from vsync.types import NO_RING, Member, QuorumResult, RingId, View, position
 
-__all__ = ["Divergence", "Rerun", "check_rules", "main", "rerun"]
-
 _NAMES = {kind: name for name, kind in recorder.INPUTS.items()}
 
 

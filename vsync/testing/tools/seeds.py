@@ -14,8 +14,6 @@ from vsync.testing.simulator.options import draw
 from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.simulator.run import Measured, run
 
-__all__ = ["STUCK", "Plugins", "Sum", "bounds", "counts", "coverage", "hunt"]
-
 Plugins = Callable[[int], Sequence[Plugin]]
 STUCK = "STUCK"  #: in place of a broken rule: the run does not end
 PATIENCE_S = 100.0  #: real time after which it is taken for one that does not

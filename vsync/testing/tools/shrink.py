@@ -16,8 +16,6 @@ from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.simulator.run import Result, run
 from vsync.types import QuorumConfig
 
-__all__ = ["parse", "shrink", "spell"]
-
 TRIES = 6  #: seeds for each step
 _OFF = (
     *("herd", "slow", "nested", "rumour", "mtu", "one_way", "pause", "leave", "partition", "crash", "lost_disk"),

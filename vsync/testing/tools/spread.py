@@ -10,8 +10,6 @@ from typing import NamedTuple, TypeVar
 
 from vsync.helpers.option_types import SEED, whole
 
-__all__ = ["add_seed_options", "spread"]
-
 R = TypeVar("R")
 
 

@@ -6,8 +6,6 @@ from collections.abc import Sequence
 
 from vsync.testing.trace import Delivered, Event, Frame, Sent, Trace
 
-__all__ = ["story"]
-
 
 def story(trace: Trace, nodes: int, lines: int = 60, frames: bool = False) -> list[str]:
     """Return the last ``lines`` lines of the trace. Deliveries of one node in a row share a line."""

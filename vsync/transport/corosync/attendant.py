@@ -9,8 +9,6 @@ from collections.abc import Callable
 from vsync.errors import TransportError
 from vsync.transport.corosync.library import Connection, NotAdmitted
 
-__all__ = ["NO_ANSWER", "Attendant"]
-
 RETRY_S = 0.2
 NOT_ADMITTED_S = 15.0  #: the pause doubles up to this while corosync refuses the user, as it logs each attempt
 TIMERS_S = 2.0  #: between two looks at corosync's timers, which change when it reloads its file

@@ -21,8 +21,6 @@ from vsync.transport.key_change import Keys
 from vsync.transport.udp_encryption import AuthenticationFailed, Decryptor, Encryptor, new_salt
 from vsync.wire.frames import pack
 
-__all__ = ["Envelopes"]
-
 CHALLENGE_US = 250_000  #: between two challenges to one node
 _ALL = 0
 _CHALLENGE, _ANSWER = b"V?", b"V!"

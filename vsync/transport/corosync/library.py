@@ -10,8 +10,6 @@ from typing import Any, NamedTuple
 
 from vsync.errors import TransportError
 
-__all__ = ["Connection", "Libraries", "NotAdmitted", "load"]
-
 OK, LIBRARY, TRY_AGAIN, ACCESS, EXIST = 1, 2, 6, 11, 14  # cs_error_t
 _DISPATCH_ALL, _DISPATCH_ONE_NONBLOCKING = 2, 4
 _AGREED = 2

@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-__all__ = ["Outbox"]
-
 WINDOW, WINDOW_BYTES = 64, 512 << 10  #: given to corosync, and not back yet
 WAITING, WAITING_BYTES = 256, 8 << 20
 STALE_US = 1_000_000  #: the ring has repeated an older frame, or does not need it any more

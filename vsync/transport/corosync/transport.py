@@ -32,8 +32,6 @@ from vsync.transport.redundant import BATCH, LINK_MAGIC, RedundantLinks
 from vsync.types import ClusterConfig, Peer
 from vsync.wire.frames import TOKEN
 
-__all__ = ["CorosyncTransport", "timer_advice"]
-
 PACKET_BYTES = 60_000
 LOOK_US = 200_000  #: between two looks at the connection
 RETRY_US = 5_000  #: after corosync had no room

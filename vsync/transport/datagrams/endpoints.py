@@ -13,8 +13,6 @@ from vsync.transport.address import Target
 from vsync.transport.datagrams.reader import DatagramReader
 from vsync.transport.datagrams.sockets import channel_address, open_listener, open_socket
 
-__all__ = ["Endpoint", "PeerPath", "choose_source", "open_own", "open_to_peer"]
-
 _CHANNELS = (0, 1)
 _BUFFER_BYTES = 1 << 16
 

@@ -15,8 +15,6 @@ from dataclasses import dataclass, field
 
 from vsync.errors import FrameError
 
-__all__ = ["MAX_BYTES", "PIECE_MAGIC", "Reassembler", "split"]
-
 PIECE_MAGIC = b"VLp"
 MAX_BYTES = 256 << 10  #: of a frame
 MAX_PIECES = 1024

@@ -10,8 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
-__all__ = ["DatagramReader"]
-
 SINGLE_READS = 16  #: turns with one read, between two turns that look for a backlog
 _T = TypeVar("_T")
 

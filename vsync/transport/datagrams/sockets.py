@@ -9,8 +9,6 @@ from typing import Any
 from vsync.node_list import parse_address
 from vsync.transport.address import Target, not_bound, target_of
 
-__all__ = ["BUFFER", "channel_address", "largest_datagram", "open_listener", "open_socket"]
-
 BUFFER = 8 << 20  #: of a data socket, if the system grants it
 DEFAULT_MTU = 1500
 _HEADERS = {socket.AF_INET: 28, socket.AF_INET6: 48}

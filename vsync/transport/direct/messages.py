@@ -17,11 +17,6 @@ from dataclasses import dataclass, field
 
 from vsync.errors import FrameError
 
-__all__ = [
-    "ANSWER_MAGIC", "OFFER_MAGIC", "PROBE_MAGIC", "Answer", "Offer", "decode_message", "decode_probe",
-    "encode_answer", "encode_knock", "encode_offer", "encode_probe",
-]  # fmt: skip
-
 OFFER_MAGIC, PROBE_MAGIC, ANSWER_MAGIC = b"VLo", b"VLq", b"VLa"
 _KNOCK = struct.Struct("!3sIQ")
 _OFFER = struct.Struct("!3sQIQ32s")

@@ -33,8 +33,6 @@ from vsync.transport.remote_peer import RemotePeer
 from vsync.transport.udp_encryption import OVERHEAD, AuthenticationFailed, Encryptor
 from vsync.wire.frames import TOKEN
 
-__all__ = ["DirectPaths"]
-
 _IP_HEADERS = 48
 _CHANNEL = b"\0"
 _YIELD_US = 2_000  # after a large frame, in addition to 1 µs for each of its bytes

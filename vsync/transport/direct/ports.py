@@ -12,8 +12,6 @@ from vsync.transport.address import Target
 from vsync.transport.datagrams.reader import DatagramReader
 from vsync.transport.datagrams.sockets import open_socket
 
-__all__ = ["LEAST_MTU", "Ports"]
-
 LEAST_MTU = 1280  #: of IPv6; nearly every IPv4 path carries it, too. No datagram of a direct path is larger
 RETRY_US = 2_000_000  #: between two attempts to bind a port
 _MAPPED = "::ffff:"  # prefix of an IPv4 address in an IPv6 socket

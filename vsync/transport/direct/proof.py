@@ -15,8 +15,6 @@ from __future__ import annotations
 from vsync.transport.direct.race import Races, ping_number
 from vsync.transport.link_monitor import NEVER
 
-__all__ = ["PathProof"]
-
 BUSY_PROBE_US = 200_000  #: between two probes of a path under load
 SLOW_PROBE_US = 2_000_000  #: the same if it carries only tokens, and at most if it is closed
 UNUSED_PROBE_US = 20_000_000  #: the same if it is open and unused; only the status depends on these probes

@@ -7,8 +7,6 @@ stalled host delays both, whereas a network that queues only UDP lets the ping w
 
 from __future__ import annotations
 
-__all__ = ["Races", "ping_number"]
-
 LAG_US = 10_000  #: a probe loses if its answer arrives so long after the ping's reply ...
 FACTOR = 3  #: ... and has taken so many times as long
 #: A slow path has recovered below this lag. It is less than half of ``LAG_US``, because answers take TCP while both

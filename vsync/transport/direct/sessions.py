@@ -17,8 +17,6 @@ from vsync.transport.cluster_key import KEY_BYTES, ClusterKey
 from vsync.transport.direct.messages import Offer
 from vsync.transport.udp_encryption import PROCESS_AT, Decryptor, Encryptor, new_salt
 
-__all__ = ["SENDER_AT", "SESSION_AT", "Sessions"]
-
 OFFER_US = 50_000  #: at least, between two offers to a peer, because anyone can send a knock
 _SESSION = struct.Struct("!IQ")  # sender, number of the session
 SENDER_AT = slice(PROCESS_AT.start, PROCESS_AT.start + 4)

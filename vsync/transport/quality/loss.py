@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from collections import deque
 
-__all__ = ["LossMeter"]
-
 SAMPLES = 10  #: that are remembered; one is taken each second
 REPEATED = 3  #: of them must have a loss. An outage is in one sample, however long it was
 NOTABLE = 10  #: per mille; less counts as no loss

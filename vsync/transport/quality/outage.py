@@ -18,8 +18,6 @@ import socket
 from vsync.transport.address import Target
 from vsync.transport.link_monitor import NEVER
 
-__all__ = ["OutageWatch"]
-
 ATTEMPT_US = 20_000  #: an attempt may take this long, plus two round trips
 FAILURES = 5  #: attempts in a row that show an outage; a lossy or narrow path keeps its connection
 LONGEST_US = 5_000_000  #: after this time the peer is left to the reconnects of libzmq

@@ -12,8 +12,6 @@ then ``avoided`` until it has carried several large probes in a row, and twice a
 
 from __future__ import annotations
 
-__all__ = ["SizeProbe"]
-
 GOOD_US = 10_000_000  #: from an answered large probe to the next one
 SLOW_US = 5_000_000  #: between two rounds after ``QUICK`` of them
 QUICK = 8

@@ -9,8 +9,6 @@ from collections.abc import Iterator
 
 from vsync.transport.address import Target
 
-__all__ = ["TcpConnection"]
-
 RETRANSMIT_US = 50_000  #: the least timeout, instead of 200 ms. A receiver may delay its acknowledgement by 40 ms
 _THIN_LINEAR_TIMEOUTS = 16  # do not double the timeout while few packets are under way
 _UNMEASURED = 0xFFFFFFFF

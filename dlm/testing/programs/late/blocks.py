@@ -19,8 +19,6 @@ from dlm.testing.programs.process import SECOND
 from dlm.types.locks import Mode
 from vsync.testing.violation import Violation
 
-__all__ = ["Working"]
-
 
 class _End(NamedTuple):
     """How things stood when the work returned."""

@@ -16,8 +16,6 @@ from dlm.testing.programs.process import SECOND
 from dlm.types.locks import Mode
 from vsync.testing.violation import Violation
 
-__all__ = ["Outlasting"]
-
 _MODES = (Mode.EX, Mode.EX, Mode.EX, Mode.PW, Mode.PR, Mode.PR, Mode.CR, Mode.NL)
 _LAST_LEASES = 6  #: A task lingers for so long after the last outage, at most.
 

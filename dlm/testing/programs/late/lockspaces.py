@@ -13,8 +13,6 @@ from dlm.testing.programs.door import Door
 from dlm.testing.programs.incidents import NEVER
 from vsync.types import NO_RING
 
-__all__ = ["LockspaceRecord"]
-
 
 class LockspaceRecord:
     """The lockspaces of one run, by name."""

@@ -6,8 +6,6 @@ from dataclasses import dataclass
 
 from dlm.session.core import states
 
-__all__ = ["DRIFT", "Looks"]
-
 DRIFT = 0.97  #: Of a time that another clock measures.
 
 

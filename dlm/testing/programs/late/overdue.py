@@ -28,8 +28,6 @@ from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.violation import Violation
 
-__all__ = ["OverdueRule"]
-
 SAMPLES_PER_LEASE = 8
 DRIFT = 1.03  #: Of a time that a node measures.
 

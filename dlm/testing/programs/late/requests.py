@@ -14,8 +14,6 @@ from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SimNode
 from vsync.testing.simulator.plugin import Plugin
 
-__all__ = ["Request", "Requests", "yields"]
-
 SAMPLES_PER_LEASE = 4
 
 

@@ -14,8 +14,6 @@ from dlm.testing.programs.program import Program
 from dlm.types.locks import Mode
 from vsync.testing.violation import Violation
 
-__all__ = ["Storing"]
-
 
 class Storing(Outlasting):
     """The library has to decide whether it still wants its lock."""

@@ -35,8 +35,6 @@ from vsync.testing.simulator.host import SimNode
 from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.violation import Violation
 
-__all__ = ["FORGETTING_LEASES", "SuspensionRules"]
-
 SAMPLES_PER_LEASE = 4
 NOTICE_LEASES = 3  #: A remote program may need this long to give up a silent node.
 FORGETTING_LEASES = 1.5  #: The library may need this long to notice a return, and then the end of the time.

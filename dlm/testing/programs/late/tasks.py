@@ -16,8 +16,6 @@ from dlm.testing.programs.program import Program
 from dlm.testing.simulated_clients import join_name
 from dlm.types.locks import Mode
 
-__all__ = ["VISITS", "Judges", "Once", "Visitor"]
-
 #: Each is the end of the name of a method of ``Visitor``.
 VISITS = ("try", "try", "try", "wait", "wait", "look", "look", "break", "release_space")
 

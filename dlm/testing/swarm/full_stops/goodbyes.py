@@ -21,8 +21,6 @@ from vsync.testing.trace import Noted, Viewed
 from vsync.testing.violation import Violation
 from vsync.types import NO_RING, RingId
 
-__all__ = ["WAIT_KEEP_TIMES", "GoodbyeRule"]
-
 WAIT_KEEP_TIMES = 3  #: how long a restored table waits for goodbyes, with the short keep times of the simulator
 _IN_TIME = 0.9  # of that wait
 

@@ -26,8 +26,6 @@ from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.violation import Violation
 
-__all__ = ["FullStop"]
-
 #: Healthy programs are ready within a lease, and holders that cannot keep their locks get another one.
 STOP_LIMIT = 3 * LEASE
 #: A node waits one lease for the quorum. By then the leases of its clients have expired too.

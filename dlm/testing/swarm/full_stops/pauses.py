@@ -19,8 +19,6 @@ from vsync.testing.trace import Noted, Viewed
 from vsync.testing.violation import Violation
 from vsync.types import Member
 
-__all__ = ["PauseRule"]
-
 _VERBS = ("lock", "lock_all", "move_turn")
 
 

@@ -25,8 +25,6 @@ from vsync.testing.trace import Noted, Started, Viewed
 from vsync.testing.violation import Violation
 from vsync.types import RingId, View
 
-__all__ = ["FILE", "FullStopRules"]
-
 FILE = "dlm"  #: the key of the saved table in ``SimMachine.saved``
 
 

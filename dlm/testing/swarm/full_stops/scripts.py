@@ -6,8 +6,6 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Any
 
-__all__ = ["Script", "draw_script", "with_rare_parts"]
-
 _NODES = (1, 1, 2, 2, 3, 3, 3, 3, 3, 3, 3, 5)
 _ORDERS = ("together", "together", "close", "close", "spread", "one_by_one")
 _BEFORE = ("crash_all", "crash_all", "crash_one", "break", "force", "restart_one", "stall_one", "older_file")

@@ -30,8 +30,6 @@ from vsync.testing.simulator.host import SimNode
 from vsync.testing.trace import Noted
 from vsync.testing.violation import Violation
 
-__all__ = ["Bursts"]
-
 FAIR_US = SECOND
 #: Of ``Overload.capacity``, under a steady load with timeouts. Frames leave about 70 % of it without overload.
 LEAST_SHARE = 0.4

@@ -19,8 +19,6 @@ from dlm.testing.programs.program import Program
 from dlm.testing.swarm.overload.scripts import SECOND
 from vsync.testing.violation import Violation
 
-__all__ = ["GREEDY", "HOT", "Greedy", "Worker"]
-
 GREEDY = b"greedy"  #: the beginning of the names that one call uses
 HOT = b"hot"  #: the name of all waiters
 TIMEOUT_S = 1.0

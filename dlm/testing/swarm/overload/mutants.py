@@ -13,8 +13,6 @@ from vsync.core.admission import Admission
 from vsync.core.core import Core
 from vsync.testing.mutants import FIRST, Mutant
 
-__all__ = ["OF_OVERLOAD"]
-
 OF_OVERLOAD = (
     # the node
     Mutant("overload: a node takes on every request", "CALM",

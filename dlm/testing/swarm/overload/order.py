@@ -16,8 +16,6 @@ from vsync.service import Service
 from vsync.testing.simulator.host import SimNode
 from vsync.testing.violation import Violation
 
-__all__ = ["NEW_LOCKS", "OrderRules"]
-
 NEW_LOCKS = frozenset({"lock", "lock_all"})
 
 

@@ -13,8 +13,6 @@ from vsync.core import admission
 from vsync.ring.ordering import forwarding
 from vsync.testing.simulator.slow_cpu import PAIR_US, CpuOptions
 
-__all__ = ["FAST", "NODES", "SCALE", "SCALED", "SECOND", "Overload", "draw_overload_script"]
-
 SECOND = 1_000_000
 NODES = (1, 2, 3)
 SCALE = 4  #: A simulated request stands for so many real ones. Costs are multiplied by it, and counts divided.

@@ -9,8 +9,6 @@ from dlm.testing.programs.plugin import Programs
 from vsync.testing.simulator.host import SimNode
 from vsync.testing.simulator.plugin import Plugin
 
-__all__ = ["Waits"]
-
 
 class Waits(Plugin):
     """It counts each state when it begins."""

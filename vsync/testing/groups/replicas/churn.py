@@ -8,8 +8,6 @@ from vsync.testing.groups.replicas.workload import ReplicaPlugin
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.plugin import Plugin
 
-__all__ = ["Churn"]
-
 CHAINED_WRITES = 6  #: in a burst, each answer is followed by another write, up to this many
 
 

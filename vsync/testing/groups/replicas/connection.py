@@ -14,8 +14,6 @@ from vsync.testing.groups.sessions import SimSession
 if TYPE_CHECKING:
     from vsync.testing.groups.replicas.program import Program
 
-__all__ = ["Connection", "SimRedial"]
-
 
 class Connection(SimSession):
     """A session whose frames wait, as in a socket, until the program reads them."""

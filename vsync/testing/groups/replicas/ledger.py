@@ -32,8 +32,6 @@ from vsync.types import RingId
 if TYPE_CHECKING:
     from vsync.testing.groups.replicas.program import Program, Request
 
-__all__ = ["Ledger"]
-
 
 @dataclass
 class _Generation:

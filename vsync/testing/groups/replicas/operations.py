@@ -15,8 +15,6 @@ from vsync.testing.simulator.host import SimNode
 from vsync.testing.simulator.plugin import Plugin
 from vsync.types import ClusterConfig
 
-__all__ = ["Operations"]
-
 Steps = Iterator[int]  #: an operation yields the µs until its next step
 
 

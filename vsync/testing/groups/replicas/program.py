@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from vsync.testing.groups.replicas.workload import ReplicaPlugin
     from vsync.testing.simulator.host import SimNode
 
-__all__ = ["Habits", "Program", "Request"]
-
 
 @dataclass(frozen=True)
 class Habits:

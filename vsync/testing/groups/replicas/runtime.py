@@ -15,7 +15,6 @@ from vsync.testing.simulator.scheduler import Scheduler
 if TYPE_CHECKING:
     from vsync.testing.groups.replicas.program import Program
 
-__all__ = ["SECOND", "Cancelled", "SimRuntime", "Task"]
 
 SECOND = 1_000_000
 

@@ -10,8 +10,6 @@ from typing import NamedTuple
 
 from vsync.replication.entries import CLEAR, MISSING, Entries, Key, change, change_if, changes
 
-__all__ = ["Log", "Rejected", "Write"]
-
 KEYS = 3
 VERBS = ("set", "compare_and_set", "update", "delete", "set", "compare_and_set", "clear")
 

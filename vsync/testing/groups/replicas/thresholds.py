@@ -11,8 +11,6 @@ from vsync.replication import outbox, recovery, transfer
 from vsync.replication.driver import flows
 from vsync.services.groups import clients, last_claims, restarts
 
-__all__ = ["thresholds"]
-
 
 @contextmanager
 def thresholds(seed: int, token_s: float, short_timers: bool) -> Iterator[None]:

@@ -26,8 +26,6 @@ from vsync.testing.simulator.host import SimNode
 from vsync.testing.violation import Violation
 from vsync.types import RingId
 
-__all__ = ["ReplicaPlugin"]
-
 FIRST_SESSIONS = {"north": 500_000, "south": 600_000}  #: by the name of the state
 CALM_S = 60  #: for stalls, closes, and transfers that are tried again
 

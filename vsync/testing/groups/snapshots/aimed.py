@@ -15,8 +15,6 @@ from vsync.testing.groups.snapshots.world import SnapshotWorld
 from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.violation import Violation
 
-__all__ = ["AimedStops"]
-
 
 class AimedStops(Stops):
     """The seed draws one such sequence, which then makes up half of the operations."""

@@ -24,8 +24,6 @@ from vsync.testing.violation import Violation
 if TYPE_CHECKING:
     from vsync.testing.groups.snapshots.world import SavingProgram
 
-__all__ = ["SnapshotLedger"]
-
 
 class SnapshotLedger(Ledger):
     """The rules of ``Ledger`` for planned operations assume that nothing is saved, so these replace them."""

@@ -25,8 +25,6 @@ from vsync.testing.groups.snapshots.seeds import run_seed
 from vsync.testing.mutants import FIRST, Mutant
 from vsync.testing.tools.mutant_rates import print_rates
 
-__all__ = ["MUTANTS", "broken_rule", "main"]
-
 MUTANTS = (
     Mutant("a used snapshot continues", "SNAP-PROOF",
         (Origin.accepts_proof, 'self.verdict != "used" and ', "")),

@@ -27,8 +27,6 @@ from vsync.testing.simulator.run import run
 from vsync.testing.tools.spread import Outcome, add_seed_options, print_outcomes, spread
 from vsync.timing import Timing
 
-__all__ = ["main", "run_seed"]
-
 PROG = "python -m vsync.testing.groups.snapshots"
 AIMED = (6, 7)  #: seeds that end in these digits also play one of the rare sequences
 WORKERS = 10  #: in seeds with this remainder of 20, the programs share a directory

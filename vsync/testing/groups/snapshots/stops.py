@@ -14,8 +14,6 @@ from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SimNode
 from vsync.testing.violation import Violation
 
-__all__ = ["Stops"]
-
 KILL_AFTER = 8 * SECOND  #: a supervisor's patience, with a margin
 RETURN_WITHIN = 8 * SECOND  #: for the state, once its nodes and programs run
 

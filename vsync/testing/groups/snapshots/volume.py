@@ -13,8 +13,6 @@ from typing import Any, BinaryIO, cast
 
 from vsync.replication.snapshot.disk import Disk
 
-__all__ = ["PATH", "Crash", "Directory", "Volume", "is_complete", "is_marked"]
-
 PATH = "/volume/snapshot"
 _MARK = slice(25, 29)
 

@@ -7,8 +7,6 @@ from vsync.testing.groups.snapshots.stops import KILL_AFTER, Stops
 from vsync.testing.groups.snapshots.volume import Directory
 from vsync.testing.groups.snapshots.world import Instance, SnapshotWorld
 
-__all__ = ["WorkerStops"]
-
 
 class WorkerStops(Stops):
     """Only for planned seeds, so the state must continue after every operation."""

@@ -20,8 +20,6 @@ from vsync.testing.groups.snapshots.volume import PATH, Crash, Directory, Volume
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SimNode
 
-__all__ = ["Instance", "Saved", "SavingProgram", "SnapshotWorld"]
-
 LAST_SAVES_S = 4  #: enough for a leave, and for marking and saving on the slowest disk
 _CHECKSUM = slice(-32, None)
 

@@ -11,8 +11,6 @@ from typing import Any
 from vsync.client.events import Message, Process, View
 from vsync.testing.groups.histories import Operation
 
-__all__ = ["Notes", "NotesWriter"]
-
 
 class NotesWriter:
     """Any thread may write."""

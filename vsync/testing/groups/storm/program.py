@@ -25,8 +25,6 @@ from vsync.testing.groups.histories import ABSENT, Operation
 from vsync.testing.groups.rules import payload
 from vsync.testing.groups.storm.notes import NotesWriter
 
-__all__ = ["NAME", "main", "now"]
-
 NAME = "storm"
 CALLERS = 2
 PAUSE_S = 0.06  #: between two calls or sends, on average

@@ -27,8 +27,6 @@ from vsync.testing.network_namespaces import NetnsCluster, missing
 from vsync.testing.violation import Violation
 from vsync.transport.config import TRANSPORTS
 
-__all__ = ["FAULTS", "Storm", "judge", "main"]
-
 NODES = 5
 EMBEDDED = ("d", "e")
 FAULTS = ("cut", "kill", "leave", "pause", "kill program", "pause program")
