@@ -27,13 +27,16 @@ from vsync.testing.tools.command import main as simulator
 
 ROOT = Path(__file__).parents[2]
 ODD = ["nan", "-inf", "1e30", str(10**30), str(-(10**30)), "-" + "9" * 5000, "10^30", ""]
-INTERNAL = {"dlm.testing.storm.client"}  # started by a storm, with values that it has checked
+INTERNAL = {
+    "dlm.testing.storm.client",  # started by a storm, with values that it has checked
+    "vsync.testing.tools.mutant_rates",  # no command; those that call it are checked
+}
 ENTRY = {"vsync.testing.tools.command": ("vsync.testing", None)}  # further arguments of ``main``
 WITH_ARGPARSE = sorted(
     ".".join(path.relative_to(ROOT).with_suffix("").parts)
     for package in ("vsync", "dlm")
     for path in (ROOT / package).rglob("*.py")
-    if "ArgumentParser(" in path.read_text()
+    if re.search(r"(ArgumentParser|print_rates)\(", path.read_text())
 )
 
 
