@@ -12,7 +12,7 @@ import traceback
 from pathlib import Path
 
 from tests.machines.rig import MISSING, Rig
-from tests.released.cluster import LAST
+from tests.released.cluster import LAST, version_of
 from tests.trial.control_group import control_group
 from tests.trial.monitor import Monitor, say
 from tests.trial.operations import REPEATED, upgrade
@@ -61,11 +61,11 @@ def print_summary(verdict, minutes):
     print(f"{'FAILED' if verdict.violations else 'PASSED'} after {minutes:.1f} minutes")
 
 
-def group_for_holders(stack):
+def group_for(stack, programs):
     try:
         return stack.enter_context(control_group())
     except OSError as error:
-        say(f"WARNING: the holders have no control group, so they may starve the daemons: {error}")
+        say(f"WARNING: the {programs} have no control group, so they may starve the daemons: {error}")
         return None
 
 
@@ -81,13 +81,14 @@ def main():
         parser.error(f"the trial needs network namespaces: {MISSING}")
     began, deadline = time.monotonic(), Deadline(arguments.minutes)
     directory = Path(tempfile.mkdtemp(prefix="trial-"))
-    say(f"seed {arguments.seed}, starting from {LAST.name}, logs in {directory}")
+    say(f"seed {arguments.seed}, starting from release {version_of(LAST)}, logs in {directory}")
     with contextlib.ExitStack() as stack:
-        group = group_for_holders(stack)  # first, so that it is removed after the rig has killed the holders
+        # First, so that they are removed after the rig has killed their members.
+        holders_group, greedy_group = group_for(stack, "holders"), group_for(stack, "greedy processes")
         rig, monitor = stack.enter_context(Rig()), stack.enter_context(Monitor(directory))
-        site = Site(rig, directory, monitor)
+        site = Site(rig, directory, monitor, greedy_group)
         try:
-            site.create(group)
+            site.create(holders_group)
             operate(site, operations, random.Random(arguments.seed), deadline)
         except Exception as error:  # noqa: BLE001 - the summary reports it
             traceback.print_exc()

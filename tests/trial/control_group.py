@@ -1,4 +1,4 @@
-"""A control group in which many processes together get at most as much CPU time as one daemon."""
+"""Control groups whose members together have the weight of one daemon, and a limit on their CPU time."""
 
 import contextlib
 import re
@@ -15,7 +15,7 @@ REMOVER = 'cat; for _ in $(seq 600); do rmdir "$0" 2> /dev/null && exit; sleep 0
 
 
 @contextlib.contextmanager
-def control_group():
+def control_group(cpus=1):
     """Yield the file with which a process joins the group. All members must exit before the block ends.
 
     Raises ``OSError`` without root or without the ``cpu`` controller of cgroup version 1.
@@ -26,5 +26,19 @@ def control_group():
     group = Path(tempfile.mkdtemp(prefix="vsync-trial-", dir=CONTROLLER / own[1]))
     with subprocess.Popen(["sh", "-c", REMOVER, group], stdin=subprocess.PIPE, start_new_session=True):
         (group / "cpu.shares").write_text(str(SHARES))
-        (group / "cpu.cfs_quota_us").write_text((group / "cpu.cfs_period_us").read_text())  # one CPU
+        period_us = int((group / "cpu.cfs_period_us").read_text())
+        (group / "cpu.cfs_quota_us").write_text(str(round(cpus * period_us)))
         yield group / "cgroup.procs"
+
+
+@contextlib.contextmanager
+def cpu_limit(pid, cpus):
+    """Limit a running process during the block, as a container's limit does. The process may exit meanwhile."""
+    with control_group(cpus) as members:
+        members.write_text(str(pid))
+        try:
+            yield
+        finally:
+            for member in members.read_text().split():
+                with contextlib.suppress(ProcessLookupError):
+                    (members.parent.parent / members.name).write_text(member)

@@ -11,6 +11,8 @@ import time
 import vsync
 from tests.machines.incidents import wait_for_members
 from tests.machines.rig import COMMAND_S, at_once, eventually
+from tests.released.cluster import LAST, version_of
+from tests.trial.control_group import cpu_limit
 from tests.trial.monitor import say
 from tests.trial.verdict import OUTAGE, RESTART, STALL
 
@@ -19,13 +21,15 @@ STALL_S = (3, 5)  #: longer than the lease, and shorter than the keep time
 SHORT_STALL_S = (0.3, 3)  #: from less than ``token_ms`` to more than the lease
 SHORT_STALLS = 3
 OUTAGE_S = 60
+OVERLOAD_S = 30
+OVERLOADED_CPUS = 0.15  #: for each daemon; the guarantee of isolation needs at least 0.1
 DOWN_S = 2  #: in a restart of all nodes; longer than a daemon with its own CPU needs for its imports
 REMOVE_AFTER_S = 15
 
 
 def upgrade(site, chance):
     for host in chance.sample(site.hosts, len(site.hosts)):
-        assert vsync.__version__ not in _started_versions(host), f"{host} does not run the last release"
+        assert set(_started_versions(host)) == {version_of(LAST)}, f"{host} does not run the last release"
         site.install_current_code(host)
         _restart(site, host)
         assert vsync.__version__ in _started_versions(host), f"{host} does not run the current code"
@@ -47,6 +51,44 @@ def _restart(site, host):
         host.kill_daemon(signal.SIGTERM)
         site.start_daemon(host)
         host.must("vsync status --wait 60")
+
+
+def overload(site, chance):
+    """Like every repeated operation, it follows the upgrade, so all nodes isolate their users."""
+
+    def views():
+        return [host.answer()["view"]["id"] for host in site.hosts]
+
+    before = views()
+    with _limited_daemons(site), site.overloading(chance):
+        time.sleep(OVERLOAD_S)
+    if (after := views()) != before:
+        site.violation("view change", f"an overload has changed the views from {before} to {after}")
+
+
+def overloaded_restart(site, chance):
+    """Failures do not overlap with an overload, because the guarantee for a healthy majority needs a fast ring."""
+    with _limited_daemons(site) as limit, site.overloading(chance):
+        for host in chance.sample(site.hosts, len(site.hosts)):
+            _restart(site, host)
+            limit(host)
+
+
+@contextlib.contextmanager
+def _limited_daemons(site):
+    """Yield a function that also limits the new daemon of a host.
+
+    Unlimited daemons on a shared machine grant as many locks as the remaining CPU time can request.
+    """
+    with contextlib.ExitStack() as limits:
+
+        def limit(host):
+            if site.greedy_group:  # otherwise this machine has no control groups
+                limits.enter_context(cpu_limit(_daemon_pid(host), OVERLOADED_CPUS))
+
+        for host in site.hosts:
+            limit(host)
+        yield limit
 
 
 def full_restart(site, chance):
@@ -201,6 +243,8 @@ def lossy_host(site, chance):
 
 REPEATED = (
     rolling_restart,
+    overload,
+    overloaded_restart,
     full_restart,
     outage,
     crash,

@@ -9,6 +9,7 @@ PERIOD_S = 20  #: of the periodic job; longer than a failed holder can block its
 REMOTE = "remote"  #: the host of the remote programs
 DICTIONARY = "dictionary"
 UNCONTENDED = "uncontended"  #: the lockspace of the locks that have no rival, and the prefix of their names
+GREEDY = "greedy"  #: the task of the greedy program, and the prefix of its names
 OPERATOR = "operator"
 RECORDS = "records.jsonl"
 

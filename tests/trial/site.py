@@ -7,19 +7,24 @@ import math
 import os
 import shlex
 import shutil
+import subprocess
 import sys
 import time
 
 from tests.machines.rig import COMMAND_S, PRIORITIZE, ROOT, eventually
 from tests.released.cluster import LAST, Package
 from tests.trial.monitor import say
-from tests.trial.records import DICTIONARY, OPERATOR, REMOTE, UNCONTENDED, Recorder
+from tests.trial.records import DICTIONARY, GREEDY, OPERATOR, REMOTE, UNCONTENDED, Recorder
 from tests.trial.storm import Storm
+from tests.trial.verdict import CALMING_S, HANG_S
 
 NAMES = "abcde"
 REMOTE_PLACES = ("remote1", "remote2")
 LIBRARIES = ("old", "new")
 HOLDERS = [f"holder-{number}" for number in range(100)]
+#: By library, because the last release's library could starve other programs of the same user.
+GREEDY_USERS = {"old": 54_321, "new": 54_322}
+CALM_WATCH_S = 5  #: for how long the greedy program must show that it has recovered
 TURN_S = 0.3
 RIVAL_S = 2
 RECOVERY_S = 120  #: includes the longest probation
@@ -34,12 +39,13 @@ class Site:
     rival.
     """
 
-    def __init__(self, rig, directory, monitor):
+    def __init__(self, rig, directory, monitor, greedy_group):
         self.rig, self.directory, self._monitor = rig, directory, monitor
         self.record = Recorder(directory, OPERATOR)
         self.storm = None
+        self.greedy_group, self._overloads = greedy_group, 0
         self._old = Package.install(LAST, directory / LAST.name)
-        self._key = rig.folder / "trial.key"
+        self._greedy_urls = {}  # by library: for a remote client
         self._programs = {}  # by name: the machine
         self._hosts = {}  # by place: the current machine
         #: For a new host. The URL of the remote programs never changes, so it should list only one unused address.
@@ -62,9 +68,11 @@ class Site:
         for host in self.hosts:
             host.prioritize_daemon()
         self.wait_for_cluster()
-        first.must("vsync clients add trial --user nobody")
-        shutil.move(first.disk / "trial.key", self._key)
-        remote.env["VSYNC_URL"] = f"vsync://{','.join(host.address for host in self.hosts)}?key={self._key}"
+        remote.env["VSYNC_URL"] = self._add_client("trial", "nobody")
+        for library, user in GREEDY_USERS.items():
+            self._greedy_urls[library] = self._add_client(f"{GREEDY}-{library}", user)
+        for directory in (self.rig.folder, self.directory):
+            directory.chmod(0o711)  # the greedy users must reach the sockets and the last release's library
         for host in self.hosts:
             self._start_programs(host, host.name)
         for place in REMOTE_PLACES:
@@ -76,6 +84,13 @@ class Site:
         self._start_program(remote, "rival", "new", wanted | dict.fromkeys(HOLDERS, RIVAL_S))
         self.wait_for_programs()
         self.record("", "created")
+
+    def _add_client(self, name, user):
+        """Return the URL for a remote client of this user."""
+        first, key = self.hosts[0], self.rig.folder / f"{name}.key"
+        first.must(f"vsync clients add {name} --user {user}")
+        shutil.move(first.disk / key.name, key)
+        return f"vsync://{','.join(host.address for host in self.hosts)}?key={key}"
 
     def install_current_code(self, host):
         for package in ("vsync", "dlm"):
@@ -185,6 +200,46 @@ class Site:
         self.count("grants to storm clients", verdict.grants)
         for problem in verdict.problems:
             self.violation(f"storm, {problem.rule}", problem.text)
+
+    @contextlib.contextmanager
+    def overloading(self, chance):
+        """Let a local and a remote greedy process with each library burst during the block, and then calm down."""
+        self._overloads += 1
+        processes = {}
+        for library, host in zip(LIBRARIES, chance.sample(self.hosts, 2), strict=True):
+            for machine in (host, self.rig[REMOTE]):
+                name = f"{GREEDY}{self._overloads}-{machine.name}-{library}"
+                processes[name] = self._start_greedy(machine, name, library)
+
+        def switch(event):
+            say(f"  the greedy program is {event}")
+            self.record("", event)
+            for process in processes.values():
+                print(file=process.stdin, flush=True)
+
+        self.wait_for_programs()
+        switch("bursting")
+        yield
+        switch("calming")
+        time.sleep(CALMING_S + CALM_WATCH_S)
+        self.wait_for_programs()
+        for process in processes.values():
+            process.stdin.close()
+        eventually(lambda: all(process.poll() is not None for process in processes.values()), HANG_S)
+        for name, process in processes.items():
+            assert process.poll() == 0, f"{name} hangs or has failed"
+            self.record("", "killed", name=name)
+
+    def _start_greedy(self, machine, name, library):
+        """Its control group is not that of the holders, because it would take their CPU time."""
+        is_old, is_remote = library == "old", machine.name == REMOTE
+        self.record("", "started", name=name, host=machine.name, is_old=is_old, tasks=[GREEDY])
+        url, user = (self._greedy_urls[library], None) if is_remote else (machine.url, GREEDY_USERS[library])
+        arguments = json.dumps([str(self.directory), name, is_old, user])
+        command = shlex.join([f"VSYNC_URL={url}", sys.executable, "-m", "tests.trial.greedy", arguments])
+        share = f"echo 0 > {shlex.quote(str(self.greedy_group))} && " if self.greedy_group else ""
+        line = f"{share}exec env {self._variables(library)} {command} > {self.directory / name}.log 2>&1"
+        return machine.spawn(line, stdin=subprocess.PIPE)
 
     # Operations
 

@@ -4,8 +4,8 @@ import io
 
 import pytest
 
-from tests.trial.records import DICTIONARY, OPERATOR, PERIOD_S, REMOTE, UNCONTENDED, Record, new_records
-from tests.trial.verdict import HANG_S, OUTAGE, RESTART, STALL, Verdict
+from tests.trial.records import DICTIONARY, GREEDY, OPERATOR, PERIOD_S, REMOTE, UNCONTENDED, Record, new_records
+from tests.trial.verdict import CALMING_S, HANG_S, OUTAGE, RESTART, STALL, Verdict
 
 HOSTS = {"a": "a", "old": "a", "b": "b", "far": REMOTE}  #: by program
 
@@ -163,6 +163,66 @@ def test_a_read_must_see_the_writes_that_were_confirmed_before_it_began():
     assert judged(write, read({"a": 6}, 6)).violations == {"lost write": 1}
     assert judged(write, read({}, 6)).violations == {"lost write": 1}
     assert judged(read({}, 1), read({}, 2, "second")).violations == {"lost state": 1}
+
+
+BURST = (
+    operator("started", name="greedy-old", host="a", is_old=True, tasks=[GREEDY]),
+    operator("started", name="greedy-new", host=REMOTE, is_old=False, tasks=[GREEDY]),
+    operator("bursting"),
+)
+CALMING = Record(10, OPERATOR, "", "calming", {})
+
+
+def tally(library, time, grants, timeouts):
+    return Record(time, f"greedy-{library}", GREEDY, "tally", {"grants": grants, "timeouts": timeouts})
+
+
+OVERLOADED = tally("old", 1, 1, 0), tally("new", 1, 1, 9)
+
+
+@pytest.mark.parametrize("program", [*HOSTS, "greedy-old", "greedy-new"])
+@pytest.mark.parametrize("restart", [(), (operator("disturbed", hosts=["a"], cause=RESTART),)])
+def test_a_burst_excuses_no_loss_and_no_exception(program, restart):
+    loss = Record(1, program, "turns", "invalid", {"reason": "lease", "node": "a", "kept": False})
+    errors = [error(program, "turns", kind) for kind in ("LockTimeout", "LockLost", "NotConnected")]
+    assert judged(*BURST, *restart, loss, *errors).violations == {"needless loss": 1, "unexpected error": 3}
+
+
+def test_a_burst_excuses_no_hang_of_other_programs():
+    greedy = tally("old", HANG_S, 0, 9), tally("new", HANG_S, 1, 9)
+    assert judged(*BURST, *greedy, now=HANG_S + 1).violations == {"hang": len(HOSTS) + 1}  # and the leader
+    assert judged(*BURST, greedy[0], now=HANG_S + 1).violations == {"hang": len(HOSTS) + 2}
+
+
+def test_the_locks_of_the_greedy_program_must_not_overlap():
+    first, second = valid("greedy-old", f"{GREEDY}-0", 1, 1, 3), valid("greedy-new", f"{GREEDY}-0", 2, 2)
+    assert judged(*BURST, *first, *second).violations == {"two holders": 1}
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "violations"),
+    [
+        ((10, 0), (10, 80), {}),
+        ((0, 0), (10, 90), {"hang": 1}),
+        ((10, 0), (0, 90), {"hang": 1}),
+        ((30, 0), (30, 40), {"no overload": 1}),
+    ],
+)
+def test_a_burst_must_overload_the_cluster_and_still_get_locks(old, new, violations):
+    assert judged(*BURST, tally("old", 1, *old), tally("new", 1, *new), CALMING).violations == violations
+
+
+def test_each_burst_is_judged_by_itself():
+    first = *BURST, *OVERLOADED, CALMING
+    assert judged(*first, operator("bursting"), tally("new", 11, 0, 9), CALMING).violations == {"hang": 2}
+
+
+def test_the_greedy_program_must_recover_when_it_calms_down():
+    burst, due = (*BURST, *OVERLOADED, CALMING), CALMING.time + CALMING_S
+    assert judged(*burst, tally("new", due, 1, 9), tally("new", due + 1, 9, 0)).violations == {}
+    assert judged(*burst, tally("new", due + 1, 9, 1)).violations == {"timeout while calm": 1}
+    assert judged(*BURST[:2], tally("new", 1, 9, 1)).violations == {"timeout while calm": 1}
+    assert ("greedy-new", GREEDY) in judged(*burst, tally("new", due, 0, 9)).idle_since(CALMING.time)
 
 
 def test_an_incomplete_record_is_left_for_the_next_read():

@@ -2,6 +2,7 @@
 
 import bisect
 import itertools
+import math
 from collections import Counter, defaultdict
 from typing import NamedTuple
 
@@ -9,6 +10,8 @@ from tests.machines.programs import Span, spans_by_name, two_holders
 from tests.trial.records import PERIOD_S, REMOTE, UNCONTENDED
 
 HANG_S = 45  #: several times the lease plus the keep time, for which a failed holder blocks a lock
+CALMING_S = 5  #: after a burst, for which calls of the greedy program may still time out
+OVERLOAD_FACTOR = 2  #: a burst must make at least so many calls for each grant
 RESTART = "restart"  #: the only disturbance that is not a failure
 STALL = "stalled"  #: of a majority, so that no node can renew its lease
 OUTAGE = "in an outage"  #: of all nodes, for longer than the keep time
@@ -39,6 +42,8 @@ class Verdict:
         self._finished_periods, self._uncertain_periods = set(), set()
         self._first_period = None
         self._down_since = None  # in an outage, until the daemons are started
+        self._calm_from = -math.inf  # from when no call of the greedy program may time out
+        self._burst = Counter()  # the results of its calls
 
     def add(self, record):
         getattr(self, f"_on_{record.event}")(record, **record.details)
@@ -167,6 +172,33 @@ class Verdict:
             self.violation("unexpected error", f"{_where(record)}: {kind}: {text}")
         if record.task == "job":
             self._interrupt_run(record.program)
+
+    # The greedy program. A burst is not a disturbance, so it excuses nothing but the timeouts of that program.
+
+    def _on_bursting(self, record):
+        self._calm_from, self._burst = math.inf, Counter()
+
+    def _on_calming(self, record):
+        self._calm_from, burst = record.time + CALMING_S, self._burst
+        grants = burst["old"] + burst["new"]
+        if burst["calls"] < OVERLOAD_FACTOR * grants:
+            self.violation("no overload", f"{grants} of {burst['calls']} calls were granted by {record.time:.1f}")
+        for library in ("old", "new"):  # each has its own user
+            if not burst[library]:
+                self.violation("hang", f"the {library} library gets no lock in the burst until {record.time:.1f}")
+            self.counts[f"grants in greedy bursts, {library} library"] += burst[library]
+        self.counts["calls in greedy bursts"] += burst["calls"]
+
+    def _on_tally(self, record, grants, timeouts):
+        """In a burst, a call that times out is progress too."""
+        is_bursting = self._calm_from == math.inf
+        if is_bursting:
+            library = "old" if self._programs[record.program].is_old else "new"
+            self._burst.update({library: grants, "calls": grants + timeouts})
+        if grants or (timeouts and is_bursting):
+            self._succeeded(record)
+        if timeouts and record.time > self._calm_from:
+            self.violation("timeout while calm", f"{_where(record)}: {timeouts} calls")
 
     # The periodic job
 

@@ -1,0 +1,105 @@
+"""One process of a program that requests far more locks than the cluster can grant. It runs on both libraries.
+
+It is calm at first. Each line of its input begins or finishes a burst, and it exits when its input is closed.
+
+With the current library, calls arrive whether or not earlier ones have returned, and the excess times out. The
+library of 0.5.0 sends all requests, so that would leave a backlog of minutes. Its calls therefore have no timeout,
+and their number is limited, but to more than a node queues for one user.
+"""
+
+import asyncio
+import gc
+import json
+import os
+import random
+import sys
+import time
+from collections import Counter
+from pathlib import Path
+
+import dlm
+from tests.trial.records import GREEDY, Recorder
+
+TIMEOUT_S = 1
+TICK_S = 0.05
+BURST_CALLS = 200  #: per tick
+OLD_CALLERS = 500
+TALLY_S = 1
+#: For each library. Its processes share them, so that requests pass through the ring. A new name for each call
+#: would exceed the 14,000 names that the default keep time allows in a restart (see docs/restarts.md).
+NAMES = 2500
+CONTESTED_NAMES = 3  #: only their grants are recorded, because the verdict could not keep up with all grants
+CONTESTED_SHARE = 0.01  #: of the calls with the current library
+HOLD_S = 0.02
+
+
+class Greedy:
+    def __init__(self, record, locks, is_old):
+        self._record, self._locks, self._is_old = record, locks, is_old
+        self._running = set()
+        self._tally = Counter()
+        self._is_bursting = self._must_exit = False
+
+    async def run(self):
+        asyncio.get_running_loop().add_reader(0, self._read_command)
+        tallied = time.monotonic()
+        async with asyncio.TaskGroup() as calls:
+            while not self._must_exit:
+                for _ in range(self._calls_due()):
+                    self._running.add(call := calls.create_task(self._call()))
+                    call.add_done_callback(self._running.remove)
+                await asyncio.sleep(TICK_S)
+                if time.monotonic() >= tallied + TALLY_S:
+                    self._record(GREEDY, "tally", grants=self._tally["grants"], timeouts=self._tally["timeouts"])
+                    self._tally, tallied = Counter(), time.monotonic()
+
+    def _calls_due(self):
+        due = BURST_CALLS if self._is_bursting else 1
+        return min(due, OLD_CALLERS - len(self._running)) if self._is_old else due
+
+    def _read_command(self):
+        if os.read(0, 1):
+            self._is_bursting = not self._is_bursting
+        else:
+            self._must_exit = True
+            asyncio.get_running_loop().remove_reader(0)
+
+    async def _call(self):
+        is_contested = not self._is_old and random.random() < CONTESTED_SHARE
+        number = random.randrange(CONTESTED_NAMES) if is_contested else random.randrange(CONTESTED_NAMES, NAMES)
+        name = f"{GREEDY}-{'old' if self._is_old else 'new'}-{number}"
+        try:
+            async with self._locks.lock(name, timeout=None if self._is_old else TIMEOUT_S) as held:
+                self._tally["grants"] += 1
+                if is_contested:
+                    self._record_validity(name, held)
+                    await asyncio.sleep(HOLD_S)
+                    self._record_validity(name, held)
+        except dlm.LockTimeout:
+            self._tally["timeouts"] += 1
+        except dlm.DLMError as error:
+            self._record(GREEDY, "error", kind=type(error).__name__, text=str(error))
+
+    def _record_validity(self, name, held):
+        before = time.monotonic()
+        held.check()
+        self._record(name, "valid", fence=held.fence, before=before)
+
+
+async def main(directory, name, is_old, user):
+    """``user`` is ``None`` for a remote client, whose key names its user."""
+    assert Path(dlm.__file__).is_relative_to(directory) == is_old, f"the wrong library: {dlm.__file__}"
+    record = Recorder(Path(directory), name)
+    if user is not None:
+        async with dlm.AsyncClient(patience=None) as first, first.lock(name):
+            pass  # loads the modules, which the user may be unable to read
+        os.setuid(user)
+    gc.set_threshold(100_000)  # collections among thousands of waiting calls would limit the rate
+    async with dlm.AsyncClient(name=name, patience=None) as locks:
+        async with locks.lock(name):
+            pass  # connecting must not count towards a timeout
+        await Greedy(record, locks, is_old).run()
+
+
+if __name__ == "__main__":
+    asyncio.run(main(*json.loads(sys.argv[1])))
