@@ -14,6 +14,8 @@ import dlm
 from tests.vsync.runtime.seeds.loopback import SECRET
 from tests.waiting import until
 from vsync.client.probe import probe
+from vsync.keystore.folder import Folder
+from vsync.management.inquiry import ask_nodes
 from vsync.testing.local_cluster import free_ports
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -75,6 +77,10 @@ class Host:
         status = self.status()
         return status and sum(bool(row["votes"]) for row in status["nodes"])
 
+    def answers_as_node(self):
+        """A clone asks at the join port, which opens after the socket."""
+        return ask_nodes(Folder(self.node / "state").read(), [self.address.replace("a.test", "127.0.0.1")])
+
     def serves(self):
         until(lambda: self.process.poll() is not None or self.status(), "the socket", 40)
         return self.process.poll() is None
@@ -100,6 +106,7 @@ def hosts(request):
                 node.answer()
                 node.up()
             until(lambda: both[0].voters() == len(nodes), "the founding", 60)
+            until(both[0].answers_as_node, "the join port")
             yield both
         finally:
             for host in (*nodes, both[1]):
