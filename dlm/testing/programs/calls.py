@@ -14,7 +14,7 @@ from dlm import errors
 from dlm.aio.client import AsyncClient
 from dlm.aio.held import AsyncHandle, AsyncHeld
 from dlm.aio.recipes import AsyncElection, AsyncPermit, AsyncTerm
-from dlm.modes import QUECVT_FROM
+from dlm.modes import QUECVT_FROM, is_down
 from dlm.session.core.lock_cache import MODES as CACHED
 from dlm.session.core.record import WRITERS
 from dlm.session.flows import Flow
@@ -380,8 +380,9 @@ class RandomCalls:
         if self._happens(self._habits.stop_at_loss):  # the cluster acts on the conversion before it reads the reply
             self.program.stop(self._rng.randint(1, self._world.cluster.options.timing.lease // 2))
         await self._make(f"convert({held.name!r})", held.convert(new, timeout, flags=flags, **args))
+        is_stronger = not (new == old or is_down(old, new))
         for belief in self.program.beliefs_of(held):
-            belief.looks.was_invalid = False  # a handle whose conversion succeeds is not forgotten
+            belief.looks.converted(self.program.process.scheduler.now, is_stronger)
         self._world.met.update(["converted", *(str(flag.name).lower() for flag in (*flags, *held.outcome))])
         if held.fence > fence and old not in WRITERS and held.value_valid:
             self._world.values.reads(_AsNow(self.program, held), held.value)

@@ -30,6 +30,12 @@ class Looks:
         if not is_valid:
             self.valid_since, self._has_returned, self._away_at = None, False, now
 
+    def converted(self, now: int, is_stronger: bool) -> None:
+        """A conversion has succeeded. One to a stronger mode is a look, and any other only restarts the time."""
+        if is_stronger:
+            self.was_invalid = False
+        self.valid_since, self._away_at = None, now
+
     def is_valid_at(self, now: int) -> None:
         """The checker finds the lock valid."""
         self.valid_since, self._has_returned = self.valid_since or now, True
