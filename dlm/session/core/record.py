@@ -127,8 +127,10 @@ class Record:
     attention = Attention.ATTENDED
     interest = Interest.WANTED
     told = False  #: the program has had notice that the lock is not valid, so it needs no ``SessionLost``
-    waiters: Collection[object] = ()  #: one for each call of ``wait_valid`` that has found it suspended
-    awaited_since = 0  #: when the first of those calls began, since the program last saw it valid
+    #: The calls of ``wait_valid`` that have found it suspended, and the inner blocks of a stored reentrant lock.
+    #: While there is one, the library does not give the lock up.
+    active_uses: Collection[object] = ()
+    awaited_since = 0  #: when the first ``wait_valid`` began, since the program last saw it valid
     ignored_since = 0  #: see ``states.is_ignored``. The reviewer of ``keeping/verdicts.py`` writes it too
 
     # -- the acquirer writes these at the grant, and the reader or the keeper when a conversion finishes
@@ -417,6 +419,11 @@ class Record:
         self.doubt = DOUBT[event][self.doubt]
         self.attention = ATTENTION[event][self.attention]
         self.interest = INTEREST[event][self.interest]
+
+    def own_active_uses(self) -> dict[object, None]:
+        """Return ``active_uses`` for a change. Two threads that create it simultaneously get the same one."""
+        uses: dict[object, None] = vars(self).setdefault("active_uses", {})
+        return uses
 
     def is_called_by_acquirer(self) -> bool:
         """True in the thread or task that has requested the lock, and in one that has entered its block."""

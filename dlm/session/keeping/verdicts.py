@@ -97,7 +97,7 @@ class Verdicts:
                 self._release_if_forgotten(record)
 
     def _release_if_forgotten(self, record: Record) -> None:
-        is_in_use = record.holder is not None or bool(record.waiters) or record.converting
+        is_in_use = record.holder is not None or bool(record.active_uses) or record.converting
         is_ignored = states.is_ignored(not (is_in_use or record.loss_now()), is_in_use)
         now = record.session.clock_us()
         since = record.ignored_since = (record.ignored_since or now) if is_ignored else 0  # in one step
@@ -127,7 +127,7 @@ class Verdicts:
             if verdicts is None or record is None or verdicts._pid != os.getpid():  # that of a parent process
                 _unlist(new.name, key)
                 continue
-            if not verdicts._is_open(record) or record.space != new.space or record.waiters:
+            if not verdicts._is_open(record) or record.space != new.space or record.active_uses:
                 continue
             if record.belongs_to(*new.session.identity(None)) if verdicts is self else _starts_over(new, record):
                 if record.kept is not None and record.loss_now():

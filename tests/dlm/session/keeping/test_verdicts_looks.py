@@ -297,6 +297,41 @@ def test_an_inner_block_that_has_stopped_raises_and_leaves_the_lock_to_the_outer
     assert holder.leave() is None
 
 
+@pytest.mark.parametrize("in_block", [False, True])
+def test_an_inner_block_that_has_stopped_raises_although_it_began_with_a_doubt(in_block):
+    holder, inner = Holder("reentrant", in_block=in_block), contextlib.AsyncExitStack()
+    holder.go_through(blip, task=holder.other)
+    holder.acquirer(lambda: inner.enter_async_context(holder.lock))
+    holder.go_through(blip)
+    assert isinstance(holder.acquirer(inner.aclose), dlm.LockLost)
+
+
+@faults
+@pytest.mark.parametrize("has_returned", [False, True])
+def test_a_stored_lock_is_not_forgotten_during_an_inner_block(fault, has_returned):
+    holder, inner = Holder("reentrant"), contextlib.AsyncExitStack()
+    if has_returned:
+        holder.go_through(fault, task=holder.other)
+    holder.acquirer(lambda: inner.enter_async_context(holder.lock))
+    if not has_returned:
+        holder.go_through(fault, task=holder.other)
+    holder.stage.cluster.advance(2 * FORGOTTEN_S)
+    assert holder.would_be_valid()
+    assert (holder.acquirer(inner.aclose) is None) == has_returned
+    holder.stage.cluster.advance(FORGOTTEN_S + LEASE_S)
+    assert holder.is_free()
+
+
+@pytest.mark.parametrize("is_same_client", [False, True])
+def test_no_request_gives_a_stored_lock_up_during_an_inner_block(is_same_client):
+    holder, inner = Holder("reentrant"), contextlib.AsyncExitStack()
+    holder.go_through(crash, task=holder.other)
+    holder.acquirer(lambda: inner.enter_async_context(holder.lock))
+    task, client = (holder.other, holder.client) if is_same_client else (holder.acquirer, holder.second_client())
+    assert isinstance(task(lambda: client.acquire("r", timeout=LEASE_S)), dlm.LockTimeout | dlm.Deadlock)
+    assert holder.would_be_valid()
+
+
 # -- conversions and re-entries
 
 
@@ -305,15 +340,20 @@ async def reenter(holder):
         pass
 
 
-CLEAN_UPS = {"convert": lambda holder: holder.held.convert("CR"), "re-entry": reenter}
+CLEAN_UPS = {
+    "convert": lambda holder: holder.held.convert("CR"),
+    "same mode": lambda holder: holder.held.convert(holder.held.mode),
+    "re-entry": reenter,
+}
 
 
+@pytest.mark.parametrize("mode", ["EX", "CW"])  # CW is neither stronger nor weaker than PR, but allows other work
 @pytest.mark.parametrize("in_block", [False, True])
-def test_a_conversion_to_a_stronger_mode_is_a_look(in_block):
+def test_a_conversion_to_a_stronger_mode_is_a_look(in_block, mode):
     holder = Holder(in_block=in_block, lock=lambda client: client.lock("r", "PR"))
-    holder.go_through(crash, lambda held: held.convert("EX") if in_block else held.valid)
+    holder.go_through(crash, lambda held: held.convert(mode) if in_block else held.valid)
     assert holder.held._is_doubted
-    assert holder.acquirer(lambda: holder.held.convert("EX")) is None
+    assert holder.acquirer(lambda: holder.held.convert(mode)) is None
     holder.stage.cluster.advance(2 * FORGOTTEN_S)
     assert holder.would_be_valid()
     assert holder.leave() is None
