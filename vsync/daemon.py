@@ -93,10 +93,11 @@ def main(argv: Sequence[str] | None = None) -> int:
         host = _Host(args)
         _open_log(host.daemon.log_file)
         configure(args.log_level or host.daemon.log_level, host.daemon.log_format)
-        if host.daemon.base and not os.path.exists(host.daemon.state_dir / "record"):
+        state_dir = host.daemon.state_dir
+        if state_dir == host.daemon.relative_state_dir and not os.path.exists(state_dir / "record"):
             # An earlier release may have been started in a directory that nothing points to any more.
             remedy = "if this node has run before, stop it, and set state_dir to the absolute path of its state"
-            _log.warning("state_dir_is_new", state_dir=str(host.daemon.state_dir), remedy=remedy)
+            _log.warning("state_dir_is_new", state_dir=str(state_dir), remedy=remedy)
         return _serve(host, systemd)
     except VsyncError as e:
         print_error(f"vsyncd: {e}")

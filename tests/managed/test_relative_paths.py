@@ -47,6 +47,13 @@ def test_up_in_the_directory_and_other_commands_from_elsewhere(hosts):
     assert hosts.stored("a") is None
 
 
+def test_an_absolute_state_directory_causes_no_warning(hosts):
+    (hosts.folder / "a/vsyncd.toml").write_text(DECLARED.replace("./state", str(hosts.folder / "a/state")))
+    up(hosts)
+    assert hosts.answer("a")["state_dir"] == str(hosts.folder / "a/state")
+    assert "state_dir_is_new" not in (hosts.folder / "a/log").read_text()
+
+
 def test_start_continues_with_the_state_that_0_5_0_left_in_the_working_directory(hosts):
     up(hosts)
     hosts("a", "stop")

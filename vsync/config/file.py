@@ -63,6 +63,7 @@ class DaemonConfig:
     log_format: str = "auto"  #: auto (JSON unless stderr is a terminal), json, text
     log_file: Path | None = None  #: ``None``: standard error
     base: Path | None = None  #: where the file's relative paths begin; ``None``: it has none
+    relative_state_dir: Path | None = None  #: what the file's ``state_dir`` means, if that is a relative path
 
 
 @dataclass(frozen=True, slots=True)
@@ -428,6 +429,7 @@ def _daemon(root: Section, node: str) -> DaemonConfig:
         log_format=table.choice("log_format", _LOG_FORMATS, default.log_format),
         log_file=paths.get("log_file"),
         base=base,
+        relative_state_dir=None if written["state_dir"].is_absolute() else paths["state_dir"],
     )
     table.end()
     if len(os.fsencode(config.socket)) > MAX_SOCKET_PATH:

@@ -111,6 +111,13 @@ def test_a_link_to_the_directory_is_no_second_place(places, tmp_path):
     assert paths_of(tmp_path / "link/vsyncd.toml") == within(tmp_path / "link")
 
 
+def test_a_link_to_the_file_is_no_other_nodes_file(places):
+    etc, work = places
+    (etc / "vsyncd.toml").symlink_to(write(work))
+    leave(work / "a.state/record")
+    assert paths_of(etc / "vsyncd.toml") == within(work)
+
+
 def test_a_descriptor_has_no_directory(places):
     etc, work = places
     with write(etc).open() as file:
