@@ -46,7 +46,8 @@ def installed(what, venv, offline, over=None):
 def test_all_packages_have_one_version():
     assert dlm.__version__ == VERSION
     assert (ROOT / "configs/debian/changelog").read_text().startswith(f"vsync ({DEBIAN_VERSION})")
-    for path in (*MANIFEST.parent.glob("*.yaml"), COMPOSE_FILE, ROOT / CONTAINERFILE, ROOT / "docs/packages.md"):
+    pages = ROOT / "docs/packages.md", ROOT / "docs/getting-started.md"
+    for path in (*MANIFEST.parent.glob("*.yaml"), COMPOSE_FILE, ROOT / CONTAINERFILE, *pages):
         named = re.findall(r"vsync([-:_]\d+\.\d+\.\d+(?:[.~]dev\d+)?)", path.read_text())
         assert named, path
         assert set(named) <= {f"-{VERSION}", f":{VERSION}", f"_{DEBIAN_VERSION}"}, path
