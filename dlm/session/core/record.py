@@ -10,7 +10,7 @@ not allow. The cluster may act on these requests before their replies arrive her
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from dlm.errors import InvalidRequest, LockLost, NotHeld
@@ -128,8 +128,8 @@ class Record:
     interest = Interest.WANTED
     told = False  #: the program has had notice that the lock is not valid, so it needs no ``SessionLost``
     #: The calls of ``wait_valid`` that have found it suspended, and the inner blocks of a stored reentrant lock.
-    #: While there is one, the library does not give the lock up.
-    active_uses: Collection[object] = ()
+    #: While there is one, the library does not give the lock up. The value is true once a block has been entered.
+    active_uses: Mapping[object, bool] = {}
     awaited_since = 0  #: when the first ``wait_valid`` began, since the program last saw it valid
     ignored_since = 0  #: see ``states.is_ignored``. The reviewer of ``keeping/verdicts.py`` writes it too
 
@@ -381,7 +381,9 @@ class Record:
     def lose_if_unattended(self, reason: str) -> bool:
         """Return whether the lock is lost. The test and the loss are one step, so a valid look is never wrong."""
         was_lost, unattended = self.lost, Attention.UNATTENDED
-        self.lost = self.lost or (reason if self.attention is unattended and not self.released else None)
+        self.lost = self.lost or (
+            reason if self.attention is unattended and not (self.released or self.active_uses) else None
+        )
         if self.lost and not was_lost:
             self._log_loss(reason)
             self.session.changed.notify()
@@ -420,9 +422,9 @@ class Record:
         self.attention = ATTENTION[event][self.attention]
         self.interest = INTEREST[event][self.interest]
 
-    def own_active_uses(self) -> dict[object, None]:
+    def own_active_uses(self) -> dict[object, bool]:
         """Return ``active_uses`` for a change. Two threads that create it simultaneously get the same one."""
-        uses: dict[object, None] = vars(self).setdefault("active_uses", {})
+        uses: dict[object, bool] = vars(self).setdefault("active_uses", {})
         return uses
 
     def is_called_by_acquirer(self) -> bool:

@@ -332,6 +332,27 @@ def test_no_request_gives_a_stored_lock_up_during_an_inner_block(is_same_client)
     assert holder.would_be_valid()
 
 
+def test_a_review_that_overlaps_the_entry_of_an_inner_block_gives_nothing_up():
+    holder, inner = Holder("reentrant"), contextlib.AsyncExitStack()
+    holder.go_through(blip, task=holder.other)
+    holder.acquirer(lambda: inner.enter_async_context(holder.lock))
+    holder.other(lambda: holder.client.connection.keeper.verdicts.give_up(holder.held._record, states.FORGOTTEN))
+    assert holder.would_be_valid()
+
+
+@pytest.mark.parametrize("is_entered", [False, True])
+def test_a_stored_lock_returns_after_check_has_raised_only_in_an_inner_block(is_entered):
+    holder, inner = Holder("reentrant"), contextlib.AsyncExitStack()
+    if is_entered:
+        holder.acquirer(lambda: inner.enter_async_context(holder.lock))
+    end = crash(holder.stage)
+    error = holder.acquirer(holder.held.check if is_entered else lambda: inner.enter_async_context(holder.lock))
+    assert isinstance(error, dlm.LockLost)
+    end()
+    holder.stage.cluster.advance(FORGOTTEN_S / 2)
+    assert holder.would_be_valid() == is_entered
+
+
 # -- conversions and re-entries
 
 
