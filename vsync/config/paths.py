@@ -53,8 +53,9 @@ def base_of(table: Section, paths: Mapping[str, Path], lists_nodes: bool) -> Pat
         return usual
     # Files beside a configuration of the same name may be those of another node.
     namesake = used[-1] / Path(table.file).name
-    has_own_file = os.path.isfile(namesake) and os.path.realpath(namesake) != os.path.realpath(table.file)
-    if len(used) == 1 and not has_own_file:
+    has_own_file = os.path.isfile(namesake)
+    is_linked_to = Path(os.path.realpath(table.file)) == Path(os.path.realpath(used[-1])) / namesake.name
+    if len(used) == 1 and (is_linked_to or not has_own_file):
         return used[0]
     if used[:-1] == [usual] and has_own_file and os.path.isdir(usual / paths["state_dir"]):
         return usual

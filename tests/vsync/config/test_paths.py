@@ -118,6 +118,17 @@ def test_a_link_to_the_file_is_no_other_nodes_file(places):
     assert paths_of(etc / "vsyncd.toml") == within(work)
 
 
+def test_nodes_that_link_to_one_file_keep_their_own_states(places, tmp_path):
+    etc, work = places
+    for directory in places:
+        (directory / "vsyncd.toml").symlink_to(write(tmp_path))
+    leave(work / "a.state/record")
+    with pytest.raises(ConfigError, match="absolute"):
+        paths_of(etc / "vsyncd.toml")
+    leave(etc / "a.state/record")
+    assert paths_of(etc / "vsyncd.toml") == within(etc)
+
+
 def test_a_descriptor_has_no_directory(places):
     etc, work = places
     with write(etc).open() as file:
