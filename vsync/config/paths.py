@@ -53,15 +53,23 @@ def base_of(table: Section, paths: Mapping[str, Path], lists_nodes: bool) -> Pat
         return usual
     # Files beside a configuration of the same name may be those of another node.
     namesake = used[-1] / Path(table.file).name
-    has_own_file = os.path.isfile(namesake)
-    is_linked_to = Path(os.path.realpath(table.file)) == Path(os.path.realpath(used[-1])) / namesake.name
-    if len(used) == 1 and (is_linked_to or not has_own_file):
+    has_own_file = os.path.isfile(namesake) and not _leads_to(Path(table.file), namesake)
+    if len(used) == 1 and not has_own_file:
         return used[0]
     if used[:-1] == [usual] and has_own_file and os.path.isdir(usual / paths["state_dir"]):
         return usual
     key, path = next(iter(relative.items()))
     choices = " or ".join(str(anchored(base, path)) for base in dict.fromkeys((usual, *used)))
     table.fail(key, f"could mean {choices}; write the absolute path that you mean")
+
+
+def _leads_to(link: Path, file: Path) -> bool:
+    """True if a chain of links ends at the file or passes through it. Two links to a third file do not count."""
+    while link.is_symlink():  # the chain has an end, because the configuration has been read through it
+        link = link.parent / link.readlink()
+        if link.name == file.name and os.path.realpath(link.parent) == os.path.realpath(file.parent):
+            return True
+    return False
 
 
 def anchored(base: Path | None, path: Path) -> Path:

@@ -118,6 +118,23 @@ def test_a_link_to_the_file_is_no_other_nodes_file(places):
     assert paths_of(etc / "vsyncd.toml") == within(work)
 
 
+def test_a_chain_of_links_may_pass_through_the_working_directory(places, tmp_path):
+    etc, work = places
+    (work / "vsyncd.toml").symlink_to(write(tmp_path))
+    (etc / "vsyncd.toml").symlink_to(os.path.relpath(work / "vsyncd.toml", etc))
+    leave(work / "a.state/record")
+    assert paths_of(etc / "vsyncd.toml") == within(work)
+
+
+def test_two_states_of_a_linked_file_are_refused(places):
+    etc, work = places
+    (etc / "vsyncd.toml").symlink_to(write(work))
+    for directory in places:
+        leave(directory / "a.state/record")
+    with pytest.raises(ConfigError, match="absolute"):
+        paths_of(etc / "vsyncd.toml")
+
+
 def test_nodes_that_link_to_one_file_keep_their_own_states(places, tmp_path):
     etc, work = places
     for directory in places:
