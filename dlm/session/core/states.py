@@ -292,7 +292,7 @@ class Event(IntEnum):
     BYSTANDER_SAW_INVALID = auto()
     SAW_SUSPENDED = auto()  #: in addition to the previous two, if the lock is not lost
     CHECK_RAISED = auto()  #: ``check()`` has raised outside a ``with`` block
-    SHOWED_INTEREST = auto()  #: it has called ``wait_valid()``, or entered a ``with`` block for the handle
+    SHOWED_INTEREST = auto()  #: it has called ``wait_valid()``, entered the handle's block, or re-entered
     WAIT_SUCCEEDED = auto()  #: ``wait_valid()`` returns True, in any task. A valid look follows
     STOPS_AT_SUSPENSION = auto()  #: it has ``on_lost``, is a leader or ``dlm run``, or requests the name again
     EXEMPTED = auto()  #: the lock is persistent, or tooz or ``dlm run`` watches it

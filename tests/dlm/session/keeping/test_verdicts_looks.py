@@ -353,6 +353,20 @@ def test_a_stored_lock_returns_after_check_has_raised_only_in_an_inner_block(is_
     assert holder.would_be_valid() == is_entered
 
 
+@pytest.mark.parametrize("in_block", [False, True])
+def test_a_stored_lock_outlasts_a_crash_once_a_re_entry_has_succeeded_after_a_refused_one(in_block):
+    holder, inner = Holder("reentrant"), contextlib.AsyncExitStack()
+
+    def enter(_=None):
+        return inner.enter_async_context(holder.lock) if in_block else holder.lock.acquire()
+
+    holder.go_through(blip, enter)
+    assert holder.acquirer(enter) is holder.held
+    crash(holder.stage)()
+    holder.stage.cluster.advance(FORGOTTEN_S / 2)
+    assert holder.would_be_valid()
+
+
 # -- conversions and re-entries
 
 
