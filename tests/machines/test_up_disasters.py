@@ -33,8 +33,9 @@ def all_vote(rig, machines):
 def test_after_the_loss_of_most_disks_check_names_the_one_remedy_that_works(rig):
     machines = a, b, c = rig.founded()
     lose_disks([a, b], rig.up_line(machines, "--expect 3 --wait 0"))
+    stranded = f"{c.address}:7410 has no quorum"  # until c notices the loss, it refuses to replace a member
     for machine in a, b:
-        (step,) = advice.finding(machine, "daemon_waiting", lambda row: c.address in row["cause"])["steps"]
+        (step,) = advice.finding(machine, "daemon_waiting", lambda row: stranded in row["cause"])["steps"]
         assert "vsync check" in step["text"]
     advice.finding(c, "absent_emptied", lambda row: "a, " in row["cause"] and "b, " in row["cause"])
     found = advice.finding(c, "no_quorum", lambda row: advice.steps_of(row, "gone"))
