@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import dlm
-from dlm.session.keeping import keeper
+from dlm.session.keeping import keeper, verdicts
 
 LONGEST_WAIT_S = 10  #: of virtual time
 MOST_POLLS = 100  #: of a worker that does not sleep in between
@@ -37,7 +37,9 @@ class Threads:
     """Traces a program. Create it before the program connects."""
 
     def __init__(self, program):
-        keeper._run_at_exit_of_child.cache_clear()  # otherwise only the first trial would reach its lines
+        # The program begins like a new process. Otherwise earlier tests would decide which lines it reaches.
+        keeper._run_at_exit_of_child.cache_clear()
+        verdicts.UNATTENDED.clear()
         self._process = program.process
         self._running = set()
         self._visits = Counter()

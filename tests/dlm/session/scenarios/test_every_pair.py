@@ -179,6 +179,13 @@ def test_the_first_trial_of_a_process_reaches_the_same_places_as_the_next():
     assert kept_events.places_of("remote: acquire", "nothing") == first
 
 
+def test_a_trial_does_not_meet_the_unattended_lock_of_an_earlier_one():
+    first = kept_events.places_of("remote: acquire", "nothing")
+    earlier = kept_events.Trial("remote acquire_kept:")
+    earlier.client.connection.keeper.verdicts.saw_suspended(earlier.held._record)
+    assert kept_events.places_of("remote: acquire", "nothing") == first
+
+
 def places_in(function, story, event):
     name = function.__code__.co_qualname  # that of a mutant lacks the class
     return [place for place in kept_events.places_of(story, event) if place.function == name]
