@@ -23,7 +23,9 @@ _TRACES = {"state_dir": ("/record", "/pledge", "/key_store", ".used"), "socket":
 def possible_bases(file: str) -> list[Path]:
     """Return the usual base, and then those of 0.5.0. A pipe has no directory."""
     has_directory = os.path.isfile(file) and not _DESCRIPTOR.fullmatch(file)
-    bases = [Path(os.path.abspath(file)).parent] if has_directory else []
+    directory = Path(file).parent
+    absolute = os.path.realpath if ".." in directory.parts else os.path.abspath  # ``..`` may follow a link
+    bases = [Path(absolute(directory))] if has_directory else []
     with contextlib.suppress(FileNotFoundError):  # it was deleted
         bases.append(Path.cwd())
     return [*bases, Path("/")]
@@ -56,7 +58,8 @@ def base_of(table: Section, paths: Mapping[str, Path], lists_nodes: bool) -> Pat
     has_own_file = os.path.isfile(namesake) and not _leads_to(Path(table.file), namesake)
     if len(used) == 1 and not has_own_file:
         return used[0]
-    if used[:-1] == [usual] and has_own_file and os.path.isdir(usual / paths["state_dir"]):
+    is_other_node = has_own_file and not _leads_to(namesake, Path(table.file))
+    if used[:-1] == [usual] and is_other_node and os.path.isdir(usual / paths["state_dir"]):
         return usual
     key, path = next(iter(relative.items()))
     choices = " or ".join(str(anchored(base, path)) for base in dict.fromkeys((usual, *used)))
@@ -65,7 +68,7 @@ def base_of(table: Section, paths: Mapping[str, Path], lists_nodes: bool) -> Pat
 
 def _leads_to(link: Path, file: Path) -> bool:
     """True if a chain of links ends at the file or passes through it. Two links to a third file do not count."""
-    while link.is_symlink():  # the chain has an end, because the configuration has been read through it
+    while link.is_symlink():  # the chain has an end, because both callers have found a file through it
         link = link.parent / link.readlink()
         if link.name == file.name and os.path.realpath(link.parent) == os.path.realpath(file.parent):
             return True

@@ -126,9 +126,19 @@ def test_a_chain_of_links_may_pass_through_the_working_directory(places, tmp_pat
     assert paths_of(etc / "vsyncd.toml") == within(work)
 
 
-def test_two_states_of_a_linked_file_are_refused(places):
+def test_a_path_may_leave_a_linked_directory_upwards(places):
     etc, work = places
-    (etc / "vsyncd.toml").symlink_to(write(work))
+    write(work)
+    leave(work / "a.state/record")
+    (etc / "link").symlink_to(work / "a.state")
+    assert paths_of(etc / "link/../vsyncd.toml") == within(work)
+
+
+@pytest.mark.parametrize("names_the_link", [False, True])
+def test_two_states_of_a_linked_file_are_refused(places, names_the_link):
+    etc, work = places
+    link, target = (etc, work) if names_the_link else (work, etc)
+    (link / "vsyncd.toml").symlink_to(write(target))
     for directory in places:
         leave(directory / "a.state/record")
     with pytest.raises(ConfigError, match="absolute"):
