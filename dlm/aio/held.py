@@ -88,7 +88,9 @@ class AsyncHandle(AnyHandle, ForTasks):
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         is_unfinished = self._is_doubted and error is None
-        if not self.released and not self._session.foreign and not self._leave_nested():
+        if not self.released and not self._session.foreign:
+            if self._leave_nested(error):
+                return
             if error is None and self._session.keeper.locks and not is_unfinished and self._is_undecided():
                 await self._wait_at_end_of_block()
                 if self.released:  # by another task

@@ -30,6 +30,7 @@ from dlm.session.core.states import (
     REQUESTED,
     RESUMABLE_REASONS,
     SUSPENDED,
+    ActiveUse,
     Attention,
     Doubt,
     Event,
@@ -127,9 +128,7 @@ class Record:
     attention = Attention.ATTENDED
     interest = Interest.WANTED
     told = False  #: the program has had notice that the lock is not valid, so it needs no ``SessionLost``
-    #: The calls of ``wait_valid`` that have found it suspended, and the inner blocks of a stored reentrant lock.
-    #: While there is one, the library does not give the lock up. The value is true once a block has been entered.
-    active_uses: Mapping[object, bool] = {}
+    active_uses: Mapping[object, ActiveUse] = {}  #: no key refers to the handle, which could then not be dropped
     awaited_since = 0  #: when the first ``wait_valid`` began, since the program last saw it valid
     ignored_since = 0  #: see ``states.is_ignored``. The reviewer of ``keeping/verdicts.py`` writes it too
 
@@ -422,9 +421,9 @@ class Record:
         self.attention = ATTENTION[event][self.attention]
         self.interest = INTEREST[event][self.interest]
 
-    def own_active_uses(self) -> dict[object, bool]:
+    def own_active_uses(self) -> dict[object, ActiveUse]:
         """Return ``active_uses`` for a change. Two threads that create it simultaneously get the same one."""
-        uses: dict[object, bool] = vars(self).setdefault("active_uses", {})
+        uses: dict[object, ActiveUse] = vars(self).setdefault("active_uses", {})
         return uses
 
     def is_called_by_acquirer(self) -> bool:

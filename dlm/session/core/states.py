@@ -318,6 +318,16 @@ class Attention(IntEnum):
     EXEMPT = auto()
 
 
+class ActiveUse(IntEnum):
+    """Why the library must not give up a lock that is stored and unattended."""
+
+    CALL = auto()  #: ``wait_valid()`` has found it suspended, or a re-entry is checking it
+    BLOCK = auto()  #: an inner block of a reentrant lock. Its end is certain, so no look ends it
+    #: An inner ``acquire`` has succeeded since the last invalid look, so its work has not stopped. It ends with its
+    #: ``release``, or with the next invalid look, after which the program may never release it.
+    ACQUIRE = auto()
+
+
 class Interest(IntEnum):
     """Whether a lock without a session is worth resuming after its time has run out. If not, it is lost then."""
 

@@ -42,7 +42,7 @@ OF_OUTAGES = (
     Mutant("late: a lock returns after check() has raised outside a block", "FORSAKEN",
         (AnyHandle._require_valid, "record.apply(Event.CHECK_RAISED)", "pass")),
     Mutant("late: check() gives a lock up inside a block", "UNWANTED",
-        (AnyHandle._require_valid, "record.holder is None and ", "")),
+        (AnyHandle._require_valid, "record.holder is not None or ", "")),
     Mutant("late: a lock returns after its handle was dropped", "FORSAKEN",
         (states.is_wanted, " and not was_told", ""),
         (Verdicts.give_up, FIRST, "if record.is_dropped: return")),

@@ -7,6 +7,7 @@ import gc
 import pytest
 
 import dlm
+from dlm.session.blocks import sweep_blocks
 from dlm.session.core import states
 from dlm.session.keeping import verdicts
 from tests.dlm.client.fakes import InThread
@@ -73,15 +74,64 @@ def test_every_kind_of_handle_can_wait_out_a_suspension(dlm_cluster, kind):
         assert waiter.outcome() is True
 
 
-def test_an_inner_block_of_a_thread_that_has_stopped_raises(channel, locks):
+inner_blocks = pytest.mark.parametrize(
+    "block", [lambda lock: lock, dlm.ReentrantLock.acquire], ids=["lock", "handle"]
+)
+
+
+@inner_blocks
+def test_an_inner_block_of_a_thread_that_has_stopped_raises(channel, locks, no_collector, block):
     def inner():
-        with lock as held, suspension(channel):
+        with block(lock) as held, suspension(channel):
             assert not held.valid
 
     with (lock := locks.lock("x", reentrant=True)) as outer:
         with pytest.raises(dlm.LockLost):
             inner()
+        sweep_blocks()
+        assert (outer.valid, lock.count) == (True, 1)
+
+
+@inner_blocks
+def test_an_inner_block_of_a_thread_does_not_raise_for_an_earlier_look(channel, locks, block):
+    with (lock := locks.lock("x", reentrant=True)) as outer:
+        with suspension(channel):
+            assert not outer.valid
+        with block(lock):
+            pass
         assert outer.valid
+
+
+@inner_blocks
+def test_an_inner_block_whose_exit_is_interrupted_leaves_the_lock_to_the_outer_one(locks, monkeypatch, block):
+    def interrupt(*args):
+        raise KeyboardInterrupt
+
+    def inner():
+        with block(lock):
+            monkeypatch.setattr(dlm.Held, "_exit", interrupt)
+            monkeypatch.setattr(dlm.ReentrantLock, "_exit_entry", interrupt)
+
+    with (lock := locks.lock("x", reentrant=True)) as outer:
+        with contextlib.suppress(KeyboardInterrupt):
+            inner()
+        monkeypatch.undo()
+        until(lambda: lock.count < 2 or outer.released)
+        assert (outer.valid, lock.count) == (True, 1)
+
+
+def test_a_block_that_raises_undoes_one_acquire_although_its_body_has_made_another(channel, locks):
+    def work():
+        with lock.acquire() as held:
+            lock.acquire()
+            with suspension(channel):
+                assert not held.valid
+
+    lock = locks.lock("x", reentrant=True)
+    with contextlib.suppress(dlm.LockLost):
+        work()
+    sweep_blocks()
+    assert lock.count == 1
 
 
 def test_a_callback_that_waits_out_the_suspension_leaves_no_doubt(channel, locks):

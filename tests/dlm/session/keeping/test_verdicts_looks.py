@@ -1,6 +1,5 @@
 """What the program last saw decides whether its work counts, and whether a stored lock stays (M27)."""
 
-import contextlib
 import gc
 import logging
 
@@ -22,78 +21,17 @@ from tests.dlm.session.keeping.faults import (
     stall,
     takes_and_releases,
 )
+from tests.dlm.session.keeping.holders import (  # noqa: F401
+    FORGOTTEN_S,
+    KINDS,
+    LOOKS,
+    Holder,
+    faults,
+    kinds,
+    short_wait,
+)
 from tests.mutation import fails_with, reverted
 from vsync.testing.mutants import FIRST
-
-FORGOTTEN_S = 8 * LEASE_S  #: in place of 90 s, which one test uses
-KINDS = {
-    "lock": lambda client: client.lock("r"),
-    "all": lambda client: client.all("r", "s"),
-    "permit": lambda client: client.semaphore("r", 1),
-    "reentrant": lambda client: client.lock("r", reentrant=True),
-}
-kinds = pytest.mark.parametrize("kind", KINDS)
-faults = pytest.mark.parametrize("fault", [crash, blip])
-
-
-def raises_in_check(held):
-    with pytest.raises(dlm.LockSuspended):
-        held.check()
-
-
-LOOKS = {
-    "valid": lambda held: held.valid,
-    "suspended": lambda held: held.suspended,
-    "lost": lambda held: bool(held.lost),
-    "lost.reason": lambda held: held.lost.reason,
-    "lost.wait": lambda held: held.lost.wait(),
-    "check": raises_in_check,
-    "wait_valid": lambda held: held.wait_valid(0),
-}
-
-
-@pytest.fixture(autouse=True)
-def short_wait(monkeypatch):
-    monkeypatch.setattr(states, "FORGOTTEN_AFTER_US", round(FORGOTTEN_S * 1e6))
-
-
-class Holder:
-    """A program whose task ``acquirer`` has had a lock for long enough. Its task ``other`` shares it."""
-
-    def __init__(self, kind="lock", in_block=False, lock=None):
-        self.stage = stage = KeepStage(stable=True)
-        self.program = program = stage.program(1)
-        self.client, self.acquirer, self.other = program.client, Steps(stage, program), Steps(stage, program)
-        self.lock, self.stack = (lock or KINDS[kind])(self.client), contextlib.AsyncExitStack()
-        self.held = self.acquirer(
-            lambda: self.stack.enter_async_context(self.lock) if in_block else self.lock.acquire()
-        )
-        stage.cluster.advance(TICKET_S)
-
-    def go_through(self, fault, look=LOOKS["valid"], task=None):
-        """Make one look during a suspension, and wait until the lock has returned."""
-        end = fault(self.stage)
-        assert not self.would_be_valid()
-        (task or self.acquirer)(lambda: look(self.held))
-        end()
-        self.stage.until(self.would_be_valid)
-
-    def would_be_valid(self):
-        return all(map(would_be_valid, self.held._parts))
-
-    def leave(self):
-        """Return the exception of the end of the block, if any."""
-        return self.acquirer(self.stack.aclose)
-
-    def is_free(self):
-        return all(is_free(self.stage, part.name) for part in self.held._parts)
-
-    def second_client(self):
-        """Return another client of the same process."""
-        twin = self.stage.program(1)
-        twin.process = self.program.process
-        return twin.client
-
 
 # -- the end of a block
 
@@ -286,85 +224,6 @@ def test_a_clean_up_that_enters_the_lock_again_succeeds_and_undoes_no_doubt():
     holder.go_through(crash)
     assert holder.acquirer(clean_up) is None
     assert isinstance(holder.leave(), dlm.LockLost)
-
-
-def test_an_inner_block_that_has_stopped_raises_and_leaves_the_lock_to_the_outer_one():
-    holder, inner = Holder("reentrant", in_block=True), contextlib.AsyncExitStack()
-    holder.acquirer(lambda: inner.enter_async_context(holder.lock))
-    holder.go_through(crash)
-    assert isinstance(holder.acquirer(inner.aclose), dlm.LockLost)
-    assert holder.acquirer(holder.held.wait_valid) is True
-    assert holder.leave() is None
-
-
-@pytest.mark.parametrize("in_block", [False, True])
-def test_an_inner_block_that_has_stopped_raises_although_it_began_with_a_doubt(in_block):
-    holder, inner = Holder("reentrant", in_block=in_block), contextlib.AsyncExitStack()
-    holder.go_through(blip, task=holder.other)
-    holder.acquirer(lambda: inner.enter_async_context(holder.lock))
-    holder.go_through(blip)
-    assert isinstance(holder.acquirer(inner.aclose), dlm.LockLost)
-
-
-@faults
-@pytest.mark.parametrize("has_returned", [False, True])
-def test_a_stored_lock_is_not_forgotten_during_an_inner_block(fault, has_returned):
-    holder, inner = Holder("reentrant"), contextlib.AsyncExitStack()
-    if has_returned:
-        holder.go_through(fault, task=holder.other)
-    holder.acquirer(lambda: inner.enter_async_context(holder.lock))
-    if not has_returned:
-        holder.go_through(fault, task=holder.other)
-    holder.stage.cluster.advance(2 * FORGOTTEN_S)
-    assert holder.would_be_valid()
-    assert (holder.acquirer(inner.aclose) is None) == has_returned
-    holder.stage.cluster.advance(FORGOTTEN_S + LEASE_S)
-    assert holder.is_free()
-
-
-@pytest.mark.parametrize("is_same_client", [False, True])
-def test_no_request_gives_a_stored_lock_up_during_an_inner_block(is_same_client):
-    holder, inner = Holder("reentrant"), contextlib.AsyncExitStack()
-    holder.go_through(crash, task=holder.other)
-    holder.acquirer(lambda: inner.enter_async_context(holder.lock))
-    task, client = (holder.other, holder.client) if is_same_client else (holder.acquirer, holder.second_client())
-    assert isinstance(task(lambda: client.acquire("r", timeout=LEASE_S)), dlm.LockTimeout | dlm.Deadlock)
-    assert holder.would_be_valid()
-
-
-def test_a_review_that_overlaps_the_entry_of_an_inner_block_gives_nothing_up():
-    holder, inner = Holder("reentrant"), contextlib.AsyncExitStack()
-    holder.go_through(blip, task=holder.other)
-    holder.acquirer(lambda: inner.enter_async_context(holder.lock))
-    holder.other(lambda: holder.client.connection.keeper.verdicts.give_up(holder.held._record, states.FORGOTTEN))
-    assert holder.would_be_valid()
-
-
-@pytest.mark.parametrize("is_entered", [False, True])
-def test_a_stored_lock_returns_after_check_has_raised_only_in_an_inner_block(is_entered):
-    holder, inner = Holder("reentrant"), contextlib.AsyncExitStack()
-    if is_entered:
-        holder.acquirer(lambda: inner.enter_async_context(holder.lock))
-    end = crash(holder.stage)
-    error = holder.acquirer(holder.held.check if is_entered else lambda: inner.enter_async_context(holder.lock))
-    assert isinstance(error, dlm.LockLost)
-    end()
-    holder.stage.cluster.advance(FORGOTTEN_S / 2)
-    assert holder.would_be_valid() == is_entered
-
-
-@pytest.mark.parametrize("in_block", [False, True])
-def test_a_stored_lock_outlasts_a_crash_once_a_re_entry_has_succeeded_after_a_refused_one(in_block):
-    holder, inner = Holder("reentrant"), contextlib.AsyncExitStack()
-
-    def enter(_=None):
-        return inner.enter_async_context(holder.lock) if in_block else holder.lock.acquire()
-
-    holder.go_through(blip, enter)
-    assert holder.acquirer(enter) is holder.held
-    crash(holder.stage)()
-    holder.stage.cluster.advance(FORGOTTEN_S / 2)
-    assert holder.would_be_valid()
 
 
 # -- conversions and re-entries
