@@ -9,6 +9,7 @@ import pytest
 import dlm
 from dlm.session.blocks import sweep_blocks
 from dlm.session.core import states
+from dlm.session.janitor import janitor
 from dlm.session.keeping import verdicts
 from tests.dlm.client.fakes import InThread
 from tests.dlm.client.loop_fake import opened
@@ -118,6 +119,30 @@ def test_an_inner_block_whose_exit_is_interrupted_leaves_the_lock_to_the_outer_o
         monkeypatch.undo()
         until(lambda: lock.count < 2 or outer.released)
         assert (outer.valid, lock.count) == (True, 1)
+
+
+@contextlib.contextmanager
+def on_a_stack(lock):
+    with contextlib.ExitStack() as stack:
+        yield stack.enter_context(lock.acquire())
+
+
+@inner_blocks
+@pytest.mark.parametrize("outer", [lambda lock: lock, dlm.ReentrantLock.acquire, on_a_stack])
+def test_an_interrupt_in_an_inner_exit_frees_the_lock_if_the_janitor_comes_last(locks, monkeypatch, outer, block):
+    def interrupt(*args):
+        monkeypatch.undo()
+        raise KeyboardInterrupt
+
+    lock, late = locks.lock("x", reentrant=True), []
+    with contextlib.suppress(KeyboardInterrupt), outer(lock) as held:
+        monkeypatch.setattr(janitor, "later", late.append)
+        with block(lock):
+            monkeypatch.setattr(dlm.Held, "_exit_entry", interrupt)
+            monkeypatch.setattr(dlm.ReentrantLock, "_exit_entry", interrupt)
+    (note,) = late
+    note.sweep()
+    assert (held.released, lock.count) == (True, 0)
 
 
 def test_a_block_that_raises_undoes_one_acquire_although_its_body_has_made_another(channel, locks):
