@@ -79,7 +79,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import IntEnum, auto
-from typing import TypeVar
+from typing import Literal, TypeVar
 
 from dlm.modes import is_down
 from dlm.restart_limits import OVERDUE_US
@@ -318,14 +318,13 @@ class Attention(IntEnum):
     EXEMPT = auto()
 
 
-class ActiveUse(IntEnum):
-    """Why the library must not give up a lock that is stored and unattended."""
-
-    CALL = auto()  #: ``wait_valid()`` has found it suspended, or a re-entry is checking it
-    BLOCK = auto()  #: an inner block of a reentrant lock. Its end is certain, so no look ends it
-    #: An inner ``acquire`` has succeeded since the last invalid look, so its work has not stopped. It ends with its
-    #: ``release``, or with the next invalid look, after which the program may never release it.
-    ACQUIRE = auto()
+#: Why the library must not give up a lock that is stored and unattended. An enumeration would slow the import.
+#:
+#: - ``call``: ``wait_valid()`` has found it suspended, or a re-entry is checking it.
+#: - ``block``: an inner block of a reentrant lock. Its end is certain, so no look ends it.
+#: - ``acquire``: an inner ``acquire`` has succeeded since the last invalid look, so its work has not stopped. It
+#:   ends with its ``release``, or with the next invalid look, after which the program may never release it.
+ActiveUse = Literal["call", "block", "acquire"]
 
 
 class Interest(IntEnum):
