@@ -128,7 +128,7 @@ class Record:
     attention = Attention.ATTENDED
     interest = Interest.WANTED
     told = False  #: the program has had notice that the lock is not valid, so it needs no ``SessionLost``
-    active_uses: Mapping[object, ActiveUse] = {}  #: no key refers to the handle, which could then not be dropped
+    active_uses: Mapping[object, ActiveUse] = {}  #: a key must not keep the handle alive, which would hide its drop
     awaited_since = 0  #: when the first ``wait_valid`` began, since the program last saw it valid
     ignored_since = 0  #: see ``states.is_ignored``. The reviewer of ``keeping/verdicts.py`` writes it too
 

@@ -1,4 +1,4 @@
-"""The inner uses of a reentrant lock that the program has seen invalid (M27)."""
+"""Nested acquisitions of a reentrant lock, during and after a suspension."""
 
 import contextlib
 
