@@ -3,14 +3,14 @@
 from importlib import import_module
 
 from tests.effort import ROOT
-from vsync.testing.mutants import Mutant
+from tests.lab.ring.mutants import Mutant
 
 __all__ = ["all_mutants"]
 
 
 def all_mutants():
     found = []
-    for path in sorted([*ROOT.glob("vsync/**/*mutants*.py"), *ROOT.glob("dlm/**/*mutants*.py")]):
+    for path in sorted(ROOT.glob("tests/lab/**/*mutants*.py")):
         for value in vars(import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))).values():
             values = value if isinstance(value, tuple | list) else [value]
             found += [each for each in values if isinstance(each, Mutant)]

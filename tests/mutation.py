@@ -7,7 +7,7 @@ import inspect
 
 import pytest
 
-from vsync.testing.mutants import Mutant
+from tests.lab.ring.mutants import Mutant
 from vsync.testing.violation import Violation
 
 __all__ = ["IN_TESTS", "case_id", "fails_with", "named", "reverted"]

@@ -11,8 +11,9 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
-from vsync.testing import draw, run
-from vsync.testing.tools.seeds import STUCK, Plugins, Sum, hunt
+from tests.lab.ring.simulator.run import run
+from tests.lab.ring.tools.seeds import STUCK, Plugins, Sum, hunt
+from vsync.testing import draw
 from vsync.testing.tools.timeline import story
 
 __all__ = ["SEEDS", "run_seeds"]

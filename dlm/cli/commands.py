@@ -13,7 +13,6 @@ from collections.abc import Sequence
 import click
 
 import dlm
-from dlm.cli.bench import bench
 from dlm.cli.break_lock import break_lock
 from dlm.cli.ctdb_mutex import ctdb_mutex
 from dlm.cli.failures import failures, fence_ack, fence_check, fences, recovered
@@ -74,7 +73,7 @@ def program() -> None:
 
 
 for _command in (
-    ls, bench, space, history, failures, recovered, fences, fence_ack, fence_check, record, replay, break_lock,
+    ls, space, history, failures, recovered, fences, fence_ack, fence_check, record, replay, break_lock,
     ctdb_mutex, reset_once,
 ):  # fmt: skip
     program.add_command(_command)

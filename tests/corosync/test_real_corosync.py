@@ -8,11 +8,11 @@ import pytest
 
 import dlm
 import vsync
-from dlm.testing.storm.faults import COROSYNC_FAULTS
-from dlm.testing.storm.run import Plan
+from tests.lab.locks.storm.faults import COROSYNC_FAULTS
+from tests.lab.locks.storm.run import Plan
+from tests.lab.ring.corosync_cluster import CorosyncCluster, missing
 from tests.live.arena import Arena
 from vsync.health import Level, findings
-from vsync.testing.corosync_cluster import CorosyncCluster, missing
 
 MISSING = missing()
 pytestmark = [

@@ -5,12 +5,12 @@ from random import Random
 
 import pytest
 
-from dlm.testing.workload import lock_plugins
+from tests.lab.locks.workload import lock_plugins
+from tests.lab.ring.simulator.run import run
 from vsync.ring import State
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.options import draw
 from vsync.testing.simulator.plugin import Plugin
-from vsync.testing.simulator.run import run
 from vsync.testing.violation import Violation
 
 

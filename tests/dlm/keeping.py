@@ -16,12 +16,12 @@ from dlm.session.flows import Flow
 from dlm.table.grants.lock import Lock
 from dlm.table.lockspace_options import Options
 from dlm.table.table import Table
-from dlm.testing.programs.beliefs import would_be_valid
-from dlm.testing.programs.channels import SimChannel
-from dlm.testing.programs.habits import Habits
-from dlm.testing.programs.program import Program
-from dlm.testing.programs.wire import END
 from tests.dlm.stage import IDLE, Stage
+from tests.lab.locks.programs.beliefs import would_be_valid
+from tests.lab.locks.programs.channels import SimChannel
+from tests.lab.locks.programs.habits import Habits
+from tests.lab.locks.programs.program import Program
+from tests.lab.locks.programs.wire import END
 from vsync.testing.frame_faults import MESSAGE_FRAMES, TYPE_AT
 from vsync.testing.simulator.host import SESSION
 from vsync.testing.simulator.options import scaled

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from dlm.testing.simulated_clients import Handle
-from dlm.testing.workload import LockPlugin
 from tests.dlm.stage import IDLE, Stage
+from tests.lab.locks.simulated_clients import Handle
+from tests.lab.locks.workload import LockPlugin
 from vsync.testing import SimCluster, quiet
 from vsync.testing.simulator.host import SESSION
 from vsync.testing.simulator.options import scaled

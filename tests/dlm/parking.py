@@ -6,9 +6,9 @@ from typing import Any
 
 from dlm.modes import EX
 from dlm.table.grants.lock import Lock
-from dlm.testing.programs.door import NodeEnd
 from tests.dlm.keeping import KEEP_S, KeepStage
 from tests.dlm.raw_sessions import Raw, secret
+from tests.lab.locks.programs.door import NodeEnd
 
 __all__ = ["dismiss", "overdue", "overdue_lock", "parked_lock", "until_overdue"]
 

@@ -8,9 +8,9 @@ from typing import Any
 
 from dlm.modes import EX
 from dlm.table.lockspace_options import Options
-from dlm.testing.programs.door import LocalEnd
-from dlm.testing.programs.wire import END
 from tests.dlm.keeping import KEEP_S, KeepStage
+from tests.lab.locks.programs.door import LocalEnd
+from tests.lab.locks.programs.wire import END
 from vsync.service import Credentials
 
 __all__ = ["Raw", "secret", "stable_stage"]

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from dlm.modes import EX
-from dlm.testing.simulated_clients import Client, Handle, Operation
-from dlm.testing.workload import LockOptions, LockPlugin
+from tests.lab.locks.simulated_clients import Client, Handle, Operation
+from tests.lab.locks.workload import LockOptions, LockPlugin
 from vsync.testing import SimCluster, quiet
 from vsync.testing.simulator.options import scaled
 from vsync.types import Timing

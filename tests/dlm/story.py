@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import Any
 
-from dlm.testing.calls import History, Note, Result, Verb, What, read
-from dlm.testing.linear import Verdict, judge
-from dlm.testing.register import judge_registers
+from tests.lab.locks.calls import History, Note, Result, Verb, What, read
+from tests.lab.locks.linear import Verdict, judge
+from tests.lab.locks.register import judge_registers
 
 __all__ = ["LEASE", "Story"]
 

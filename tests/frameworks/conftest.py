@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 import dlm
-from dlm.bench.peers.postgres import PROGRAM, Postgres
 from tests.frameworks.pages import PATIENCE_S, Programs, needs
+from tests.lab.lock_bench.peers.postgres import PROGRAM, Postgres
 from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.testing.local_cluster import free_ports

@@ -9,10 +9,10 @@ import pytest
 
 import dlm
 from tests.frameworks.pages import PATIENCE_S, ROOT, lines, needs
+from tests.lab.ring.remote_access import RemoteAccess
 from tests.timers import LiveCluster, timers
 from tests.waiting import until
 from vsync.testing.local_cluster import free_ports
-from vsync.testing.remote_access import RemoteAccess
 
 pytestmark = [pytest.mark.long, pytest.mark.live]
 

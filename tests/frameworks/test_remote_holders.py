@@ -28,14 +28,14 @@ import pytest
 import dlm
 from tests.frameworks.holders.rig import PATIENCE_S, Cable, Holder, Rival
 from tests.frameworks.pages import needs
+from tests.lab.ring.network_namespaces import NetnsCluster, ip
+from tests.lab.ring.remote_access import RemoteAccess
 from tests.live.arena import needs_network
 from tests.waiting import until
 from vsync.helpers.clock import boot_us
 from vsync.ipc.remote.key_changes import certificate_of, new_pem
 from vsync.ipc.remote.tls import pem_parts
 from vsync.settings import INIT_SETTINGS
-from vsync.testing.network_namespaces import NetnsCluster, ip
-from vsync.testing.remote_access import RemoteAccess
 
 pytestmark = [pytest.mark.live, pytest.mark.timing, needs_network]
 

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from dlm.testing.linear import Verdict
-from dlm.testing.storm.run import Plan, Storm
+from tests.lab.locks.linear import Verdict
+from tests.lab.locks.storm.run import Plan, Storm
+from tests.lab.ring.network_namespaces import missing
 from vsync.testing.local_cluster import KEEP_LEASES
-from vsync.testing.network_namespaces import missing
 
 __all__ = ["Arena", "needs_network", "short"]
 

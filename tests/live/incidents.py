@@ -14,11 +14,11 @@ from pathlib import Path
 import pytest
 
 from dlm.cli import main as dlm_main
+from tests.lab.ring.network_namespaces import NetnsCluster
 from tests.transcripts import PAST, assert_well_formed, commands, says
 from vsync import cli
 from vsync.health.steps import ANY_MEMBER
 from vsync.testing.local_cluster import start_child
-from vsync.testing.network_namespaces import NetnsCluster
 
 PATIENCE_S = 90
 

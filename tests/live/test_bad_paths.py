@@ -8,10 +8,10 @@ import shutil
 import pytest
 
 import vsync
+from tests.lab.ring.network_namespaces import NetnsCluster, missing
 from tests.live.helpers import status, view_ids
 from tests.waiting import until
 from vsync.health import findings
-from vsync.testing.network_namespaces import NetnsCluster, missing
 from vsync.transport.config import TRANSPORTS
 
 MISSING = missing() or ("" if shutil.which("nft") else "nft is not installed")

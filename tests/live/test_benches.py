@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
-from dlm.bench import growth, matrix, memory, overview
-from dlm.bench.contention import Waiters
-from dlm.bench.failover import FIGURES
-from dlm.bench.faults import lossy_host, waits
-from dlm.bench.peers.services import ETCD, TLS_PEERS, present_peers
 from dlm.cli import main as dlm_main
-from vsync.bench.ordering.bare_hop import ONE_BY_ONE
-from vsync.bench.report.rows import Row
+from tests.lab.lock_bench import growth, matrix, memory, overview
+from tests.lab.lock_bench.contention import Waiters
+from tests.lab.lock_bench.failover import FIGURES
+from tests.lab.lock_bench.faults import lossy_host, waits
+from tests.lab.lock_bench.peers.services import ETCD, TLS_PEERS, present_peers
+from tests.lab.ring_bench.ordering.bare_hop import ONE_BY_ONE
+from tests.lab.ring_bench.report.rows import Row
 from vsync.cli import run as vsync_main
 
 pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.timing]
@@ -91,7 +91,7 @@ def test_the_default_is_the_overview(capsys: pytest.CaptureFixture[str], monkeyp
 
 
 def test_stable_beside_delivery(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dlm.bench.answers.WARM_S", 0.0)
+    monkeypatch.setattr("tests.lab.lock_bench.answers.WARM_S", 0.0)
     found = rows(capsys, dlm_main, "--only", "answer")
     assert [(row["callers"], row["peer"]) for row in found] == [(4, "delivery"), (16, "delivery")]
     assert all(row["ratio"] > 0 for row in found)
@@ -107,7 +107,7 @@ def test_both_kinds_of_client_beside_peers_with_tls(capsys, monkeypatch) -> None
     real, schemes = Waiters.measure, []
     monkeypatch.setattr(Waiters, "measure", measure)
     monkeypatch.setattr(overview, "WARM_S", 0.0)
-    monkeypatch.setattr("dlm.bench.remote.MANY", 3)
+    monkeypatch.setattr("tests.lab.lock_bench.remote.MANY", 3)
     found = rows(capsys, dlm_main, "--only", "clients", "--peers")
     loads = [(3, "1/s"), (1, "1/s"), (3, "us"), (12, "1/s")]
     assert {(row["via"], row["callers"], row["unit"]) for row in found} == {
@@ -198,8 +198,8 @@ def test_growth(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPa
 
 
 def test_the_load_table_of_locks(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dlm.bench.load.locks.LOCKS", (600,))
-    monkeypatch.setattr("dlm.bench.load.locks.PERMITS", (6,))
+    monkeypatch.setattr("tests.lab.lock_bench.load.locks.LOCKS", (600,))
+    monkeypatch.setattr("tests.lab.lock_bench.load.locks.PERMITS", (6,))
     assert dlm_main([*SMALL, "--only", "load-locks", "--only", "load-permits"]) == 0
     found = json.loads(capsys.readouterr().out)["rows"]
     assert [row["size"] for row in found] == [6] + [600] * 6
@@ -209,7 +209,7 @@ def test_the_load_table_of_locks(capsys: pytest.CaptureFixture[str], monkeypatch
 
 def test_the_load_table_of_restarts(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {"LOCKS": (600,), "KEPT": 20, "KEEP_MS": 60_000, "CLIENTS": (20, 200)}.items():
-        monkeypatch.setattr(f"dlm.bench.load.restarts.{name}", value)
+        monkeypatch.setattr(f"tests.lab.lock_bench.load.restarts.{name}", value)
     assert dlm_main([*SMALL, "--only", "load-remote", "--only", "load-restart"]) == 0
     connect, idle, restart = (row["note"] for row in json.loads(capsys.readouterr().out)["rows"])
     assert "s of CPU" in connect
@@ -219,7 +219,7 @@ def test_the_load_table_of_restarts(capsys: pytest.CaptureFixture[str], monkeypa
 
 @pytest.mark.parametrize(("part", "sizes"), [("load-holders", "LOCKS"), ("load-remote-holders", "REMOTE_HOLDERS")])
 def test_the_load_table_of_holders(capsys, monkeypatch, part, sizes) -> None:
-    monkeypatch.setattr(f"dlm.bench.load.holders.{sizes}", (10,))
+    monkeypatch.setattr(f"tests.lab.lock_bench.load.holders.{sizes}", (10,))
     assert dlm_main([*SMALL, "--only", part]) == 0
     small, large = json.loads(capsys.readouterr().out)["rows"]
     assert small["note"].startswith("0 of 1 locks lost; the stop took ")
@@ -229,7 +229,7 @@ def test_the_load_table_of_holders(capsys, monkeypatch, part, sizes) -> None:
 
 def test_the_load_table_of_a_stop_of_all_nodes(capsys, monkeypatch) -> None:
     for name, value in {"KEPT": (300,), "HELD": ((6,),), "PROGRAMS": (3,), "KEEP_MS": 60_000}.items():
-        monkeypatch.setattr(f"dlm.bench.load.full_stop.{name}", value)
+        monkeypatch.setattr(f"tests.lab.lock_bench.load.full_stop.{name}", value)
     assert dlm_main([*SMALL, "--only", "load-full-stop", "--only", "load-full-restart"]) == 0
     *stops, restart = json.loads(capsys.readouterr().out)["rows"]
     assert [row["size"] for row in stops] == [30] * 4 + [300] * 4
@@ -240,7 +240,7 @@ def test_the_load_table_of_a_stop_of_all_nodes(capsys, monkeypatch) -> None:
 @pytest.mark.alone
 def test_the_load_table_of_waiters(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     """The bench itself checks that all requests wait, and how each one ends."""
-    monkeypatch.setattr("dlm.bench.load.waiters.WAITERS", (50,))
+    monkeypatch.setattr("tests.lab.lock_bench.load.waiters.WAITERS", (50,))
     assert dlm_main(["bench", "--only", "load-waiters"]) == 0
     head, *lines = capsys.readouterr().out.splitlines()
     assert head.endswith("PAUSE, MS RING, MS EXTRA VIEWS")
@@ -256,7 +256,7 @@ def test_the_load_table_of_waiters(capsys: pytest.CaptureFixture[str], monkeypat
 @pytest.mark.alone
 def test_the_load_table_of_commands(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     """The bench itself checks what each command prints."""
-    monkeypatch.setattr("dlm.bench.load.operators.CALM_S", 0.1)
+    monkeypatch.setattr("tests.lab.lock_bench.load.operators.CALM_S", 0.1)
     assert dlm_main(["bench", "--only", "load-commands"]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert max(map(len, lines)) <= 80
@@ -264,15 +264,15 @@ def test_the_load_table_of_commands(capsys: pytest.CaptureFixture[str], monkeypa
 
 
 def test_remote(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dlm.bench.remote.PAIRS", 50)
-    monkeypatch.setattr("dlm.bench.remote.SESSIONS", 5)
+    monkeypatch.setattr("tests.lab.lock_bench.remote.PAIRS", 50)
+    monkeypatch.setattr("tests.lab.lock_bench.remote.SESSIONS", 5)
     assert [row["peer"] for row in rows(capsys, dlm_main, "--only", "remote")] == ["local"] * 3
 
 
 def test_a_contended_lock(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {"WAITERS": (6,), "TURN_S": 0.2}.items():
-        monkeypatch.setattr(f"dlm.bench.contention.{name}", value)
-    monkeypatch.setattr("dlm.bench.contention.RIVALS", rivals := ("redlock", ETCD))
+        monkeypatch.setattr(f"tests.lab.lock_bench.contention.{name}", value)
+    monkeypatch.setattr("tests.lab.lock_bench.contention.RIVALS", rivals := ("redlock", ETCD))
     found = rows(capsys, dlm_main, "--only", "contended", "--peers")
     assert [row["peer"] for row in found] == (present_peers(True, rivals) or [None])
     assert all(row["callers"] == 6 and row["value"] > 0 and row["peer_value"] != 0 for row in found)
@@ -291,7 +291,7 @@ def test_real_loss(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.Monke
     if why := lossy_host.missing():
         pytest.skip(why)
     for name in ("LOSSY_S", "CALM_S"):
-        monkeypatch.setattr(f"dlm.bench.faults.loss.{name}", 0.2)
+        monkeypatch.setattr(f"tests.lab.lock_bench.faults.loss.{name}", 0.2)
     *rates, views = rows(capsys, dlm_main, "--only", "loss", "--peers")
     assert [row["peer"] for row in rates] == ["no loss", *present_peers(True, [ETCD])]
     assert all(row["ratio"] > 0 for row in rates)
@@ -302,6 +302,6 @@ def test_heavy_loss_counts_runs(capsys: pytest.CaptureFixture[str], monkeypatch:
     if why := lossy_host.missing():
         pytest.skip(why)
     for name in ("PERCENT", "RUN_S"):
-        monkeypatch.setattr(f"dlm.bench.faults.heavy_loss.{name}", 0)
+        monkeypatch.setattr(f"tests.lab.lock_bench.faults.heavy_loss.{name}", 0)
     lost, named = rows(capsys, dlm_main, "--only", "loss-heavy")
     assert (lost["value"], lost["peer_value"], named["peer_value"]) == (0, 1, 1)

@@ -11,10 +11,10 @@ import pytest
 
 import dlm
 import vsync
-from dlm.bench.load import clients as rows
-from dlm.bench.load.crowd import Crowd, request
 from dlm.cli import main
 from dlm.modes import EX
+from tests.lab.lock_bench.load import clients as rows
+from tests.lab.lock_bench.load.crowd import Crowd, request
 from tests.live.strangers import as_nobody, first_frame
 from vsync import limits
 from vsync.runtime.process_setup import DESCRIPTORS

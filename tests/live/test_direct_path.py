@@ -9,12 +9,12 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 import dlm
+from tests.lab.ring.network_namespaces import NetnsCluster
 from tests.live.arena import needs_network
 from tests.live.helpers import status, view_ids
 from tests.timers import timers_ms
 from tests.waiting import until
 from vsync.cli import run
-from vsync.testing.network_namespaces import NetnsCluster
 from vsync.transport.cluster_key import create_key_file
 
 pytestmark = [pytest.mark.live, pytest.mark.long, needs_network]

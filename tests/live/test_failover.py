@@ -1,4 +1,4 @@
-"""How long locks are out of reach, beside the timers; the figures are made by ``python -m dlm.bench.failover``.
+"""How long locks are out of reach, beside the timers; ``tests.lab.lock_bench.failover`` has the figures.
 
 If nobody waits for a timer, a pause is far below a quarter of the lease. Other tests can add more than that, so
 these run alone.
@@ -15,11 +15,11 @@ from collections.abc import Iterator
 import pytest
 
 import dlm
-from dlm.bench.lockers import Locker, shared_name
+from tests.lab.lock_bench.lockers import Locker, shared_name
+from tests.lab.ring_bench.failover.cables import RelayCables
 from tests.live.helpers import counters, status, view_ids
 from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.bench.failover.cables import RelayCables
 from vsync.helpers.clock import boot_us
 from vsync.types import Timing
 

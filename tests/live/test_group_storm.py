@@ -7,11 +7,11 @@ import shutil
 
 import pytest
 
-from vsync.bench import command
-from vsync.bench.replication import rows
-from vsync.bench.report.options import Options
-from vsync.testing.groups.storm.run import main
-from vsync.testing.network_namespaces import missing
+from tests.lab.ring.groups.storm.run import main
+from tests.lab.ring.network_namespaces import missing
+from tests.lab.ring_bench import command
+from tests.lab.ring_bench.replication import rows
+from tests.lab.ring_bench.report.options import Options
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 

@@ -11,11 +11,11 @@ import sys
 
 import pytest
 
+from tests.lab.ring.network_namespaces import missing
 from tests.live.helpers import run
 from tests.live.incidents import PATIENCE_S, Stage, eventually
 from tests.transcripts import says
 from tests.waiting import until
-from vsync.testing.network_namespaces import missing
 from vsync.transport.cluster_key import create_key_file
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]

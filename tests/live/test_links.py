@@ -1,6 +1,6 @@
 """Real daemons with two links each: one is cut, and nobody notices – no view change, no lock that waits for long.
 
-Link 0 of every node goes through a relay that can be cut (``vsync.bench.failover.cables``).
+Link 0 of every node goes through a relay that can be cut (``tests.lab.ring_bench.failover.cables``).
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from collections.abc import Iterator
 import pytest
 
 import dlm
+from tests.lab.ring_bench.failover.cables import Cables, relays
 from tests.live.helpers import status, view_ids, works
 from tests.waiting import until
-from vsync.bench.failover.cables import Cables, relays
 from vsync.testing.local_cluster import LocalCluster
 from vsync.types import Timing
 

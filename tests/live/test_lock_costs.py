@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 import dlm
-from dlm.bench.measuring import Daemons
-from dlm.bench.pairs import ENTITY, WAYS
+from tests.lab.lock_bench.measuring import Daemons
+from tests.lab.lock_bench.pairs import ENTITY, WAYS
 from tests.timers import LiveCluster
 from tests.waiting import until
 

@@ -10,14 +10,14 @@ from typing import Any
 import pytest
 
 import dlm
+from tests.lab.ring.network_namespaces import NetnsCluster, missing
+from tests.lab.ring_bench.failover.subject import Watch, follow
 from tests.live.helpers import status, works
 from tests.waiting import until
-from vsync.bench.failover.subject import Watch, follow
 from vsync.client import client
 from vsync.client.events import Message
 from vsync.client.group import Group
 from vsync.errors import NotConnected
-from vsync.testing.network_namespaces import NetnsCluster, missing
 from vsync.transport.config import TRANSPORTS
 from vsync.types import Timing
 

@@ -7,12 +7,12 @@ import json
 import pytest
 
 import dlm
+from tests.lab.ring.network_namespaces import NetnsCluster, ip, missing
 from tests.live.commands import vsync
 from tests.live.helpers import log_lines, status, works
 from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.testing.local_cluster import free_ports
-from vsync.testing.network_namespaces import NetnsCluster, ip, missing
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 both = pytest.mark.parametrize("kind", ["zmq", "udp"])

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 import dlm
+from tests.lab.ring.network_namespaces import NetnsCluster, missing
 from tests.live.helpers import counters, log_lines, status
 from tests.waiting import until
-from vsync.testing.network_namespaces import NetnsCluster, missing
 from vsync.transport.config import TRANSPORTS
 
 MISSING = missing()

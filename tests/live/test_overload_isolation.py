@@ -7,10 +7,10 @@ import os
 
 import pytest
 
-from dlm.bench.measuring import Bench
-from dlm.bench.overload.phases import MULTIPLES, NORMAL_S, Conditions, overload
+from tests.lab.lock_bench.measuring import Bench
+from tests.lab.lock_bench.overload.phases import MULTIPLES, NORMAL_S, Conditions, overload
+from tests.lab.ring_bench.report.options import Options
 from tests.released.cluster import LAST, Package
-from vsync.bench.report.options import Options
 from vsync.transport.config import TransportConfig
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.alone]

@@ -5,9 +5,9 @@ import contextlib
 import pytest
 
 from tests.effort import effort
+from tests.lab.ring.remote_access import RemoteAccess
 from tests.live.replica_fleet import SHARED, Fleet
 from tests.timers import LiveCluster
-from vsync.testing.remote_access import RemoteAccess
 
 ROUNDS = effort(2, 20)
 

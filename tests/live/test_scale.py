@@ -1,4 +1,4 @@
-"""``python -m dlm.bench.scale`` in small: that it measures what it says; the figures are in docs/performance.md."""
+"""``python -m tests.lab.lock_bench.scale`` in a small size. docs/performance.md has the figures."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from dlm.bench import scale
+from tests.lab.lock_bench import scale
 
 pytestmark = [pytest.mark.long]
 
@@ -20,7 +20,7 @@ def in_a_hurry(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.live
 @pytest.mark.timing
 def test_all_figures(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("vsync.bench.report.progress.QUIET_S", 0)  # or a pipe gets no steps
+    monkeypatch.setattr("tests.lab.ring_bench.report.progress.QUIET_S", 0)  # or a pipe gets no steps
     assert scale.main(["--names", "2000", "--locks", "1000", "--rounds", "1", "--json"]) == 0
     shown = capsys.readouterr()
     rows = json.loads(shown.out)["figures"]

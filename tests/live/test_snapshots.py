@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.lab.ring.remote_access import RemoteAccess
 from tests.repo.pages import ROOT
 from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.testing.local_cluster import die_with_parent, free_ports
-from vsync.testing.remote_access import RemoteAccess
 from vsync.transport.cluster_key import create_key_file
 
 PROGRAM = Path(__file__).with_name("snapshot_program.py")

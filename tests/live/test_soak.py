@@ -8,12 +8,12 @@ import sys
 import pytest
 
 import dlm
-from dlm.testing.soak import main
-from dlm.testing.soak.growth import SLACK, measure
-from dlm.testing.soak.plan import SoakPlan
-from dlm.testing.soak.run import Soak
-from dlm.testing.storm.run import StormError
 from tests.effort import effort
+from tests.lab.locks.soak import main
+from tests.lab.locks.soak.growth import SLACK, measure
+from tests.lab.locks.soak.plan import SoakPlan
+from tests.lab.locks.soak.run import Soak
+from tests.lab.locks.storm.run import StormError
 from tests.live.arena import short
 
 pytestmark = [pytest.mark.live, pytest.mark.long]

@@ -2,7 +2,7 @@
 
 The histories of the clients are judged; after each fault every client must get locks again, and at the end every
 lock must be free. ``test_storm_each_fault`` has all faults.
-Random ones: ``python -m dlm.testing.storm --nodes 5``.
+Random ones: ``python -m tests.lab.locks.storm --nodes 5``.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from dlm.testing.soak import main as soak
-from dlm.testing.storm.__main__ import main
-from dlm.testing.storm.run import Plan, Storm, StormError
+from tests.lab.locks.soak import main as soak
+from tests.lab.locks.storm.__main__ import main
+from tests.lab.locks.storm.run import Plan, Storm, StormError
 from tests.live.arena import Arena, needs_network, short
 
 pytestmark = [pytest.mark.live, pytest.mark.timing, pytest.mark.timeout(180), pytest.mark.long]

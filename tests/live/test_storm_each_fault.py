@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from dlm.testing.storm.faults import FAULTS
-from dlm.testing.storm.run import Plan
 from tests.effort import sample
+from tests.lab.locks.storm.faults import FAULTS
+from tests.lab.locks.storm.run import Plan
 from tests.live.arena import KEEP_TIMES, Arena, needs_network
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(400)]

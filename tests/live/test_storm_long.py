@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from dlm.testing.calls import Verb, What, parse
-from dlm.testing.storm.run import Plan, Storm
-from dlm.testing.storm.space_faults import SPACE_FAULTS
 from tests.effort import effort
+from tests.lab.locks.calls import Verb, What, parse
+from tests.lab.locks.storm.run import Plan, Storm
+from tests.lab.locks.storm.space_faults import SPACE_FAULTS
 from tests.live.arena import KEEP_TIMES, needs_network, short
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(400)]
@@ -57,7 +57,7 @@ def test_the_command_on_the_loopback(tmp_path: Path) -> None:
     where = short(tmp_path) / "s"
     words = ["--loopback", "--fast", "--fault", "kill client", "--fault", "leave", "--folder", str(where)]
     done = subprocess.run(
-        [sys.executable, "-m", "dlm.testing.storm", *words],
+        [sys.executable, "-m", "tests.lab.locks.storm", *words],
         capture_output=True, text=True, timeout=100, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stdout + done.stderr

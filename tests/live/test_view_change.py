@@ -11,11 +11,11 @@ from contextlib import AbstractContextManager
 
 import pytest
 
-from vsync.bench.failover import cables
-from vsync.bench.failover.link_cut import watch_a_cut
-from vsync.bench.failover.subject import CabledSubject, LocalSubject
-from vsync.bench.failover.view_change import CABLE_FAULTS, FAULTS, Measured, measure, measure_cables
-from vsync.testing import network_namespaces as netns
+from tests.lab.ring import network_namespaces as netns
+from tests.lab.ring_bench.failover import cables
+from tests.lab.ring_bench.failover.link_cut import watch_a_cut
+from tests.lab.ring_bench.failover.subject import CabledSubject, LocalSubject
+from tests.lab.ring_bench.failover.view_change import CABLE_FAULTS, FAULTS, Measured, measure, measure_cables
 from vsync.transport.config import TRANSPORTS
 from vsync.types import Timing
 

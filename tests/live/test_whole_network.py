@@ -6,10 +6,10 @@ from contextlib import ExitStack
 import pytest
 
 import dlm
+from tests.lab.ring.network_namespaces import NetnsCluster
 from tests.live.arena import needs_network
 from tests.live.helpers import status, works
 from tests.waiting import until
-from vsync.testing.network_namespaces import NetnsCluster
 from vsync.transport.config import TRANSPORTS
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.alone, needs_network]

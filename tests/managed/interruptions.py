@@ -11,9 +11,9 @@ from pathlib import Path
 
 import dlm
 import vsync
+from tests.lab.ring.network_namespaces import Network
 from tests.managed.hosts import Hosts
 from tests.waiting import until
-from vsync.testing.network_namespaces import Network
 
 NAMES = "abcd"
 #: The cases check locks that are not kept, so the lease must outlast the detection of a failure by a wide margin.

@@ -11,10 +11,10 @@ import signal
 import pytest
 
 from tests.effort import sample
+from tests.lab.ring.network_namespaces import missing
 from tests.managed.interruptions import NAMES, VOTES, Cluster, Locks
 from tests.waiting import until
 from vsync.keystore.folder import Folder
-from vsync.testing.network_namespaces import missing
 
 MISSING = missing()
 pytestmark = [

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from tests.frameworks.pages import ROOT
+from tests.lab.ring.network_namespaces import missing
 from tests.operating.lan import lan
 from tests.waiting import until
-from vsync.testing.network_namespaces import missing
 
 MISSING = missing()
 pytestmark = [

@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.lab.ring.mutants import Mutant
 from vsync.core.commit_entry import compose, decode_payload
 from vsync.manual_membership import PROPOSAL, Proposal, Word
 from vsync.node_list import NodeList, Peer
@@ -23,7 +24,6 @@ from vsync.quorum import manual, manual_proposals
 from vsync.quorum.counted_node_list import assign_votes
 from vsync.quorum.policy import MemberFlags, evaluate, voter_set_of
 from vsync.ring.state_record import PendingView, StateRecord
-from vsync.testing.mutants import Mutant
 from vsync.types import NO_RING, ClusterConfig, Entry, Member, QuorumConfig, RingId
 
 ALL = (1, 2, 3)

@@ -16,10 +16,10 @@ import pytest
 import dlm
 import vsync
 from dlm.cli import main as dlm_main
+from tests.lab.ring_bench.failover.cables import RelayCables
 from tests.monitoring.stage import CONFIGS, Prometheus, becomes, exporter, get, promtool, samples, tool
 from tests.timers import LiveCluster
 from vsync import cli
-from vsync.bench.failover.cables import RelayCables
 from vsync.metrics import reader
 from vsync.metrics.locks import LOCKS
 from vsync.metrics.node import NODE

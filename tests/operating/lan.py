@@ -5,9 +5,9 @@ import os
 import sys
 from pathlib import Path
 
+from tests.lab.ring.network_namespaces import ip
 from tests.operating.container import booted
 from tests.operating.units import DROP_INS, SOURCE
-from vsync.testing.network_namespaces import ip
 
 
 @contextlib.contextmanager

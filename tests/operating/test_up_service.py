@@ -4,10 +4,10 @@ import json
 
 import pytest
 
+from tests.lab.ring.network_namespaces import missing
 from tests.operating.lan import lan
 from tests.operating.units import unit
 from tests.waiting import until
-from vsync.testing.network_namespaces import missing
 
 pytestmark = [pytest.mark.long, pytest.mark.timing, pytest.mark.live]
 

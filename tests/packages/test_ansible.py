@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from tests.frameworks.pages import ROOT
+from tests.lab.ring.network_namespaces import missing
 from tests.operating.lan import lan
 from tests.operating.units import unit
 from tests.packages.support import PLAIN, TOOLS, attempt, commands_of, run
-from vsync.testing.network_namespaces import missing
 
 pytestmark = [pytest.mark.long, pytest.mark.timing, pytest.mark.live, pytest.mark.timeout(600)]
 

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import pytest
 
+from tests.lab.ring_bench.corosync import cluster as corosync
+from tests.lab.ring_bench.corosync import load as corosync_load
+from tests.lab.ring_bench.corosync.cluster import CorosyncSubject
+from tests.lab.ring_bench.corosync.load import CorosyncLoad
 from tests.waiting import until
-from vsync.bench.corosync import cluster as corosync
-from vsync.bench.corosync import load as corosync_load
-from vsync.bench.corosync.cluster import CorosyncSubject
-from vsync.bench.corosync.load import CorosyncLoad
 
 MISSING, NO_LOAD = corosync.missing(), corosync_load.missing()
 pytestmark = [

@@ -12,11 +12,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from dlm.bench.callers import Callers, of_peer
-from dlm.bench.pairs import at_peer
-from dlm.bench.peers.postgres import AdvisoryLocks, Postgres
-from dlm.bench.peers.redlock import Redlock
-from dlm.bench.peers.services import ALL_PEERS, TLS_PEERS, Server, missing
+from tests.lab.lock_bench.callers import Callers, of_peer
+from tests.lab.lock_bench.pairs import at_peer
+from tests.lab.lock_bench.peers.postgres import AdvisoryLocks, Postgres
+from tests.lab.lock_bench.peers.redlock import Redlock
+from tests.lab.lock_bench.peers.services import ALL_PEERS, TLS_PEERS, Server, missing
 
 
 @pytest.mark.long
@@ -54,8 +54,8 @@ def test_with_tls_a_pair_works_and_every_server_requires_a_certificate(peer: str
 @pytest.mark.parametrize("peer", sorted(ALL_PEERS))
 def test_what_is_not_installed_is_named(peer: str, monkeypatch: pytest.MonkeyPatch) -> None:
     program, package, *_ = ALL_PEERS[peer]
-    monkeypatch.setattr("dlm.bench.peers.services.shutil.which", lambda name: None)
-    monkeypatch.setattr("dlm.bench.peers.services.glob.glob", lambda pattern: [])
+    monkeypatch.setattr("tests.lab.lock_bench.peers.services.shutil.which", lambda name: None)
+    monkeypatch.setattr("tests.lab.lock_bench.peers.services.glob.glob", lambda pattern: [])
     assert missing(peer) == f"{program} is not installed (package {package})"
 
 
@@ -72,7 +72,7 @@ def test_redlock_needs_a_majority_and_leaves_other_keys(monkeypatch: pytest.Monk
             each.set("name", "other")
         retries = []
         clock = SimpleNamespace(monotonic=time.monotonic, sleep=lambda _: retries.append(servers[1].delete("name")))
-        monkeypatch.setattr("dlm.bench.peers.redlock.time", clock)
+        monkeypatch.setattr("tests.lab.lock_bench.peers.redlock.time", clock)
         held = Redlock(server.ports, 600, 0).acquire("name")
         assert retries == [1]
         assert [each.get("name") for each in servers] == [b"other", held.value, held.value]
@@ -87,7 +87,7 @@ def test_etcd_over_grpc_polls_until_the_holder_releases() -> None:
         pytest.skip(why)
     program = """if True:
         import sys, time
-        from dlm.bench.peers.etcd_grpc import EtcdGrpc
+        from tests.lab.lock_bench.peers.etcd_grpc import EtcdGrpc
 
         first, second = (EtcdGrpc([*map(int, sys.argv[1:])], 0) for _ in range(2))
         held = first.acquire("name" * 50)

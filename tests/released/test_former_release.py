@@ -18,7 +18,8 @@ import json, sys
 from dataclasses import replace
 from dlm.node.service import DlmService
 from vsync.core.core import Core
-from vsync.testing import SimCluster, quiet
+from vsync.testing import SimCluster
+from vsync.testing import quiet
 from vsync.timing import Timing
 
 policy, keep, has_locks = json.loads(sys.argv[1])

@@ -104,7 +104,7 @@ def test_a_recorded_lock_table_is_replayed(
 def test_a_flight_recording_is_replayed_or_its_release_is_named(release: Path) -> None:
     """One of the last release is replayed. For an older one the user must at least be told which release can."""
     (file,) = (release / "a.state/flight").glob("*.rec")
-    command = [sys.executable, "-m", "vsync.testing", "--replay", file]
+    command = [sys.executable, "-m", "tests.lab.ring", "--replay", file]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     if release == LAST or done.returncode == 0:  # an older one is replayed as long as the engine is the same
         assert "node a (1) of released" in done.stdout

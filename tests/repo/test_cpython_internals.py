@@ -1,4 +1,4 @@
-"""One module has the uses of CPython's internals, and explains them. Simulators and benchmarks are exempt."""
+"""One module has the uses of CPython's internals, and explains them. The test clusters are exempt."""
 
 import ast
 import re
@@ -68,9 +68,7 @@ class Names:
 def product():
     paths = [path for package in ("vsync", "dlm", "pytest_dlm") for path in (ROOT / package).rglob("*.py")]
     files = [path.relative_to(ROOT) for path in paths]
-    return {
-        str(file): Names((ROOT / file).read_text()) for file in files if file.parts[1] not in ("testing", "bench")
-    }
+    return {str(file): Names((ROOT / file).read_text()) for file in files if file.parts[1] != "testing"}
 
 
 def test_only_one_module_uses_private_names_of_python():

@@ -8,9 +8,9 @@ import pytest
 from tests import known_seeds
 from tests.effort import ROOT
 from tests.known_seeds import SEEDED, Seeded, as_text, main
+from tests.lab.ring import mutants
+from tests.lab.ring.mutants import KNOWN_SEEDS, Mutant
 from tests.mutation import case_id
-from vsync.testing import mutants
-from vsync.testing.mutants import KNOWN_SEEDS, Mutant
 
 
 def test_the_file_has_a_seed_for_each_mutant_and_no_other():
@@ -20,7 +20,7 @@ def test_the_file_has_a_seed_for_each_mutant_and_no_other():
 
 
 def test_no_list_pins_a_seed_itself():
-    lists = [*ROOT.glob("vsync/**/mutants.py"), *ROOT.glob("dlm/**/mutants.py")]
+    lists = list(ROOT.glob("tests/lab/**/mutants.py"))
     assert len(lists) >= 4
     assert not [path for path in lists if re.search(r"\bseed=\d", path.read_text())]
 

@@ -186,6 +186,12 @@ def names_of(path: Path, module: str) -> set[str]:
     return {alias.name for node in found if node.module == module for alias in node.names}
 
 
+def test_the_product_never_imports_the_tests() -> None:
+    """The wheel does not have them."""
+    paths = [path for package in ("vsync", "dlm", "pytest_dlm") for path in (ROOT / package).rglob("*.py")]
+    assert not [path for path in paths if any(name.split(".")[0] == "tests" for name in imported(path))]
+
+
 def test_vsync_never_imports_dlm() -> None:
     """A lock manager is one service of many; the ring does not know it."""
     for path in sorted((ROOT / "vsync").rglob("*.py")):

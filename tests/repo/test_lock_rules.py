@@ -26,7 +26,8 @@ def test_every_cited_id_is_defined():
     moments = named("../../tests/regressions/lock-recovery.md")  # only the mutants cite these
     cited = {
         (str(path.relative_to(ROOT)), rule)
-        for path in (ROOT / "dlm").rglob("*.py")
+        for package in ("dlm", "tests/lab/locks", "tests/lab/lock_bench")
+        for path in (ROOT / package).rglob("*.py")
         for rule in set(CITED.findall(path.read_text())) - COLUMNS
     }
     assert ("dlm/arguments.py", "E5") in cited

@@ -19,22 +19,22 @@ import dlm.cli
 import vsync.cli
 from dlm.cli.commands import program
 from dlm.cli.run.command_line import parse
+from tests.lab.ring.tools.command import main as simulator
 from tests.timers import LiveCluster
 from vsync import daemon
 from vsync.helpers.files import read_file
 from vsync.helpers.timeouts import MAX_SECONDS, seconds_to_wait
-from vsync.testing.tools.command import main as simulator
 
 ROOT = Path(__file__).parents[2]
 ODD = ["nan", "-inf", "1e30", str(10**30), str(-(10**30)), "-" + "9" * 5000, "10^30", ""]
 INTERNAL = {
-    "dlm.testing.storm.client",  # started by a storm, with values that it has checked
-    "vsync.testing.tools.mutant_rates",  # no command; those that call it are checked
+    "tests.lab.locks.storm.client",  # started by a storm, with values that it has checked
+    "tests.lab.ring.tools.mutant_rates",  # no command; those that call it are checked
 }
-ENTRY = {"vsync.testing.tools.command": ("vsync.testing", None)}  # further arguments of ``main``
+ENTRY = {"tests.lab.ring.tools.command": ("tests.lab.ring", None)}  # further arguments of ``main``
 WITH_ARGPARSE = sorted(
     ".".join(path.relative_to(ROOT).with_suffix("").parts)
-    for package in ("vsync", "dlm")
+    for package in ("vsync", "dlm", "tests/lab")
     for path in (ROOT / package).rglob("*.py")
     if re.search(r"(ArgumentParser|print_rates)\(", path.read_text())
 )
@@ -90,7 +90,7 @@ def test_every_command_that_reads_a_file(kind, tmp_path, monkeypatch, capsys):
         lambda: daemon.main(["--check-config", "-c", path]),
         lambda: vsync.cli.run(["keygen", "--show", path]),
         lambda: dlm.cli.main(["replay", path]),
-        lambda: simulator(["--replay", path], "vsync.testing", None),
+        lambda: simulator(["--replay", path], "tests.lab.ring", None),
     ):
         assert command() in (1, 2)
         assert path in "".join(capsys.readouterr()).splitlines()[-1]

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from dlm.testing.mutants import MUTANTS
+from tests.lab.locks.mutants import MUTANTS
 from tests.regressions.lists import LISTS, SHORT, references, resolve
 
 ROOT = Path(__file__).parents[2]

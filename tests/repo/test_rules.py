@@ -29,7 +29,7 @@ def printed(path: Path) -> Iterator[str]:
 
 
 def test_every_id_is_defined_once() -> None:
-    folders = ROOT / "vsync/testing", ROOT / "dlm/testing"
+    folders = ROOT / "vsync/testing", ROOT / "tests/lab/ring", ROOT / "tests/lab/locks"
     ids = {found for folder in folders for path in folder.rglob("*.py") for found in printed(path)}
     defined = re.findall(r"^\| `([^`]+)` \|", PAGE.read_text(), re.M)
     assert sorted(defined) == sorted(ids)

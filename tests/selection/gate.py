@@ -29,7 +29,7 @@ QUICK_FUNCTION_REAL = 0.04
 QUICK_SHARED_CPU = 0.1
 #: These tests are slow, or need something that a user may not have.
 NEVER_QUICK = {"long", "live", "timing", "alone", "skipif"}
-QUICK_DIRECTORIES = ("tests/vsync/", "tests/dlm/")
+QUICK_DIRECTORIES = ("tests/vsync/", "tests/dlm/", "tests/simulators/")
 
 
 def _marks(item):

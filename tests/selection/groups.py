@@ -4,10 +4,10 @@
 GROUPS = {
     "searches": """dlm/node/ dlm/replication/ dlm/scenarios/ dlm/table/ vsync/core/ vsync/quorum/ vsync/ring/
         vsync/scenarios/ vsync/services/ fuzz/""",
-    "simulators": "dlm/testing/ vsync/testing/ repo/test_known_seeds.py",
+    "simulators": "simulators/ vsync/testing/ repo/test_known_seeds.py",
     "clients": "dlm/ vsync/ manual/",
     "storms": "live/",
-    "benchmarks": "live/test_benches.py live/test_scale.py dlm/bench/ vsync/bench/ peers/",
+    "benchmarks": "live/test_benches.py live/test_scale.py benchmarks/ peers/",
     "managed": "managed/",
     "hosts": "machines/",
     "releases": "released/ trial/",

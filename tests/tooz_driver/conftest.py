@@ -5,8 +5,8 @@ import itertools
 import pytest
 
 import dlm
+from tests.lab.ring.remote_access import RemoteAccess
 from tests.timers import LiveCluster
-from vsync.testing.remote_access import RemoteAccess
 
 SPACES = itertools.count()
 

@@ -14,8 +14,8 @@ import pytest
 
 import dlm
 from dlm.session.flows import run
+from tests.lab.ring.relay import TcpRelay
 from tests.waiting import until
-from vsync.testing.relay import TcpRelay
 
 tooz = pytest.importorskip("tooz.coordination", reason="tooz is not installed: pip install -e '.[tooz-tests]'")
 pytestmark = [

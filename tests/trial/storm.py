@@ -1,12 +1,12 @@
-"""The clients and checkers of ``dlm.testing.storm`` on the hosts of a trial: all modes, conversions, registers."""
+"""The clients and checkers of ``tests.lab.locks.storm`` in a trial: all modes, conversions and registers."""
 
 import sys
 
-from dlm.testing.calls import Note, Problem, What, read
-from dlm.testing.linear import judge
-from dlm.testing.register import judge_registers
-from dlm.testing.storm.notes import Notes
-from dlm.testing.storm.registers import Registers, from_data
+from tests.lab.locks.calls import Note, Problem, What, read
+from tests.lab.locks.linear import judge
+from tests.lab.locks.register import judge_registers
+from tests.lab.locks.storm.notes import Notes
+from tests.lab.locks.storm.registers import Registers, from_data
 from tests.machines.rig import eventually
 from tests.trial.records import OPERATOR
 from tests.trial.verdict import HANG_S
@@ -28,7 +28,7 @@ class Storm:
         name = f"{machine.name}{number}"
         path = self._directory / name
         process = machine.spawn(
-            f"echo $$ > {path}.pid; exec env {variables} {sys.executable} -m dlm.testing.storm.client {OPTIONS}"
+            f"echo $$ > {path}.pid; exec env {variables} {sys.executable} -m tests.lab.locks.storm.client {OPTIONS}"
             f" --name {name} --index {number} --number {number} --folder {self._directory}"
             f" --seed {self._seed}/{name} '{machine.name}={url}' > {path}.log 2>&1"
         )

@@ -182,107 +182,6 @@ cli.add_command(clients)
 cli.add_command(drain)
 
 
-@cli.group(invoke_without_command=True)
-@click.option("--only", multiple=True, metavar="WHAT", help="Run only this benchmark. Can be repeated.")
-@click.option(
-    "-t", "--transport", "transports", multiple=True, help="Measure only this transport. Can be repeated."
-)
-@click.option(
-    "-N",
-    "--nodes",
-    type=click.IntRange(1, 16),
-    default=3,
-    show_default=True,
-    help="The number of nodes in the ring.",
-)
-@click.option(
-    "-n",
-    "--rounds",
-    type=click.IntRange(1, 1000),
-    default=5,
-    show_default=True,
-    help="How many times to repeat each measurement.",
-)
-@click.option(
-    "--size", type=click.IntRange(64, 64_000), metavar="BYTES", help="Measure only messages of this size."
-)
-@click.option(
-    "--peers", is_flag=True, help="Also measure corosync in the same run. Requires root and a C compiler."
-)
-@click.option("--full", is_flag=True, help="Run more benchmarks. This takes longer.")
-@click.option(
-    "--plot",
-    type=click.Path(dir_okay=False, path_type=Path),
-    metavar="FILE.svg",
-    help="Write a bar chart of the ratios to this file.",
-)
-@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a table.")
-@click.pass_context
-def bench(ctx: click.Context, /, as_json: bool, plot: Path | None, **options: Any) -> int | None:
-    """Benchmark message ordering and failure detection on this machine.
-
-    The benchmarks start their own clusters.
-    """
-    if ctx.invoked_subcommand is not None:
-        return None
-    from vsync.bench import command
-    from vsync.bench.ordering.ordering import WHATS, OrderingOptions, run
-
-    return command.report("ordering", WHATS, OrderingOptions(**options), run, plot, as_json, _tell)
-
-
-@bench.command("view-change")
-@click.option(
-    "-n",
-    "--rounds",
-    type=click.IntRange(1, 1000),
-    default=5,
-    show_default=True,
-    help="How many times to repeat each measurement.",
-)
-@click.option(
-    "-t", "--transport", "transports", multiple=True, help="Measure only this transport. Can be repeated."
-)
-@click.option("--no-peers", is_flag=True, help="Do not measure corosync, even if it is installed.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a table.")
-def view_change(rounds: int, transports: tuple[str, ...], no_peers: bool, as_json: bool) -> int:
-    """Measure the time from a failure to the new view.
-
-    The benchmark also measures how a failed link affects messages, and compares the results with corosync.
-    """
-    from vsync.bench import command
-
-    return command.view_change(rounds, transports, not no_peers, as_json, _tell)
-
-
-@bench.command("replication")
-@click.option("--only", multiple=True, metavar="WHAT", help="Run only this benchmark. Can be repeated.")
-@click.option(
-    "-t", "--transport", "transports", multiple=True, help="Measure only this transport. Can be repeated."
-)
-@click.option(
-    "-n",
-    "--rounds",
-    type=click.IntRange(1, 1000),
-    default=3,
-    show_default=True,
-    help="How many times to repeat each measurement.",
-)
-@click.option("--peers", is_flag=True, help="Also measure PySyncObj in the same run.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a table.")
-def replication(as_json: bool, **options: Any) -> int:
-    """Benchmark a replicated dictionary.
-
-    The benchmark measures confirmed writes, the transfer of a large dictionary to a joining member, and saving
-    and loading its snapshot file.
-    """
-    from vsync.bench import command
-    from vsync.bench.replication.rows import WHATS, run
-    from vsync.bench.report.options import Options
-
-    return command.report("replication", WHATS, Options(**options), run, None, as_json, _tell)
-
-
 @cli.group()
 def record() -> None:
     """Access the flight recorder, which holds the recent inputs of the node's protocol engine."""
@@ -296,7 +195,7 @@ def dump(url: str | None, as_json: bool, file: Path | None) -> int:
 
     If FILE is given, the recording is also copied there. It contains the cluster's messages unencrypted.
 
-    To replay it, run "python -m vsync.testing --replay FILE".
+    To replay it, run "python -m tests.lab.ring --replay FILE".
     """
     with connect(url, "vsync") as client:
         written = client.record()
@@ -358,10 +257,6 @@ def demo(arguments: tuple[str, ...]) -> int:
     from vsync.demo import main
 
     return main(list(arguments))
-
-
-def _tell(text: str) -> None:
-    click.echo(text, err=True)
 
 
 def _primary(answer: dict[str, Any]) -> bool:

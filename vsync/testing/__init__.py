@@ -9,13 +9,12 @@ hold; ``docs/design/rules.md`` defines each rule. With ``simulator.plugin`` a se
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-__all__ = ["Options", "Plugin", "Result", "SimCluster", "Violation", "draw", "quiet", "run"]
+__all__ = ["Options", "Plugin", "SimCluster", "Violation", "draw", "quiet"]
 
 if TYPE_CHECKING:
     from vsync.testing.simulator.cluster import SimCluster
     from vsync.testing.simulator.options import Options, draw, quiet
     from vsync.testing.simulator.plugin import Plugin
-    from vsync.testing.simulator.run import Result, run
     from vsync.testing.violation import Violation
 else:
 
@@ -23,5 +22,5 @@ else:
         """Import the simulator at its first use. ``vsync report`` needs only the tools of this package."""
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        homes = (import_module(f"{__name__}.simulator.{home}") for home in ("options", "cluster", "run"))
+        homes = (import_module(f"{__name__}.simulator.{home}") for home in ("options", "cluster"))
         return next(getattr(home, name) for home in homes if hasattr(home, name))

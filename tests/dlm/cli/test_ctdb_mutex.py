@@ -8,9 +8,9 @@ import pytest
 
 import dlm
 from dlm.cli import main
+from tests.lab.ring.remote_access import RemoteAccess
 from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.testing.remote_access import RemoteAccess
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 

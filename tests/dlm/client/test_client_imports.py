@@ -1,4 +1,4 @@
-"""Short programs pay for every module that they import. ``python -m dlm.bench.compare`` measures the time."""
+"""Short programs pay for every module that they import. ``tests.lab.lock_bench.compare`` measures the time."""
 
 import json
 import pickle

@@ -13,10 +13,10 @@ from dlm.session.handle import LockHandle
 from dlm.session.keeping.moves import Moves
 from dlm.table.messages import key_of
 from dlm.table.names.history import plain
-from dlm.testing.programs.channels import SimChannel
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
+from tests.lab.locks.programs.channels import SimChannel
+from tests.lab.ring.mutants import FIRST
 from tests.mutation import fails_with, reverted
-from vsync.testing.mutants import FIRST
 from vsync.testing.violation import Violation
 
 LIMIT_S = 4 * LEASE_S

@@ -13,10 +13,11 @@ from dlm.replication.forecast import Forecast
 from dlm.table.budget import ITEM_COST
 from dlm.table.lockspaces import Release
 from dlm.table.members import Membership
-from dlm.testing.workload import lock_plugins
 from tests.dlm.bus import LEASE, MS
 from tests.dlm.queued import Queued
-from vsync.testing import draw, run
+from tests.lab.locks.workload import lock_plugins
+from tests.lab.ring.simulator.run import run
+from vsync.testing import draw
 
 
 def holder_dies(bus: Queued) -> None:

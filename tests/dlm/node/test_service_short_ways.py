@@ -18,9 +18,9 @@ from dlm.replication.schedule import Schedule
 from dlm.table import messages
 from dlm.table.messages import Kind, decode
 from dlm.table.names.packing import contents
-from dlm.testing.rules import check_deadline
 from tests.dlm import random_steps
 from tests.dlm.bus import MS, Bus, Node
+from tests.lab.locks.rules import check_deadline
 from tests.mutation import fails_with, reverted
 from vsync.helpers.shapes import either, fits
 

@@ -9,8 +9,8 @@ from dlm.table.budget import ITEM_COST, UNLIMITED
 from dlm.table.messages import decode
 from dlm.table.snapshot import Damage
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
+from tests.lab.ring.mutants import FIRST
 from tests.mutation import fails_with, reverted
-from vsync.testing.mutants import FIRST
 
 NO_TIMES = reverted(ParkedLocks.note_for, FIRST, "return []")
 

@@ -10,10 +10,10 @@ from dlm.node.locks import deferred_replies
 from dlm.node.locks.confirmations import Confirmations
 from dlm.node.lockspaces.access import LockspaceAccess
 from dlm.replication.replica import State
-from dlm.testing.swarm.mutants import MUTANTS
 from tests.dlm.bus import LEASE, MS, Bus
 from tests.dlm.fencing import FencedBus
 from tests.dlm.keeping import LEASE_S, KeepStage
+from tests.lab.locks.swarm.mutants import MUTANTS
 from tests.mutation import fails_with, named, reverted
 
 ON_DELIVERY = named(MUTANTS, "a change of a lockspace is confirmed on delivery")

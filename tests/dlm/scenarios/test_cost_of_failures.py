@@ -6,8 +6,8 @@ import pytest
 
 from dlm.modes import CR, EX, NL, PR, PW
 from dlm.table.names.directory import Placement
-from dlm.testing.simulated_clients import Operation
 from tests.dlm.stage import Stage
+from tests.lab.locks.simulated_clients import Operation
 
 KEY = b"\0r"
 

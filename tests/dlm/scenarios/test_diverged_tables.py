@@ -10,9 +10,10 @@ import pytest
 from dlm.modes import EX, NL, PR
 from dlm.table import protocol
 from dlm.table.table import Table
-from dlm.testing.rules import TableRules
-from dlm.testing.workload import LockOptions, LockPlugin
-from vsync.testing import SimCluster, draw, run
+from tests.lab.locks.rules import TableRules
+from tests.lab.locks.workload import LockOptions, LockPlugin
+from tests.lab.ring.simulator.run import run
+from vsync.testing import SimCluster, draw
 from vsync.testing.simulator.options import scaled
 from vsync.testing.trace import Noted
 
@@ -81,7 +82,7 @@ def test_a_flip_is_found_and_mended(
         held = [locks.lock(client, b"r", PR) for client in clients.values()]
         cluster.run_until(lambda: all(operation.ok for operation in held), 5.0)
         locks._tables.check = lambda node, service: None  # type: ignore[method-assign]  # it would find it first
-        monkeypatch.setattr("dlm.testing.workload.check_losses", lambda *args: None)  # and so would this one
+        monkeypatch.setattr("tests.lab.locks.workload.check_losses", lambda *args: None)  # and so would this one
         flip(locks.lockers[guilty].table)
         busy, other = (clients[node] for node in (1, 2, 3) if node != guilty)
         for _ in range(30):

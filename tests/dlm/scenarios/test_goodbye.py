@@ -4,7 +4,7 @@ import pytest
 
 from dlm.node import departure
 from dlm.table.failures import Failures
-from dlm.testing.workload import LockOptions, LockPlugin
+from tests.lab.locks.workload import LockOptions, LockPlugin
 from tests.mutation import fails_with, reverted
 from vsync.core.departure import Departure
 from vsync.service import Credentials

@@ -260,7 +260,7 @@ def test_a_host_whose_clock_stands_still_still_has_its_lease_when_another_gets_t
     host = stage.cluster[3]
     host.pause(frozen=True)
     for rule in ("check", "granted"):
-        monkeypatch.setattr(f"dlm.testing.rules.HolderRules.{rule}", lambda self, handle: None)
+        monkeypatch.setattr(f"tests.lab.locks.rules.HolderRules.{rule}", lambda self, handle: None)
     _, new = stage.holding(1)
     assert new.fence > held.fence
     host.resume()

@@ -7,15 +7,15 @@ from random import Random
 
 import pytest
 
-from dlm.testing.workload import LockPlugin
 from tests.dlm.stage import IDLE, Stage
+from tests.lab.locks.workload import LockPlugin
+from tests.lab.ring.faults.overrides import lose_the_majority
 from tests.manual.desk import Desk
 from vsync.core.core import Core
 from vsync.quorum.policy import REMOVED, MemberFlags
 from vsync.ring.membership import node_lists
 from vsync.ring.membership.admission import RING_MARGIN
 from vsync.ring.state_record import StateRecord
-from vsync.testing.faults.overrides import lose_the_majority
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SESSION
 from vsync.testing.simulator.options import scaled

@@ -9,12 +9,13 @@ import pytest
 
 from dlm.modes import EX, PR
 from dlm.table import multilock
-from dlm.testing.random_clients import LockOptions
-from dlm.testing.rules import check_multilocks
-from dlm.testing.simulated_clients import Operation
-from dlm.testing.workload import LockPlugin
 from tests.dlm.stage import Stage
-from vsync.testing import draw, run
+from tests.lab.locks.random_clients import LockOptions
+from tests.lab.locks.rules import check_multilocks
+from tests.lab.locks.simulated_clients import Operation
+from tests.lab.locks.workload import LockPlugin
+from tests.lab.ring.simulator.run import run
+from vsync.testing import draw
 from vsync.testing.violation import Violation
 
 pytestmark = pytest.mark.long

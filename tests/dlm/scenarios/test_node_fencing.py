@@ -11,11 +11,12 @@ import pytest
 
 from dlm.modes import EX
 from dlm.node.service import DlmService
-from dlm.testing.simulated_clients import Operation
-from dlm.testing.workload import LockOptions, LockPlugin
 from tests.effort import effort
+from tests.lab.locks.simulated_clients import Operation
+from tests.lab.locks.workload import LockOptions, LockPlugin
+from tests.lab.ring.simulator.run import run
 from vsync.service import Service, Spawn
-from vsync.testing import SimCluster, draw, quiet, run
+from vsync.testing import SimCluster, draw, quiet
 from vsync.testing.simulator.host import SimNode
 from vsync.testing.simulator.options import scaled
 from vsync.testing.violation import Violation

@@ -4,7 +4,7 @@ Once B owns the name and is in A's way; once A owns it, and B has asked for it a
 
 B meets its fate before, between and after every step of A's operation: the runs differ only in how many events
 of the simulated world come before it. Each has exactly one outcome, A's caller is answered once, and all survivors
-have the same table (the rules of ``dlm.testing.rules`` watch all the time).
+have the same table (the rules of ``tests.lab.locks.rules`` watch all the time).
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from collections.abc import Callable, Sequence
 import pytest
 
 from dlm.modes import CW, EX, NL, NONE, PR
-from dlm.testing.simulated_clients import Handle, Operation
-from dlm.testing.workload import LockOptions, LockPlugin
+from tests.lab.locks.simulated_clients import Handle, Operation
+from tests.lab.locks.workload import LockOptions, LockPlugin
 from vsync.testing import SimCluster
 from vsync.testing.simulator.options import scaled
 

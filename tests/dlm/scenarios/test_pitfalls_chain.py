@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from dlm.modes import EX, NL
-from dlm.testing.simulated_clients import Handle, Operation
 from tests.dlm.stage import Stage
+from tests.lab.locks.simulated_clients import Handle, Operation
 from vsync.testing.frame_faults import MESSAGE_FRAMES, TYPE_AT
 from vsync.testing.simulator.host import SimNode
 from vsync.wire.frames import FrameType

@@ -6,8 +6,8 @@ import pytest
 
 from dlm.modes import EX, NL, PR
 from dlm.replication import state_transfer as transfer
-from dlm.testing.simulated_clients import Client, Operation
 from tests.dlm.stage import Stage
+from tests.lab.locks.simulated_clients import Client, Operation
 
 NAMES = [b"n%d" % i for i in range(40)]
 

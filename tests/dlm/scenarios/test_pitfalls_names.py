@@ -8,8 +8,8 @@ import pytest
 
 from dlm.modes import EX, NL
 from dlm.table.names.directory import Placement
-from dlm.testing.simulated_clients import Operation
 from tests.dlm.stage import IDLE, Stage
+from tests.lab.locks.simulated_clients import Operation
 from vsync.testing.frame_faults import MESSAGE_FRAMES, TYPE_AT
 
 KEY = b"\0r"

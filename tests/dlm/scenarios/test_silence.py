@@ -6,9 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from dlm.testing.mutants import CALM, MUTANTS
-from dlm.testing.workload import lock_plugins
-from vsync.testing import draw, run
+from tests.lab.locks.mutants import CALM, MUTANTS
+from tests.lab.locks.workload import lock_plugins
+from tests.lab.ring.simulator.run import run
+from vsync.testing import draw
 from vsync.testing.simulator.options import SECOND
 
 pytestmark = pytest.mark.long
@@ -18,7 +19,7 @@ pytestmark = pytest.mark.long
 def test_seeds(seed):
     nodes = 3 if seed % 4 else 5
     result = run(draw(seed, nodes, silence=10 * SECOND), lock_plugins(seed))
-    assert result.violation is None, f"again: python -m dlm.testing --seed {seed} --nodes {nodes} --silence 10"
+    assert result.violation is None, f"again: python -m tests.lab.locks --seed {seed} --nodes {nodes} --silence 10"
 
 
 @pytest.mark.parametrize(

@@ -3,9 +3,9 @@
 import pytest
 
 from tests.dlm.keeping import LEASE_S, TIMING, KeepStage
+from tests.lab.ring.mutants import FIRST
 from tests.mutation import fails_with, reverted
 from vsync.ring.roll_call import budget
-from vsync.testing.mutants import FIRST
 
 TOKEN_S = TIMING.token / 1e6
 

@@ -8,10 +8,11 @@ import pytest
 
 from dlm.modes import NL, PR
 from dlm.table.lockspace_options import Options
-from dlm.testing.simulated_clients import Client, Operation
-from dlm.testing.workload import LockOptions, LockPlugin
 from tests.dlm.stage import IDLE, Stage
-from vsync.testing import SimCluster, draw, quiet, run
+from tests.lab.locks.simulated_clients import Client, Operation
+from tests.lab.locks.workload import LockOptions, LockPlugin
+from tests.lab.ring.simulator.run import run
+from vsync.testing import SimCluster, draw, quiet
 from vsync.testing.simulator.options import scaled
 
 pytestmark = pytest.mark.long

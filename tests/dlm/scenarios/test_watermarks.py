@@ -15,10 +15,10 @@ from dlm.table import lockspace_messages, snapshot
 from dlm.table.lockspaces import Spaces
 from dlm.table.messages import Kind
 from tests.dlm.keeping import LEASE_S, KeepStage
+from tests.lab.ring.mutants import FIRST
 from tests.manual.desk import Desk
 from tests.mutation import fails_with, reverted
 from vsync.quorum import manual, policy
-from vsync.testing.mutants import FIRST
 
 NOT_RAISED = reverted(lockspace_messages.on_set, "space.watermark = table.highest_token", "pass")
 COPIED_AS_ZERO = reverted(Spaces.encode, "space.watermark", "0")

@@ -7,7 +7,7 @@ import pytest
 
 import dlm
 from dlm import Flag, Lockspace, Mode, Outcome
-from dlm.testing.swarm.mutants import MUTANTS
+from tests.lab.locks.swarm.mutants import MUTANTS
 from tests.mutation import fails_with, named
 from vsync.errors import RequestFailed
 

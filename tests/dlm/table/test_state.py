@@ -11,8 +11,8 @@ import dlm
 from dlm.modes import EX, PR
 from dlm.table.snapshot import StateCopy
 from dlm.table.table import Table
-from dlm.testing.swarm.mutants import MUTANTS
 from tests.dlm.bus import Bus
+from tests.lab.locks.swarm.mutants import MUTANTS
 from tests.mutation import fails_with, named
 
 

@@ -15,6 +15,8 @@ from zlib import crc32
 import pytest
 
 import vsync
+from tests.lab.ring.simulator.run import run
+from tests.lab.ring.tools.command import main
 from tests.timers import LiveCluster, timers
 from tests.vsync.recorders import LARGE, Recorders, runs
 from tests.waiting import until
@@ -37,8 +39,6 @@ from vsync.ring import checkpoint as snapshot
 from vsync.ring.outputs import Received
 from vsync.runtime.recordings import Recordings
 from vsync.testing import SimCluster, draw
-from vsync.testing.simulator.run import run
-from vsync.testing.tools.command import main
 from vsync.testing.tools.replay import Divergence, Rerun, check_rules, rerun
 from vsync.testing.trace import Delivered, Viewed
 from vsync.transport.memory import MemoryHub

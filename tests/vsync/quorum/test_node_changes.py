@@ -13,6 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.lab.ring.mutants import MUTANTS
 from tests.mutation import fails_with, named, reverted
 from vsync.errors import RequestFailed
 from vsync.node_list import ADOPTING, NodeList, differences, own_addresses
@@ -22,7 +23,6 @@ from vsync.quorum.node_changes import RULES, Change, Situation, changed, overlap
 from vsync.quorum.policy import ADMITTED_ASIDE, REMOVED, MemberFlags, evaluate
 from vsync.ring.state_record import PendingView, StateRecord
 from vsync.settings import FILE_SETTINGS, QuorumConfig, Settings
-from vsync.testing.mutants import MUTANTS
 from vsync.timing import Timing
 from vsync.types import NO_RING, Entry, Member, Peer, RingId
 

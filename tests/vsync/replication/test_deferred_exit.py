@@ -6,11 +6,11 @@ import sys
 
 import pytest
 
+from tests.lab.ring.mutants import FIRST
 from tests.mutation import fails_with, reverted
 from tests.vsync.memory_nodes import WAIT, Nodes
 from vsync import AsyncReplicatedDict, ReplicatedDict
 from vsync.replication.deferred_exit import defer_exit_on_sigterm
-from vsync.testing.mutants import FIRST
 
 
 @pytest.fixture

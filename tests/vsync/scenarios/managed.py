@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from vsync.testing.faults.key_stores import KeyStores
+from tests.lab.ring.faults.key_stores import KeyStores
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.options import LinkOptions, quiet, scaled
 from vsync.testing.simulator.plugin import Plugin

@@ -6,10 +6,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.lab.ring.groups.replicas.program import Habits, Program
+from tests.lab.ring.groups.replicas.state import Log, Write
+from tests.lab.ring.groups.snapshots.world import Instance, SavingProgram, SnapshotWorld
 from vsync.testing import SimCluster, quiet
-from vsync.testing.groups.replicas.program import Habits, Program
-from vsync.testing.groups.replicas.state import Log, Write
-from vsync.testing.groups.snapshots.world import Instance, SavingProgram, SnapshotWorld
 
 
 class World(SnapshotWorld):

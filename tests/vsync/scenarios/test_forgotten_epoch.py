@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from tests.lab.ring.groups.snapshots.volume import Volume
 from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.replica_world import resume_write_and_exit
 from tests.vsync.scenarios.replica_world import world as world
@@ -15,7 +16,6 @@ from vsync.services.groups import restarts
 from vsync.services.groups.epochs import Epochs
 from vsync.services.groups.last_claims import Claims, LastClaims
 from vsync.services.groups.service import GroupService
-from vsync.testing.groups.snapshots.volume import Volume
 
 
 @fails_with(reverted(LastClaims.accepted, "group in self._last or ", ""))

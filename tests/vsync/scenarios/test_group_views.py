@@ -6,12 +6,12 @@ from dataclasses import replace
 
 import pytest
 
+from tests.lab.ring.groups.sessions import SessionsPlugin
 from vsync import Message, Part, View
 from vsync.client.membership import Membership
 from vsync.client.watch import Watching
 from vsync.ipc.reply import Reply
 from vsync.testing import SimCluster, quiet
-from vsync.testing.groups.sessions import SessionsPlugin
 from vsync.types import QuorumConfig
 
 

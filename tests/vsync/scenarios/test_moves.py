@@ -5,12 +5,12 @@ from dataclasses import replace
 import pytest
 
 from tests.effort import FRESH_SEED, effort
+from tests.lab.ring.faults.moves import RID, AddressChanges
+from tests.lab.ring.simulator.run import run
 from vsync.ring.state_record import PendingView, StateRecord
-from vsync.testing.faults.moves import RID, AddressChanges
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SESSION
 from vsync.testing.simulator.options import draw, quiet, scaled
-from vsync.testing.simulator.run import run
 
 NEW = ("127.0.0.1:9003",)
 

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from tests.lab.ring.mutants import MUTANTS
 from tests.mutation import fails_with, named, reverted
 from tests.vsync.scenarios.broken_paths import lose_the_next_packet
 from vsync.quorum.policy import REMOVED
@@ -18,7 +19,6 @@ from vsync.ring.membership import node_lists
 from vsync.ring.membership.peers import Peers
 from vsync.ring.state_record import StateRecord
 from vsync.services.nodes import NodesService
-from vsync.testing.mutants import MUTANTS
 from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.simulator.options import LinkOptions, quiet, scaled

@@ -7,15 +7,15 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.lab.ring.groups.replicas.program import Habits, Program
+from tests.lab.ring.groups.replicas.state import Log
+from tests.lab.ring.groups.replicas.workload import ReplicaPlugin
 from vsync import MISSING, ResultLost, StateLost
 from vsync.ipc.reply import Reply
 from vsync.replication import transfer
 from vsync.replication.copy import Machine
 from vsync.replication.entries import Entries, change, change_if
 from vsync.testing import SimCluster, quiet
-from vsync.testing.groups.replicas.program import Habits, Program
-from vsync.testing.groups.replicas.state import Log
-from vsync.testing.groups.replicas.workload import ReplicaPlugin
 from vsync.types import QuorumConfig
 
 FOR_EVER = 10**12

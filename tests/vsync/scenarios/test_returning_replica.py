@@ -6,12 +6,12 @@ from dataclasses import replace
 
 import pytest
 
+from tests.lab.ring.groups.replicas.program import Habits, Program
+from tests.lab.ring.groups.replicas.state import Log, Write
+from tests.lab.ring.groups.replicas.workload import ReplicaPlugin
 from tests.mutation import fails_with, reverted
 from vsync.services.groups.epochs import Epochs
 from vsync.testing import SimCluster, quiet
-from vsync.testing.groups.replicas.program import Habits, Program
-from vsync.testing.groups.replicas.state import Log, Write
-from vsync.testing.groups.replicas.workload import ReplicaPlugin
 from vsync.testing.simulator.options import LinkOptions
 
 pytestmark = pytest.mark.long

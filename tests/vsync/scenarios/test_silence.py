@@ -6,14 +6,15 @@ from dataclasses import replace
 
 import pytest
 
+from tests.lab.ring.simulator.run import run
+from tests.lab.ring.tools.command import main
+from tests.lab.ring.tools.shrink import parse, spell
 from tests.vsync.scenarios.broken_paths import WITHOUT_ROLL_CALL, both, broken, named, pauses, primary
-from vsync.testing import Options, draw, run
+from vsync.testing import Options, draw
 from vsync.testing.simulator.network import Network
 from vsync.testing.simulator.options import SECOND, LinkOptions
 from vsync.testing.simulator.plugin import no_plugins
 from vsync.testing.simulator.scheduler import Scheduler
-from vsync.testing.tools.command import main
-from vsync.testing.tools.shrink import parse, spell
 from vsync.testing.trace import Noted
 
 

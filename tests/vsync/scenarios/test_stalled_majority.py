@@ -2,12 +2,12 @@
 
 import pytest
 
+from tests.lab.ring.mutants import FIRST
 from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.sick_nodes import kill, running, total, until_primary
 from vsync.ring.engine import Engine
 from vsync.ring.membership import failure
 from vsync.ring.roll_call import budget, roster
-from vsync.testing.mutants import FIRST
 
 
 def pause(cluster, *nodes):

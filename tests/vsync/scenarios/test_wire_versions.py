@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from tests.dlm.keeping import KeepStage
+from tests.lab.ring.mutants import FIRST
 from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.broken_paths import pauses, primary
 from vsync.core.core import Core
 from vsync.ring import engine_state
 from vsync.ring.membership import admission
 from vsync.testing import SimCluster, quiet
-from vsync.testing.mutants import FIRST
 from vsync.testing.simulator.former_release import FormerCore
 from vsync.timing import Timing
 from vsync.wire.versions import SPOKEN_VERSION

@@ -7,10 +7,10 @@ import errno
 
 import pytest
 
+from tests.lab.ring.relay import TcpRelay, UdpRelay
 from tests.vsync.transport.connections import closing, configuration, connected, turn, until
 from tests.vsync.transport.ports import free_ports
 from vsync.helpers.clock import boot_us
-from vsync.testing.relay import TcpRelay, UdpRelay
 from vsync.transport import Transport
 from vsync.transport.config import TransportConfig, open_transport
 from vsync.transport.zmq_connection import TRIES_US

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.lab.ring.relay import TcpRelay, UdpRelay
 from tests.vsync.transport.connections import closing, turn, until
 from tests.vsync.transport.ports import free_ports
-from vsync.testing.relay import TcpRelay, UdpRelay
 from vsync.transport import Transport
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig, open_transport

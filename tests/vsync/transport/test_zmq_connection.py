@@ -12,13 +12,13 @@ from unittest import mock
 import pytest
 import zmq
 
+from tests.lab.ring.relay import TcpRelay
 from tests.mutation import fails_with, reverted
 from tests.vsync.transport.connections import closing, configuration, connected, until
 from tests.vsync.transport.ports import free_ports
 from tests.vsync.transport.seals import KEY as OLD
 from tests.vsync.transport.seals import OTHER as NEW
 from vsync.helpers.clock import boot_us
-from vsync.testing.relay import TcpRelay
 from vsync.transport import zmq_connection
 from vsync.transport.config import TransportConfig, open_transport
 from vsync.transport.key_change import Keys

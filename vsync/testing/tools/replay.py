@@ -1,4 +1,4 @@
-"""``python -m vsync.testing --replay FILE…``: run again what the flight recorder kept of live nodes.
+"""``python -m tests.lab.ring --replay FILE…``: run again what the flight recorder kept of live nodes.
 
 For each file, an engine is restored from the first checkpoint and given the recorded inputs. It must do what the
 live one did: its outputs are compared with the recorded digests, and its state with the later checkpoints. Then the

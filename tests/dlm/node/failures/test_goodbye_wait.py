@@ -7,10 +7,10 @@ from dlm.node.failures.goodbye_wait import KEEP_TIMES, GoodbyeWait
 from dlm.node.restarts.saving import Saving
 from dlm.replication import saved_goodbyes
 from dlm.table.failures import Failures
-from dlm.testing.programs.beliefs import would_be_valid
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
+from tests.lab.locks.programs.beliefs import would_be_valid
+from tests.lab.ring.mutants import FIRST
 from tests.mutation import fails_with, reverted
-from vsync.testing.mutants import FIRST
 from vsync.testing.trace import Noted
 
 WAIT_S = KEEP_TIMES * KEEP_S

@@ -8,9 +8,9 @@ import pytest
 
 from dlm.modes import EX
 from dlm.node.failures.node_fencing import STARTUP_US
-from dlm.testing.swarm.mutants import MUTANTS
 from tests.dlm.fenced_bus import GRACE_PERIOD, anew
 from tests.dlm.fencing import SECOND, FencedBus, refused
+from tests.lab.locks.swarm.mutants import MUTANTS
 from tests.mutation import fails_with, named
 
 

@@ -10,8 +10,8 @@ from dlm.node.inspection.pace import Pace
 from dlm.node.inspection.questions import Questions
 from tests.dlm.bus import MS
 from tests.dlm.crowd import Crowd
+from tests.lab.ring.mutants import Mutant
 from tests.mutation import fails_with, reverted
-from vsync.testing.mutants import Mutant
 
 NO_REST = Mutant("questions never rest", "", (Pace.allows, " and now >= self.rest_until", ""))
 ENDLESS_TURN = Mutant("a turn takes all questions", "", (Pace.allows, "self._spent < TURN and ", ""))

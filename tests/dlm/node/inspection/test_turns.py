@@ -10,8 +10,8 @@ from dlm.node.inspection.turns import Question, Turns
 from dlm.table.messages import Kind
 from tests.dlm.bus import LEASE, MS
 from tests.dlm.crowd import GREEDY, OTHER, Crowd
+from tests.lab.ring.mutants import Mutant
 from tests.mutation import fails_with, reverted
-from vsync.testing.mutants import Mutant
 
 
 @pytest.fixture

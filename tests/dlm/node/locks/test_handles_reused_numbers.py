@@ -10,8 +10,8 @@ import pytest
 
 from dlm.modes import EX, NL, PR
 from dlm.table.messages import key_of
-from dlm.testing.rules import contents_of
 from tests.dlm.bus import CLIENT, LEASE, MS, Bus
+from tests.lab.locks.rules import contents_of
 
 NODES, NUMBERS, NAMES = (1, 2, 3), (1, 2, 3), (b"x", b"y", b"z")
 

@@ -1,6 +1,6 @@
 """Kept locks at the nodes of a simulated cluster, held by the real client.
 
-``tests/dlm/testing/test_mutants_kept.py`` has the stories that one rule alone makes safe.
+``tests/simulators/locks/test_mutants_kept.py`` has the stories that one rule alone makes safe.
 """
 
 from __future__ import annotations

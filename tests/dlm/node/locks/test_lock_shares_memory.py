@@ -13,12 +13,13 @@ from dlm.arguments import MAX_NAME, MAX_VALUE_LIMIT
 from dlm.modes import EX, NL
 from dlm.node.locks.lock_shares import lock_size
 from dlm.table.lockspaces import DEFAULT, Space
-from dlm.testing.workload import LockPlugin
 from tests.dlm.bus import MS, Bus
 from tests.dlm.sharing_users import ANN, ANN_TOO, BOB, ROOT, taken
+from tests.lab.locks.workload import LockPlugin
+from tests.lab.ring.simulator.run import run
 from vsync import limits
 from vsync.service import Credentials
-from vsync.testing import draw, run
+from vsync.testing import draw
 
 ONE = lock_size(DEFAULT, b"\0a")
 

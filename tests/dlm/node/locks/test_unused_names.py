@@ -11,9 +11,10 @@ from dlm.node.locks import unused_names
 from dlm.node.locks.unused_names import GIVE_BACK_AFTER_US, MOST_CREDIT, STAYS_AFTER, UnusedNames
 from dlm.table.messages import Kind, decode
 from dlm.table.names.directory import Placement
-from dlm.testing.workload import lock_plugins
 from tests.dlm.bus import MS, Bus
-from vsync.testing import draw, run
+from tests.lab.locks.workload import lock_plugins
+from tests.lab.ring.simulator.run import run
+from vsync.testing import draw
 
 pytestmark = pytest.mark.long
 

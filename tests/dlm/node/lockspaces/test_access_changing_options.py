@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.testing.swarm.mutants import MUTANTS
 from tests.dlm.bus import LEASE, MS, Bus
+from tests.lab.locks.swarm.mutants import MUTANTS
 from tests.mutation import fails_with, named
 
 

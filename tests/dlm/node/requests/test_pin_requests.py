@@ -7,8 +7,8 @@ import pytest
 import dlm
 from dlm.node.requests import pin_requests
 from dlm.table.grants import pins
-from dlm.testing.swarm.run import run_seed
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
+from tests.lab.locks.swarm.run import run_seed
 
 
 def begin(stage, program, period=0, name="r", work_s=0.001, **more):

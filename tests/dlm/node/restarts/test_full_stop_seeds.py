@@ -1,10 +1,10 @@
-"""Faults that the seeds of ``python -m dlm.testing.swarm --full-stops`` have found."""
+"""Faults that the seeds of ``python -m tests.lab.locks.swarm --full-stops`` have found."""
 
 from dlm.node.restarts.pause import Pause
 from dlm.node.service import DlmService
 from dlm.replication.backlog import PORTION
-from dlm.testing.programs.beliefs import would_be_valid
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
+from tests.lab.locks.programs.beliefs import would_be_valid
 from tests.mutation import fails_with, reverted
 
 

@@ -8,9 +8,9 @@ import pytest
 
 from dlm.session.core import states
 from dlm.session.core.record import Record
-from dlm.testing.programs.beliefs import would_be_valid
 from tests.dlm.keeping import KeepStage
 from tests.dlm.session.keeping.faults import LONG_S, TICKET_S, blip, crash, holding, is_free
+from tests.lab.locks.programs.beliefs import would_be_valid
 
 
 @pytest.fixture

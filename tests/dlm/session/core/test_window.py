@@ -11,11 +11,11 @@ from dlm.session.core.window import FIRST_SIZE, OLD_NODE_SIZE
 from dlm.session.deadline import GRACE_S
 from dlm.session.flows import Cancellation
 from tests.dlm.keeping import KeepStage
+from tests.lab.ring.mutants import FIRST
 from tests.mutation import fails_with, reverted
 from tests.waiting import until
 from vsync.ipc.remote.pace import Step
 from vsync.services import status
-from vsync.testing.mutants import FIRST
 
 CROWD = 10 * FIRST_SIZE
 

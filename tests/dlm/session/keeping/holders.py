@@ -6,9 +6,9 @@ import pytest
 
 import dlm
 from dlm.session.core import states
-from dlm.testing.programs.beliefs import would_be_valid
 from tests.dlm.keeping import LEASE_S, KeepStage
 from tests.dlm.session.keeping.faults import TICKET_S, Steps, blip, crash, is_free
+from tests.lab.locks.programs.beliefs import would_be_valid
 
 FORGOTTEN_S = 8 * LEASE_S  #: in place of 90 s, which one test uses
 KINDS = {

@@ -10,8 +10,8 @@ from dlm.node.locks.kept_locks import KeptLocks
 from dlm.session.keeping.keeper import Keeper
 from dlm.session.keeping.keeps import Keeps
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
+from tests.lab.ring.mutants import FIRST
 from tests.mutation import fails_with, reverted
-from vsync.testing.mutants import FIRST
 from vsync.testing.simulator.host import SESSION
 
 NODE_REFUSES = reverted(KeptLocks.asks_to_keep, FIRST, "return False")

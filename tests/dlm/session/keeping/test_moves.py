@@ -12,8 +12,8 @@ from dlm.session import breaking
 from dlm.session.keeping.keeper import Keeper
 from dlm.table.grants import kept_locks
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
+from tests.lab.ring.mutants import FIRST
 from tests.mutation import fails_with, reverted
-from vsync.testing.mutants import FIRST
 
 
 @fails_with(reverted(breaking._until_released, "await _ask(self, name, holder)", "False"))

@@ -7,9 +7,9 @@ from dlm.session.core.dialer import Dialer
 from dlm.session.keeping import renewal
 from dlm.session.keeping.keeper import Keeper
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
+from tests.lab.ring.mutants import FIRST
 from tests.mutation import fails_with, reverted
 from vsync.ipc.remote.pace import Pace
-from vsync.testing.mutants import FIRST
 
 
 def waiter(stage, call=lambda client: client.acquire("r")):

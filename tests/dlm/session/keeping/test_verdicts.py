@@ -14,7 +14,6 @@ from dlm.session.keeping import keeps
 from dlm.session.keeping.keeper import Keeper
 from dlm.session.keeping.moves import Moves
 from dlm.session.keeping.verdicts import Verdicts
-from dlm.testing.programs.beliefs import would_be_valid
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.dlm.session.keeping.faults import (
     FAULTS,
@@ -29,8 +28,9 @@ from tests.dlm.session.keeping.faults import (
     stall,
     takes_and_releases,
 )
+from tests.lab.locks.programs.beliefs import would_be_valid
+from tests.lab.ring.mutants import FIRST
 from tests.mutation import fails_with, reverted
-from vsync.testing.mutants import FIRST
 
 # -- the rule
 

@@ -9,7 +9,6 @@ import dlm
 from dlm.session.core import states
 from dlm.session.core.record import Record
 from dlm.session.keeping import verdicts
-from dlm.testing.programs.beliefs import would_be_valid
 from tests.dlm.keeping import LEASE_S, KeepStage
 from tests.dlm.session.keeping.faults import (
     LONG_S,
@@ -30,8 +29,9 @@ from tests.dlm.session.keeping.holders import (  # noqa: F401
     kinds,
     short_wait,
 )
+from tests.lab.locks.programs.beliefs import would_be_valid
+from tests.lab.ring.mutants import FIRST
 from tests.mutation import fails_with, reverted
-from vsync.testing.mutants import FIRST
 
 # -- the end of a block
 

@@ -17,7 +17,7 @@ pytest.importorskip("greenlet")
 
 from tests.dlm.session.owners.generator.programs import HOSTS, KINDS, STYLES, compose
 from tests.dlm.session.owners.generator.world import check
-from vsync.testing.mutants import Mutant
+from tests.lab.ring.mutants import Mutant
 
 pytestmark = pytest.mark.long
 

@@ -5,12 +5,12 @@ import contextlib
 import pytest
 
 import dlm
+from tests.lab.ring.relay import TcpRelay
+from tests.lab.ring.remote_access import RemoteAccess
 from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.ipc.remote import dial
 from vsync.ipc.remote.key_list import read_key_list
-from vsync.testing.relay import TcpRelay
-from vsync.testing.remote_access import RemoteAccess
 
 
 class Site(RemoteAccess):

@@ -4,11 +4,11 @@ import shutil
 
 import pytest
 
+from tests.lab.ring.remote_access import RemoteAccess
 from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.health import remote
 from vsync.ipc.remote.key_changes import revoke_key
-from vsync.testing.remote_access import RemoteAccess
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 

@@ -11,12 +11,12 @@ import pytest
 
 import dlm
 import vsync
+from tests.lab.ring.remote_access import RemoteAccess
 from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync import cli, health
 from vsync.ipc.remote.admission import MAX_PENDING
 from vsync.ipc.remote.key_changes import add_key
-from vsync.testing.remote_access import RemoteAccess
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 

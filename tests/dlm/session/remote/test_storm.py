@@ -2,9 +2,9 @@
 
 import pytest
 
-from dlm.testing.storm.losses import fates
-from dlm.testing.storm.remote import RemoteStorm
-from dlm.testing.storm.run import Plan
+from tests.lab.locks.storm.losses import fates
+from tests.lab.locks.storm.remote import RemoteStorm
+from tests.lab.locks.storm.run import Plan
 from tests.live.arena import needs_network, short
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, needs_network]

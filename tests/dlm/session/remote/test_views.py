@@ -6,8 +6,8 @@ import pytest
 
 from dlm.node.service import DlmService
 from dlm.table.messages import Kind, Message
-from dlm.testing.workload import LockPlugin
 from tests.dlm.stage import IDLE, Stage
+from tests.lab.locks.workload import LockPlugin
 from vsync.testing import SimCluster
 from vsync.testing.simulator.options import scaled
 from vsync.types import NO_RING
@@ -21,7 +21,7 @@ def remote(request, monkeypatch):
         monkeypatch.setattr(
             DlmService, "__init__", lambda s, config: make(s, replace(config, sections={"remote": {}}))
         )
-    monkeypatch.setattr("dlm.testing.workload.check_losses", lambda *args: None)
+    monkeypatch.setattr("tests.lab.locks.workload.check_losses", lambda *args: None)
     return request.param
 
 

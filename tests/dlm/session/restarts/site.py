@@ -6,11 +6,11 @@ import sys
 import threading
 
 import dlm
+from tests.lab.ring.relay import TcpRelay
+from tests.lab.ring.remote_access import RemoteAccess
 from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.testing.local_cluster import die_with_parent
-from vsync.testing.relay import TcpRelay
-from vsync.testing.remote_access import RemoteAccess
 
 KEEP_MS = 60_000  #: a busy machine starts a daemon slowly
 LONG_S = 90

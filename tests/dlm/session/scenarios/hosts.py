@@ -11,9 +11,9 @@ import pytest
 import dlm
 import vsync
 from tests.dlm.client.embedded import skip_first_grace_period
+from tests.lab.ring.remote_access import RemoteAccess
 from tests.timers import LiveCluster, timers
 from tests.waiting import until
-from vsync.testing.remote_access import RemoteAccess
 from vsync.transport.memory import MemoryHub
 from vsync.types import ClusterConfig, Peer
 

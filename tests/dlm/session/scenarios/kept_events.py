@@ -7,10 +7,10 @@ import dlm
 from dlm import Flag, Mode
 from dlm.session.conversion import both
 from dlm.session.keeping.keeper import TICKET_TICK_US
-from dlm.testing.programs.beliefs import would_be_valid
-from dlm.testing.programs.wire import END
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.dlm.session.scenarios.preemption import Threads
+from tests.lab.locks.programs.beliefs import would_be_valid
+from tests.lab.locks.programs.wire import END
 from vsync.testing.simulator.host import SESSION
 from vsync.testing.violation import Violation
 

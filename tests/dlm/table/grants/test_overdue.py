@@ -11,9 +11,9 @@ from dlm.table.grants import overdue as overdue_module
 from tests.dlm.keeping import KEEP_S, LEASE_S
 from tests.dlm.parking import overdue, overdue_lock, parked_lock, until_overdue
 from tests.dlm.raw_sessions import Raw, stable_stage
+from tests.lab.ring.mutants import FIRST
 from tests.mutation import fails_with, reverted
 from vsync.service import Credentials
-from vsync.testing.mutants import FIRST
 
 VISIBLE = reverted(overdue_module.without_overdue, FIRST, "return resource")
 NOT_EXPIRED = reverted(ParkedLocks.expire_all, "in list(locks)", "in ()")

@@ -13,9 +13,10 @@ from dlm.table.invariants import check_resource
 from dlm.table.messages import key_of
 from dlm.table.names import packing as folded
 from dlm.table.names.directory import DirectoryEntry, Placement
-from dlm.testing.workload import LockPlugin
 from tests.dlm.bus import MS, Bus
-from vsync.testing import draw, run
+from tests.lab.locks.workload import LockPlugin
+from tests.lab.ring.simulator.run import run
+from vsync.testing import draw
 
 pytestmark = pytest.mark.long
 

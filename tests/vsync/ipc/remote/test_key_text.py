@@ -20,10 +20,10 @@ import dlm
 import dlm.cli
 import vsync
 import vsync.cli
+from tests.lab.ring.remote_access import RemoteAccess
 from tests.timers import LiveCluster
 from vsync.ipc.remote import tls
 from vsync.ipc.remote.key_text import KEY_VARIABLE, KeyText
-from vsync.testing.remote_access import RemoteAccess
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 

@@ -1,4 +1,4 @@
-"""Single decisions of a host. ``vsync.testing.autopilot`` checks their interleavings."""
+"""Single decisions of a host. ``tests.lab.ring.autopilot`` checks their interleavings."""
 
 import secrets
 from dataclasses import replace

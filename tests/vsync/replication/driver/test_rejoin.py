@@ -13,13 +13,13 @@ import pytest
 
 import vsync
 from tests import forking
+from tests.lab.ring.remote_access import RemoteAccess
 from tests.timers import LiveCluster
 from tests.vsync.memory_nodes import WAIT
 from tests.waiting import until
 from vsync import ReplicatedDict
 from vsync.ipc import restart_note
 from vsync.replication.driver import rejoin
-from vsync.testing.remote_access import RemoteAccess
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 

@@ -6,11 +6,11 @@ from collections import defaultdict
 
 import pytest
 
+from tests.lab.ring.mutants import MUTANTS
 from tests.mutation import fails_with, named
 from tests.vsync.ring.harness import Story
 from vsync.ring import Deliver, State
 from vsync.ring.outputs import Output
-from vsync.testing.mutants import MUTANTS
 from vsync.wire.frames import FrameType
 
 

@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
+from tests.lab.ring.groups.rules import GroupRules, payload
 from tests.mutation import fails_with, reverted
 from tests.vsync.group_bus import Bus
 from vsync import Message, View
 from vsync.services.groups.table import Table
-from vsync.testing.groups.rules import GroupRules, payload
 
 
 @pytest.fixture

@@ -7,13 +7,13 @@ import socket
 
 import pytest
 
+from tests.lab.ring.relay import TcpRelay
 from tests.mutation import fails_with, reverted
 from tests.vsync.transport.connections import closing, configuration, connected, turn, until
 from tests.vsync.transport.networks import network, settle
 from tests.vsync.transport.ports import free_ports
 from tests.vsync.transport.seals import KEY, OTHER
 from vsync.helpers.clock import boot_us
-from vsync.testing.relay import TcpRelay
 from vsync.transport.config import TransportConfig, open_transport
 from vsync.transport.direct import messages
 from vsync.transport.direct.paths import DirectPaths

@@ -1,1 +1,0 @@
-"""Measurements of the lock manager on real daemons: ``dlm bench``, ``python -m dlm.bench.failover``."""

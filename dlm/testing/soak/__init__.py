@@ -1,9 +1,0 @@
-"""Soaks: long runs of a real cluster under load and faults.
-
-``python -m dlm.testing.soak --mixed``. Reading order: ``loads`` (what one client does), ``clients`` (a process with
-many of them), ``board`` (who waits), ``growth``, ``faults``, ``run`` (all together), ``verdict``, ``command``.
-"""
-
-from dlm.testing.soak.command import main
-
-__all__ = ["main"]

@@ -1,8 +1,0 @@
-"""``python -m dlm.testing.soak``."""
-
-import sys
-
-from dlm.testing.soak.command import main
-
-if __name__ == "__main__":
-    sys.exit(main())

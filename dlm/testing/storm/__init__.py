@@ -1,6 +1,0 @@
-"""Storms: tests of a real cluster, with faults in its nodes, clients and network.
-
-``python -m dlm.testing.storm --nodes 5 --seconds 120 --seed 7``. Reading order: ``registers``, ``client`` (a
-process that locks, converts and writes to registers which its locks protect), ``faults``, ``run`` (all together).
-The histories of the clients are judged by ``dlm.testing.linear`` and ``dlm.testing.register``.
-"""

@@ -1,0 +1,1 @@
+"""Tools for developers. The wheel omits them."""

@@ -1,0 +1,1 @@
+"""``python -m tests.lab.lock_bench.compare``: checkouts and other lock services under the same loads."""

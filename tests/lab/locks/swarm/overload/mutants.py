@@ -1,0 +1,54 @@
+"""A bug for each rule against overload. Their seeds run as with ``--overload``.
+
+The bugs that only lower the rate have scripted bursts in ``tests/simulators/locks/swarm/test_overload.py``.
+"""
+
+from __future__ import annotations
+
+from dlm.node.service import DlmService
+from dlm.replication.outbox import Outbox
+from dlm.session.core.base_session import BaseSession
+from dlm.session.core.window import Window
+from tests.lab.ring.mutants import FIRST, Mutant
+from vsync.core.admission import Admission
+from vsync.core.core import Core
+
+OF_OVERLOAD = (
+    # the node
+    Mutant("overload: a node takes on every request", "CALM",
+        (Admission.must_wait, FIRST, "return False")),
+    Mutant("overload: the allowance never shrinks", "CALM",
+        (Admission.visit, "max(min(fits, most), LEAST)", "max(min(fits, most), self.allowance)")),
+    Mutant("overload: the allowance may fall to zero", "FAIR",
+        (Admission.visit, "max(min(fits, most), LEAST)", "min(fits, most)")),
+    Mutant("overload: users do not take turns", "TURNS",
+        (Admission.take, "key=self._got.__getitem__", "key=lambda user: -self._got[user]")),
+    Mutant("overload: releases count as new work", "EXEMPT",
+        (DlmService.new_work, 'verb == "lock":', 'verb in ("lock", "unlock"):')),
+    Mutant("overload: a KEEP counts as new work", "EXEMPT",
+        (DlmService.new_work, 'verb == "lock":', 'verb in ("lock", "keep"):')),
+    Mutant("overload: a release overtakes the requests of its session", "ORDER",
+        (Admission.must_wait, "session in self.waiting or ", "")),
+    Mutant("overload: the end of a session overtakes its requests", "ORDER",
+        (Core._after_requests, "session in self.admission.waiting", "False")),
+    Mutant("overload: a stalled ring does not renew the allowance", "PROGRESS",
+        (Admission.renew_if_stalled, FIRST, "return")),
+    Mutant("overload: the token rests while requests wait for it", "PROGRESS",
+        (Core._call_token, FIRST, "return")),
+    Mutant("overload: the outbox is not paced", "CALM",
+        (Outbox.flush, FIRST, "self.is_paced = False")),
+    # the library
+    Mutant("overload: the window is unlimited", "RELEASE",
+        (Window.has_room, FIRST, "return True")),
+    Mutant("overload: the node always offers the largest window", "PROGRESS",
+        (Admission.window, FIRST, "return MOST_WINDOW")),
+    Mutant("overload: the window sends the newest request first", "ORDER",
+        (Window._send, "last=False", "last=True")),
+    Mutant("overload: an unsent request is not withdrawn", "UNSENT",
+        (Window.withdraw, FIRST, "return False")),
+    Mutant("overload: an unsent try counts as taken", "UNSENT",
+        (BaseSession.outcome, "self._unread(name, deadline, replies.UNREAD)",
+            "replies.too_late(name, deadline.timeout)")),
+    Mutant("overload: waiters for a holder keep the window closed", "WAITERS",
+        (Window._ask, FIRST, "if self._channel.unanswered() >= 100: return")),
+)  # fmt: skip

@@ -1,0 +1,80 @@
+"""What a seed with overload draws. Times are in µs."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from random import Random
+
+from dlm.node import jobs
+from dlm.session.core import window
+from tests.lab.locks.swarm.budgets import Budgets
+from vsync import limits
+from vsync.core import admission
+from vsync.ring.ordering import forwarding
+from vsync.testing.simulator.slow_cpu import PAIR_US, CpuOptions
+
+SECOND = 1_000_000
+NODES = (1, 2, 3)
+SCALE = 4  #: A simulated request stands for so many real ones. Costs are multiplied by it, and counts divided.
+FAST = CpuOptions(SCALE, share=1.0)
+SCALED: Budgets = {
+    "vsync.core.admission.LEAST": admission.LEAST // SCALE,
+    "vsync.core.admission.LEAST_WINDOW": admission.LEAST_WINDOW // SCALE,
+    "vsync.core.admission.MOST_WINDOW": admission.MOST_WINDOW // SCALE,
+    "dlm.session.core.window.FIRST_SIZE": window.FIRST_SIZE // SCALE,
+    "dlm.node.jobs.WINDOW": jobs.WINDOW // SCALE,
+    "vsync.ring.ordering.forwarding.BYTES_UNDER_WAY": forwarding.BYTES_UNDER_WAY // SCALE,
+    "vsync.limits.MESSAGES": limits.MESSAGES // SCALE,
+    "vsync.limits.POSTPONED": limits.POSTPONED // SCALE,
+}
+_CALLS = (
+    ("timed",), ("timed",), ("patient",), ("try",), ("timed", "cancelled", "multi"),
+    ("timed", "patient", "try", "multi", "cancelled", "waiter"), ("waiter", "timed", "timed", "timed"),
+)  # fmt: skip
+
+
+@dataclass(frozen=True, slots=True)
+class Overload:
+    """One burst."""
+
+    cpu: CpuOptions
+    slow: tuple[int, ...]  #: the nodes with that CPU; the others have ``FAST``
+    home: int  #: the node of the greedy programs
+    programs: int
+    are_remote: bool
+    has_window: bool  #: otherwise they send each request immediately, like the library of 0.5.0
+    calls: tuple[str, ...]  #: each is the end of the name of a method of ``Greedy``
+    load: int  #: a multiple of ``capacity``
+    duration: int
+    clump: int  #: so many calls begin simultaneously
+    was_fast: bool  #: an earlier burst has met fast CPUs
+    kills: bool  #: one of the programs is killed during the burst
+    loses_quorum: bool  #: their node is cut off during the burst
+
+    @property
+    def capacity(self) -> float:
+        """The locks per second that a slow node could grant to its own clients, and release."""
+        return SECOND * self.cpu.share / (PAIR_US * self.cpu.factor)
+
+
+def draw_overload_script(rng: Random) -> Overload:
+    """The CPUs have 100 millicores, on hardware that is up to three times slower than the measured one."""
+    home, slowness = rng.choice(NODES), rng.choice([1, 2, 3, 3])
+    programs = rng.choice([1, 1, 1, 3, 30])
+    script = Overload(
+        cpu=CpuOptions(SCALE * slowness, 0.1, has_quota=rng.random() < 0.5),
+        slow=rng.choice([NODES, NODES, (home,), (home % len(NODES) + 1,)]),
+        home=home,
+        programs=programs,
+        are_remote=rng.random() < 0.25,
+        has_window=rng.random() < 0.7,
+        calls=rng.choice(_CALLS),
+        load=rng.choice([3, 4] if slowness > 1 else [2]),
+        duration=3 * SECOND,
+        clump=rng.choice([10, 10, 100, 400]),
+        was_fast=rng.random() < 0.2,
+        kills=programs > 1 and rng.random() < 0.5,
+        loses_quorum=rng.random() < 0.2,
+    )
+    is_cheap = script.calls == ("timed",) and script.has_window and not script.loses_quorum
+    return replace(script, duration=6 * SECOND) if is_cheap else script  # a collapse may take a few seconds

@@ -1,0 +1,179 @@
+"""The swarm (``python -m tests.lab.locks.swarm``): it finds nothing, and it has no blind spot."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import replace
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+
+from dlm.arguments import FLAGS
+from dlm.modes import EX
+from dlm.node.requests.verbs import VERBS
+from dlm.session.janitor import do
+from dlm.table.lockspace_options import PLAIN, Options
+from tests.effort import FRESH_SEED, effort
+from tests.known_seeds import breaks_its_known_seed
+from tests.lab.locks.failure_rules import FailureRules
+from tests.lab.locks.programs.plugin import Programs
+from tests.lab.locks.programs.program import Program
+from tests.lab.locks.swarm import coverage
+from tests.lab.locks.swarm.budgets import TINY, shrunk
+from tests.lab.locks.swarm.command import PROG, main
+from tests.lab.locks.swarm.mutants import MUTANTS, broken_rule
+from tests.lab.locks.swarm.plan import Plan, draw_plan
+from tests.lab.locks.swarm.run import Outcome, run_plan, run_seed
+from tests.lab.ring.tools.spread import spread
+from tests.mutation import case_id, fails_with, reverted
+from tests.seeds import SEEDS
+from vsync.testing.simulator.cluster import SimCluster
+from vsync.testing.violation import Violation
+
+#: These reach the coverage goal together, until a change shifts what seeds do. Then the others are needed too.
+BEST_SEEDS = {
+    4, 7, 13, 16, 22, 32, 36, 38, 45, 57, 58, 61, 63, 72, 83, 87, 88, 89, 90, 91, 93, 95, 100, 103, 113, 115, 120,
+    127, 129, 131, 132, 137, 139, 141, 179, 180, 205, 210, 212, 221, 230, 242, 246, 248, 249, 250, 275, 277, 278,
+}  # fmt: skip
+
+
+def broken(outcomes: list[Outcome]) -> list[str]:
+    return [f"{PROG} --seed {each.seed}: {each.text}" for each in outcomes if each.rule]
+
+
+@pytest.fixture(scope="module")
+def first_seeds() -> list[Outcome]:
+    return [run_seed(seed) for seed in range(1, 26)]
+
+
+def test_the_first_seeds_break_no_rule(first_seeds: list[Outcome]) -> None:
+    assert not broken(first_seeds)
+    assert sum(each.granted for each in first_seeds) > 10 * len(first_seeds)
+
+
+def never_sent(sent: Counter[str]) -> list[str]:
+    options = [f"{verb}.{word}" for verb in ("space_create", "space_set") for word in PLAIN.row()]
+    flags = [flag for flag in FLAGS if not any(sent[f"{verb}.{flag}"] for verb in ("lock", "convert", "unlock"))]
+    return [each for each in (*VERBS, *options) if not sent[each]] + flags
+
+
+def plan_for(missing: set[str], seed: int) -> Plan:
+    """Return the plan of a seed, with the acts that reach the rarest of the missing verbs and flags."""
+    plan = draw_plan(seed, kept=missing <= {"keep", "unkeep", "resume", "pin"})
+    if plan.acts and "fence_ack" in missing:  # it succeeds only while a failed node waits for STONITH
+        locks = replace(plan.locks, space=plan.locks.space._replace(fencing=True))
+        created = plan.created._replace(fencing=True)
+        return replace(plan, locks=locks, created=created, agents=True, acts=("crash", "fence"), focus=())
+    if plan.acts and "orphan" in missing:
+        return replace(plan, acts=("orphan", "odd"), focus=())
+    return plan
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_every_verb_flag_and_option_succeeds() -> None:
+    """The odd requests name a new verb or flag by themselves, but the node may refuse all of them."""
+    served = Counter[str]()
+    for seed in range(1, 601):
+        if not (missing := set(never_sent(served))):
+            break
+        served += run_plan(plan_for(missing, seed)).served
+    assert not never_sent(served)
+
+
+def test_the_demands_of_a_released_lockspace_are_forgotten() -> None:
+    rules = FailureRules(SimCluster(1), PLAIN)
+    rules.asked(1, 1, 1, "space_open", {"space": "s"})
+    rules.answered(1, 1, 1, True, Options(recovery=True).row())
+    assert rules._demands(1, "s") != (0, 0)
+    rules.asked(2, 1, 1, "space_release", {"space": "s"})
+    rules.answered(2, 1, 1, True, {})
+    assert rules._demands(1, "s") == (0, 0)
+
+
+def test_a_node_that_has_not_heard_of_its_failure_may_convert_its_own_lock() -> None:
+    rules = FailureRules(SimCluster(1), Options(lock_delay_ms=1000))
+    rules.asked(3, 1, 1, "lock", {"h": 1, "name": b"x"})
+    rules.answered(3, 1, 1, True, {"mode": EX})
+    (lock,) = rules._held.values()
+    rules._failed, lock.failed_at = [lock], 0
+    rules.asked(3, 1, 2, "convert", {"h": 1})
+    rules.answered(3, 1, 2, True, {"mode": EX})
+    lock.back = True
+    rules.asked(3, 2, 1, "lock", {"h": 1, "name": b"x"})
+    with pytest.raises(Violation, match="lock_delay"):
+        rules.answered(3, 2, 1, True, {"mode": EX})
+
+
+def test_a_seed_repeats_itself(first_seeds: list[Outcome]) -> None:
+    assert run_seed(3).trace == first_seeds[2].trace
+
+
+@pytest.mark.long
+@fails_with(
+    reverted(Program.__init__, 'Random(f"secrets/{self.pid}")', "Random()"),
+    reverted(Program.__init__, "connection.keeper.seed =", "_ ="),
+)
+def test_seeds_with_kept_locks_repeat_themselves() -> None:
+    """Secrets are in the frames, and so in the trace. Some come from the session's seed, some from the keeper's."""
+    met = Counter[str]()
+    for seed in (8, 15):
+        first, second = run_seed(seed, kept=True), run_seed(seed, kept=True)
+        assert first.trace == second.trace
+        met += first.met
+    assert 0 < met["kept by the node"] < met["kept"]
+
+
+def test_an_exception_that_the_library_only_logs_ends_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Programs, "started", lambda self, node: do(lambda: 1 / 0))
+    outcome = run_seed(1)
+    assert outcome.rule == "CALL"
+    assert "ZeroDivisionError" in outcome.text
+
+
+def test_budgets_are_shrunk_and_restored() -> None:
+    def values() -> list[object]:
+        return [getattr(import_module(module), name) for module, _, name in (key.rpartition(".") for key in TINY)]
+
+    usual, tiny = values(), {key: choices[0] for key, choices in TINY.items()}
+    with shrunk(tiny):
+        assert values() == list(tiny.values())
+    assert values() == usual
+
+
+def test_the_command_shows_the_plan_of_one_seed(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["--seed", "5"]) == 0
+    lines = capsys.readouterr().out.splitlines()
+    assert lines[0] == "seed = 5"
+    assert lines[-1].endswith("no violation")
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_fresh_seeds_break_no_rule(record_property: Callable[[str, object], None]) -> None:
+    seeds = range(1_000 + FRESH_SEED, 1_000 + effort(40, 100) + FRESH_SEED)
+    record_property(SEEDS, f"tests.lab.locks.swarm: seeds {seeds[0]} to {seeds[-1]}")
+    assert not broken(list(spread(run_seed, seeds, 2)))
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_300_seeds_reach_nearly_all_statements() -> None:
+    seeds = sorted(range(1, 301), key=lambda seed: seed not in BEST_SEEDS)
+    left, count = coverage.unreached(seeds, jobs=2, enough=coverage.GOAL)
+    assert len(left) <= (1 - coverage.GOAL) * count, "python -m tests.lab.locks.swarm.coverage prints what is left"
+
+
+def test_coverage_counts_each_file_of_its_packages() -> None:
+    files = {Path(file).name for file, _ in coverage.statements()}
+    assert {"table.py", "resource.py", "replies.py", "lease.py"} <= files
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("index", range(len(MUTANTS)), ids=[case_id(mutant) for mutant in MUTANTS])
+def test_a_mutant_is_found(index: int) -> None:
+    """The known seed comes first. The search behind it is long, because only one seed in 200 finds the rarest."""
+    assert breaks_its_known_seed(MUTANTS[index]) or any(broken_rule(index, seed) for seed in range(1, 1001))

@@ -1,0 +1,38 @@
+"""Direct paths that become slow, together with the other faults of a seed."""
+
+from dataclasses import replace
+
+import pytest
+
+from tests.lab.locks.workload import lock_plugins
+from tests.lab.ring.simulator.run import run
+from tests.mutation import fails_with, reverted
+from vsync.testing.simulator.options import SECOND, draw, quiet
+from vsync.transport.direct.race import Races
+
+SLOW_US = 40_000
+
+
+@fails_with(
+    reverted(Races.answered, "lag < LAG_US", "lag < 2 * LAG_US"),
+    reverted(Races.answered, "FACTOR *", "10 * FACTOR *"),
+    reverted(Races.answered, "lag < RECOVERED_LAG_US", "False"),
+    reverted(Races.answered, ">= STREAK", ">= 10 * STREAK"),
+)
+def test_only_slow_paths_are_suspended_and_the_view_stays():
+    options = quiet(1, 3)
+    result = run(replace(options, slow_udp=SLOW_US))
+    assert result.violation is None
+    assert result.views <= run(options).views  # those of the start
+
+
+def test_a_seed_with_slow_paths_replays():
+    options = replace(draw(1, 3), slow_udp=SLOW_US)
+    assert run(options).trace.hash == run(options).trace.hash
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(1, 13))
+def test_slow_paths_break_no_rule_of_the_ring_or_the_locks(seed):
+    options = replace(draw(seed, 3, 8 * SECOND), slow_udp=SLOW_US)
+    assert run(options, lock_plugins(seed) if seed % 2 else ()).violation is None
