@@ -11,10 +11,10 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
+from tests.lab.ring.simulator.options import draw
 from tests.lab.ring.simulator.run import run
 from tests.lab.ring.tools.seeds import STUCK, Plugins, Sum, hunt
-from vsync.testing import draw
-from vsync.testing.tools.timeline import story
+from tests.lab.ring.trace import story
 
 __all__ = ["SEEDS", "run_seeds"]
 

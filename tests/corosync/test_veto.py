@@ -6,11 +6,11 @@ from random import Random
 import pytest
 
 from tests.lab.locks.workload import lock_plugins
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.options import draw
+from tests.lab.ring.simulator.plugin import Plugin
 from tests.lab.ring.simulator.run import run
 from vsync.ring import State
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.options import draw
-from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.violation import Violation
 
 

@@ -22,9 +22,9 @@ from tests.lab.locks.programs.channels import SimChannel
 from tests.lab.locks.programs.habits import Habits
 from tests.lab.locks.programs.program import Program
 from tests.lab.locks.programs.wire import END
-from vsync.testing.frame_faults import MESSAGE_FRAMES, TYPE_AT
-from vsync.testing.simulator.host import SESSION
-from vsync.testing.simulator.options import scaled
+from tests.lab.ring.frame_faults import MESSAGE_FRAMES, TYPE_AT
+from tests.lab.ring.simulator.host import SESSION
+from tests.lab.ring.simulator.options import scaled
 
 __all__ = ["FOREVER", "KEEP_S", "LEASE_S", "Actor", "Call", "KeepStage"]
 

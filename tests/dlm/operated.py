@@ -7,9 +7,9 @@ from dataclasses import replace
 from tests.dlm.stage import IDLE, Stage
 from tests.lab.locks.simulated_clients import Handle
 from tests.lab.locks.workload import LockPlugin
-from vsync.testing import SimCluster, quiet
-from vsync.testing.simulator.host import SESSION
-from vsync.testing.simulator.options import scaled
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SESSION
+from tests.lab.ring.simulator.options import quiet, scaled
 
 TIMING = scaled(0.2)
 SHORT, LONG = TIMING.lease, 8 * TIMING.lease

@@ -8,8 +8,8 @@ from dataclasses import replace
 from dlm.modes import EX
 from tests.lab.locks.simulated_clients import Client, Handle, Operation
 from tests.lab.locks.workload import LockOptions, LockPlugin
-from vsync.testing import SimCluster, quiet
-from vsync.testing.simulator.options import scaled
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.options import quiet, scaled
 from vsync.types import Timing
 
 IDLE = LockOptions(clients=0, names=1, interval=1_000_000, own=0.0, end=0.0, late=1, modes=(EX,))

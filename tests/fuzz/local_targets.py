@@ -39,7 +39,7 @@ from vsync.runtime.state_directory import StateDirectory
 from vsync.services.groups.epochs import Epochs
 from vsync.services.groups.places import FILE_PLACES
 from vsync.services.groups.stored import Expected, Stored
-from vsync.testing.tools.replay import Divergence, rerun
+from vsync.testing.replay import Divergence, rerun
 from vsync.transport import cluster_key
 
 

@@ -1,1 +1,1 @@
-"""Tools for developers. The wheel omits them."""
+"""The developers' tools: simulators, storms and benchmarks. The wheel does not have them."""

@@ -18,7 +18,7 @@ from vsync.helpers.clock import wall_us
 from vsync.ring.outputs import LogEvent, Send
 from vsync.runtime.state_directory import StateDirectory
 from vsync.testing.local_cluster import free_ports
-from vsync.testing.tools.replay import rerun
+from vsync.testing.replay import rerun
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TRANSPORTS, TransportConfig
 from vsync.types import ClusterConfig, Member, Peer

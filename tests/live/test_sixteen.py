@@ -7,10 +7,10 @@ import signal
 import pytest
 
 import dlm
+from tests.lab.ring.simulator.cluster import SimCluster
 from tests.live.helpers import view_ids, works
 from tests.timers import CALM_MS, LiveCluster
 from tests.waiting import until
-from vsync.testing import SimCluster
 
 pytestmark = pytest.mark.long
 

@@ -254,7 +254,7 @@ def test_no_key_is_in_a_recording_a_log_a_report_or_a_status(hosts):
         shown += [json.dumps(hosts.status(name), default=repr).encode(), (folder / "flight").read_bytes()]
         assert b"key_store" in shown[-1]
         assert not [secret for secret in secrets for text in shown if secret in text]
-        replayed = [sys.executable, "-P", "-m", "tests.lab.ring", "--replay", folder / "flight"]
+        replayed = [sys.executable, "-P", "-m", "vsync", "record", "replay", folder / "flight"]
         assert subprocess.run(replayed, capture_output=True, timeout=120).returncode == 0
 
 

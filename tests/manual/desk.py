@@ -6,10 +6,10 @@ from dataclasses import replace
 
 from dlm.modes import EX
 from dlm.node.service import DlmService
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SESSION
-from vsync.testing.simulator.options import quiet
-from vsync.testing.simulator.plugin import Plugin
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SESSION
+from tests.lab.ring.simulator.options import quiet
+from tests.lab.ring.simulator.plugin import Plugin
 from vsync.types import QuorumConfig
 
 

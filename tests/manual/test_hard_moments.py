@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
+from tests.lab.ring.simulator.options import LinkOptions
 from tests.manual.desk import Desk
 from tests.vsync.scenarios.broken_paths import lose_the_next_packet
-from vsync.testing.simulator.options import LinkOptions
 from vsync.types import QuorumConfig
 
 SHARP = LinkOptions(cut_in_flight=True)

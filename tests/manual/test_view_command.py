@@ -13,7 +13,7 @@ import vsync
 from tests.timers import LiveCluster
 from vsync.cli import run
 from vsync.core.flight_recorder import Recording
-from vsync.testing.tools.replay import rerun
+from vsync.testing.replay import rerun
 
 
 @pytest.mark.live

@@ -12,14 +12,14 @@ from tests.effort import effort
 from tests.lab.locks.workload import lock_plugins
 from tests.lab.ring.faults.manual_membership import Words, by_hand
 from tests.lab.ring.mutants import Mutant
+from tests.lab.ring.quorum_rules import QuorumRules
+from tests.lab.ring.simulator.host import SESSION
+from tests.lab.ring.simulator.options import draw
 from tests.lab.ring.simulator.run import run
 from tests.manual.desk import Desk
 from vsync.manual_membership import PROPOSAL
 from vsync.node_list import Peer
 from vsync.quorum import manual
-from vsync.testing.quorum_rules import QuorumRules
-from vsync.testing.simulator.host import SESSION
-from vsync.testing.simulator.options import draw
 from vsync.types import QuorumConfig
 
 

@@ -18,7 +18,7 @@ from vsync import cli
 from vsync.core.flight_recorder import CHECKPOINT, NOTE, Recording
 from vsync.report import collect, host, timelines
 from vsync.report.redaction import Redaction
-from vsync.testing.tools.replay import Divergence
+from vsync.testing.replay import Divergence
 
 AGENT = """
 # the old password was SECRET-comment

@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
+from tests.lab.ring.simulator.former_release import FormerCore
 from tests.released.cluster import LIMIT_S, last_release
-from vsync.testing.simulator.former_release import FormerCore
 from vsync.wire.versions import CLAIMS_ASIDE
 
 pytestmark = [pytest.mark.long, last_release]
@@ -18,8 +18,8 @@ import json, sys
 from dataclasses import replace
 from dlm.node.service import DlmService
 from vsync.core.core import Core
-from vsync.testing import SimCluster
-from vsync.testing import quiet
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.options import quiet
 from vsync.timing import Timing
 
 policy, keep, has_locks = json.loads(sys.argv[1])

@@ -18,7 +18,7 @@ from tests.released.contents import contents, differences
 from tests.released.facts import facts
 from tests.released.surface import answers
 from vsync.core import flight_recorder
-from vsync.testing.tools import replay
+from vsync.testing import replay
 
 #: The position that ``locks.table`` shows, if the table is empty at the end. Two kept locks are parked there.
 TABLE_AT = {"68a3f4d": "29"}
@@ -104,7 +104,7 @@ def test_a_recorded_lock_table_is_replayed(
 def test_a_flight_recording_is_replayed_or_its_release_is_named(release: Path) -> None:
     """One of the last release is replayed. For an older one the user must at least be told which release can."""
     (file,) = (release / "a.state/flight").glob("*.rec")
-    command = [sys.executable, "-m", "tests.lab.ring", "--replay", file]
+    command = [sys.executable, "-m", "vsync", "record", "replay", file]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     if release == LAST or done.returncode == 0:  # an older one is replayed as long as the engine is the same
         assert "node a (1) of released" in done.stdout
@@ -127,10 +127,10 @@ def cells(table: str) -> list[dict[str, str]]:
 
 def test_a_flight_recording_of_a_roll_call_in_the_last_release_is_replayed() -> None:
     """Its simulator wrote it while a path was broken."""
-    assert replay.main([str(RECORDINGS / "roll-call.rec")]) == 0
+    assert replay.replay_files([str(RECORDINGS / "roll-call.rec")], 60) == 0
 
 
 def test_a_replay_that_differs_names_the_release_that_replays_the_file(monkeypatch, capsys) -> None:
     monkeypatch.setattr(flight_recorder, "digest", lambda outputs: 0)  # as if the engine had changed
-    assert replay.main([str(RECORDINGS / "roll-call.rec")]) == 1
+    assert replay.replay_files([str(RECORDINGS / "roll-call.rec")], 60) == 1
     assert re.fullmatch(rf"DIVERGED .*; replay it with vsync {version_of(LAST)}\n", capsys.readouterr().out)

@@ -19,7 +19,6 @@ import dlm.cli
 import vsync.cli
 from dlm.cli.commands import program
 from dlm.cli.run.command_line import parse
-from tests.lab.ring.tools.command import main as simulator
 from tests.timers import LiveCluster
 from vsync import daemon
 from vsync.helpers.files import read_file
@@ -90,7 +89,7 @@ def test_every_command_that_reads_a_file(kind, tmp_path, monkeypatch, capsys):
         lambda: daemon.main(["--check-config", "-c", path]),
         lambda: vsync.cli.run(["keygen", "--show", path]),
         lambda: dlm.cli.main(["replay", path]),
-        lambda: simulator(["--replay", path], "tests.lab.ring", None),
+        lambda: vsync.cli.run(["record", "replay", path]),
     ):
         assert command() in (1, 2)
         assert path in "".join(capsys.readouterr()).splitlines()[-1]

@@ -10,7 +10,7 @@ from vsync.core.flight_recorder import (
     Recording,
 )
 from vsync.service import Service
-from vsync.testing.tools.replay import Rerun, rerun
+from vsync.testing.replay import Rerun, rerun
 from vsync.types import ClusterConfig
 
 LARGE = 64 << 20

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import shutil
 from dataclasses import asdict
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import Any
 
 import click
@@ -27,13 +25,13 @@ from vsync.cli.keys import keys
 from vsync.cli.metrics import metrics
 from vsync.cli.nodes import nodes
 from vsync.cli.options import EXIT_NOT_PRIMARY, daemon_options, print_json
+from vsync.cli.record import record
 from vsync.cli.report import report
 from vsync.cli.status import status
 from vsync.cli.top import top
 from vsync.cli.view import view as view_command
 from vsync.cli.web import web
 from vsync.client.client import connect
-from vsync.errors import VsyncError
 from vsync.helpers.json_output import json_text
 from vsync.helpers.option_types import MAX_COUNT
 from vsync.helpers.text_table import say
@@ -180,36 +178,7 @@ cli.add_command(config)
 cli.add_command(keys)
 cli.add_command(clients)
 cli.add_command(drain)
-
-
-@cli.group()
-def record() -> None:
-    """Access the flight recorder, which holds the recent inputs of the node's protocol engine."""
-
-
-@record.command()
-@daemon_options
-@click.argument("file", required=False, type=click.Path(dir_okay=False, path_type=Path))
-def dump(url: str | None, as_json: bool, file: Path | None) -> int:
-    """Make the daemon write its flight recording to its state directory.
-
-    If FILE is given, the recording is also copied there. It contains the cluster's messages unencrypted.
-
-    To replay it, run "python -m tests.lab.ring --replay FILE".
-    """
-    with connect(url, "vsync") as client:
-        written = client.record()
-    if file is not None:
-        try:
-            shutil.copyfile(written["path"], file)
-        except OSError as e:
-            raise VsyncError(f"the recording is in {written['path']}, but was not copied: {e}") from e
-        written["path"] = str(file)
-    if as_json:
-        print_json(written)
-    else:
-        say(f"{written['path']}  {written['bytes']} bytes")
-    return 0
+cli.add_command(record)
 
 
 @cli.command()

@@ -17,8 +17,8 @@ from vsync.core.flight_recorder import CHECKPOINT, NOTE, Recording
 from vsync.errors import RecordingError
 from vsync.helpers.files import read_file
 from vsync.report.redaction import to_json
-from vsync.testing.tools.replay import Divergence, check_rules, rerun
-from vsync.testing.trace import Delivered, Event, Noted
+from vsync.testing.events import Delivered, Event, Noted
+from vsync.testing.replay import Divergence, check_rules, rerun
 
 MAX_MIB = 256  #: a larger one would take too much of the host
 

@@ -11,38 +11,28 @@ import os
 import select
 import threading
 import time
-from collections import defaultdict, deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
 
 from dlm.node.service import DlmService
 from dlm.recipes.once import CLOCK_SHIFT
-from dlm.testing.clusters.cluster import LOG_LINES, NO_ANSWER, NO_TIMING, STEP_S, Cluster, environment
+from dlm.testing.clusters.cluster import NO_ANSWER, NO_TIMING, STEP_S, Cluster, environment
 from dlm.testing.clusters.idle_time import IdleTime
 from dlm.testing.clusters.served_node import ServedNode
 from dlm.testing.clusters.simulated_pages import SimulatedPages
-from vsync.config.plugins import load_services
+from dlm.testing.clusters.virtual_hosts import HOP_US, SECOND, Host, Network
 from vsync.core.core import Core
 from vsync.helpers.polling import nonblocking_pipe
-from vsync.helpers.text import one_line
-from vsync.ring.outputs import LogEvent
-from vsync.runtime.event_levels import DEBUG, EventLevels
-from vsync.service import Service
-from vsync.testing import Options, Plugin, SimCluster
 from vsync.testing.local_cluster import ClusterError, LocalCluster
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.simulator.options import LinkOptions
-from vsync.testing.trace import Event, Noted, Trace
+from vsync.testing.virtual_node import VirtualNode
 from vsync.types import ClusterConfig
 
-HOP_US = 50  #: from node to node. What is due so soon happens at once, also while the clock is frozen
 BURST = 200  #: such events between two looks at the sockets
 TURNS = 100  #: in which a verb reads what clients have sent before it; they may never cease
 RESUME_S = 3.0  #: after a restart, clients get this much real time to resume their kept locks
 ANSWER_S = 2.0  #: of real time, for which the clock waits for a client
-SECOND = 1_000_000
 
 
 class MemoryCluster(Cluster):
@@ -57,7 +47,7 @@ class MemoryCluster(Cluster):
     @property
     def now(self) -> float:
         """The number of simulated seconds since the cluster started."""
-        return self._sim.now
+        return self._network.scheduler.now / SECOND
 
     @contextlib.contextmanager
     def frozen(self) -> Iterator[None]:
@@ -83,25 +73,25 @@ class MemoryCluster(Cluster):
     def _start(self, stack: contextlib.ExitStack) -> None:
         # Another cluster may have moved the clock, and its periodic jobs would fail if the clock went back.
         stack.enter_context(environment(CLOCK_SHIFT, os.environ.get(CLOCK_SHIFT, "0")))
-        pages = SimulatedPages(lambda: self._sim.scheduler.now, self._resumes_locks)
+        pages = SimulatedPages(lambda: self._network.scheduler.now, self._resumes_locks)
         self._sockets = _Sockets(self._local, pages, self._resumes_locks)
-        options = Options(nodes=len(self.nodes), links=LinkOptions(HOP_US, HOP_US))
-        self._sim = SimCluster(options=options, plugins=[self._sockets], core_factory=_core)
-        self._sim.trace = self._logs = _Logs(self._sim)
-        self._hosts = dict(zip(self.nodes, self._sim.nodes.values(), strict=True))
+        self._network = Network()
+        self._hosts = {name: Host(self._network, self._host_config(name), self._sockets) for name in self.nodes}
         self._mutex = threading.Lock()  # guards the simulator and the sockets
         self._frozen, self._ending = 0, False
         self._wake, self._waker = nonblocking_pipe()
         stack.callback(os.close, self._waker)
         stack.callback(os.close, self._wake)
         stack.callback(self._sockets.close)
-        for name, host in self._hosts.items():
-            timing = replace(self._configs[name].timing, linger=0)  # a token would linger until the clock thaws
-            host.config = replace(self._configs[name], uid=os.geteuid(), timing=timing)
+        for host in self._hosts.values():
             host.start()
         self._thread = threading.Thread(target=self._serve, name="dlm-cluster", daemon=True)
         self._thread.start()
         stack.callback(self._close)
+
+    def _host_config(self, name: str) -> ClusterConfig:
+        timing = replace(self._configs[name].timing, linger=0)  # a token would linger until the clock thaws
+        return replace(self._configs[name], uid=os.geteuid(), timing=timing)
 
     def _close(self) -> None:
         self._ending = True
@@ -140,7 +130,7 @@ class MemoryCluster(Cluster):
 
     def _patience(self) -> float:
         """Return the real seconds for which nothing is to do, unless a client sends something."""
-        due = self._sim.scheduler.due_in()
+        due = self._network.scheduler.due_in()
         if due <= self._sockets.leeway() or self._sockets.backlog():
             return 0
         return STEP_S if self._frozen else min(due / SECOND, STEP_S)
@@ -149,7 +139,7 @@ class MemoryCluster(Cluster):
         """Take requests, and let the frames arrive that they cause."""
         for served in self._sockets.awake():
             served.server.turn()
-        scheduler = self._sim.scheduler
+        scheduler = self._network.scheduler
         for _ in range(BURST):
             if scheduler.due_in() > (leeway := self._sockets.leeway()):
                 break
@@ -157,7 +147,7 @@ class MemoryCluster(Cluster):
         self._sockets.flush()
 
     def _run(self, seconds: float) -> None:
-        self._sim.advance(seconds)
+        self._network.scheduler.advance(seconds)
         self._sockets.flush()
 
     @contextlib.contextmanager
@@ -177,7 +167,7 @@ class MemoryCluster(Cluster):
 
     def _advance(self, seconds: float) -> None:
         with self._control():
-            until, idle = self.now + seconds, IdleTime(self._sim)
+            until, idle = self.now + seconds, IdleTime(self._network)
             self._wait_for_clients()
             while self.now + STEP_S < until:
                 if interval := idle.skippable(round(until * SECOND)):
@@ -208,7 +198,7 @@ class MemoryCluster(Cluster):
     def _skip(self, seconds: float) -> None:
         """Clients keep and resume their locks in real time, so the clock must not run ahead of them meanwhile."""
         cores = [host.core for host in self._hosts.values() if host.up and host.config.timing.keep]
-        keeping = any(self._sim[core.me.node].leaving and not core.is_prepared() for core in cores)
+        keeping = any(self._network.hosts[core.me.node].leaving and not core.is_prepared() for core in cores)
         resuming = self.now < self._resume_until and any(map(self._expects_resume, cores))
         if keeping or resuming:
             time.sleep(seconds)
@@ -228,14 +218,14 @@ class MemoryCluster(Cluster):
 
     def _cut(self) -> None:
         with self._control():
-            self._sim.partition(*({self._hosts[node].id for node in side} for side in self._sides))
+            self._network.partition({self._hosts[node].id for node in side} for side in self._sides)
 
     def _kill(self, node: str) -> None:
         with self._control():
             dead = self._hosts[node]
             dead.crash()
             for host in self._hosts.values():
-                if host.up and self._sim.network.connected(dead.id, host.id):
+                if host.up and self._network.connected(dead.id, host.id):
                     host.peer_gone(dead.id)
 
     def _stop(self, node: str) -> None:
@@ -271,15 +261,10 @@ class MemoryCluster(Cluster):
 
     def _log(self, node: str) -> list[str]:
         with self._mutex:
-            return list(self._logs.lines[self._hosts[node].id])
+            return list(self._hosts[node].log)
 
 
-def _core(config: ClusterConfig, incarnation: int, _: Sequence[Service], record: bytes | None, seq: int) -> Core:
-    """Return a core with the services of a daemon, and without that of the simulator."""
-    return Core(config, incarnation, load_services(config), record, seq, owner=os.getuid())
-
-
-class _Sockets(Plugin):
+class _Sockets:
     """Gives each incarnation a socket."""
 
     def __init__(self, files: LocalCluster, pages: SimulatedPages, gives_tickets: bool) -> None:
@@ -288,18 +273,18 @@ class _Sockets(Plugin):
         self.served: dict[int, ServedNode] = {}
         self._paths = {node.id: node.socket for node in files.nodes}
 
-    def started(self, node: SimNode) -> None:
+    def started(self, node: VirtualNode) -> None:
         self.served[node.id] = ServedNode(node, self._paths[node.id], self._pages, self._gives_tickets)
 
-    def stopped(self, node: SimNode) -> None:
+    def stopped(self, node: VirtualNode) -> None:
         self._publish()
         self.served.pop(node.id).close()
 
-    def reply(self, node: SimNode, session: int, rid: int, ok: bool, data: Any) -> None:
-        self.served[node.id].session_reply(session, rid, ok, data)
-
-    def push(self, node: SimNode, session: int, service: str, kind: str, data: Any) -> None:
-        self.served[node.id].push(session, service, kind, data)
+    def send(self, node: VirtualNode, output: Any) -> None:
+        if hasattr(output, "rid"):
+            self.served[node.id].session_reply(output.session, output.rid, output.ok, output.data)
+        else:
+            self.served[node.id].push(output.session, output.service, output.kind, output.data)
 
     def close(self) -> None:
         while self.served:
@@ -333,18 +318,3 @@ class _Sockets(Plugin):
         for served in self.served.values():
             served.publish()
         self._pages.publish_closed()
-
-
-class _Logs(Trace):
-    """Keeps the end of what each daemon would log. It feeds no checkers, as the program is under test here."""
-
-    def __init__(self, sim: SimCluster) -> None:
-        super().__init__()
-        self.lines: dict[int, deque[str]] = defaultdict(lambda: deque(maxlen=LOG_LINES))
-        self._sim = sim
-
-    def add(self, event: Event, time: int) -> None:
-        if isinstance(event, Noted):
-            levels = EventLevels(self._sim[event.who.node].core.services)
-            if levels.of(LogEvent(event.name, event.fields)) != DEBUG:
-                self.lines[event.who.node].append(f"{time / SECOND:.3f} s  {one_line(event.text())}")

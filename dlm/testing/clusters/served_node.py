@@ -12,7 +12,7 @@ from vsync.ipc.server import Server
 from vsync.ipc.sessions import Session
 from vsync.runtime.loop import welcome_of
 from vsync.service import Credentials
-from vsync.testing.simulator.host import SESSION, SimNode
+from vsync.testing.virtual_node import VirtualNode
 
 REQUEST_US = 5_000  #: may pass until a reply, also while the clock is frozen: some replies need a short timer
 
@@ -20,14 +20,14 @@ REQUEST_US = 5_000  #: may pass until a reply, also while the clock is frozen: s
 class ServedNode:
     """The ``SessionHost`` of one incarnation of a simulated node."""
 
-    def __init__(self, node: SimNode, socket: Path, pages: SimulatedPages, gives_tickets: bool) -> None:
+    def __init__(self, node: VirtualNode, socket: Path, pages: SimulatedPages, gives_tickets: bool) -> None:
         self.node = node
         self._gives_tickets = gives_tickets
         self.behind: set[int] = set()  #: the sessions that have not yet answered ``announce_time``
         self._pages = pages
         self.releasing = frozenset((each.name, verb) for each in node.core.services for verb in each.releasing)
         self._lease = next(each.lease for each in node.core.services if each.lease)
-        self._numbers = itertools.count(SESSION + 1)
+        self._numbers = itertools.count(1)
         self._sessions: dict[int, Session] = {}
         self._unsent: dict[int, Session] = {}
         self._asked: dict[tuple[int, int], int] = {}  # when the requests without a reply came, oldest first

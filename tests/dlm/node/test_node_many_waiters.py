@@ -16,8 +16,8 @@ from dlm.table.members import Membership
 from tests.dlm.bus import LEASE, MS
 from tests.dlm.queued import Queued
 from tests.lab.locks.workload import lock_plugins
+from tests.lab.ring.simulator.options import draw
 from tests.lab.ring.simulator.run import run
-from vsync.testing import draw
 
 
 def holder_dies(bus: Queued) -> None:

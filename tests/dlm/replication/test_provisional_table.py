@@ -10,8 +10,8 @@ from dlm.replication.lease import Lease
 from dlm.replication.provisional_table import ProvisionalTable
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.lab.ring.mutants import FIRST
+from tests.lab.ring.simulator.former_release import FormerCore
 from tests.mutation import fails_with, reverted
-from vsync.testing.simulator.former_release import FormerCore
 
 NEVER_YIELDS = reverted(provisional.may_yield, FIRST, "return False")
 

@@ -12,10 +12,10 @@ from dlm.table import protocol
 from dlm.table.table import Table
 from tests.lab.locks.rules import TableRules
 from tests.lab.locks.workload import LockOptions, LockPlugin
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.options import draw, scaled
 from tests.lab.ring.simulator.run import run
-from vsync.testing import SimCluster, draw
-from vsync.testing.simulator.options import scaled
-from vsync.testing.trace import Noted
+from vsync.testing.events import Noted
 
 BUDGET_S = 5.0  # real time for the seeds
 IDLE = LockOptions(clients=0, names=1, interval=1_000_000, own=0.0, end=0.0, late=1, modes=(EX,))

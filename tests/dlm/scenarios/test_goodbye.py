@@ -5,11 +5,11 @@ import pytest
 from dlm.node import departure
 from dlm.table.failures import Failures
 from tests.lab.locks.workload import LockOptions, LockPlugin
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.options import LinkOptions, Options
 from tests.mutation import fails_with, reverted
 from vsync.core.departure import Departure
 from vsync.service import Credentials
-from vsync.testing import SimCluster
-from vsync.testing.simulator.options import LinkOptions, Options
 from vsync.types import REPLICA_DATA
 
 IDLE = LockOptions(clients=0, names=1, interval=1_000_000, own=0.0, end=0.0, late=1, modes=())

@@ -10,12 +10,12 @@ import pytest
 from dlm.modes import EX, NL
 from tests.dlm.operated import LONG, Operated
 from tests.dlm.stage import Stage
+from tests.lab.ring.frame_faults import TYPE_AT
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SESSION
+from tests.lab.ring.simulator.options import LinkOptions
 from tests.manual.desk import Desk
 from vsync.service import Credentials
-from vsync.testing.frame_faults import TYPE_AT
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SESSION
-from vsync.testing.simulator.options import LinkOptions
 from vsync.testing.violation import Violation
 from vsync.types import QuorumConfig, Timing
 from vsync.wire.frames import FrameType
@@ -24,7 +24,7 @@ from vsync.wire.frames import FrameType
 @pytest.fixture
 def unchecked(monkeypatch: pytest.MonkeyPatch) -> None:
     """The operator breaks a rule, so the simulator must not stop at the first sign of two clusters."""
-    monkeypatch.setattr("vsync.testing.quorum_rules.QuorumRules._check", lambda self, view: None)
+    monkeypatch.setattr("tests.lab.ring.quorum_rules.QuorumRules._check", lambda self, view: None)
 
 
 def both_get_the_lock(desk: Desk, one: int, other: int) -> bool:

@@ -13,10 +13,9 @@ from dlm.replication import lease
 from dlm.replication.lease import Leases
 from tests.dlm.stage import Stage
 from tests.lab.locks.workload import LockPlugin
+from tests.lab.ring.simulator.options import Options, draw, scaled
 from tests.lab.ring.simulator.run import run
 from vsync.quorum import counted_node_list
-from vsync.testing import draw
-from vsync.testing.simulator.options import Options, scaled
 from vsync.testing.violation import Violation
 
 SHORT = scaled(0.2).lease

@@ -10,15 +10,15 @@ import pytest
 from tests.dlm.stage import IDLE, Stage
 from tests.lab.locks.workload import LockPlugin
 from tests.lab.ring.faults.overrides import lose_the_majority
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SESSION
+from tests.lab.ring.simulator.options import scaled
 from tests.manual.desk import Desk
 from vsync.core.core import Core
 from vsync.quorum.policy import REMOVED, MemberFlags
 from vsync.ring.membership import node_lists
 from vsync.ring.membership.admission import RING_MARGIN
 from vsync.ring.state_record import StateRecord
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SESSION
-from vsync.testing.simulator.options import scaled
 from vsync.testing.violation import Violation
 
 
@@ -100,7 +100,7 @@ def test_a_removed_node_that_is_added_again_gets_its_vote_back() -> None:
 
 def test_removed_nodes_behind_a_cut_act_until_they_are_told(monkeypatch: pytest.MonkeyPatch) -> None:
     """The operator breaks a rule here, so the chain of primary views is not checked."""
-    monkeypatch.setattr("vsync.testing.quorum_rules.QuorumRules._link", lambda self, primary: None)
+    monkeypatch.setattr("tests.lab.ring.quorum_rules.QuorumRules._link", lambda self, primary: None)
     desk = without_the_majority()
     desk.sim.partition({1, 2}, {3})
     desk.start(1, 2)

@@ -14,8 +14,8 @@ from tests.lab.locks.random_clients import LockOptions
 from tests.lab.locks.rules import check_multilocks
 from tests.lab.locks.simulated_clients import Operation
 from tests.lab.locks.workload import LockPlugin
+from tests.lab.ring.simulator.options import draw
 from tests.lab.ring.simulator.run import run
-from vsync.testing import draw
 from vsync.testing.violation import Violation
 
 pytestmark = pytest.mark.long

@@ -14,11 +14,11 @@ from dlm.node.service import DlmService
 from tests.effort import effort
 from tests.lab.locks.simulated_clients import Operation
 from tests.lab.locks.workload import LockOptions, LockPlugin
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
+from tests.lab.ring.simulator.options import draw, quiet, scaled
 from tests.lab.ring.simulator.run import run
 from vsync.service import Service, Spawn
-from vsync.testing import SimCluster, draw, quiet
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.simulator.options import scaled
 from vsync.testing.violation import Violation
 from vsync.types import ClusterConfig
 

@@ -17,8 +17,8 @@ import pytest
 from dlm.modes import CW, EX, NL, NONE, PR
 from tests.lab.locks.simulated_clients import Handle, Operation
 from tests.lab.locks.workload import LockOptions, LockPlugin
-from vsync.testing import SimCluster
-from vsync.testing.simulator.options import scaled
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.options import scaled
 
 pytestmark = pytest.mark.long
 

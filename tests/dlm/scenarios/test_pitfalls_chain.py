@@ -9,8 +9,8 @@ import pytest
 from dlm.modes import EX, NL
 from tests.dlm.stage import Stage
 from tests.lab.locks.simulated_clients import Handle, Operation
-from vsync.testing.frame_faults import MESSAGE_FRAMES, TYPE_AT
-from vsync.testing.simulator.host import SimNode
+from tests.lab.ring.frame_faults import MESSAGE_FRAMES, TYPE_AT
+from tests.lab.ring.simulator.host import SimNode
 from vsync.wire.frames import FrameType
 
 

@@ -10,7 +10,7 @@ from dlm.modes import EX, NL
 from dlm.table.names.directory import Placement
 from tests.dlm.stage import IDLE, Stage
 from tests.lab.locks.simulated_clients import Operation
-from vsync.testing.frame_faults import MESSAGE_FRAMES, TYPE_AT
+from tests.lab.ring.frame_faults import MESSAGE_FRAMES, TYPE_AT
 
 KEY = b"\0r"
 SOON = 20_000  #: µs until a name is yielded, or given back

@@ -9,8 +9,8 @@ import pytest
 from dlm.modes import EX, NL, PR
 from tests.dlm.bus import Bus
 from tests.dlm.stage import IDLE, Stage
-from vsync.testing.frame_faults import TYPE_AT
-from vsync.testing.simulator.options import scaled
+from tests.lab.ring.frame_faults import TYPE_AT
+from tests.lab.ring.simulator.options import scaled
 from vsync.types import Timing
 from vsync.wire.frames import FrameType
 

@@ -8,9 +8,8 @@ import pytest
 
 from tests.lab.locks.mutants import CALM, MUTANTS
 from tests.lab.locks.workload import lock_plugins
+from tests.lab.ring.simulator.options import SECOND, draw
 from tests.lab.ring.simulator.run import run
-from vsync.testing import draw
-from vsync.testing.simulator.options import SECOND
 
 pytestmark = pytest.mark.long
 

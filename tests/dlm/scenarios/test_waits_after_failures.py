@@ -11,9 +11,9 @@ from dlm.table.lockspace_options import Options
 from tests.dlm.stage import IDLE, Stage
 from tests.lab.locks.simulated_clients import Client, Operation
 from tests.lab.locks.workload import LockOptions, LockPlugin
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.options import draw, quiet, scaled
 from tests.lab.ring.simulator.run import run
-from vsync.testing import SimCluster, draw, quiet
-from vsync.testing.simulator.options import scaled
 
 pytestmark = pytest.mark.long
 

@@ -1,4 +1,4 @@
-"""``python -m tests.lab.locks --seed 7 --nodes 5``: the simulator of ``vsync.testing`` with the lock workload."""
+"""``python -m tests.lab.locks --seed 7 --nodes 5``: the simulator of ``tests.lab.ring`` with the lock workload."""
 
 import sys
 

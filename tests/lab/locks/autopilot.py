@@ -20,11 +20,11 @@ from tests.lab.locks.simulated_clients import Client, Handle, Page
 from tests.lab.ring.autopilot.ring import Ring
 from tests.lab.ring.autopilot.seeds import Workload, main
 from tests.lab.ring.autopilot.world import World
+from tests.lab.ring.simulator.host import SimNode
+from tests.lab.ring.simulator.options import SECOND
+from tests.lab.ring.simulator.plugin import Plugin
 from vsync.service import Service
 from vsync.settings import INIT_SETTINGS
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.simulator.options import SECOND
-from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.violation import Violation
 from vsync.types import ClusterConfig, View
 

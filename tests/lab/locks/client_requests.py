@@ -11,8 +11,8 @@ from dlm.modes import EX, NONE
 from dlm.node.service import DlmService
 from tests.lab.locks.rules import FenceRules, HolderRules, ValueRules
 from tests.lab.locks.simulated_clients import Client, Handle, Operation, Page
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SimNode
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
 
 
 class ClientRequests:

@@ -22,7 +22,7 @@ from vsync.types import RingId, View
 
 if TYPE_CHECKING:
     from dlm.node.service import DlmService
-    from vsync.testing.simulator.cluster import SimCluster
+    from tests.lab.ring.simulator.cluster import SimCluster
 
 
 _BITS = {"fencing": FENCING, "recovery": RECOVERY, "lock_delay_ms": DELAY}

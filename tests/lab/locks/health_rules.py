@@ -18,10 +18,10 @@ from dataclasses import dataclass
 
 from dlm.node.service import DlmService
 from tests.lab.ring.faults.health import Health
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.simulator.plugin import Plugin
-from vsync.testing.trace import Noted
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
+from tests.lab.ring.simulator.plugin import Plugin
+from vsync.testing.events import Noted
 from vsync.testing.violation import Violation
 
 SAMPLES_PER_TOKEN = 5

@@ -58,13 +58,13 @@ from tests.lab.locks.programs.habits import Habits
 from tests.lab.locks.workload import LockOptions, LockPlugin
 from tests.lab.ring import mutants
 from tests.lab.ring.mutants import FIRST, Mutant
+from tests.lab.ring.simulator.options import LinkOptions, Options, scaled
 from tests.lab.ring.tools.seeds import Plugins
 from vsync.ipc import lease_page
 from vsync.ipc.remote.lease import Promise
 from vsync.ring.membership import failure
 from vsync.ring.ordering import receipts
 from vsync.ring.roll_call import budget, roster
-from vsync.testing.simulator.options import LinkOptions, Options, scaled
 
 # ------------------------------------------------------------ faults
 

@@ -12,9 +12,9 @@ from typing import Any
 
 from dlm.table.lockspace_options import Options
 from tests.lab.locks.client_requests import ClientRequests
+from tests.lab.ring.simulator.host import SimNode
 from vsync.service import Spawn
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.trace import Noted
+from vsync.testing.events import Noted
 from vsync.testing.violation import Violation
 
 AGENT = "fence_sim"

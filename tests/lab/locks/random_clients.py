@@ -19,7 +19,7 @@ from tests.lab.locks.client_requests import ClientRequests
 from tests.lab.locks.node_failures import draw_options
 from tests.lab.locks.programs.habits import Habits
 from tests.lab.locks.simulated_clients import Client, Handle, join_name
-from vsync.testing.simulator.host import SimNode
+from tests.lab.ring.simulator.host import SimNode
 
 ANYWHERE = ("headque", "noorder", "altpr", "altcw", "noqueuebast", "nodlckwt", "nodlckblk", "persistent")
 

@@ -44,7 +44,7 @@ from vsync.types import RingId, View
 if TYPE_CHECKING:
     from dlm.node.service import DlmService
     from dlm.table.table import Table
-    from vsync.testing.simulator.host import SimNode
+    from tests.lab.ring.simulator.host import SimNode
 
 
 class Believed(Protocol):

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from dlm.modes import CR, CW, NL, NONE, PR, is_down, is_middle
 
 if TYPE_CHECKING:
-    from vsync.testing.simulator.host import SimNode
+    from tests.lab.ring.simulator.host import SimNode
 
 
 def join_name(space: str, name: bytes) -> bytes:

@@ -9,8 +9,8 @@ from __future__ import annotations
 from random import Random
 
 from tests.lab.locks.client_requests import ClientRequests
-from vsync.testing.frame_faults import MESSAGE_FRAMES, TYPE_AT
-from vsync.testing.simulator.host import SimNode
+from tests.lab.ring.frame_faults import MESSAGE_FRAMES, TYPE_AT
+from tests.lab.ring.simulator.host import SimNode
 
 
 class UnheardNode:

@@ -1,4 +1,4 @@
-"""The plug-in that brings lock managers and their clients into the simulator of ``vsync.testing``.
+"""The plug-in that brings lock managers and their clients into the simulator of ``tests.lab.ring``.
 
 ``random_clients`` decides what the clients do. Here the clients read replies and callbacks, and the rules check
 what they read. All random choices come from the seed of the run.
@@ -38,10 +38,10 @@ from tests.lab.locks.rules import (
 from tests.lab.locks.simulated_clients import Client, Handle, Operation, Page
 from tests.lab.locks.table_watch import watch_table
 from tests.lab.locks.unheard_node import UnheardNode
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
+from tests.lab.ring.simulator.plugin import Plugin
 from vsync.service import Service, Spawn
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.violation import Violation
 from vsync.types import ClusterConfig
 

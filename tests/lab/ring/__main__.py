@@ -2,8 +2,8 @@
 
 import sys
 
+from tests.lab.ring.simulator.plugin import no_plugins
 from tests.lab.ring.tools.command import main
-from vsync.testing.simulator.plugin import no_plugins
 
 if __name__ == "__main__":
     sys.exit(main(None, "tests.lab.ring", no_plugins))

@@ -23,6 +23,8 @@ from textwrap import dedent
 from types import CodeType
 from typing import Any
 
+from tests.lab.ring.simulator.options import LinkOptions, Options, draw, scaled
+from tests.lab.ring.simulator.plugin import no_plugins
 from tests.lab.ring.simulator.run import run
 from tests.lab.ring.tools.seeds import Plugins
 from vsync.core.core import Core
@@ -33,8 +35,6 @@ from vsync.ring.membership import admission, commit, gather, interrupted, recove
 from vsync.ring.ordering import delivery, forwarding, token_visit
 from vsync.ring.ordering.window import RingWindow
 from vsync.services.nodes import NodesService
-from vsync.testing.simulator.options import LinkOptions, Options, draw, scaled
-from vsync.testing.simulator.plugin import no_plugins
 from vsync.testing.violation import Violation
 from vsync.types import QuorumConfig
 

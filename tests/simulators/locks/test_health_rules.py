@@ -11,12 +11,12 @@ from tests.lab.locks.swarm.run import run_plan
 from tests.lab.locks.workload import LockOptions, LockPlugin, lock_plugins
 from tests.lab.ring.faults.health import Health
 from tests.lab.ring.mutants import FIRST, Mutant
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.options import LinkOptions, Options, draw
 from tests.lab.ring.simulator.run import run
+from tests.lab.ring.simulator.sick_ports import PortFault
 from tests.mutation import fails_with, reverted
 from vsync.ring.roll_call import probation, roster
-from vsync.testing import SimCluster, draw
-from vsync.testing.simulator.options import LinkOptions, Options
-from vsync.testing.simulator.sick_ports import PortFault
 from vsync.testing.violation import Violation
 from vsync.timing import Timing
 from vsync.types import QuorumConfig

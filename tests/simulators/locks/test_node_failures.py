@@ -8,8 +8,8 @@ import pytest
 
 from dlm.table.lockspace_options import Options
 from tests.lab.locks.node_failures import NodeFailures
+from tests.lab.ring.simulator.cluster import SimCluster
 from tests.mutation import fails_with, reverted
-from vsync.testing import SimCluster
 from vsync.testing.violation import Violation
 
 

@@ -26,10 +26,10 @@ from tests.lab.locks.swarm.command import PROG, main
 from tests.lab.locks.swarm.mutants import MUTANTS, broken_rule
 from tests.lab.locks.swarm.plan import Plan, draw_plan
 from tests.lab.locks.swarm.run import Outcome, run_plan, run_seed
+from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.tools.spread import spread
 from tests.mutation import case_id, fails_with, reverted
 from tests.seeds import SEEDS
-from vsync.testing.simulator.cluster import SimCluster
 from vsync.testing.violation import Violation
 
 #: These reach the coverage goal together, until a change shifts what seeds do. Then the others are needed too.

@@ -15,23 +15,23 @@ from tests.dlm.stage import Stage
 from tests.effort import FRESH_SEED, effort
 from tests.lab.locks.mutants import CUT_OFF, keeping
 from tests.lab.locks.workload import LockOptions, LockPlugin, lock_plugins
+from tests.lab.ring.simulator.options import draw
 from tests.lab.ring.simulator.run import run
 from tests.lab.ring.tools.command import main
 from tests.seeds import run_seeds
-from vsync.testing import draw
 
 NODES = (5, 3, 5, 4, 5, 3, 5, 2)  # by seed
 
 
 def test_seeds(record_property: Callable[[str, object], None]) -> None:
     """Chaos, healing, and every rule."""
-    run_seeds(2, FRESH_SEED, "dlm.testing", lock_plugins, NODES, record_property)
+    run_seeds(2, FRESH_SEED, "tests.lab.locks", lock_plugins, NODES, record_property)
 
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
 def test_many_seeds(record_property: Callable[[str, object], None]) -> None:
-    run_seeds(effort(6, 18), FRESH_SEED, "dlm.testing", lock_plugins, NODES, record_property, jobs=2)
+    run_seeds(effort(6, 18), FRESH_SEED, "tests.lab.locks", lock_plugins, NODES, record_property, jobs=2)
 
 
 def adoptions_to_expect(seed: int) -> float:
@@ -80,7 +80,7 @@ def test_a_seed_replays_exactly() -> None:
 
 
 def test_the_command_line(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["--seed", "3", "--nodes", "3"], "dlm.testing", lambda seed: (LockPlugin(seed),)) == 0
+    assert main(["--seed", "3", "--nodes", "3"], "tests.lab.locks", lambda seed: (LockPlugin(seed),)) == 0
     assert "seed 3: ok" in capsys.readouterr().out
 
 

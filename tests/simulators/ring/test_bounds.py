@@ -9,6 +9,11 @@ from unittest import mock
 
 import pytest
 
+from tests.lab.ring.bounds import convergence, delivery
+from tests.lab.ring.liveness_rules import LivenessRules
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.options import Options, scaled
+from tests.lab.ring.simulator.plugin import no_plugins
 from tests.lab.ring.simulator.run import run
 from tests.lab.ring.tools.seeds import bounds, hunt
 from vsync.ring.engine_state import EngineState
@@ -18,12 +23,8 @@ from vsync.ring.ordering import lost_token
 from vsync.ring.ordering import token_visit as operational
 from vsync.ring.roll_call import roster
 from vsync.ring.states import Reason, Timer
-from vsync.testing import Options, SimCluster, Violation
-from vsync.testing.bounds import convergence, delivery
-from vsync.testing.liveness_rules import LivenessRules
-from vsync.testing.simulator.options import scaled
-from vsync.testing.simulator.plugin import no_plugins
-from vsync.testing.trace import Viewed
+from vsync.testing.events import Viewed
+from vsync.testing.violation import Violation
 from vsync.types import NO_RING, Member, QuorumResult, RingId, Timing, View
 
 pytestmark = pytest.mark.long

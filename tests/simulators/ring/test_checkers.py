@@ -7,8 +7,9 @@ from dataclasses import replace
 
 import pytest
 
-from vsync.testing.checkers import Checkers
-from vsync.testing.trace import Crashed, Delivered, Event, Sent, Started, Trace, Viewed, Withdrawn
+from tests.lab.ring.checkers import Checkers
+from tests.lab.ring.trace import Sent, Trace, Withdrawn
+from vsync.testing.events import Crashed, Delivered, Event, Started, Viewed
 from vsync.testing.violation import Violation
 from vsync.types import NO_RING, Entry, Member, Peer, QuorumConfig, QuorumResult, RingId, Timing, View
 

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 
 import pytest
 
-from vsync.testing.interrupted_view_rules import InterruptedViewRules
-from vsync.testing.trace import Viewed
+from tests.lab.ring.interrupted_view_rules import InterruptedViewRules
+from vsync.testing.events import Viewed
 from vsync.testing.violation import Violation
 from vsync.types import Member, QuorumResult, RingId, View
 

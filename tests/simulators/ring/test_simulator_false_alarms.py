@@ -14,19 +14,20 @@ from tests.lab.ring.groups.replicas.ledger import Ledger
 from tests.lab.ring.groups.replicas.program import Request
 from tests.lab.ring.groups.replicas.state import Write
 from tests.lab.ring.mutants import FIRST
+from tests.lab.ring.quorum_rules import QuorumRules
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SESSION
+from tests.lab.ring.simulator.options import SECOND, LinkOptions, Options, quiet, scaled
+from tests.lab.ring.simulator.plugin import Plugin
 from tests.lab.ring.simulator.run import _await_end_of_stall, _converge, _may_give_up_ring, _say_last
 from tests.mutation import fails_with, reverted
 from vsync.errors import Diverged
 from vsync.node_list import NodeList
 from vsync.replication import messages
 from vsync.ring.state_record import StateRecord
-from vsync.testing import SimCluster
-from vsync.testing.quorum_rules import QuorumRules
-from vsync.testing.simulator.host import SESSION, SimNode
-from vsync.testing.simulator.options import SECOND, LinkOptions, Options, quiet, scaled
-from vsync.testing.simulator.plugin import Plugin
-from vsync.testing.trace import Started, Viewed
+from vsync.testing.events import Started, Viewed
 from vsync.testing.violation import Violation
+from vsync.testing.virtual_node import VirtualNode
 from vsync.types import NO_RING, Entry, Member, Peer, QuorumConfig, QuorumResult, RingId, View
 
 NEVER = 10**15  #: an interval for an operator who draws no command
@@ -210,7 +211,7 @@ def test_the_rules_know_a_node_list_that_was_stored_just_before_a_crash():
         assert cluster.checkers.quorum.node_list.settings.timing.lease == lease
 
 
-@fails_with(reverted(SimNode._input, "self._carrying", "False"))
+@fails_with(reverted(VirtualNode._input, "self._carrying", "False"))
 def test_a_client_that_answers_immediately_does_not_overtake_the_outputs_of_its_node():
     """Its request was handled in the middle of a list of outputs, so the checkers saw events out of order."""
     order = []

@@ -8,16 +8,17 @@ from typing import Any
 import pytest
 
 from tests.lab.ring.faults.nemesis import Nemesis
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.network import Network
+from tests.lab.ring.simulator.options import LinkOptions, Options, draw
+from tests.lab.ring.simulator.plugin import Plugin
 from tests.lab.ring.simulator.run import run
 from vsync.ring.outputs import LogEvent, Persist, Send, Stopped
 from vsync.ring.state_record import StateRecord
 from vsync.service import Credentials, Service
-from vsync.testing import Options, SimCluster, Violation, draw
-from vsync.testing.simulator.network import Network
-from vsync.testing.simulator.options import LinkOptions
-from vsync.testing.simulator.plugin import Plugin
-from vsync.testing.simulator.scheduler import Scheduler
-from vsync.testing.trace import Crashed, Noted
+from vsync.testing.events import Crashed, Noted
+from vsync.testing.scheduler import Scheduler
+from vsync.testing.violation import Violation
 from vsync.types import ClusterConfig, View
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from vsync.testing import SimCluster
-from vsync.testing.simulator.slow_cpu import MESSAGE_US, PERIOD_US, REQUEST_US, CpuOptions
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.slow_cpu import MESSAGE_US, PERIOD_US, REQUEST_US, CpuOptions
 
 
 @pytest.mark.parametrize("has_quota", [False, True])

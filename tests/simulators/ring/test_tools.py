@@ -8,17 +8,19 @@ from random import Random
 
 import pytest
 
+from tests.lab.ring.bounds import check_buffers, check_installed
+from tests.lab.ring.frame_faults import CELLS, TYPES, Rule, draw_rule
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
+from tests.lab.ring.simulator.options import Options, draw
+from tests.lab.ring.simulator.plugin import Plugin, no_plugins
 from tests.lab.ring.simulator.run import run
 from tests.lab.ring.tools.command import main
 from tests.lab.ring.tools.seeds import STUCK, coverage, hunt
 from tests.lab.ring.tools.shrink import parse, shrink, spell
 from tests.seeds import run_seeds
-from vsync.testing import Options, Plugin, SimCluster, Violation, draw
-from vsync.testing.bounds import check_buffers, check_installed
 from vsync.testing.evs_views import ViewRules, _Configuration, _Process
-from vsync.testing.frame_faults import CELLS, TYPES, Rule, draw_rule
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.simulator.plugin import no_plugins
+from vsync.testing.violation import Violation
 from vsync.types import Member, RingId
 from vsync.wire.frames import FrameType
 
@@ -91,7 +93,7 @@ class TestHunt:
         assert len(hunt(range(1, 30), 3, saboteurs).failed) == 1
 
     def test_the_command_that_repeats_a_seed_has_its_seconds(self, capsys: pytest.CaptureFixture[str]) -> None:
-        assert main(["--seeds", "1..30", "--nodes", "3", "--seconds", "1.5"], "vsync.testing", saboteurs) == 1
+        assert main(["--seeds", "1..30", "--nodes", "3", "--seconds", "1.5"], "tests.lab.ring", saboteurs) == 1
         assert "--nodes 3 --seconds 1.5\n" in capsys.readouterr().out
 
     def test_numbers_of_nodes_by_seed(self) -> None:
@@ -112,7 +114,7 @@ class TestSelection:
     def test_half_are_fixed_and_half_are_fresh(self) -> None:
         told: dict[str, object] = {}
         ran: list[int] = []
-        run_seeds(2, 7, "vsync.testing", lambda seed: ran.append(seed) or no_plugins(seed), (2,), told.__setitem__)
+        run_seeds(2, 7, "tests.lab.ring", lambda seed: ran.append(seed) or no_plugins(seed), (2,), told.__setitem__)
         assert ran == [1, 1007, 2, 1008]
         assert "seeds 1 to 2 and 1007 to 1008; no violation" in str(told["seeds"])
 
@@ -120,7 +122,7 @@ class TestSelection:
         told: dict[str, object] = {}
         again = r"TEST-3.*\nagain: python -m tests.lab.ring --seed \d+ --nodes 3"
         with pytest.raises(pytest.fail.Exception, match=again):
-            run_seeds(60, 0, "vsync.testing", saboteurs, (3,), told.__setitem__)
+            run_seeds(60, 0, "tests.lab.ring", saboteurs, (3,), told.__setitem__)
         assert "BROKEN: [" in str(told["seeds"])
 
 
@@ -148,7 +150,7 @@ class TestShrink:
             parse(text)
 
     def test_the_command_line_takes_them(self, capsys: pytest.CaptureFixture[str]) -> None:
-        assert main(["--options", "seed=3,nodes=2,chaos=300000,crash=1"], "vsync.testing", no_plugins) == 0
+        assert main(["--options", "seed=3,nodes=2,chaos=300000,crash=1"], "tests.lab.ring", no_plugins) == 0
         assert "seed 3: ok" in capsys.readouterr().out
 
 

@@ -2,12 +2,12 @@
 
 import pytest
 
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SESSION
+from tests.lab.ring.simulator.options import quiet, scaled
+from tests.lab.ring.simulator.plugin import Plugin
 from vsync.client.client import Client
 from vsync.errors import RequestFailed
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SESSION
-from vsync.testing.simulator.options import quiet, scaled
-from vsync.testing.simulator.plugin import Plugin
 
 STEP_S = 0.0002
 COMMANDS = {

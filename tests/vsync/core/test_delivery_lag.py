@@ -1,7 +1,7 @@
 """A node that is behind with its deliveries extends no lease beyond what it has delivered."""
 
+from tests.lab.ring.simulator.cluster import SimCluster
 from vsync.ring.ordering import delivery
-from vsync.testing.simulator.cluster import SimCluster
 
 
 def test_the_lease_basis_follows_the_deliveries(monkeypatch):

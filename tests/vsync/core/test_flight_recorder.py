@@ -15,8 +15,10 @@ from zlib import crc32
 import pytest
 
 import vsync
+import vsync.cli
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.options import draw
 from tests.lab.ring.simulator.run import run
-from tests.lab.ring.tools.command import main
 from tests.timers import LiveCluster, timers
 from tests.vsync.recorders import LARGE, Recorders, runs
 from tests.waiting import until
@@ -38,9 +40,8 @@ from vsync.ring import Engine
 from vsync.ring import checkpoint as snapshot
 from vsync.ring.outputs import Received
 from vsync.runtime.recordings import Recordings
-from vsync.testing import SimCluster, draw
-from vsync.testing.tools.replay import Divergence, Rerun, check_rules, rerun
-from vsync.testing.trace import Delivered, Viewed
+from vsync.testing.events import Delivered, Viewed
+from vsync.testing.replay import Divergence, Rerun, check_rules, rerun
 from vsync.transport.memory import MemoryHub
 from vsync.types import ClusterConfig, Peer
 
@@ -243,8 +244,8 @@ def test_a_damaged_file_is_refused(
 ) -> None:
     path = tmp_path / "dump"
     path.write_bytes(damage(whole(recordings[0])))
-    assert main(["--replay", str(path)], "vsync.testing", lambda seed: ()) == 1
-    assert capsys.readouterr().out.startswith(f"vsync.testing: {path}: {text}")
+    assert vsync.cli.run(["record", "replay", str(path)]) == 1
+    assert capsys.readouterr().err.startswith(f"vsync: {path}: {text}")
 
 
 def whole(recording: Recording) -> bytes:
@@ -254,9 +255,9 @@ def whole(recording: Recording) -> bytes:
 
 
 def test_a_missing_file(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["--replay", "/nowhere/at/all"], "vsync.testing", lambda seed: ()) == 1
+    assert vsync.cli.run(["record", "replay", "/nowhere/at/all"]) == 1
     why = "cannot be read: No such file or directory; specify a file from vsync record dump"
-    assert capsys.readouterr().out == f"vsync.testing: /nowhere/at/all: {why}\n"
+    assert capsys.readouterr().err == f"vsync: /nowhere/at/all: {why}\n"
 
 
 def test_nothing_foreign_is_made_of_a_file() -> None:
@@ -275,7 +276,7 @@ def test_several_files_tell_one_story(
     for index, recording in enumerate(recordings):
         files.append(str(tmp_path / f"{index}.rec"))
         Path(files[-1]).write_bytes(whole(recording))
-    assert main(["--replay", *files], "vsync.testing", lambda seed: ()) == 0
+    assert vsync.cli.run(["record", "replay", *files]) == 0
     out = capsys.readouterr().out
     assert "node n1 (1) of sim" in out
     assert "view_change" in out
@@ -459,7 +460,7 @@ def test_a_live_fault_replays_the_same(tmp_path: Path, capsys: pytest.CaptureFix
         os.kill(cluster["b"].pid, signal.SIGUSR2)
         flight = cluster.folder / "b" / "flight"
         (dump,) = until(lambda: sorted(flight.glob("*-sigusr2.rec")), "the dump")
-        assert main(["--replay", str(tmp_path / "a.rec"), str(dump)], "vsync.testing", lambda seed: ()) == 0
+        assert vsync.cli.run(["record", "replay", str(tmp_path / "a.rec"), str(dump)]) == 0
         out = capsys.readouterr().out
         assert "node a (1) of local" in out
         assert "node b (2) of local" in out

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SESSION
 from tests.vsync.recorders import Recorders, runs
 from vsync.core.flight_recorder import CHECKPOINT
-from vsync.testing import SimCluster
-from vsync.testing.simulator.host import SESSION
-from vsync.testing.tools.replay import rerun
+from vsync.testing.replay import rerun
 from vsync.wire.frames import PacketFlag
 
 TIMERS = {"timing.token_ms": 3000, "timing.lease_ms": 5000, "timing.join_ms": 70, "timing.merge_ms": 330}

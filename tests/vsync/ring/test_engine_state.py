@@ -2,11 +2,11 @@
 
 import pytest
 
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.options import quiet
 from tests.vsync.ring.harness import NOTHING
 from vsync.ring import Engine
 from vsync.ring.state_record import StateRecord
-from vsync.testing import quiet
-from vsync.testing.simulator.cluster import SimCluster
 from vsync.wire.frames import MAX_RING_SEQ
 
 

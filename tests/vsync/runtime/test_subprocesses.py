@@ -13,6 +13,9 @@ from typing import Any
 
 import pytest
 
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
+from tests.lab.ring.simulator.plugin import Plugin
 from tests.vsync.running import Running
 from tests.vsync.support import ALONE
 from tests.waiting import until
@@ -20,9 +23,6 @@ from vsync.core.core import Core
 from vsync.runtime.recordings import Recordings
 from vsync.runtime.subprocesses import OUTPUT_LIMIT, Subprocesses
 from vsync.service import Kill, Spawn
-from vsync.testing import SimCluster
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.simulator.plugin import Plugin
 from vsync.types import ClusterConfig
 
 SECOND = 1_000_000

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 from random import Random
 
+from tests.lab.ring.frame_faults import TYPE_AT
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.options import quiet
 from vsync.ring import State
 from vsync.settings import QuorumConfig
-from vsync.testing.frame_faults import TYPE_AT
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.options import quiet
 from vsync.wire.frames import FrameType
 
 WITHOUT_ROLL_CALL = "none"  #: a quorum policy under which only the rules of Gather fail members

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from tests.lab.ring.faults.key_stores import KeyStores
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.options import LinkOptions, quiet, scaled
-from vsync.testing.simulator.plugin import Plugin
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.options import LinkOptions, quiet, scaled
+from tests.lab.ring.simulator.plugin import Plugin
 from vsync.types import QuorumConfig
 
 

@@ -9,7 +9,8 @@ import pytest
 from tests.lab.ring.groups.replicas.program import Habits, Program
 from tests.lab.ring.groups.replicas.state import Log, Write
 from tests.lab.ring.groups.snapshots.world import Instance, SavingProgram, SnapshotWorld
-from vsync.testing import SimCluster, quiet
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.options import quiet
 
 
 class World(SnapshotWorld):

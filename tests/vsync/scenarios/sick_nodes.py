@@ -2,9 +2,9 @@
 
 from dataclasses import replace
 
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.options import quiet
 from tests.vsync.scenarios.broken_paths import primary
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.options import quiet
 
 
 def running(nodes, seed=1, timing=None, former=(), **options):

@@ -6,8 +6,8 @@ from itertools import combinations, permutations
 
 import pytest
 
+from tests.lab.ring.simulator.cluster import SimCluster
 from tests.vsync.scenarios.broken_paths import both, broken, named, pauses, primary
-from vsync.testing.simulator.cluster import SimCluster
 from vsync.wire.frames import FrameType
 
 

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
+from tests.lab.ring.simulator.cluster import SimCluster
 from tests.vsync.scenarios.world import PASS, World
 from vsync.ring import Reason, State
-from vsync.testing import SimCluster
 from vsync.types import MAX_MESSAGE, Timing
 from vsync.wire.frames import Token, encode_token
 

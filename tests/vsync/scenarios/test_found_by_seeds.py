@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from tests.lab.ring.simulator.cluster import SimCluster
 from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.world import LOSE, World
 from vsync.ring.membership import gather
-from vsync.testing import SimCluster
 
 pytestmark = pytest.mark.long
 

@@ -7,11 +7,12 @@ from dataclasses import replace
 import pytest
 
 from tests.lab.ring.groups.sessions import SessionsPlugin
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.options import quiet
 from vsync import Message, Part, View
 from vsync.client.membership import Membership
 from vsync.client.watch import Watching
 from vsync.ipc.reply import Reply
-from vsync.testing import SimCluster, quiet
 from vsync.types import QuorumConfig
 
 

@@ -6,11 +6,11 @@ import pytest
 
 from tests.effort import FRESH_SEED, effort
 from tests.lab.ring.faults.moves import RID, AddressChanges
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SESSION
+from tests.lab.ring.simulator.options import draw, quiet, scaled
 from tests.lab.ring.simulator.run import run
 from vsync.ring.state_record import PendingView, StateRecord
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SESSION
-from vsync.testing.simulator.options import draw, quiet, scaled
 
 NEW = ("127.0.0.1:9003",)
 

@@ -12,6 +12,10 @@ from typing import Any
 import pytest
 
 from tests.lab.ring.mutants import MUTANTS
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SESSION, SimNode
+from tests.lab.ring.simulator.options import LinkOptions, quiet, scaled
+from tests.lab.ring.simulator.plugin import Plugin
 from tests.mutation import fails_with, named, reverted
 from tests.vsync.scenarios.broken_paths import lose_the_next_packet
 from vsync.quorum.policy import REMOVED
@@ -19,11 +23,7 @@ from vsync.ring.membership import node_lists
 from vsync.ring.membership.peers import Peers
 from vsync.ring.state_record import StateRecord
 from vsync.services.nodes import NodesService
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SESSION, SimNode
-from vsync.testing.simulator.options import LinkOptions, quiet, scaled
-from vsync.testing.simulator.plugin import Plugin
-from vsync.testing.trace import Noted
+from vsync.testing.events import Noted
 from vsync.types import Member, Peer, QuorumConfig, View
 from vsync.wire.membership_frames import NodeListFrame
 

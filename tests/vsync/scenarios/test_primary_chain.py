@@ -10,13 +10,13 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.options import LinkOptions, quiet, scaled
 from tests.mutation import fails_with, reverted
 from vsync.quorum.policy import MemberFlags, newest_primary
 from vsync.ring.membership import interrupted
 from vsync.ring.state_record import StateRecord
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.options import LinkOptions, quiet, scaled
-from vsync.testing.trace import Noted, Viewed
+from vsync.testing.events import Noted, Viewed
 from vsync.types import QuorumConfig, RingId, View
 from vsync.wire.frames import MAX_RING_SEQ
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.lab.ring.simulator.options import LinkOptions
 from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.broken_paths import pauses, primary
 from tests.vsync.scenarios.sick_nodes import (
@@ -15,7 +16,6 @@ from tests.vsync.scenarios.sick_nodes import (
     until_primary,
 )
 from vsync.ring.roll_call import calls, probation, roster
-from vsync.testing.simulator.options import LinkOptions
 
 ALL = [1, 2, 3]
 

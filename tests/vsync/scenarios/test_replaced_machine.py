@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.lab.ring.simulator.host import SESSION
 from tests.manual.desk import Desk
 from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.managed import Cluster
@@ -11,7 +12,6 @@ from vsync.ring.membership import node_lists
 from vsync.ring.membership.peers import Peers
 from vsync.ring.state_record import StateRecord
 from vsync.services.nodes import NodesService
-from vsync.testing.simulator.host import SESSION
 
 
 def replaced_after_an_override(policy="majority"):

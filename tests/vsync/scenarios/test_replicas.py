@@ -10,12 +10,13 @@ import pytest
 from tests.lab.ring.groups.replicas.program import Habits, Program
 from tests.lab.ring.groups.replicas.state import Log
 from tests.lab.ring.groups.replicas.workload import ReplicaPlugin
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.options import quiet
 from vsync import MISSING, ResultLost, StateLost
 from vsync.ipc.reply import Reply
 from vsync.replication import transfer
 from vsync.replication.copy import Machine
 from vsync.replication.entries import Entries, change, change_if
-from vsync.testing import SimCluster, quiet
 from vsync.types import QuorumConfig
 
 FOR_EVER = 10**12

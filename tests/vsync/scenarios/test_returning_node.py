@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
+from tests.lab.ring.simulator.cluster import SimCluster
 from tests.vsync.scenarios.broken_paths import both, named, pauses, primary
-from vsync.testing.simulator.cluster import SimCluster
 
 STEP_S = 0.01
 

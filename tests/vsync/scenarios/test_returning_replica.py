@@ -9,10 +9,10 @@ import pytest
 from tests.lab.ring.groups.replicas.program import Habits, Program
 from tests.lab.ring.groups.replicas.state import Log, Write
 from tests.lab.ring.groups.replicas.workload import ReplicaPlugin
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.options import LinkOptions, quiet
 from tests.mutation import fails_with, reverted
 from vsync.services.groups.epochs import Epochs
-from vsync.testing import SimCluster, quiet
-from vsync.testing.simulator.options import LinkOptions
 
 pytestmark = pytest.mark.long
 

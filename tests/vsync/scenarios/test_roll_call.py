@@ -4,6 +4,7 @@ from itertools import permutations
 
 import pytest
 
+from tests.lab.ring.frame_faults import TYPE_AT
 from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.broken_paths import both, primary
 from tests.vsync.scenarios.sick_nodes import isolate, kill, running, stayed_together, total, until_primary
@@ -13,7 +14,6 @@ from vsync.ring.roll_call.pace import pace_of
 from vsync.ring.roll_call.state import RollCall
 from vsync.ring.roll_call.verdict import Evidence
 from vsync.settings import QuorumConfig
-from vsync.testing.frame_faults import TYPE_AT
 from vsync.timing import Timing
 from vsync.wire.call_frame import Grade
 from vsync.wire.frames import FrameType

@@ -1,11 +1,11 @@
 """Under ``last_man_standing`` the roll call counts the votes of the installed ring, as the quorum does."""
 
+from tests.lab.ring.simulator.host import SESSION
 from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.broken_paths import primary
 from tests.vsync.scenarios.sick_nodes import flap, isolate, kill, running, sick, until_primary
 from vsync.ring.roll_call import roster
 from vsync.settings import QuorumConfig
-from vsync.testing.simulator.host import SESSION
 
 POLICY = QuorumConfig(policy="last_man_standing")
 COUNTS_ALL_NODES = reverted(roster._electorate, "return e.ring.by_node", "return e.node_list.nodes")

@@ -6,16 +6,15 @@ from dataclasses import replace
 
 import pytest
 
+from tests.lab.ring.simulator.network import Network
+from tests.lab.ring.simulator.options import SECOND, LinkOptions, Options, draw
+from tests.lab.ring.simulator.plugin import no_plugins
 from tests.lab.ring.simulator.run import run
 from tests.lab.ring.tools.command import main
 from tests.lab.ring.tools.shrink import parse, spell
 from tests.vsync.scenarios.broken_paths import WITHOUT_ROLL_CALL, both, broken, named, pauses, primary
-from vsync.testing import Options, draw
-from vsync.testing.simulator.network import Network
-from vsync.testing.simulator.options import SECOND, LinkOptions
-from vsync.testing.simulator.plugin import no_plugins
-from vsync.testing.simulator.scheduler import Scheduler
-from vsync.testing.trace import Noted
+from vsync.testing.events import Noted
+from vsync.testing.scheduler import Scheduler
 
 
 def blamed(cluster):
@@ -70,7 +69,7 @@ def test_no_silence_reaches_into_the_calm_phase():
 @pytest.mark.long
 @pytest.mark.parametrize("which", [["--seed", "9"], ["--seeds", "9..9", "--verbose"]], ids=str)
 def test_the_command_line(which, capsys):
-    assert main([*which, "--nodes", "3", "--silence", "4"], "vsync.testing", no_plugins) == 0
+    assert main([*which, "--nodes", "3", "--silence", "4"], "tests.lab.ring", no_plugins) == 0
     assert run(draw(9, 3, silence=4 * SECOND)).trace.hash in capsys.readouterr().out
 
 

@@ -2,8 +2,8 @@
 
 import pytest
 
+from tests.lab.ring.simulator.cluster import SimCluster
 from tests.vsync.scenarios.sick_nodes import running
-from vsync.testing.simulator.cluster import SimCluster
 
 
 def after_a_death(nodes, write_ms):

@@ -10,13 +10,14 @@ import pytest
 
 from tests.dlm.keeping import KeepStage
 from tests.lab.ring.mutants import FIRST
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.former_release import FormerCore
+from tests.lab.ring.simulator.options import quiet
 from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.broken_paths import pauses, primary
 from vsync.core.core import Core
 from vsync.ring import engine_state
 from vsync.ring.membership import admission
-from vsync.testing import SimCluster, quiet
-from vsync.testing.simulator.former_release import FormerCore
 from vsync.timing import Timing
 from vsync.wire.versions import SPOKEN_VERSION
 

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.options import quiet
 from vsync.quorum.policy import newest_primary
 from vsync.ring import State
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.options import quiet
 from vsync.types import QuorumConfig
 
 

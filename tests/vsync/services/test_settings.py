@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SESSION
 from vsync.node_list import NodeList, Peer
 from vsync.ring.state_record import StateRecord
 from vsync.settings import QuorumConfig, Settings
-from vsync.testing import SimCluster
-from vsync.testing.simulator.host import SESSION
 from vsync.timing import Timing
 
 DEFAULT = Settings(Timing(), QuorumConfig())

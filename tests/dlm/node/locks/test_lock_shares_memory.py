@@ -16,10 +16,10 @@ from dlm.table.lockspaces import DEFAULT, Space
 from tests.dlm.bus import MS, Bus
 from tests.dlm.sharing_users import ANN, ANN_TOO, BOB, ROOT, taken
 from tests.lab.locks.workload import LockPlugin
+from tests.lab.ring.simulator.options import draw
 from tests.lab.ring.simulator.run import run
 from vsync import limits
 from vsync.service import Credentials
-from vsync.testing import draw
 
 ONE = lock_size(DEFAULT, b"\0a")
 

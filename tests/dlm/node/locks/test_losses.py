@@ -8,9 +8,9 @@ from tests.dlm.bus import LEASE, Bus
 from tests.dlm.caching import done, idle
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.dlm.raw_sessions import Raw, stable_stage
+from tests.lab.ring.simulator.host import SESSION
 from tests.mutation import fails_with, reverted
 from vsync.service import Credentials
-from vsync.testing.simulator.host import SESSION
 
 
 class Account:

@@ -2,8 +2,8 @@
 
 from dlm.node.locks.confirmations import Confirmations
 from tests.dlm.keeping import LEASE_S, KeepStage
+from tests.lab.ring.frame_faults import TYPE_AT
 from tests.mutation import fails_with, reverted
-from vsync.testing.frame_faults import TYPE_AT
 from vsync.testing.violation import Violation
 from vsync.wire.frames import FrameType
 

@@ -13,8 +13,8 @@ from dlm.table.messages import Kind, decode
 from dlm.table.names.directory import Placement
 from tests.dlm.bus import MS, Bus
 from tests.lab.locks.workload import lock_plugins
+from tests.lab.ring.simulator.options import draw
 from tests.lab.ring.simulator.run import run
-from vsync.testing import draw
 
 pytestmark = pytest.mark.long
 

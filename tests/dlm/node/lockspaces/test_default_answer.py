@@ -5,8 +5,8 @@ from dataclasses import replace
 from dlm.node.lockspaces.default_answer import DefaultAnswer
 from dlm.node.notices import notices
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
+from tests.lab.ring.simulator.host import SESSION
 from tests.mutation import fails_with, reverted
-from vsync.testing.simulator.host import SESSION
 
 
 class Stage(KeepStage):

@@ -11,8 +11,8 @@ from dlm.session.keeping.keeper import Keeper
 from dlm.session.keeping.keeps import Keeps
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.lab.ring.mutants import FIRST
+from tests.lab.ring.simulator.host import SESSION
 from tests.mutation import fails_with, reverted
-from vsync.testing.simulator.host import SESSION
 
 NODE_REFUSES = reverted(KeptLocks.asks_to_keep, FIRST, "return False")
 LIBRARY_GIVES_UP = reverted(Keeps._was_refused, FIRST, "if (record.serial, False) in self.refused: return True")

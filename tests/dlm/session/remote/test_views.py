@@ -8,8 +8,8 @@ from dlm.node.service import DlmService
 from dlm.table.messages import Kind, Message
 from tests.dlm.stage import IDLE, Stage
 from tests.lab.locks.workload import LockPlugin
-from vsync.testing import SimCluster
-from vsync.testing.simulator.options import scaled
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.options import scaled
 from vsync.types import NO_RING
 
 

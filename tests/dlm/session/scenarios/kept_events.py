@@ -11,7 +11,7 @@ from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.dlm.session.scenarios.preemption import Threads
 from tests.lab.locks.programs.beliefs import would_be_valid
 from tests.lab.locks.programs.wire import END
-from vsync.testing.simulator.host import SESSION
+from tests.lab.ring.simulator.host import SESSION
 from vsync.testing.violation import Violation
 
 WAY_US = 200  #: of a frame between a remote program and its node

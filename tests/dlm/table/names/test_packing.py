@@ -15,8 +15,8 @@ from dlm.table.names import packing as folded
 from dlm.table.names.directory import DirectoryEntry, Placement
 from tests.dlm.bus import MS, Bus
 from tests.lab.locks.workload import LockPlugin
+from tests.lab.ring.simulator.options import draw
 from tests.lab.ring.simulator.run import run
-from vsync.testing import draw
 
 pytestmark = pytest.mark.long
 

@@ -8,7 +8,7 @@ from random import Random
 
 from tests.lab.lock_bench.simulated.host import Host
 from vsync.errors import VsyncError
-from vsync.testing.simulator.scheduler import Scheduler
+from vsync.testing.scheduler import Scheduler
 from vsync.timing import Timing
 from vsync.types import ClusterConfig, Peer
 

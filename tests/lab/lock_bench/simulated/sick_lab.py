@@ -9,7 +9,7 @@ from typing import Any
 
 from tests.lab.lock_bench.simulated.host import Host
 from tests.lab.lock_bench.simulated.lab import MS, Lab
-from vsync.testing.simulator.sick_ports import Link, SickPorts
+from tests.lab.ring.simulator.sick_ports import Link, SickPorts
 from vsync.timing import Timing
 from vsync.types import ClusterConfig
 

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from tests.lab.lock_bench.simulated.lab import MS, S
 from tests.lab.lock_bench.simulated.program import Program
 from tests.lab.lock_bench.simulated.sick_lab import SickLab, Steps, WatchedHost
-from vsync.testing.simulator.sick_ports import PortFault
+from tests.lab.ring.simulator.sick_ports import PortFault
 
 Course = Callable[..., Steps]  #: takes the lab and the sick hosts
 DEAD, NARROW = PortFault(1, 1), PortFault(mtu=600)

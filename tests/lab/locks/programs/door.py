@@ -13,11 +13,11 @@ from typing import Any
 
 from dlm.node.service import DlmService
 from tests.lab.locks.programs.wire import END, Frame
+from tests.lab.ring.simulator.host import SimNode
 from vsync.ipc.remote.lease import Answer, Promise
 from vsync.ipc.sessions import Session
 from vsync.runtime.loop.leases import Leases
 from vsync.service import Credentials
-from vsync.testing.simulator.host import SimNode
 
 SILENT_LEASES = 2  #: a remote session ends after so long a silence, as with the default timers
 

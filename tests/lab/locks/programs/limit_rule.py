@@ -16,9 +16,9 @@ from tests.lab.locks.programs.door import Door
 from tests.lab.locks.programs.incidents import Incidents
 from tests.lab.locks.programs.plugin import FIRST_NUMBER, Programs
 from tests.lab.locks.rules import contents_of
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.simulator.plugin import Plugin
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
+from tests.lab.ring.simulator.plugin import Plugin
 from vsync.testing.violation import Violation
 
 SAMPLES_PER_LEASE = 4

@@ -21,9 +21,9 @@ from tests.lab.locks.programs.late.overdue import OverdueRule
 from tests.lab.locks.programs.late.requests import Requests
 from tests.lab.locks.programs.late.suspensions import SuspensionRules
 from tests.lab.locks.programs.plugin import Programs
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.simulator.plugin import Plugin
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
+from tests.lab.ring.simulator.plugin import Plugin
 from vsync.testing.violation import Violation
 
 SAMPLES_PER_LEASE = 8

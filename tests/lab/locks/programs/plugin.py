@@ -21,9 +21,9 @@ from tests.lab.locks.programs.periodic import ConfirmedRuns, Periodic
 from tests.lab.locks.programs.program import Program
 from tests.lab.locks.rules import FenceRules, HolderRules, ValueRules
 from tests.lab.locks.table_watch import Entered
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.simulator.plugin import Plugin
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
+from tests.lab.ring.simulator.plugin import Plugin
 
 FIRST_NUMBER = 1 << 24  #: of sessions and processes: above those of all other clients
 USERS = (1000, 1001)

@@ -20,7 +20,7 @@ from dlm.session.deadline import CLOCK
 from dlm.session.flows import CANCEL_SCOPE, Flow, Owner
 from dlm.session.janitor import do
 from vsync.ipc.reply import Signal
-from vsync.testing.simulator.scheduler import Scheduler
+from vsync.testing.scheduler import Scheduler
 from vsync.testing.violation import Violation
 
 R = TypeVar("R")

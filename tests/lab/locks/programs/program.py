@@ -16,8 +16,8 @@ from dlm.session.handle import LockHandle
 from tests.lab.locks.programs.beliefs import Belief
 from tests.lab.locks.programs.channels import LocalChannel, RemoteChannel, Seat, SimChannel
 from tests.lab.locks.programs.process import Process
+from tests.lab.ring.simulator.host import SimNode
 from vsync.service import Credentials
-from vsync.testing.simulator.host import SimNode
 
 if TYPE_CHECKING:
     from tests.lab.locks.programs.plugin import Programs

@@ -13,7 +13,7 @@ from tests.lab.locks.programs.names import has_recipes_value
 from tests.lab.locks.random_clients import RandomClients
 from tests.lab.locks.rules import Believed
 from tests.lab.locks.simulated_clients import Client, join_name, split_name
-from vsync.testing.simulator.host import SimNode
+from tests.lab.ring.simulator.host import SimNode
 
 if TYPE_CHECKING:
     from tests.lab.locks.swarm.plugin import SwarmPlugin

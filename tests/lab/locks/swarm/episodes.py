@@ -21,9 +21,9 @@ from tests.lab.locks.programs.plugin import FIRST_NUMBER, Programs
 from tests.lab.locks.programs.program import SOCKET_US
 from tests.lab.locks.swarm.plan import KEEP_TIMES, LEASE, TOKEN, Plan
 from tests.lab.ring.faults.stalls import stall_majority
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SESSION, SimNode
-from vsync.testing.simulator.plugin import Plugin
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SESSION, SimNode
+from tests.lab.ring.simulator.plugin import Plugin
 from vsync.testing.violation import Violation
 
 Steps = Iterator[int]

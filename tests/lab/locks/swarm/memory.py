@@ -14,11 +14,11 @@ from dlm.node import value_memory
 from dlm.node.service import DlmService
 from dlm.table.messages import split_key
 from dlm.table.names.packing import contents
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
+from tests.lab.ring.simulator.plugin import Plugin
 from vsync.limits import MemoryUse, notable_percent
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.simulator.plugin import Plugin
-from vsync.testing.trace import Noted
+from vsync.testing.events import Noted
 from vsync.testing.violation import Violation
 
 _IDLE, _NAME = 60_000, 2_000  #: the bytes of a daemon without locks, and of a name

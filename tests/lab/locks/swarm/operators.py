@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any
 from dlm.modes import NL
 from tests.lab.locks.simulated_clients import split_name
 from tests.lab.locks.swarm.odd_requests import draw_request
+from tests.lab.ring.frame_faults import MESSAGE_FRAMES, TYPE_AT
+from tests.lab.ring.simulator.host import SESSION, SimNode
 from vsync.service import Credentials
-from vsync.testing.frame_faults import MESSAGE_FRAMES, TYPE_AT
-from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.violation import Violation
 
 if TYPE_CHECKING:

@@ -20,8 +20,8 @@ from tests.lab.locks.programs.plugin import Programs
 from tests.lab.locks.programs.program import Program
 from tests.lab.locks.swarm.episodes import Episodes, Steps
 from tests.lab.locks.swarm.plan import LEASE, TOKEN, Plan
-from vsync.testing.frame_faults import MESSAGE_FRAMES, TYPE_AT
-from vsync.testing.simulator.host import SESSION, SimNode
+from tests.lab.ring.frame_faults import MESSAGE_FRAMES, TYPE_AT
+from tests.lab.ring.simulator.host import SESSION, SimNode
 
 _PROGRAMS = 2  #: with holders, for each outage
 _HOLDERS = 3  #: in each of them

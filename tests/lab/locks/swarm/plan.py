@@ -12,8 +12,8 @@ from tests.lab.locks.swarm.budgets import SMALL_CAPS, Budgets, draw_budgets, dra
 from tests.lab.locks.swarm.full_stops.scripts import Script, draw_script, with_rare_parts
 from tests.lab.locks.swarm.overload.scripts import NODES, SCALE, SCALED, SECOND, Overload, draw_overload_script
 from tests.lab.ring.faults.health import LEAST_LEASE, ROTATIONS
+from tests.lab.ring.simulator.options import LinkOptions, Options, scaled
 from vsync.settings import INIT_SETTINGS
-from vsync.testing.simulator.options import LinkOptions, Options, scaled
 from vsync.types import QuorumConfig
 
 #: Few rotations of an idle token and a short lease: a run spends its time on requests, not on waiting.

@@ -39,10 +39,10 @@ from tests.lab.locks.swarm.rare_states import FULL_STOP_SEED, KEPT_SEED, OUTAGE_
 from tests.lab.locks.swarm.recordings import Recordings
 from tests.lab.locks.table_watch import watch_table
 from tests.lab.locks.workload import LockPlugin
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
 from vsync.service import Service
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.trace import Noted
+from vsync.testing.events import Noted
 from vsync.testing.violation import Violation
 from vsync.types import ClusterConfig
 

@@ -10,8 +10,8 @@ from typing import Any
 
 from dlm.replication import recording
 from tests.lab.locks.rules import TableRules
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SimNode
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
 from vsync.testing.violation import Violation
 
 FIRST_SESSION = 400_000

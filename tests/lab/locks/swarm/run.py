@@ -15,9 +15,9 @@ from tests.lab.locks.swarm.budgets import SHORT_PAUSES, shrunk
 from tests.lab.locks.swarm.plan import Plan, draw_full_stop, draw_outages, draw_plan
 from tests.lab.locks.swarm.plugin import SwarmPlugin
 from tests.lab.ring.faults.nemesis import Nemesis
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.deadline import Deadline
 from tests.lab.ring.simulator.run import seldom_collected
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.deadline import Deadline
 from vsync.testing.violation import Violation
 
 SECOND = 1_000_000

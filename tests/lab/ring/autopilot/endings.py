@@ -13,9 +13,9 @@ from typing import Any
 from tests.lab.ring.autopilot.disk import SimDisk
 from tests.lab.ring.autopilot.host import Host
 from tests.lab.ring.autopilot.world import World
+from tests.lab.ring.simulator.host import SESSION
+from tests.lab.ring.simulator.options import SECOND
 from vsync.management.autopilot.votes import HANDOVER_MS
-from vsync.testing.simulator.host import SESSION
-from vsync.testing.simulator.options import SECOND
 from vsync.testing.violation import Violation
 
 _PATIENCE = 30 * SECOND

@@ -13,13 +13,13 @@ from tests.lab.ring.autopilot.ring import CLUSTER, Daemon, Ring
 from tests.lab.ring.autopilot.runtime import SimPort, SimRuntime
 from tests.lab.ring.autopilot.tasks import Killed, Process, Wait
 from tests.lab.ring.autopilot.world import World
+from tests.lab.ring.simulator.options import SECOND
 from vsync.config.file import Site
 from vsync.errors import NotConnected
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.wishes import Wishes
 from vsync.runtime.seeds.runtime import ID_BYTES, HostRuntime
 from vsync.runtime.seeds.supervisor import Supervisor
-from vsync.testing.simulator.options import SECOND
 from vsync.testing.violation import Violation
 from vsync.transport.cluster_key import ClusterKey
 

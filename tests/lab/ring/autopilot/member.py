@@ -12,6 +12,7 @@ from tests.lab.ring.autopilot.member_rules import Entry
 from tests.lab.ring.autopilot.ring import CLUSTER, Daemon
 from tests.lab.ring.autopilot.runtime import SimRuntime
 from tests.lab.ring.autopilot.tasks import Process, Thread
+from tests.lab.ring.simulator.host import SESSION
 from vsync.errors import RequestFailed
 from vsync.ipc.remote.stored_lists import StoredLists
 from vsync.keystore.contents import KeyStore
@@ -23,7 +24,6 @@ from vsync.management.messages import SEEKER_VERBS
 from vsync.management.own_node import ANSWER_S, OwnNode, Standing, standing_of
 from vsync.node_list import NodeList
 from vsync.quorum.node_changes import Change
-from vsync.testing.simulator.host import SESSION
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.config import TransportConfig
 from vsync.transport.key_change import Keys

@@ -14,7 +14,7 @@ from vsync.keystore.autopilot import Identity
 from vsync.keystore.folder import StoredNode
 from vsync.management.changes import Draft
 from vsync.node_list import NodeList
-from vsync.testing.trace import Viewed
+from vsync.testing.events import Viewed
 from vsync.testing.violation import Violation
 from vsync.transport.cluster_key import ClusterKey
 from vsync.types import Member, View

@@ -15,6 +15,7 @@ from typing import Any
 from tests.lab.ring.autopilot.plan import Plan, draw
 from tests.lab.ring.autopilot.seeds import run_seed
 from tests.lab.ring.mutants import Change, Mutant
+from tests.lab.ring.simulator.options import SECOND
 from tests.lab.ring.tools.mutant_rates import print_rates
 from vsync.keystore.contents import KeyStore
 from vsync.management.autopilot import conflicts, non_voters, rules, seeker, votes
@@ -23,7 +24,6 @@ from vsync.management.autopilot.rules import Absences
 from vsync.management.autopilot.seeker import Seeker
 from vsync.runtime.seeds.search import Search
 from vsync.runtime.seeds.supervisor import Supervisor
-from vsync.testing.simulator.options import SECOND
 
 _Options = dict[str, Any]
 

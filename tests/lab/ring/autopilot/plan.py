@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from random import Random
 
-from vsync.testing.simulator.options import SECOND
+from tests.lab.ring.simulator.options import SECOND
 
 MOST_HOSTS = 8
 _LONG_LEASE, _LONG_KEEP = (3 * SECOND, 10 * SECOND), (2 * SECOND, 13 * SECOND)

@@ -7,18 +7,19 @@ from typing import TYPE_CHECKING, Any
 
 from tests.lab.ring.autopilot.member_rules import MemberRules
 from tests.lab.ring.faults.key_store_rules import KeyStoreRules
+from tests.lab.ring.frame_faults import check_sent
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.former_release import FormerCore
+from tests.lab.ring.simulator.host import SESSION, SimNode
+from tests.lab.ring.simulator.options import Options
+from tests.lab.ring.simulator.plugin import Plugin
+from tests.lab.ring.trace import Trace
 from vsync.core.core import Core
 from vsync.ipc.reply import Signal
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import StoredNode
 from vsync.ring.outputs import Persist, SendOnce, UpdatePeers
-from vsync.testing.frame_faults import check_sent
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.former_release import FormerCore
-from vsync.testing.simulator.host import SESSION, SimNode
-from vsync.testing.simulator.options import Options
-from vsync.testing.simulator.plugin import Plugin
-from vsync.testing.trace import Trace, Viewed
+from vsync.testing.events import Viewed
 from vsync.types import ClusterConfig, Member
 
 if TYPE_CHECKING:

@@ -18,12 +18,12 @@ from tests.lab.ring.autopilot.outcome import await_outcome
 from tests.lab.ring.autopilot.plan import Plan, draw
 from tests.lab.ring.autopilot.routine import Routine
 from tests.lab.ring.autopilot.world import World
+from tests.lab.ring.simulator.options import SECOND
 from tests.lab.ring.simulator.run import seldom_collected
 from tests.lab.ring.tools.spread import Outcome, add_seed_options, print_outcomes, spread
 from vsync.helpers.option_types import SEED
 from vsync.management.autopilot import duties
 from vsync.runtime.seeds import supervisor
-from vsync.testing.simulator.options import SECOND
 from vsync.testing.violation import Violation
 
 __all__ = ["Outcome", "Workload", "main", "play", "run_seed"]

@@ -10,7 +10,7 @@ from vsync.keystore.autopilot import Identity
 from vsync.keystore.contents import KeyStore
 from vsync.management.autopilot.votes import HANDOVER_MS
 from vsync.node_list import NodeList
-from vsync.testing.trace import Viewed
+from vsync.testing.events import Viewed
 from vsync.testing.violation import Violation
 from vsync.types import Member, View
 

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING
 from tests.lab.ring.autopilot.founding_rules import FoundingRules
 from tests.lab.ring.autopilot.plan import Plan
 from tests.lab.ring.autopilot.ring import Ring
+from tests.lab.ring.simulator.network import Network
+from tests.lab.ring.simulator.options import SECOND, LinkOptions
+from tests.lab.ring.simulator.plugin import Plugin
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import StoredNode
-from vsync.testing.simulator.network import Network
-from vsync.testing.simulator.options import SECOND, LinkOptions
-from vsync.testing.simulator.plugin import Plugin
-from vsync.testing.simulator.scheduler import Scheduler
+from vsync.testing.scheduler import Scheduler
 from vsync.transport.cluster_key import KEY_BYTES, ClusterKey
 from vsync.transport.key_change import Keys
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable
 
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.trace import Crashed
+from tests.lab.ring.simulator.cluster import SimCluster
+from vsync.testing.events import Crashed
 
 RECOVERY = 2  #: token timeouts without a fault, after which a node is healthy
 LEAST_LEASE = 2  #: token timeouts

@@ -11,7 +11,7 @@ from collections.abc import Collection
 from itertools import pairwise
 
 from vsync.node_list import NodeList
-from vsync.testing.trace import Viewed
+from vsync.testing.events import Viewed
 from vsync.testing.violation import Violation
 from vsync.types import View
 

@@ -15,6 +15,10 @@ from random import Random
 from typing import Any
 
 from tests.lab.ring.faults.key_store_rules import KeyStoreRules
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SESSION, SimNode
+from tests.lab.ring.simulator.options import Options
+from tests.lab.ring.simulator.plugin import Plugin
 from vsync.errors import RequestFailed
 from vsync.keystore.contents import Invited, KeyStore
 from vsync.management.admission import admit
@@ -24,10 +28,6 @@ from vsync.node_list import ADOPTING, NodeList
 from vsync.quorum.due_votes import next_vote, still_due
 from vsync.quorum.node_changes import Change
 from vsync.services.status import MANAGEMENT_VERBS
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SESSION, SimNode
-from vsync.testing.simulator.options import Options
-from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.violation import Violation
 from vsync.transport.cluster_key import KEY_BYTES, ClusterKey
 from vsync.transport.key_change import Keys

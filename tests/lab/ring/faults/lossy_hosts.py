@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
-from vsync.testing.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.cluster import SimCluster
 
 
 class LossyHosts:

@@ -10,10 +10,10 @@ from dataclasses import replace
 from random import Random
 from typing import Any
 
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SESSION, SimNode
-from vsync.testing.simulator.options import Options
-from vsync.testing.simulator.plugin import Plugin
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SESSION, SimNode
+from tests.lab.ring.simulator.options import Options
+from tests.lab.ring.simulator.plugin import Plugin
 from vsync.types import QuorumConfig
 
 RID = 900_000_000

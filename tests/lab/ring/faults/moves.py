@@ -12,11 +12,11 @@ from itertools import count
 from random import Random
 from typing import Any
 
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SESSION, SimNode
+from tests.lab.ring.simulator.plugin import Plugin
 from vsync.node_list import NodeList
 from vsync.ring.state_record import StateRecord
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SESSION, SimNode
-from vsync.testing.simulator.plugin import Plugin
 
 RID = 1 << 19
 

@@ -6,16 +6,16 @@ from collections import Counter
 from collections.abc import Callable
 from random import Random
 
+from tests.lab.ring import bounds
 from tests.lab.ring.faults.lossy_hosts import LossyHosts
 from tests.lab.ring.faults.sick_hosts import SickHosts
 from tests.lab.ring.faults.silences import Silences
 from tests.lab.ring.faults.stalls import Stalls
+from tests.lab.ring.frame_faults import Cell, Rule, draw_rule
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
 from vsync.ring.state_record import StateRecord
-from vsync.testing import bounds
-from vsync.testing.frame_faults import Cell, Rule, draw_rule
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.trace import Crashed
+from vsync.testing.events import Crashed
 from vsync.types import MAX_MESSAGE, RingId
 
 PIECES = (1.5, 2.0, 3.7, 5.0, 30.0)  #: packets that a large message takes: 30 are more than a visit may send

@@ -12,13 +12,13 @@ from dataclasses import dataclass
 from random import Random
 from typing import TYPE_CHECKING, Any
 
+from tests.lab.ring.simulator.plugin import Plugin
 from vsync.node_list import NodeList
-from vsync.testing.simulator.plugin import Plugin
 from vsync.types import Peer
 
 if TYPE_CHECKING:
-    from vsync.testing.simulator.cluster import SimCluster
-    from vsync.testing.simulator.host import SimNode
+    from tests.lab.ring.simulator.cluster import SimCluster
+    from tests.lab.ring.simulator.host import SimNode
 
 
 SESSION = 1  #: of the operator at every node: the recorder's

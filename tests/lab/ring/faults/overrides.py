@@ -10,8 +10,8 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SESSION
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SESSION
 
 PATIENCE_S = 60
 FIRST_RID = 1 << 21

@@ -10,11 +10,11 @@ from dataclasses import replace
 from random import Random
 from typing import Any
 
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SESSION, SimNode
+from tests.lab.ring.simulator.options import other_leases
+from tests.lab.ring.simulator.plugin import Plugin
 from vsync.settings import ANSWER, ANSWERS, Settings
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SESSION, SimNode
-from vsync.testing.simulator.options import other_leases
-from vsync.testing.simulator.plugin import Plugin
 from vsync.testing.violation import Violation
 
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from random import Random
 
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SESSION, SimNode
-from vsync.testing.simulator.sick_ports import PortFault
-from vsync.testing.trace import Noted
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SESSION, SimNode
+from tests.lab.ring.simulator.sick_ports import PortFault
+from vsync.testing.events import Noted
 
 Steps = Iterator[int]  #: yields how many µs it waits
 LONGEST_OUTAGE = 1.5  #: token timeouts

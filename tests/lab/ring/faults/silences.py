@@ -10,8 +10,8 @@ from __future__ import annotations
 from itertools import permutations
 from random import Random
 
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.network import Link
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.network import Link
 
 
 class Silences:

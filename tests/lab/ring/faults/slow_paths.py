@@ -12,16 +12,16 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from tests.lab.ring.simulator.direct_port import DATAGRAM, KINDS, DirectPort
-from vsync.testing.simulator.network import Link
-from vsync.testing.simulator.options import SECOND, LinkOptions
-from vsync.testing.simulator.plugin import Plugin
+from tests.lab.ring.simulator.network import Link
+from tests.lab.ring.simulator.options import SECOND, LinkOptions
+from tests.lab.ring.simulator.plugin import Plugin
 from vsync.testing.violation import Violation
 from vsync.transport.bundles import WORKING_RING
 from vsync.transport.direct.proof import MAX_SUSPENSION_US
 
 if TYPE_CHECKING:
-    from vsync.testing.simulator.cluster import SimCluster
-    from vsync.testing.simulator.host import SimNode
+    from tests.lab.ring.simulator.cluster import SimCluster
+    from tests.lab.ring.simulator.host import SimNode
 
 
 TICK_US = 100_000  #: between two runs of the transports' timers

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SimNode
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
 
 SPREAD = 0.2  #: token timeouts within which the nodes pause, and within which they continue
 #: Ranges of lengths, in token timeouts: up to the token timeout, up to the lease, around the moment at which the

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from random import Random
 
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.plugin import Plugin
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.plugin import Plugin
 
 
 class Upgrades(Plugin):

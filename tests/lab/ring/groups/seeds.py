@@ -18,14 +18,14 @@ from tests.lab.ring.groups.replicas.runtime import SECOND
 from tests.lab.ring.groups.replicas.thresholds import thresholds
 from tests.lab.ring.groups.replicas.workload import ReplicaPlugin
 from tests.lab.ring.groups.workload import GroupPlugin
+from tests.lab.ring.simulator.options import LinkOptions, Options, draw
+from tests.lab.ring.simulator.plugin import Plugin
 from tests.lab.ring.simulator.run import run
 from tests.lab.ring.tools.spread import Outcome, add_seed_options, print_outcomes, spread
 from vsync.helpers.option_types import SEED
 from vsync.ring.ordering import token_hold
 from vsync.services.groups import restarts
 from vsync.services.groups.epochs import Epochs
-from vsync.testing.simulator.options import LinkOptions, Options, draw
-from vsync.testing.simulator.plugin import Plugin
 from vsync.timing import Timing
 
 __all__ = ["KINDS", "Outcome", "kind_of", "main", "options", "print_outcomes", "run_seed"]

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from tests.lab.ring.simulator.plugin import Plugin
 from vsync.client.session_groups import SessionGroups
 from vsync.ipc.channel import Channel
 from vsync.service import Credentials
-from vsync.testing.simulator.plugin import Plugin
 
 if TYPE_CHECKING:
-    from vsync.testing.simulator.host import SimNode
+    from tests.lab.ring.simulator.host import SimNode
 
 
 class SimSession(Channel):

@@ -9,17 +9,17 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any
 
+from tests.lab.ring.bounds import idle_safe
 from tests.lab.ring.groups.rules import GroupRules, payload
 from tests.lab.ring.groups.sessions import SessionsPlugin, SimSession
 from vsync.client.events import Message, Process, View
 from vsync.client.membership import Membership
 from vsync.errors import NotConnected
-from vsync.testing.bounds import idle_safe
 from vsync.testing.violation import Violation
 
 if TYPE_CHECKING:
-    from vsync.testing.simulator.cluster import SimCluster
-    from vsync.testing.simulator.host import SimNode
+    from tests.lab.ring.simulator.cluster import SimCluster
+    from tests.lab.ring.simulator.host import SimNode
 
 
 FIRST_SESSION = 1_000  #: smaller numbers are of the recorder and of other plug-ins

@@ -1,1 +1,1 @@
-"""Tools for developers. The wheel omits them."""
+"""A whole cluster under a virtual clock."""

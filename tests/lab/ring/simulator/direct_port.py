@@ -12,7 +12,7 @@ from vsync.transport.remote_peer import RemotePeer
 from vsync.types import Peer
 
 if TYPE_CHECKING:
-    from vsync.testing.simulator.host import SimNode
+    from tests.lab.ring.simulator.host import SimNode
 
 
 #: What begins with one of these is not a frame of the ring.

@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
 
+from tests.lab.ring.bounds import check_installed, delivery, idle, idle_after_loss, idle_safe, views
 from tests.lab.ring.faults.key_stores import KeyStores
 from tests.lab.ring.faults.manual_membership import Words
 from tests.lab.ring.faults.moves import AddressChanges
@@ -19,16 +20,15 @@ from tests.lab.ring.faults.node_changes import NodeChanges
 from tests.lab.ring.faults.setting_changes import SettingChanges
 from tests.lab.ring.faults.slow_paths import SlowPaths
 from tests.lab.ring.faults.upgrades import Upgrades
+from tests.lab.ring.frame_faults import TYPE_AT, Cell
 from tests.lab.ring.groups.workload import GroupPlugin
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.deadline import Deadline
+from tests.lab.ring.simulator.host import SESSION, SimNode
+from tests.lab.ring.simulator.options import Options
+from tests.lab.ring.simulator.plugin import Plugin
+from tests.lab.ring.trace import Trace
 from vsync.ring.ordering.forwarding import unwatched_rest
-from vsync.testing.bounds import check_installed, delivery, idle, idle_after_loss, idle_safe, views
-from vsync.testing.frame_faults import TYPE_AT, Cell
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.deadline import Deadline
-from vsync.testing.simulator.host import SESSION, SimNode
-from vsync.testing.simulator.options import Options
-from vsync.testing.simulator.plugin import Plugin
-from vsync.testing.trace import Trace
 from vsync.testing.violation import Violation
 from vsync.wire.frames import DATA, FORWARD
 
@@ -54,7 +54,7 @@ class Result:
     faults: int
     cpu: float
     fired: Counter[Cell]  #: faults at one frame (``frame_faults``)
-    measured: Measured  #: what ``vsync.testing.bounds`` bounds: how much, and its bound
+    measured: Measured  #: what ``tests.lab.ring.bounds`` bounds: how much, and its bound
     counted: Counter[str]  #: see ``SimCluster``
 
     def line(self) -> str:

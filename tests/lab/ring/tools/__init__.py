@@ -1,1 +1,1 @@
-"""Tools for developers. The wheel omits them."""
+"""The commands: run seeds, and shrink a failure."""

@@ -6,13 +6,12 @@ import argparse
 import time
 from collections.abc import Sequence
 
+from tests.lab.ring.simulator.options import SECOND, Options, draw
 from tests.lab.ring.simulator.run import Result, run
 from tests.lab.ring.tools.seeds import Plugins, bounds, counts, coverage, hunt
 from tests.lab.ring.tools.shrink import parse, shrink, spell
+from tests.lab.ring.trace import story
 from vsync.helpers.option_types import SEED, duration, whole
-from vsync.testing.simulator.options import SECOND, Options, draw
-from vsync.testing.tools import replay
-from vsync.testing.tools.timeline import story
 
 
 def main(argv: Sequence[str] | None, prog: str, plugins: Plugins) -> int:
@@ -21,8 +20,6 @@ def main(argv: Sequence[str] | None, prog: str, plugins: Plugins) -> int:
     ``plugins(seed)`` makes new plug-ins for a run.
     """
     args = _parse(argv, prog)
-    if args.replay:
-        return replay.main(args.replay, 10**9 if args.trace else 60)
     chaos = None if args.seconds is None else round(args.seconds * SECOND)
     silence = round(args.silence * SECOND)
     if args.seeds is not None:
@@ -90,7 +87,6 @@ def _parse(argv: Sequence[str] | None, prog: str) -> argparse.Namespace:
     which.add_argument("--seed", type=SEED, default=1, help="run this seed (default 1)")
     which.add_argument("--seeds", type=_range, metavar="A..B", help="run the seeds A to B, both included")
     which.add_argument("--options", type=_options, metavar="K=V,...", help="a run as --shrink spells it")
-    which.add_argument("--replay", nargs="+", metavar="FILE", help="run dumps of the flight recorder again")
     parser.add_argument("--nodes", type=whole(1, 16), default=5, help="number of nodes, 1 to 16 (default 5)")
     parser.add_argument(
         "--seconds", type=duration(), help="virtual seconds of chaos (default: drawn from the seed)"

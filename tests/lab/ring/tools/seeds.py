@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
+from tests.lab.ring.frame_faults import ACTIONS, CELLS, NEVER_SENT, POINTLESS, SIDES, STATES, TYPES, Cell
+from tests.lab.ring.simulator.options import draw
+from tests.lab.ring.simulator.plugin import Plugin
 from tests.lab.ring.simulator.run import Measured, run
-from vsync.testing.frame_faults import ACTIONS, CELLS, NEVER_SENT, POINTLESS, SIDES, STATES, TYPES, Cell
-from vsync.testing.simulator.options import draw
-from vsync.testing.simulator.plugin import Plugin
 
 Plugins = Callable[[int], Sequence[Plugin]]
 STUCK = "STUCK"  #: in place of a broken rule: the run does not end
@@ -113,7 +113,7 @@ def _spread(one: Callable[[int], _Found], seeds: Sequence[int], jobs: int) -> It
 
 
 def bounds(measured: Mapping[str, tuple[int, int, int]]) -> list[str]:
-    """How close the runs came to each bound of ``vsync.testing.bounds``."""
+    """How close the runs came to each bound of ``tests.lab.ring.bounds``."""
     return [
         f"{name}: {value} of {bound} ({value / bound:.0%}), seed {seed}"
         for name, (value, bound, seed) in sorted(measured.items())

@@ -11,9 +11,9 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, fields, replace
 from typing import Any
 
+from tests.lab.ring.simulator.options import Options, scaled
+from tests.lab.ring.simulator.plugin import Plugin
 from tests.lab.ring.simulator.run import Result, run
-from vsync.testing.simulator.options import Options, scaled
-from vsync.testing.simulator.plugin import Plugin
 from vsync.types import QuorumConfig
 
 TRIES = 6  #: seeds for each step

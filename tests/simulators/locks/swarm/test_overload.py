@@ -16,10 +16,10 @@ from tests.lab.locks.swarm.plan import draw_overload
 from tests.lab.locks.swarm.rare_states import ENOUGH_SEEDS, OVERLOAD_SEED, OVERLOAD_STATES
 from tests.lab.locks.swarm.run import run_plan, run_seed
 from tests.lab.ring.mutants import FIRST
+from tests.lab.ring.simulator.options import LinkOptions
+from tests.lab.ring.simulator.slow_cpu import CpuOptions
 from tests.mutation import fails_with, reverted
 from vsync.core.admission import Admission
-from vsync.testing.simulator.options import LinkOptions
-from vsync.testing.simulator.slow_cpu import CpuOptions
 
 
 def test_the_command_counts_requests_that_wait(capsys):

@@ -10,11 +10,11 @@ import pytest
 
 from tests.effort import FRESH_SEED, effort
 from tests.lab.ring.faults.key_stores import KeyStores, managed
+from tests.lab.ring.simulator.options import draw
 from tests.lab.ring.simulator.run import run
 from tests.lab.ring.tools.shrink import spell
 from tests.seeds import SEEDS
 from vsync.services.status import MANAGEMENT_VERBS
-from vsync.testing import draw
 
 
 def check(seed: int) -> None:

@@ -1,6 +1,6 @@
 """Nested faults at each protocol step: every type of frame in every state, sent and received, every kind of fault.
 
-``vsync.testing.frame_faults`` says which of these steps cannot occur, and why.
+``tests.lab.ring.frame_faults`` says which of these steps cannot occur, and why.
 """
 
 from __future__ import annotations
@@ -11,11 +11,22 @@ from functools import cache
 
 import pytest
 
+from tests.lab.ring.frame_faults import (
+    ACTIONS,
+    CELLS,
+    NEVER_SENT,
+    POINTLESS,
+    SIDES,
+    STATES,
+    TYPES,
+    Cell,
+    check_sent,
+)
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.options import LinkOptions, Options, scaled
 from tests.lab.ring.simulator.run import run
 from tests.lab.ring.tools.seeds import coverage
-from vsync.testing import Options, SimCluster, Violation
-from vsync.testing.frame_faults import ACTIONS, CELLS, NEVER_SENT, POINTLESS, SIDES, STATES, TYPES, Cell, check_sent
-from vsync.testing.simulator.options import LinkOptions, scaled
+from vsync.testing.violation import Violation
 from vsync.types import Member, RingId
 from vsync.wire.frames import FrameType, Packet, encode_data, encode_header
 from vsync.wire.membership_frames import Join, encode_join

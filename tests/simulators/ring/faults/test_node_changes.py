@@ -9,8 +9,8 @@ import pytest
 
 from tests.effort import effort
 from tests.lab.ring.faults.node_changes import NodeChanges
+from tests.lab.ring.simulator.options import draw
 from tests.lab.ring.simulator.run import run
-from vsync.testing.simulator.options import draw
 
 pytestmark = pytest.mark.long
 

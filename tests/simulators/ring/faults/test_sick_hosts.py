@@ -5,14 +5,14 @@ from collections import Counter
 import pytest
 
 from tests.lab.ring.mutants import FIRST
+from tests.lab.ring.simulator.deadline import Deadline
+from tests.lab.ring.simulator.options import SECOND, Options
 from tests.lab.ring.simulator.run import run
+from tests.lab.ring.simulator.sick_ports import PortFault, SickPorts
 from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.sick_nodes import flap, running, sick
 from vsync.ring.roll_call import probation
-from vsync.testing.simulator.deadline import Deadline
-from vsync.testing.simulator.options import SECOND, Options
-from vsync.testing.simulator.scheduler import Scheduler
-from vsync.testing.simulator.sick_ports import PortFault, SickPorts
+from vsync.testing.scheduler import Scheduler
 from vsync.testing.violation import Violation
 
 SPELLS = (

@@ -5,9 +5,9 @@ from dataclasses import replace
 import pytest
 
 from tests.lab.locks.workload import lock_plugins
+from tests.lab.ring.simulator.options import SECOND, draw, quiet
 from tests.lab.ring.simulator.run import run
 from tests.mutation import fails_with, reverted
-from vsync.testing.simulator.options import SECOND, draw, quiet
 from vsync.transport.direct.race import Races
 
 SLOW_US = 40_000

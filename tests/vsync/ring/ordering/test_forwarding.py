@@ -6,13 +6,14 @@ from dataclasses import replace
 import pytest
 
 from tests.lab.ring.mutants import RESTING
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
+from tests.lab.ring.simulator.network import Network
+from tests.lab.ring.simulator.options import quiet
 from tests.lab.ring.simulator.run import run
 from tests.mutation import fails_with, reverted
 from vsync.ring.engine import Engine
 from vsync.ring.ordering import delivery, forwarding, lost_token, receipts, short_way, token_visit
-from vsync.testing import SimCluster, quiet
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.simulator.network import Network
 from vsync.wire.frames import (
     FORWARDED,
     FrameType,

@@ -5,6 +5,10 @@ from __future__ import annotations
 import msgpack
 import pytest
 
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SESSION
+from tests.lab.ring.simulator.options import quiet
+from tests.lab.ring.simulator.plugin import Plugin
 from tests.mutation import fails_with, reverted
 from vsync.core.core import Core
 from vsync.replication import messages
@@ -14,9 +18,6 @@ from vsync.services.groups.epochs import END_OF_RING, Epoch, Epochs, _Record
 from vsync.services.groups.restarts import HOLD_US
 from vsync.services.groups.stream import Stream
 from vsync.services.groups.writes import has_write
-from vsync.testing import SimCluster, quiet
-from vsync.testing.simulator.host import SESSION
-from vsync.testing.simulator.plugin import Plugin
 from vsync.types import FILE_IDS, REPLICA_DATA
 
 EMPTY, PROBE = (0, 0, 0), (0, 0, 1)

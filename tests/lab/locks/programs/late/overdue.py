@@ -24,8 +24,8 @@ from tests.lab.locks.programs.late.requests import Request, Requests, yields
 from tests.lab.locks.programs.plugin import Programs
 from tests.lab.locks.simulated_clients import split_name
 from tests.lab.locks.table_watch import Entered
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.plugin import Plugin
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.plugin import Plugin
 from vsync.testing.violation import Violation
 
 SAMPLES_PER_LEASE = 8

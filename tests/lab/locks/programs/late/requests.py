@@ -10,9 +10,9 @@ from typing import Any
 from dlm.modes import COMPATIBLE, EX, MODES, NL, PW
 from tests.lab.locks.programs.plugin import Programs
 from tests.lab.locks.simulated_clients import join_name
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.simulator.plugin import Plugin
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
+from tests.lab.ring.simulator.plugin import Plugin
 
 SAMPLES_PER_LEASE = 4
 

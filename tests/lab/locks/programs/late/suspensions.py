@@ -30,9 +30,9 @@ from tests.lab.locks.programs.plugin import Programs
 from tests.lab.locks.programs.program import Program
 from tests.lab.locks.rules import contents_of
 from tests.lab.locks.simulated_clients import join_name, split_name
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.simulator.plugin import Plugin
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
+from tests.lab.ring.simulator.plugin import Plugin
 from vsync.testing.violation import Violation
 
 SAMPLES_PER_LEASE = 4

@@ -14,10 +14,10 @@ from dlm.replication.saved_table import SavedSummary, saved_summaries
 from tests.lab.locks.programs.incidents import NEVER, Incidents
 from tests.lab.locks.programs.plugin import Programs
 from tests.lab.locks.table_watch import Entered
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.simulator.plugin import Plugin
-from vsync.testing.trace import Noted, Viewed
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
+from tests.lab.ring.simulator.plugin import Plugin
+from vsync.testing.events import Noted, Viewed
 from vsync.testing.violation import Violation
 from vsync.types import NO_RING, RingId
 

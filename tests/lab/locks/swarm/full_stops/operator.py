@@ -21,9 +21,9 @@ from tests.lab.locks.swarm.episodes import Episodes, Steps
 from tests.lab.locks.swarm.full_stops.goodbyes import WAIT_KEEP_TIMES
 from tests.lab.locks.swarm.full_stops.rules import FILE, FullStopRules
 from tests.lab.locks.swarm.plan import LEASE, TIMING, TOKEN, Plan
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SESSION, SimNode
 from vsync.core.saved_state import file_pieces, stamp_and_content
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.violation import Violation
 
 #: Healthy programs are ready within a lease, and holders that cannot keep their locks get another one.

@@ -12,10 +12,10 @@ from typing import Any
 
 from tests.lab.locks.programs.plugin import Programs
 from tests.lab.locks.programs.program import Program
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.simulator.plugin import Plugin
-from vsync.testing.trace import Noted, Viewed
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
+from tests.lab.ring.simulator.plugin import Plugin
+from vsync.testing.events import Noted, Viewed
 from vsync.testing.violation import Violation
 from vsync.types import Member
 

@@ -17,11 +17,11 @@ from dlm.replication.saved_table import SavedSummary, SavedTable, saved_summarie
 from tests.lab.locks.programs.incidents import NEVER, Incidents
 from tests.lab.locks.programs.plugin import Programs
 from tests.lab.locks.table_watch import Entered
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
+from tests.lab.ring.simulator.plugin import Plugin
 from vsync.core.saved_state import Stamp, content_of
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.simulator.plugin import Plugin
-from vsync.testing.trace import Noted, Started, Viewed
+from vsync.testing.events import Noted, Started, Viewed
 from vsync.testing.violation import Violation
 from vsync.types import RingId, View
 

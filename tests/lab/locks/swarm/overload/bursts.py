@@ -26,8 +26,8 @@ from tests.lab.locks.swarm.overload.callers import GREEDY, HOT, Greedy, Worker
 from tests.lab.locks.swarm.overload.order import NEW_LOCKS, OrderRules
 from tests.lab.locks.swarm.overload.scripts import FAST, SECOND, Overload
 from tests.lab.locks.swarm.plan import Plan
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.trace import Noted
+from tests.lab.ring.simulator.host import SimNode
+from vsync.testing.events import Noted
 from vsync.testing.violation import Violation
 
 FAIR_US = SECOND

@@ -12,8 +12,8 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
+from tests.lab.ring.simulator.host import SimNode
 from vsync.service import Service
-from vsync.testing.simulator.host import SimNode
 from vsync.testing.violation import Violation
 
 NEW_LOCKS = frozenset({"lock", "lock_all"})

@@ -8,10 +8,10 @@ from random import Random
 from dlm.node import jobs
 from dlm.session.core import window
 from tests.lab.locks.swarm.budgets import Budgets
+from tests.lab.ring.simulator.slow_cpu import PAIR_US, CpuOptions
 from vsync import limits
 from vsync.core import admission
 from vsync.ring.ordering import forwarding
-from vsync.testing.simulator.slow_cpu import PAIR_US, CpuOptions
 
 SECOND = 1_000_000
 NODES = (1, 2, 3)

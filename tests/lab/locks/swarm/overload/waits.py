@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from tests.lab.locks.programs.plugin import Programs
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.simulator.plugin import Plugin
+from tests.lab.ring.simulator.host import SimNode
+from tests.lab.ring.simulator.plugin import Plugin
 
 
 class Waits(Plugin):

@@ -5,8 +5,8 @@ from __future__ import annotations
 from random import Random
 
 from tests.lab.ring.groups.replicas.workload import ReplicaPlugin
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.plugin import Plugin
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.plugin import Plugin
 
 CHAINED_WRITES = 6  #: in a burst, each answer is followed by another write, up to this many
 

@@ -8,11 +8,11 @@ from random import Random
 from tests.lab.ring.groups.replicas.program import Program
 from tests.lab.ring.groups.replicas.runtime import SECOND
 from tests.lab.ring.groups.replicas.workload import ReplicaPlugin
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
+from tests.lab.ring.simulator.plugin import Plugin
 from vsync.replication.applier import SILENT_S
 from vsync.service import Service
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SimNode
-from vsync.testing.simulator.plugin import Plugin
 from vsync.types import ClusterConfig
 
 Steps = Iterator[int]  #: an operation yields the µs until its next step

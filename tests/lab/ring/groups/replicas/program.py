@@ -30,7 +30,7 @@ from vsync.types import REPLICA_DATA
 
 if TYPE_CHECKING:
     from tests.lab.ring.groups.replicas.workload import ReplicaPlugin
-    from vsync.testing.simulator.host import SimNode
+    from tests.lab.ring.simulator.host import SimNode
 
 
 @dataclass(frozen=True)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from vsync.client.inbox import Inbox
 from vsync.ipc.reply import Reply, Signal
 from vsync.replication.driver.runtime import Event, Runtime
-from vsync.testing.simulator.scheduler import Scheduler
+from vsync.testing.scheduler import Scheduler
 
 if TYPE_CHECKING:
     from tests.lab.ring.groups.replicas.program import Program

@@ -17,12 +17,12 @@ from tests.lab.ring.groups.replicas.program import Habits, Program
 from tests.lab.ring.groups.replicas.runtime import SECOND
 from tests.lab.ring.groups.replicas.state import Log, Write
 from tests.lab.ring.groups.sessions import SessionsPlugin, SimSession
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
 from vsync.client.events import Claim, Message, Process, View
 from vsync.replication import messages
 from vsync.replication.driver import backlog
 from vsync.services.groups.epochs import Epochs
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SimNode
 from vsync.testing.violation import Violation
 from vsync.types import RingId
 

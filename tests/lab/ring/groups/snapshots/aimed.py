@@ -10,9 +10,9 @@ from tests.lab.ring.groups.replicas.program import Program
 from tests.lab.ring.groups.snapshots.stops import RETURN_WITHIN, Stops
 from tests.lab.ring.groups.snapshots.volume import PATH
 from tests.lab.ring.groups.snapshots.world import SnapshotWorld
+from tests.lab.ring.simulator.host import SESSION, SimNode
 from vsync.errors import SnapshotError
 from vsync.replication.snapshot.file import SnapshotFile
-from vsync.testing.simulator.host import SESSION, SimNode
 from vsync.testing.violation import Violation
 
 

@@ -16,6 +16,8 @@ from tests.lab.ring.groups.snapshots.aimed import AimedStops
 from tests.lab.ring.groups.snapshots.stops import Stops
 from tests.lab.ring.groups.snapshots.workers import WorkerStops
 from tests.lab.ring.groups.snapshots.world import SnapshotWorld
+from tests.lab.ring.simulator.options import LinkOptions, Options
+from tests.lab.ring.simulator.plugin import Plugin
 from tests.lab.ring.simulator.run import run
 from tests.lab.ring.tools.spread import Outcome, add_seed_options, print_outcomes, spread
 from vsync.helpers.option_types import SEED
@@ -23,8 +25,6 @@ from vsync.replication import recovery
 from vsync.replication.driver import calls, flows, snapshot
 from vsync.replication.snapshot import file
 from vsync.services.groups import restarts
-from vsync.testing.simulator.options import LinkOptions, Options
-from vsync.testing.simulator.plugin import Plugin
 from vsync.timing import Timing
 
 PROG = "python -m tests.lab.ring.groups.snapshots"

@@ -9,9 +9,9 @@ from tests.lab.ring.groups.replicas.operations import Operations, Steps
 from tests.lab.ring.groups.replicas.runtime import SECOND
 from tests.lab.ring.groups.snapshots.volume import PATH, Volume
 from tests.lab.ring.groups.snapshots.world import Instance, SnapshotWorld
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
 from vsync.replication.snapshot.file import SnapshotFile
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SimNode
 from vsync.testing.violation import Violation
 
 KILL_AFTER = 8 * SECOND  #: a supervisor's patience, with a margin

@@ -14,11 +14,11 @@ from tests.lab.ring.groups.replicas.state import Log
 from tests.lab.ring.groups.replicas.workload import ReplicaPlugin
 from tests.lab.ring.groups.snapshots.ledger import SnapshotLedger
 from tests.lab.ring.groups.snapshots.volume import PATH, Crash, Directory, Volume, is_complete, is_marked
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.host import SimNode
 from vsync.client.membership import Membership
 from vsync.replication.driver.snapshot import Snapshot
 from vsync.replication.messages import Epoch
-from vsync.testing.simulator.cluster import SimCluster
-from vsync.testing.simulator.host import SimNode
 
 LAST_SAVES_S = 4  #: enough for a leave, and for marking and saving on the slowest disk
 _CHECKSUM = slice(-32, None)

@@ -33,13 +33,13 @@ from __future__ import annotations
 
 from typing import Any
 
+from tests.lab.ring.liveness_rules import views_to_merge
+from tests.lab.ring.simulator.options import Options
 from vsync.ring.membership.backoff import MAX_BACKOFF
 from vsync.ring.ordering import forwarding
 from vsync.ring.ordering.window import MAX_OUTSTANDING, PACKETS_PER_VISIT
 from vsync.ring.states import HOLD_TIMER
 from vsync.testing.evs_views import ViewRules
-from vsync.testing.liveness_rules import views_to_merge
-from vsync.testing.simulator.options import Options
 from vsync.testing.violation import Violation
 from vsync.types import MAX_PAYLOAD
 

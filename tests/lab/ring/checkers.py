@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from vsync.testing.evs_messages import MessageRules
+from tests.lab.ring.evs_messages import MessageRules
+from tests.lab.ring.interrupted_view_rules import InterruptedViewRules
+from tests.lab.ring.liveness_rules import LivenessRules
+from tests.lab.ring.quorum_rules import QuorumRules
+from tests.lab.ring.trace import Trace
 from vsync.testing.evs_views import ViewRules
-from vsync.testing.interrupted_view_rules import InterruptedViewRules
-from vsync.testing.liveness_rules import LivenessRules
-from vsync.testing.quorum_rules import QuorumRules
-from vsync.testing.trace import Trace
 from vsync.timing import Timing
 from vsync.types import Peer, QuorumConfig
 

@@ -18,18 +18,18 @@ from dataclasses import replace
 from itertools import permutations
 from random import Random
 
+from tests.lab.ring.bounds import convergence
+from tests.lab.ring.checkers import Checkers
+from tests.lab.ring.frame_faults import TYPE_AT, Rule
+from tests.lab.ring.simulator.deadline import Deadline
+from tests.lab.ring.simulator.host import CoreFactory, SimNode
+from tests.lab.ring.simulator.network import Network
+from tests.lab.ring.simulator.options import Options, quiet
+from tests.lab.ring.simulator.plugin import Plugin
+from tests.lab.ring.trace import Trace
 from vsync.core.core import Core
 from vsync.ring import State
-from vsync.testing.bounds import convergence
-from vsync.testing.checkers import Checkers
-from vsync.testing.frame_faults import TYPE_AT, Rule
-from vsync.testing.simulator.deadline import Deadline
-from vsync.testing.simulator.host import CoreFactory, SimNode
-from vsync.testing.simulator.network import Network
-from vsync.testing.simulator.options import Options, quiet
-from vsync.testing.simulator.plugin import Plugin
-from vsync.testing.simulator.scheduler import Scheduler
-from vsync.testing.trace import Trace
+from vsync.testing.scheduler import Scheduler
 from vsync.testing.violation import Violation
 from vsync.timing import Timing
 from vsync.types import ClusterConfig, Peer
@@ -60,7 +60,6 @@ class SimCluster:
         self.scheduler = Scheduler()
         self.trace = Trace(keep_events)
         self.core_factory = core_factory
-        self.skipped_rings = 0  #: ring numbers that operators' commands have skipped
         self.plugins = tuple(plugins)
         self.rules: list[Rule] = []  #: frame faults that wait for their frame
         self.on_rule: Callable[[Rule, SimNode, int, bytes], bool] = lambda rule, node, peer, frame: False
@@ -160,9 +159,7 @@ class SimCluster:
 
     def advance(self, seconds: float) -> None:
         """Let virtual time pass. Raises ``Violation`` at the first broken property."""
-        until = self.scheduler.now + round(seconds * SECOND)
-        while self.scheduler.step(until):
-            pass
+        self.scheduler.advance(seconds)
 
     def run_until(
         self, condition: Callable[[], bool], within: float, what: str = "the condition", rule: str = "EVS-E26"

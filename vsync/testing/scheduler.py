@@ -11,12 +11,13 @@ from typing import Any
 class Scheduler:
     """The only clock of a simulated world, in µs of *true* time, and the events to come.
 
-    Nodes never see this clock. Each has its own, with an offset and a drift (``SimNode.clock``).
+    Nodes never see this clock. Each has its own, with an offset and a drift (``VirtualNode.clock``).
     """
 
     def __init__(self) -> None:
         self.now = 0
         self.steps = 0  #: events handled so far
+        self.skipped_rings = 0  #: ring numbers that nodes have skipped. The wall clock runs ahead by as many ticks
         self._heap: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
         self._serial = 0
 
@@ -36,6 +37,12 @@ class Scheduler:
     def due_in(self) -> float:
         """Return the µs until the earliest event; infinity if there is none."""
         return self._heap[0][0] - self.now if self._heap else float("inf")
+
+    def advance(self, seconds: float) -> None:
+        """Handle the events of the next ``seconds``."""
+        until = self.now + round(seconds * 1_000_000)
+        while self.step(until):
+            pass
 
     def step(self, until: int) -> bool:
         """Handle the earliest event if it is not later than ``until``; otherwise move the clock there."""

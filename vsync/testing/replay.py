@@ -1,11 +1,11 @@
-"""``python -m tests.lab.ring --replay FILE…``: run again what the flight recorder kept of live nodes.
+"""``vsync record replay FILE…``: run again what the flight recorder kept of live nodes.
 
 For each file, an engine is restored from the first checkpoint and given the recorded inputs. It must do what the
 live one did: its outputs are compared with the recorded digests, and its state with the later checkpoints. Then the
 nodes are checked by the rules of the simulator that hold for a recording which begins in the middle: all rules for
 views, and EVS-E13, E16 and E19 for messages. The timeline merges the nodes by time.
 
-This is a developer's tool. Nothing in a recording is executed, but it has messages in the clear.
+Nothing in a recording is executed, but it has messages in the clear.
 """
 
 from __future__ import annotations
@@ -21,14 +21,15 @@ from vsync.core.commit_entry import decode_payload
 from vsync.core.flight_recorder import Recording
 from vsync.errors import Backpressure, MessageTooLarge, RecordingError
 from vsync.helpers.files import MAX_RECORDING_MIB, read_file
+from vsync.helpers.text_table import say
 from vsync.node_list import NodeList
 from vsync.quorum import policy as quorum
 from vsync.ring import Deliver, Install, LogEvent
 from vsync.ring import checkpoint as snapshot
 from vsync.ring.outputs import Configuration
+from vsync.testing.events import Delivered, Event, Noted, Started, Viewed
 from vsync.testing.evs_views import ViewRules
-from vsync.testing.tools.timeline import story
-from vsync.testing.trace import Delivered, Event, Noted, Started, Trace, Viewed
+from vsync.testing.timeline import timeline
 from vsync.testing.violation import Violation
 from vsync.types import NO_RING, Member, QuorumResult, RingId, View, position
 
@@ -259,24 +260,27 @@ def _compare_walks(ring: RingId, one: _Walk, other: _Walk) -> None:
 # ---------------------------------------------------------------- the command
 
 
-def main(files: Sequence[str], lines: int = 60) -> int:
-    """Run the files again and print the timeline. Return 0 if all is as it was and no rule is broken, else 1."""
+def replay_files(files: Sequence[str], lines: int) -> int:
+    """Run the files again and print the timeline. Return 0 if all is as it was and no rule is broken, else 1.
+
+    Raises ``RecordingError``.
+    """
     runs: list[Rerun] = []
-    try:
-        for file in files:
-            recording = Recording.read(_bytes(file), file)
-            run = rerun(recording, file)
-            runs.append(run)
-            print(_line(recording, run, file))
-    except (RecordingError, Divergence) as e:
-        print(f"DIVERGED {e}" if isinstance(e, Divergence) else f"vsync.testing: {e}", flush=True)
-        return 1
-    print("\n".join(_story(runs, lines)))
+    for file in files:
+        recording = Recording.read(_bytes(file), file)
+        try:
+            runs.append(rerun(recording, file))
+        except Divergence as divergence:
+            say(f"DIVERGED {divergence}")
+            return 1
+        say(_line(recording, runs[-1], file))
+    for line in _story(runs, lines):
+        say(line)
     broken = check_rules(runs)
     for violation in broken:
-        print(f"BROKEN {violation}")
+        say(f"BROKEN {violation}")
     if not broken:
-        print("every output as it was live; no rule is broken")
+        say("every output as it was live; no rule is broken")
     return 1 if broken else 0
 
 
@@ -300,7 +304,6 @@ def _line(recording: Recording, run: Rerun, file: str) -> str:
 def _story(runs: Sequence[Rerun], lines: int) -> list[str]:
     """All nodes in one column each, by wall-clock time in ms since the first event."""
     events = sorted(((e.time + run.offset, e) for run in runs for e in run.events), key=lambda pair: pair[0])
-    trace = Trace(keep=None)
     for time, event in events:
-        trace.add(event, time - events[0][0])
-    return story(trace, max((run.me.node for run in runs), default=1), lines)
+        event.time = time - events[0][0]
+    return timeline([event for _, event in events], max((run.me.node for run in runs), default=1), lines)

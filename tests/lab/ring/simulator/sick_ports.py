@@ -7,7 +7,7 @@ from collections.abc import Callable
 from random import Random
 from typing import NamedTuple
 
-from vsync.testing.simulator.scheduler import Scheduler
+from vsync.testing.scheduler import Scheduler
 
 Link = tuple[int, int]  #: from which node to which
 QUEUE = 50  #: frames that a link keeps while it repeats the first one

@@ -14,7 +14,8 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from dataclasses import dataclass, field
 
-from vsync.testing.trace import Crashed, Delivered, Sent, Started, Viewed, Withdrawn, at, node
+from tests.lab.ring.trace import Sent, Withdrawn
+from vsync.testing.events import Crashed, Delivered, Started, Viewed, at, node
 from vsync.testing.violation import Violation
 from vsync.types import Member, RingId
 

@@ -21,7 +21,7 @@ from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import file_settings
 from vsync.quorum.policy import ADMITTED_ASIDE, MemberFlags
 from vsync.ring.state_record import StateRecord
-from vsync.testing.trace import Started, Viewed
+from vsync.testing.events import Started, Viewed
 from vsync.testing.violation import Violation
 from vsync.types import Entry, Peer, QuorumConfig, RingId, View
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from vsync.ring.roll_call.pace import pace_of
 
 if TYPE_CHECKING:
-    from vsync.testing.simulator.cluster import SimCluster
+    from tests.lab.ring.simulator.cluster import SimCluster
 
 
 class Deadline:

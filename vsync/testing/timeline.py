@@ -1,22 +1,22 @@
-"""The last events before a violation, one column per node."""
+"""Events as a table with one column per node."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from vsync.testing.trace import Delivered, Event, Frame, Sent, Trace
+from vsync.testing.events import Event
 
 
-def story(trace: Trace, nodes: int, lines: int = 60, frames: bool = False) -> list[str]:
-    """Return the last ``lines`` lines of the trace. Deliveries of one node in a row share a line."""
-    rows = _rows(list(trace.events), frames)[-lines:]
+def timeline(events: Sequence[Event], nodes: int, lines: int) -> list[str]:
+    """Return the last ``lines`` lines of the table. Deliveries of one node in a row share a line."""
+    rows = _rows(events)[-lines:]
     width = max(22, min(44, 180 // max(nodes, 1)))
     head = "time ms".rjust(11) + "  " + "".join(f"node {n}".ljust(width) for n in range(1, nodes + 1))
     indent = {node: " " * (width * (node - 1)) for _, node, _ in rows}
     return [head.rstrip(), *(f"{time / 1000:11.3f}  {indent[node]}{text}" for time, node, text in rows)]
 
 
-def _rows(events: Sequence[Event], frames: bool) -> list[tuple[int, int, str]]:
+def _rows(events: Sequence[Event]) -> list[tuple[int, int, str]]:
     """(time, node, text); what the nodes send and deliver between two other events is drawn together."""
     rows: list[tuple[int, int, str]] = []
     pending: dict[tuple[str, int], list[Event]] = {}
@@ -29,9 +29,7 @@ def _rows(events: Sequence[Event], frames: bool) -> list[tuple[int, int, str]]:
         pending.clear()
 
     for event in events:
-        if isinstance(event, Frame) and not frames:
-            continue
-        if isinstance(event, (Delivered, Sent)):
+        if event.is_batched:
             pending.setdefault((type(event).__name__, event.who.node), []).append(event)
             continue
         flush()

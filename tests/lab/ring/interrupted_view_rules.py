@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from vsync.testing.trace import Viewed
+from vsync.testing.events import Viewed
 from vsync.testing.violation import Violation
 from vsync.types import Member, RingId, View
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from random import Random
 
-from vsync.testing.simulator.options import LinkOptions
-from vsync.testing.simulator.scheduler import Scheduler
-from vsync.testing.simulator.sick_ports import Link, SickPorts
+from tests.lab.ring.simulator.options import LinkOptions
+from tests.lab.ring.simulator.sick_ports import Link, SickPorts
+from vsync.testing.scheduler import Scheduler
 
 __all__ = ["Link", "Network"]
 

@@ -1,4 +1,4 @@
-"""Plug-ins bring a service with its own workload and checkers into the simulator, as ``dlm.testing`` does."""
+"""Plug-ins bring a service with its own workload and checkers into the simulator, as ``tests.lab.locks`` does."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from vsync.service import Service, Spawn
 from vsync.types import ClusterConfig
 
 if TYPE_CHECKING:
-    from vsync.testing.simulator.cluster import SimCluster
-    from vsync.testing.simulator.host import SimNode
+    from tests.lab.ring.simulator.cluster import SimCluster
+    from tests.lab.ring.simulator.host import SimNode
 
 
 class Plugin:

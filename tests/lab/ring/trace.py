@@ -1,4 +1,4 @@
-"""What happened in a run, in order, as the checkers and the timeline see it.
+"""What happened in a run, in order, and the events that only the simulator has.
 
 ``Sent``, ``Delivered`` and ``Viewed`` come out of a core in its list of outputs. So a crash between two outputs
 cuts the trace exactly where it cut the node.
@@ -9,48 +9,13 @@ from __future__ import annotations
 import hashlib
 from collections import deque
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
 import msgpack
 
-from vsync.types import Member, View
-
-
-@dataclass(slots=True)
-class Event:
-    """What happened to process ``who`` at true time ``time``."""
-
-    who: Member
-    time: int = field(default=0, kw_only=True)
-
-    def text(self) -> str:
-        """Return the event as the timeline shows it."""
-        raise NotImplementedError
-
-    def row(self) -> tuple[Any, ...]:
-        """Return what is hashed of an event that is frequent (``_MANY``)."""
-        raise NotImplementedError
-
-
-@dataclass(slots=True)
-class Started(Event):
-    """A process begins. ``kept``: it found the record of an earlier one."""
-
-    kept: bool
-
-    def text(self) -> str:
-        return f"start #{self.who.incarnation}" + ("" if self.kept else " (empty disk)")
-
-
-@dataclass(slots=True)
-class Crashed(Event):
-    """A process has ended: it was killed, or has left."""
-
-    how: str
-
-    def text(self) -> str:
-        return f"** {self.how} **"
+from vsync.testing.events import Crashed, Delivered, Event, Started, Viewed
+from vsync.testing.timeline import timeline
 
 
 @dataclass(slots=True)
@@ -61,6 +26,7 @@ class Sent(Event):
     digest: int
     safe: bool = False
     forwarded: bool = False
+    is_batched = True
 
     def text(self) -> str:
         return f"{'forward' if self.forwarded else 'send'} {self.number}" + (" (safe)" if self.safe else "")
@@ -80,53 +46,6 @@ class Withdrawn(Event):
 
 
 @dataclass(slots=True)
-class Delivered(Event):
-    """A process has delivered message ``number`` of ``origin`` at ``position`` of its ring.
-
-    ``author`` is the sender that the message itself names; it must be ``origin``.
-    """
-
-    origin: Member
-    author: Member
-    number: int
-    digest: int
-    position: int
-    installing: bool
-
-    def text(self) -> str:
-        mark = " (installing)" if self.installing else ""
-        return f"deliver {self.origin.node}:{self.number}@{at(self.position)}{mark}"
-
-    def row(self) -> tuple[Any, ...]:
-        return self.origin, self.author, self.number, self.digest, self.position, self.installing
-
-
-@dataclass(slots=True)
-class Viewed(Event):
-    """A process was given a configuration."""
-
-    view: View
-
-    def text(self) -> str:
-        view = self.view
-        kind = "trans" if view.transitional else "VIEW"
-        members = ",".join(f"{m.node}" for m in view.members)
-        return f"{kind} {view.id} {{{members}}}{' primary' if view.primary else ''}"
-
-
-@dataclass(slots=True)
-class Noted(Event):
-    """A log event of a node."""
-
-    name: str
-    fields: dict[str, Any] = field(default_factory=dict)
-
-    def text(self) -> str:
-        text = f"{self.name} " + " ".join(f"{k}={v}" for k, v in self.fields.items())
-        return text if len(text) <= 120 else text[:117] + "..."
-
-
-@dataclass(slots=True)
 class Frame(Event):
     """A node has sent a frame. It is in the hash, and in the timeline on request."""
 
@@ -138,16 +57,6 @@ class Frame(Event):
 
     def row(self) -> tuple[Any, ...]:
         return self.to, self.frame
-
-
-def at(position: int) -> str:
-    """Format a position of a ring: the packet, and the message in it."""
-    return f"{position >> 16}.{position & 0xFFFF}"
-
-
-def node(who: Member) -> str:
-    """Format a process."""
-    return f"node {who.node}#{who.incarnation}"
 
 
 _MANY = (Frame, Delivered, Sent)  #: nine of ten events: hashing packed rows is faster than hashing text
@@ -191,3 +100,8 @@ class Trace:
     def hash(self) -> str:
         """Equal runs have equal hashes."""
         return self._hash.hexdigest()
+
+
+def story(trace: Trace, nodes: int, lines: int = 60, frames: bool = False) -> list[str]:
+    """Return the last ``lines`` lines of the trace's timeline."""
+    return timeline([event for event in trace.events if frames or not isinstance(event, Frame)], nodes, lines)

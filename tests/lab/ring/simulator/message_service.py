@@ -11,9 +11,10 @@ import zlib
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from tests.lab.ring.trace import Sent, Withdrawn
 from vsync.errors import Backpressure
 from vsync.service import Service
-from vsync.testing.trace import Delivered, Sent, Viewed, Withdrawn
+from vsync.testing.events import Delivered, Viewed
 from vsync.types import Member, View
 
 TAG = 250  #: the recorder's tag in ordered payloads

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from vsync.core.outputs import Push, Reply
 
 if TYPE_CHECKING:
-    from vsync.testing.simulator.host import SimNode
+    from tests.lab.ring.simulator.host import SimNode
 
 
 Input = Callable[[int], None]  #: takes the time

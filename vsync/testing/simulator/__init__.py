@@ -1,1 +1,0 @@
-"""A whole cluster under a virtual clock."""

@@ -1,1 +1,0 @@
-"""The commands: run seeds, shrink a failure, replay a flight recording."""
