@@ -20,7 +20,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: worker
-          image: vsync:0.6.0
+          image: vsync:0.7.0.dev0
           # Without --wait, the container would exit while no node is reachable, and the kubelet would delay its restarts.
           command: [dlm, run, --wait, forever, worker, --, sh, -c, 'echo "working with fence $DLM_FENCE"; exec sleep infinity']
           env:
