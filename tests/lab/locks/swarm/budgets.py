@@ -183,7 +183,7 @@ def _places(path: str) -> list[tuple[ModuleType, str]]:
     where, _, name = path.rpartition(".")
     home = import_module(where)
     usual = getattr(home, name)
-    loaded = [module for key, module in sys.modules.items() if key.startswith(("dlm.", "vsync."))]
+    loaded = [module for key, module in sys.modules.items() if key.startswith(("dlm.", "vsync.", "tests.lab."))]
     texts = {module: getsource(module) for module in loaded if vars(module).get(name) is usual}
     users = [each for each, text in texts.items() if f"from {where} import" in text and f"\n{name} = " not in text]
     return [(module, name) for module in (home, *users)]
