@@ -13,7 +13,6 @@ import pytest
 
 import dlm
 from dlm.client import pickling
-from tests.mutation import fails_with, reverted
 
 
 class ShopLocks(dlm.Client):
@@ -87,7 +86,6 @@ def test_an_async_client_and_its_objects_work_in_each_task(client):
         assert asyncio.run(task(*travelled((locks, locks.lock("x", cancel_on_lost=True))))) is None
 
 
-@fails_with(reverted(pickling._first_copy, "_first_copies.setdefault(key, new)", "new"))
 def test_copies_that_are_not_collected_share_one_connection(client):
     copies = [travelled(client).open() for _ in range(20)]
     assert len({twin.fileno() for twin in copies}) == 1

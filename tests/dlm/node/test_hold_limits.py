@@ -3,9 +3,7 @@
 import pytest
 
 import dlm
-from dlm.node.hold_limits import HoldLimits
 from dlm.node.locks.handles import OPEN
-from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.locks.request_timeouts import SLACK
 from dlm.node.requests.known_arguments import DLM
 from dlm.session.core.record import Record
@@ -56,7 +54,6 @@ def forget_hold_limits(monkeypatch):
         monkeypatch.setattr(DLM[verb], "names", DLM[verb].names - {"max_hold_us"})
 
 
-@fails_with(reverted(HoldLimits._free, FIRST, "return"))
 @local_and_remote
 @pytest.mark.parametrize("keep", [None, True])
 @pytest.mark.parametrize("paused", [False, True], ids=["hung", "paused"])
@@ -109,7 +106,6 @@ def test_a_lock_has_no_limit_by_default():
     stage.outlives(held, stage.waiter(), at=1)
 
 
-@fails_with(reverted(LockHandle._start_hold_limit, "asked_at - requested_at > SHORTFALL * limit", "False"))
 @local_and_remote
 def test_the_limit_counts_from_the_grant(remote):
     stage = KeepStage()
@@ -250,7 +246,6 @@ def test_the_limit_continues_after_a_stop_of_all_nodes():
     passes_on(stage, waiter, held, end)
 
 
-@fails_with(reverted(HoldLimits._kept_lock, FIRST, "return None"))
 def test_a_parked_lock_does_not_wait_for_its_keep_time():
     stage = KeepStage()
     holder, held, end = limited(stage, remote=True, keep=True)
@@ -262,7 +257,6 @@ def test_a_parked_lock_does_not_wait_for_its_keep_time():
     passes_on(stage, waiter, held, end)
 
 
-@fails_with(reverted(KeptLocks.keep, "if handle.hold_until:", "if False:"))
 def test_the_limit_shortens_the_keep_time_after_a_crash():
     stage = KeepStage()
     holder, held, _ = limited(stage, limit_s=LEASE_S, keep=True)

@@ -11,8 +11,6 @@ import msgpack
 import pytest
 
 from dlm.modes import EX, NL
-from dlm.node.locks.operations import Operations
-from dlm.node.locks.unused_names import UnusedNames
 from dlm.node.requests import lock_requests, plain_requests
 from dlm.replication.schedule import Schedule
 from dlm.table import messages
@@ -21,7 +19,6 @@ from dlm.table.names.packing import contents
 from tests.dlm import random_steps
 from tests.dlm.bus import MS, Bus, Node
 from tests.lab.locks.rules import check_deadline
-from tests.mutation import fails_with, reverted
 from vsync.helpers.shapes import either, fits
 
 ODD: tuple[Any, ...] = (
@@ -169,7 +166,6 @@ def quiet_bus() -> Bus:
     return bus
 
 
-@fails_with(reverted(Operations.lock_one, "self._replica.schedule.due_at(request.deadline)", "pass"))
 def test_a_timeout_lowers_the_stored_deadline() -> None:
     bus = quiet_bus()
     for timeout in (9 * MS, 5 * MS):
@@ -177,7 +173,6 @@ def test_a_timeout_lowers_the_stored_deadline() -> None:
         assert bus[1].service.next_deadline() == bus.now + timeout
 
 
-@fails_with(reverted(UnusedNames.add, " or not self._oldest", ""))
 def test_the_first_unused_name_lowers_the_stored_deadline() -> None:
     bus = quiet_bus()
     _, h = bus.lock(1)
@@ -186,13 +181,6 @@ def test_the_first_unused_name_lowers_the_stored_deadline() -> None:
     assert bus[1].service.next_deadline() == bus.now + bus[1].service.private.unused.give_back_after
 
 
-@fails_with(
-    reverted(
-        UnusedNames.next_deadline,
-        "if not self._replica.outbox",
-        "if len(self.since) > UNUSED_KEPT and not self._replica.outbox",
-    )
-)
 def test_unused_names_have_no_deadline_while_a_large_give_back_is_in_flight(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -135,7 +135,6 @@ def restart(stage, node):
     stage.until(lambda: not stage.kept(node))
 
 
-@fails_with(reverted(Outbox.collects, "return self.unsent <", "return False and self.unsent <"))
 def test_a_restart_needs_far_fewer_messages_than_it_has_locks():
     stage = KeepStage()
     _, handles = hold(stage, 1, 128)

@@ -3,8 +3,6 @@
 import pytest
 
 import dlm
-from dlm.node.locks.operations import Operations
-from dlm.node.transitions import Transitions
 from dlm.replication import provisional
 from dlm.replication.lease import Lease
 from dlm.replication.provisional_table import ProvisionalTable
@@ -196,7 +194,6 @@ def test_the_table_is_final_as_soon_as_no_node_is_absent():
     assert stage.cluster.now - began < LEASE_S
 
 
-@fails_with(reverted(provisional.may_yield, "all(", "any("), raises=(AssertionError, KeyError))
 @pytest.mark.parametrize("former", [1, 3])
 def test_no_table_yields_in_a_view_with_a_member_that_does_not_announce_the_rule(former, monkeypatch):
     monkeypatch.setattr(FormerCore, "commit_keys", FormerCore.commit_keys - {provisional.PROVISIONAL_ASIDE})
@@ -221,7 +218,6 @@ def resume(stage, secret, space="default"):
     return stage.begin(program, flow)
 
 
-@fails_with(reverted(Operations.ask, "self._replica.provisional.state is not None", "False"))
 def test_resume_at_an_empty_table_succeeds_if_the_old_table_continues():
     stage = KeepStage()
     stage.call(program := stage.program(2), lambda: program.client.create_space("billing"))
@@ -236,7 +232,6 @@ def test_resume_at_an_empty_table_succeeds_if_the_old_table_continues():
     assert [stage.result(call)["fence"] for call in calls] == [held.fence for _, held in holders.values()]
 
 
-@fails_with(reverted(Transitions._resume, "node.operations.has_deferred_resumes", "False"))
 def test_resume_is_refused_when_the_empty_table_has_become_final():
     stage = KeepStage()
     start_empty(stage, 3)

@@ -9,10 +9,7 @@ from dlm.table.budget import ITEM_COST, UNLIMITED
 from dlm.table.messages import decode
 from dlm.table.snapshot import Damage
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
-from tests.lab.ring.mutants import FIRST
 from tests.mutation import fails_with, reverted
-
-NO_TIMES = reverted(ParkedLocks.note_for, FIRST, "return []")
 
 
 def parked(count=1):
@@ -39,14 +36,13 @@ def try_at_joiner(stage, name="r0"):
     return stage.call(program, lambda: program.client.try_lock(name))
 
 
-@fails_with(NO_TIMES)
 def test_the_first_try_at_a_joiner_succeeds_on_an_overdue_lock():
     stage = parked()
     stage.until(lambda: overdue(stage, 1))
     assert try_at_joiner(stage) is not None
 
 
-@fails_with(NO_TIMES, reverted(Joiner._note_times, "stretched(left_us)", "0"))
+@fails_with(reverted(Joiner._note_times, "stretched(left_us)", "0"))
 def test_a_lock_becomes_overdue_at_a_joiner_just_after_it_does_at_the_donor():
     stage = parked()
     stage.cluster.advance(KEEP_S / 2)

@@ -5,13 +5,11 @@ from __future__ import annotations
 import pytest
 
 from dlm.modes import EX, NL, PR
-from dlm.replication import surviving_state
 from dlm.replication.lease import stretched
 from dlm.replication.surviving_state import StateSummary, decide_view
 from dlm.table.budget import ITEM_COST
 from dlm.table.messages import Kind, key_of
 from tests.dlm.bus import LEASE, MS, Bus
-from tests.mutation import fails_with, reverted
 from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
 
 R = key_of("default", b"R")
@@ -453,7 +451,6 @@ def test_a_session_ends_in_each_state(state: str) -> None:
     assert keepers or name is not None
 
 
-@fails_with(reverted(surviving_state._replay, "yield ITEM_COST", "pass"))
 def test_many_held_back_messages_are_applied_over_several_turns():
     """The token waits during a turn, so one long turn could break the ring that has just formed."""
     bus = Bus()

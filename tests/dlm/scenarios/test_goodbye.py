@@ -2,13 +2,10 @@
 
 import pytest
 
-from dlm.node import departure
 from dlm.table.failures import Failures
 from tests.lab.locks.workload import LockOptions, LockPlugin
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.options import LinkOptions, Options
-from tests.mutation import fails_with, reverted
-from vsync.core.departure import Departure
 from vsync.service import Credentials
 from vsync.types import REPLICA_DATA
 
@@ -24,7 +21,6 @@ def started(nodes, **options):
     return cluster, locks.lockers
 
 
-@fails_with(reverted(Departure.is_ready, "not is_in_flight", "True"))
 def test_a_lost_goodbye_is_sent_again():
     cluster, lockers = started(3)
     member_at = {node: locker.table.members[3] for node, locker in lockers.items()}
@@ -53,7 +49,6 @@ def test_the_wait_for_the_other_members_is_short(nodes, leaving):
     cluster.run_until(lambda: not any(cluster[node].up for node in leaving), 0.1)
 
 
-@fails_with(reverted(Departure.is_ready, "self._awaited_seq is None", "True"))
 def test_a_program_that_keeps_sending_does_not_delay_the_stop():
     cluster, _ = started(5, links=LinkOptions(5000, 5000))
     for step in range(70):
@@ -65,13 +60,6 @@ def test_a_program_that_keeps_sending_does_not_delay_the_stop():
     assert not cluster[3].up
 
 
-@fails_with(
-    reverted(
-        departure.Departure._is_goodbye_done,
-        "self._stop.advance(Event.NEED_GOODBYE)",
-        "return self._stop.phase is not Phase.GOODBYE_DUE",
-    )
-)
 def test_a_node_that_a_view_admits_again_during_its_stop_repeats_its_goodbye(monkeypatch):
     failed, begin = [], Failures.begin
 

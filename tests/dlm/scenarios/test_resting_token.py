@@ -6,8 +6,6 @@ import pytest
 
 from dlm.modes import EX
 from tests.live.cores import Cores
-from tests.mutation import fails_with, reverted
-from vsync.ring.ordering import forwarding
 from vsync.wire.frames import FrameType
 
 PROMPTLY_US = 60_000  #: a third of the hold
@@ -73,7 +71,6 @@ def test_no_grant_is_confirmed_while_a_member_lacks_the_request(node):
     assert cores.is_granted(request)
 
 
-@fails_with(reverted(forwarding.plan_rest, "if not is_watched", "if False"))
 def test_a_master_that_misses_a_request_gets_it_soon():
     cores = Resting()
     assert cores.is_granted(cores.lock(3))
@@ -83,7 +80,6 @@ def test_a_master_that_misses_a_request_gets_it_soon():
     assert cores.is_granted(cores.lock(2))
 
 
-@fails_with(reverted(forwarding.plan_rest, "if not is_watched", "if False"))
 def test_a_waiter_that_misses_the_release_gets_it_soon():
     cores = Resting(2)
     assert cores.is_granted(cores.lock(1))

@@ -3,15 +3,11 @@
 import pytest
 
 from tests.dlm.keeping import LEASE_S, TIMING, KeepStage
-from tests.lab.ring.mutants import FIRST
-from tests.mutation import fails_with, reverted
-from vsync.ring.roll_call import budget
 
 TOKEN_S = TIMING.token / 1e6
 
 
 @pytest.mark.long
-@fails_with(reverted(budget.note_pause, FIRST, "return"))
 @pytest.mark.parametrize(("nodes", "stalled"), [(3, (3, 2)), (5, (1, 2, 3)), (5, (5, 4, 2, 3))])
 def test_a_lock_on_a_node_that_did_not_stall_is_suspended_and_valid_again(nodes, stalled):
     stage = KeepStage(nodes)

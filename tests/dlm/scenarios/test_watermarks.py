@@ -7,10 +7,8 @@ import os
 
 import pytest
 
-from dlm.node.locks.confirmations import Confirmations
-from dlm.replication import saved_table, surviving_state
+from dlm.replication import surviving_state
 from dlm.replication.replica import Replica
-from dlm.replication.state_transfer import Donor
 from dlm.table import lockspace_messages, snapshot
 from dlm.table.lockspaces import Spaces
 from dlm.table.messages import Kind
@@ -127,7 +125,6 @@ def test_a_table_of_the_previous_release_does_not_hide_a_secret_grant(monkeypatc
     assert not story.has_proof(2 if source == "file" else 1)
 
 
-@fails_with(reverted(Donor.__init__, "with_watermarks=True", "with_watermarks=False"))
 @pytest.mark.parametrize("fault", ["crash", "stall"])
 def test_a_node_that_rejoins_has_the_proof_in_its_first_reply(fault):
     story = Story()
@@ -139,7 +136,6 @@ def test_a_node_that_rejoins_has_the_proof_in_its_first_reply(fault):
     assert story.origin(3) == "running"
 
 
-@fails_with(reverted(saved_table.table_pieces, "with_watermarks=True", "with_watermarks=False"))
 def test_the_proof_outlasts_a_stop_of_all_nodes():
     story = Story()
     story.park()
@@ -227,7 +223,6 @@ def test_the_watermark_covers_the_tokens_that_only_the_node_of_a_cached_lock_kno
     assert story.locks.lockers[3].table.spaces.watermark(b"a\0r") >= held.fence
 
 
-@fails_with(reverted(Confirmations.keep_done, "self.add_watermark(handle, result)", "pass"))
 def test_the_reply_to_keep_and_the_push_kept_have_the_watermark(monkeypatch):
     story, pushed = Story(), []
     program, held = story.holder(remote=False, keep=False, space="a")

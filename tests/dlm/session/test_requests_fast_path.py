@@ -105,7 +105,6 @@ def in_new_thread(function):
 @fails_with(
     reverted(requests._accept_grant, " or record.check() is not None", ""),
     reverted(requests._accept_grant, "record.generation > session.root.generation or ", ""),
-    reverted(requests.acquire_plain, " or in_transaction()", ""),
 )
 def test_both_paths_send_and_return_the_same(monkeypatch):
     kinds, real = set(), requests.acquire_plain

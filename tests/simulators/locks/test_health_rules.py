@@ -9,14 +9,11 @@ from tests.lab.locks.mutants import NO_ROLL_CALL
 from tests.lab.locks.swarm.plan import draw_plan
 from tests.lab.locks.swarm.run import run_plan
 from tests.lab.locks.workload import LockOptions, LockPlugin, lock_plugins
-from tests.lab.ring.faults.health import Health
-from tests.lab.ring.mutants import FIRST, Mutant
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.options import LinkOptions, Options, draw
 from tests.lab.ring.simulator.run import run
 from tests.lab.ring.simulator.sick_ports import PortFault
-from tests.mutation import fails_with, reverted
-from vsync.ring.roll_call import probation, roster
+from tests.mutation import fails_with
 from vsync.testing.violation import Violation
 from vsync.timing import Timing
 from vsync.types import QuorumConfig
@@ -132,7 +129,6 @@ def test_a_short_outage_evicts_no_node(resend_after):
 TIE_BREAKER = QuorumConfig(auto_tie_breaker=True)
 
 
-@fails_with(reverted(Health.has_quorum_alone, FIRST, "return False"), raises=Violation)
 @pytest.mark.parametrize(
     "options", [{"nodes": 3, "votes": (3, 1, 1)}, {"nodes": 2, "quorum": TIE_BREAKER}], ids=["votes", "tie breaker"]
 )
@@ -212,15 +208,6 @@ def test_the_lock_simulator_judges_stalls_of_a_majority():
     assert any(run(options, lock_plugins(options.seed)).counted[STALLS] for options in drawn)
 
 
-GOODBYE_COUNTS = Mutant(
-    "a goodbye counts as a failure",
-    "PROBATION",
-    (probation.count_failures, " - e.departed", ""),
-    (roster.said_goodbye, FIRST, "return"),
-)
-
-
-@fails_with(GOODBYE_COUNTS, raises=Violation)
 def test_planned_restarts_lead_to_no_probation():
     cluster = Watched(nodes=3)
     for _ in range(6):

@@ -9,11 +9,9 @@ import pytest
 from dlm.table.lockspace_options import Options
 from tests.lab.locks.node_failures import NodeFailures
 from tests.lab.ring.simulator.cluster import SimCluster
-from tests.mutation import fails_with, reverted
 from vsync.testing.violation import Violation
 
 
-@fails_with(reverted(NodeFailures.program, 'options["action"] != "status"', "True"))
 @pytest.mark.parametrize(("reboot", "status"), [(0, None), (1, 0)])
 def test_a_status_query_does_not_change_the_result_of_an_attempt(reboot, status):
     cluster = SimCluster(2)

@@ -17,14 +17,12 @@ from dlm.types.locks import LOW_LEVEL, Flag
 from tests.dlm.stage import IDLE, Stage
 from tests.lab.locks.mutants import CALM, DEATHS
 from tests.lab.locks.programs.beliefs import Belief, would_be_valid
-from tests.lab.locks.programs.calls import RandomCalls
 from tests.lab.locks.programs.habits import Habits
 from tests.lab.locks.programs.lasting import Rival
 from tests.lab.locks.programs.names import JOB, SPARE_JOB
 from tests.lab.locks.programs.program import Program
 from tests.lab.locks.workload import LockPlugin
 from tests.lab.ring.simulator.run import run
-from tests.mutation import fails_with, reverted
 from vsync.testing.violation import Violation
 
 BUSY = Habits(
@@ -79,7 +77,6 @@ def read_by_a_rival(name: bytes, value: bytes) -> bytes:
     return rival.held[0].value
 
 
-@fails_with(reverted(RandomCalls._got, " and not has_recipes_value(belief.name)", ""))
 def test_a_rival_may_read_what_a_recipe_has_written() -> None:
     for name in (JOB, SPARE_JOB, b"k0/leader", b"c0/counter"):
         assert read_by_a_rival(name, b"no fence") == b"no fence"

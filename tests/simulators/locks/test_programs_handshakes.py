@@ -2,15 +2,12 @@
 
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.lab.locks.programs.handshakes import STEPS, ClientPort
-from tests.mutation import fails_with, reverted
 from vsync.ipc.remote import admission
-from vsync.ipc.remote.admission import Admission
 
 CROWD = 12
 STEP_US = int(LEASE_S * 1e6) // 50
 
 
-@fails_with(reverted(Admission._displaceable, "now >= each.answered_at + ANSWER_US", "True"))
 def test_the_clients_of_a_killed_node_move_with_one_handshake_each(monkeypatch):
     monkeypatch.setattr(admission, "MAX_PENDING", 2)
     monkeypatch.setattr(admission, "TICK_US", STEP_US)

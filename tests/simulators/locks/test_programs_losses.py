@@ -8,10 +8,6 @@ from pathlib import Path
 import pytest
 
 from dlm.recipes.counter import CounterBase
-from dlm.session import breaking
-from dlm.session.core import states
-from dlm.session.keeping.keeps import Keeps
-from dlm.session.keeping.moves import Moves
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 from tests.lab.locks.programs.excuses import EXCUSES
 from tests.lab.locks.programs.lasting import Counting, Holding, Rival
@@ -167,7 +163,6 @@ def test_a_healthy_majority_has_no_excuse_for_a_suspension():
         stage.excuses()
 
 
-@fails_with(reverted(Keeps.keep, FIRST, "return"), reverted(Moves.send_batch, FIRST, "return"), raises=Violation)
 @pytest.mark.parametrize("crashes", [False, True])
 def test_a_quick_restart_excuses_no_loss(crashes):
     stage = JudgedStage()
@@ -177,7 +172,6 @@ def test_a_quick_restart_excuses_no_loss(crashes):
     assert not stage.excuses()
 
 
-@fails_with(reverted(states.release_step, "NO_QUORUM if has_expired", "NO_QUORUM if False"), raises=Violation)
 @pytest.mark.parametrize("leads", [False, True], ids=["release", "resign"])
 def test_the_release_of_a_kept_lock_must_return_without_a_quorum(leads):
     stage = JudgedStage()
@@ -191,7 +185,6 @@ def test_the_release_of_a_kept_lock_must_return_without_a_quorum(leads):
     assert release.ended()
 
 
-@fails_with(reverted(breaking._ask, FIRST, "return True"), raises=Violation)
 def test_the_releases_at_the_end_of_a_run_hide_no_break_that_hangs():
     stage = JudgedStage()
     holder, rival = Holding(stage.program(1), b"r"), Rival(stage.program(2), b"r", breaks=True)

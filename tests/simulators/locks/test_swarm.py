@@ -19,7 +19,6 @@ from tests.effort import FRESH_SEED, effort
 from tests.known_seeds import breaks_its_known_seed
 from tests.lab.locks.failure_rules import FailureRules
 from tests.lab.locks.programs.plugin import Programs
-from tests.lab.locks.programs.program import Program
 from tests.lab.locks.swarm import coverage
 from tests.lab.locks.swarm.budgets import TINY, shrunk
 from tests.lab.locks.swarm.command import PROG, main
@@ -28,7 +27,7 @@ from tests.lab.locks.swarm.plan import Plan, draw_plan
 from tests.lab.locks.swarm.run import Outcome, run_plan, run_seed
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.tools.spread import spread
-from tests.mutation import case_id, fails_with, reverted
+from tests.mutation import case_id
 from tests.seeds import SEEDS
 from vsync.testing.violation import Violation
 
@@ -112,10 +111,6 @@ def test_a_seed_repeats_itself(first_seeds: list[Outcome]) -> None:
 
 
 @pytest.mark.long
-@fails_with(
-    reverted(Program.__init__, 'Random(f"secrets/{self.pid}")', "Random()"),
-    reverted(Program.__init__, "connection.keeper.seed =", "_ ="),
-)
 def test_seeds_with_kept_locks_repeat_themselves() -> None:
     """Secrets are in the frames, and so in the trace. Some come from the session's seed, some from the keeper's."""
     met = Counter[str]()

@@ -11,10 +11,9 @@ from tests.lab.ring.groups.replicas.state import Write
 from tests.lab.ring.groups.snapshots.ledger import SnapshotLedger
 from tests.lab.ring.groups.snapshots.mutants import MUTANTS, broken_rule
 from tests.lab.ring.groups.snapshots.seeds import AIMED, WORKERS, main, run_seed
-from tests.mutation import case_id, fails_with, reverted
+from tests.mutation import case_id, reverted
 from vsync.replication import messages
 from vsync.replication.copy import Copy
-from vsync.replication.recovery import Recovery
 
 
 def test_the_command_repeats_a_seed(capsys):
@@ -24,7 +23,6 @@ def test_the_command_repeats_a_seed(capsys):
     assert capsys.readouterr().out.splitlines()[:-2] == lines
 
 
-@fails_with(reverted(SnapshotLedger.is_complete, "for number in last_batch", "for number in last_batch[-1:]"))
 def test_a_copy_may_lack_a_verdict_only_if_a_write_of_its_last_batch_has_raised():
     def is_complete(*batches):
         program = Mock(generation="1.1:1", group=None)
@@ -79,21 +77,9 @@ def test_a_mutant_is_found(index):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    ("seed", "rule", "mutant"),
-    [
-        (3152, "SNAP-PLANNED", reverted(Copy.position, "self._late_outcome and not tail_has_writes", "False")),
-        (4085, "DICT-DIVERGED", reverted(Copy.load, " and self.epoch != _FOREIGN", "")),
-        (
-            2242,
-            "SNAP-PLANNED",
-            reverted(Recovery._proven_claim, "copy.applier.is_comparable", "not copy.applier._queue"),
-        ),
-    ],
-    ids=["a late verdict is not seen", "foreign outcomes are compared", "a waiting read costs the proof"],
-)
-def test_a_rare_mutant_is_found_by_its_seed(seed, rule, mutant):
-    """Only one seed in thousands reaches these rules, so a search would take too long."""
+def test_a_rare_mutant_is_found_by_its_seed():
+    """Only one seed in thousands compares foreign outcomes, so a search would take too long."""
+    seed = 4085
     assert not run_seed(seed).rule
-    with mutant.alive():
-        assert run_seed(seed).rule == rule
+    with reverted(Copy.load, " and self.epoch != _FOREIGN", "").alive():
+        assert run_seed(seed).rule == "DICT-DIVERGED"

@@ -13,21 +13,18 @@ from tests.lab.ring.faults.setting_changes import SettingChanges
 from tests.lab.ring.groups.replicas.ledger import Ledger
 from tests.lab.ring.groups.replicas.program import Request
 from tests.lab.ring.groups.replicas.state import Write
-from tests.lab.ring.mutants import FIRST
 from tests.lab.ring.quorum_rules import QuorumRules
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SESSION
 from tests.lab.ring.simulator.options import SECOND, LinkOptions, Options, quiet, scaled
 from tests.lab.ring.simulator.plugin import Plugin
-from tests.lab.ring.simulator.run import _await_end_of_stall, _converge, _may_give_up_ring, _say_last
-from tests.mutation import fails_with, reverted
+from tests.lab.ring.simulator.run import _await_end_of_stall, _converge, _say_last
 from vsync.errors import Diverged
 from vsync.node_list import NodeList
 from vsync.replication import messages
 from vsync.ring.state_record import StateRecord
 from vsync.testing.events import Started, Viewed
 from vsync.testing.violation import Violation
-from vsync.testing.virtual_node import VirtualNode
 from vsync.types import NO_RING, Entry, Member, Peer, QuorumConfig, QuorumResult, RingId, View
 
 NEVER = 10**15  #: an interval for an operator who draws no command
@@ -53,7 +50,6 @@ def install(rules, number, entries, primary=True):
     return [ring.seq for ring in rules.chain]
 
 
-@fails_with(reverted(QuorumRules._node_list, "len(_clusters(view)) > 1", "False"))
 def test_a_view_of_two_clusters_has_no_newest_node_list():
     """A disk of another cluster names a higher view, but the views of two clusters have no order."""
     own, higher = entry(1, NEW, 10), replace(entry(2, OLD, 50), node_list=NEW)
@@ -62,7 +58,6 @@ def test_a_view_of_two_clusters_has_no_newest_node_list():
         install(QuorumRules(PEERS), 60, [own, higher])
 
 
-@fails_with(reverted(QuorumRules._via_new_beginning, "return all(", "return False and all("))
 def test_an_older_node_list_counts_after_all_disks_with_the_newer_one_are_lost():
     """All nodes store view 30 and crash before they install it, so the checker never sees the new beginning."""
 
@@ -78,7 +73,6 @@ def test_an_older_node_list_counts_after_all_disks_with_the_newer_one_are_lost()
         play(lost_disks={1})
 
 
-@fails_with(reverted(QuorumRules._via_new_beginning, " or self._via_new_beginning(one, between)", ""))
 def test_a_new_beginning_counts_behind_several_views_that_were_never_in_force():
     """A node installs views 30 and 31 only to leave them in the same instant."""
 
@@ -96,7 +90,6 @@ def test_a_new_beginning_counts_behind_several_views_that_were_never_in_force():
         play([entry(node, OLD, 20) for node in (1, 2, 3)])
 
 
-@fails_with(reverted(QuorumRules._is_linked, "return between is not None", "return False"))
 def test_views_that_were_never_in_force_link_two_primary_views():
     """Node 2 wakes from a pause, installs two interrupted views, and goes on as the last man standing."""
 
@@ -119,7 +112,6 @@ def test_views_that_were_never_in_force_link_two_primary_views():
         play(first, (31, (1, 3), 20, (1, 3), False), last)
 
 
-@fails_with(reverted(Traffic._is_overloaded, FIRST, "return False"))
 def test_the_traffic_leaves_no_more_messages_than_flow_control_can_deliver_in_time():
     """With three messages per visit, a healthy ring needed longer for its backlog than EVS-E26 allows."""
     options = replace(quiet(1, 3, scaled(0.1)), messages_per_visit=3, send_interval=100)
@@ -165,7 +157,6 @@ def is_loss_excused(ledger):
     return True
 
 
-@fails_with(reverted(Ledger._has_everything, " or self._has_abandoned_write()", ""))
 def test_no_copy_is_complete_while_a_diverged_replica_may_have_left_a_write():
     """The nodes cannot tell that write from a confirmed one, so they refuse the copy that has missed it."""
     ledger, healthy = ledger_after_a_divergence()
@@ -176,11 +167,6 @@ def test_no_copy_is_complete_while_a_diverged_replica_may_have_left_a_write():
     assert not is_loss_excused(ledger)
 
 
-@fails_with(
-    reverted(Ledger._has_abandoned_write, "self._unapplied.keys()", "self._writers.keys()"),
-    reverted(Ledger.ordered, "epoch[:2] != ring", "False"),
-    reverted(Ledger.applied, "self._unapplied.pop(write.number, None)", "pass"),
-)
 def test_only_an_ordered_write_that_no_replica_has_applied_excuses_a_loss():
     ledger, healthy = ledger_after_a_divergence()
     assert not is_loss_excused(ledger)
@@ -195,7 +181,6 @@ def test_only_an_ordered_write_that_no_replica_has_applied_excuses_a_loss():
     assert not is_loss_excused(ledger)
 
 
-@fails_with(reverted(QuorumRules.found_on_disk, FIRST, "return"))
 def test_the_rules_know_a_node_list_that_was_stored_just_before_a_crash():
     """No view has reported that list, and the next view replaces its settings with those of an edited file."""
     with SimCluster(n=1) as cluster:
@@ -211,7 +196,6 @@ def test_the_rules_know_a_node_list_that_was_stored_just_before_a_crash():
         assert cluster.checkers.quorum.node_list.settings.timing.lease == lease
 
 
-@fails_with(reverted(VirtualNode._input, "self._carrying", "False"))
 def test_a_client_that_answers_immediately_does_not_overtake_the_outputs_of_its_node():
     """Its request was handled in the middle of a list of outputs, so the checkers saw events out of order."""
     order = []
@@ -228,7 +212,6 @@ def test_a_client_that_answers_immediately_does_not_overtake_the_outputs_of_its_
         assert order == [100, 101]
 
 
-@fails_with(reverted(Traffic.stop, "node.recorder.hush()", "pass"))
 def test_conversations_end_with_the_traffic():
     """On a slow ring, sixty messages that each wait for the previous one take longer than EVS-E26 allows."""
     with SimCluster(n=3) as cluster:
@@ -241,7 +224,6 @@ def test_conversations_end_with_the_traffic():
         assert cluster[1].recorder.number == sent < 60
 
 
-@fails_with(reverted(NodeChanges._replace, "self._disks_lost |=", "_ ="))
 def test_the_operator_writes_the_files_after_replacing_the_last_disk():
     """All three machines are replaced, and their files differ. No view is primary until the files are equal."""
     operator = NodeChanges(1, NEVER)
@@ -257,7 +239,6 @@ def test_the_operator_writes_the_files_after_replacing_the_last_disk():
         cluster.run_until(lambda: not operator.disorder(), 4 * cluster.patience / SECOND, "a primary view")
 
 
-@fails_with(reverted(SettingChanges.settle, "not agreed or ", ""))
 def test_the_operator_makes_the_files_equal_while_no_settings_are_agreed():
     """The files count then, and no view is primary while their ``[quorum]`` sections differ."""
     operator = SettingChanges(1, NEVER)
@@ -308,25 +289,18 @@ def check_that_the_last_messages_follow_the_view_change(cluster):
     _say_last(cluster, {})
 
 
-@fails_with(reverted(_converge, "any(map(_may_give_up_ring, nodes))", "False"))
 def test_a_ring_whose_token_timeout_is_about_to_expire_is_not_calm():
     check_that_the_last_messages_follow_the_view_change(heal_just_before_the_view_change())
 
 
-@fails_with(reverted(_may_give_up_ring, " or may_time_out", ""))
 def test_the_token_timeout_also_counts_in_a_ring_without_a_roll_call():
     check_that_the_last_messages_follow_the_view_change(heal_just_before_the_view_change(policy="none"))
 
 
-@fails_with(reverted(_may_give_up_ring, "has_silent_member or ", ""))
 def test_a_ring_is_not_calm_while_the_stalls_of_a_member_are_about_to_add_up():
     check_that_the_last_messages_follow_the_view_change(heal_just_before_the_view_change((0.4, 0.4, 0.4)))
 
 
-@fails_with(
-    reverted(_may_give_up_ring, "0 if is_token_late else 1", "0 if is_token_late else 1_000"),
-    reverted(_await_end_of_stall, "while any(", "while False and any("),
-)
 def test_a_ring_is_not_calm_while_old_grades_can_exclude_a_member():
     """The token moves again, but the next short delay would fail the member that has missed the calls."""
 

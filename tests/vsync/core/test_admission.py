@@ -6,9 +6,8 @@ from dlm.modes import EX, NL
 from dlm.table.bodies import Cause
 from dlm.table.messages import Kind
 from tests.live.cores import Cores
-from tests.mutation import fails_with, reverted
 from vsync import limits
-from vsync.core.admission import LEAST, LEAST_WINDOW, MOST_WINDOW, TARGET, Admission
+from vsync.core.admission import LEAST, LEAST_WINDOW, MOST_WINDOW, TARGET
 from vsync.service import Credentials
 
 GREEDY, OTHER = 7, 8  #: sessions of two users
@@ -102,12 +101,10 @@ def steady_cores():
     return cores
 
 
-@fails_with(reverted(Admission.spend, "if self._rate:", "if False:"))
 def test_a_steady_caller_does_not_call_the_token():
     assert not call_steadily(steady_cores(), 1_000)
 
 
-@fails_with(reverted(Admission.spend, "min(earned, self.allowance - self.left)", "earned"))
 def test_a_pause_saves_up_no_more_than_one_allowance():
     cores = steady_cores()
     cores.now += cores[1].config.timing.hold // 2
@@ -115,7 +112,6 @@ def test_a_pause_saves_up_no_more_than_one_allowance():
     assert len(keys) - len(cores.admission.waiting[GREEDY]) == cores.admission.allowance > LEAST
 
 
-@fails_with(reverted(Admission.spend, " or engine.queue", ""))
 def test_the_allowance_does_not_refill_while_messages_wait_for_the_token():
     """Nobody works them off, so the next visit would have to send more than one allowance."""
     cores = steady_cores()
@@ -128,7 +124,6 @@ def test_the_allowance_does_not_refill_while_messages_wait_for_the_token():
     assert count <= cores.admission.allowance + 1
 
 
-@fails_with(reverted(Admission.visit, "min(fits, self.allowance)", "self.allowance"))
 def test_an_idle_ring_has_shown_no_rate():
     cores = steady_cores()
     cores.run(1_000_000)

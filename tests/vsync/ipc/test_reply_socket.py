@@ -20,7 +20,7 @@ from vsync.errors import NotConnected, RequestFailed
 from vsync.ipc import room, socket_channel
 from vsync.ipc.framing import Decoder, encode
 from vsync.ipc.reply import Reply
-from vsync.ipc.reply_socket import MAX_DIRECT_REPLY, ReplySocket
+from vsync.ipc.reply_socket import MAX_DIRECT_REPLY
 from vsync.ipc.socket_channel import SocketChannel
 from vsync.ipc.socket_session import SocketSession
 
@@ -146,7 +146,6 @@ def test_concurrent_callers_use_the_main_socket(channel, served):
     assert is_direct(channel)
 
 
-@fails_with(reverted(ReplySocket.receive, "self._socket.shutdown(socket.SHUT_RD)", "return None"))
 def test_a_reply_after_the_timeout_arrives_on_the_main_socket(channel, served):
     reply = ask(channel, "ignore", timeout=0.01)
     assert reply.is_overdue

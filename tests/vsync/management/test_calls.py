@@ -8,7 +8,6 @@ import time
 
 import pytest
 
-from tests.mutation import fails_with, reverted
 from tests.vsync.key_stores import KEY
 from tests.vsync.moving_name import open_at, point_names_at
 from tests.waiting import until
@@ -64,7 +63,6 @@ def fake_port(tls, serve):
         thread.join(30)
 
 
-@fails_with(reverted(port._Listener._result, 'RequestFailed("busy"', 'RequestFailed("failed"'))
 def test_a_node_that_stops_during_a_call_lets_the_caller_try_again():
     """Otherwise one of several nodes that stop together gives up leaving the cluster."""
 

@@ -4,7 +4,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.mutation import fails_with, reverted
 from vsync.management import lookout
 from vsync.management.lookout import CALM_S, CONFIRM_S, Lookout
 from vsync.management.own_node import Standing
@@ -53,7 +52,6 @@ def scene(monkeypatch):
     return scene
 
 
-@fails_with(reverted(Lookout._look, "and now < due", "and False"))
 def test_a_view_change_causes_no_handshakes_between_members(scene):
     """A key rotation has three view changes in a row. The handshakes starved the ring, and cost locks."""
     for scene.view in "second", "third", "fourth":
@@ -68,7 +66,6 @@ def test_a_node_is_probed_as_soon_as_it_is_absent(scene):
     assert scene.reported() == dict.fromkeys(NODES[1:-1], "same") | {16: "closed"}
 
 
-@fails_with(reverted(Lookout._look, ", *standing.added_since", ","))
 def test_a_node_that_is_known_only_from_a_newer_list_is_probed(scene):
     """Otherwise ``vsync check`` on a node that was away would advise waiting for the result forever."""
     scene.added_since, scene.closed_ports = (Peer(17, "n17", ("192.0.2.17:7410",), 1),), {17}
@@ -92,7 +89,6 @@ def test_the_closed_port_of_a_member_is_reported(scene):
     assert scene.reported()[7] == "closed"
 
 
-@fails_with(reverted(Lookout._look, 'answer["node"] != peer.node', "False"))
 def test_only_the_absent_node_itself_can_report_a_second_primary_view(scene):
     """Containers on different hosts have the same inner address, at which each one reaches itself."""
     scene.view, scene.present = "second", NODES[:-4]

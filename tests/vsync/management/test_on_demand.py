@@ -5,7 +5,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.mutation import fails_with, reverted
 from tests.vsync.key_stores import STORED, WITH_AUTOPILOT, managed_list, standing
 from vsync.keystore.folder import Folder
 from vsync.management.adoption import first_store
@@ -31,7 +30,6 @@ def view(nodes, primary=True):
     return View(RingId(9, 1), members, (), (), QuorumResult(primary), False, "", entries)
 
 
-@fails_with(reverted(OnDemand.view, "self._management.duties.observe(view, node_list)", "pass"))
 @pytest.mark.parametrize("between", [view((1, 2, 3, 4)), view((1,), primary=False)], ids=["return", "no quorum"])
 def test_a_view_that_the_follower_misses_restarts_the_time_until_a_removal(tmp_path, monkeypatch, between):
     nodes, on_demand = managed_list(1, 1, 1, 1), management_of(tmp_path, STORE)

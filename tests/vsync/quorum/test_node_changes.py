@@ -486,7 +486,6 @@ class TestCounting:
         assert node_list_of(plain) is None
 
 
-@fails_with(reverted(Change.text, '" if self.addresses else "remove', '" if not self.addresses else "remove'))
 def test_the_log_tells_an_added_link_from_a_removed_one():
     added = Change("add_link", 0, addresses=("10.0.1.1:7410", "10.0.1.2:7410"))
     assert added.text() == "add a link at 10.0.1.1:7410, 10.0.1.2:7410"

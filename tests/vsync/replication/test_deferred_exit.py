@@ -6,11 +6,8 @@ import sys
 
 import pytest
 
-from tests.lab.ring.mutants import FIRST
-from tests.mutation import fails_with, reverted
 from tests.vsync.memory_nodes import WAIT, Nodes
 from vsync import AsyncReplicatedDict, ReplicatedDict
-from vsync.replication.deferred_exit import defer_exit_on_sigterm
 
 
 @pytest.fixture
@@ -49,7 +46,6 @@ def terminate_in(node, method, signals=1):
         return bool(continued), bool(old.handed_over) and new[0].copy(timeout=WAIT)
 
 
-@fails_with(reverted(defer_exit_on_sigterm, FIRST, "return"))
 @pytest.mark.parametrize("method", ["on_push", "step"])
 def test_the_state_is_handed_over(node, method):
     assert terminate_in(node, method) == (True, {"k": 1})

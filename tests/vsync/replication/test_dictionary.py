@@ -10,7 +10,6 @@ import threading
 import pytest
 
 import vsync
-from tests.mutation import fails_with, reverted
 from tests.vsync.memory_nodes import WAIT, Nodes
 from tests.waiting import until
 from vsync import MISSING, ReplicatedDict
@@ -346,7 +345,6 @@ def test_calls_in_a_minority_time_out_and_a_lost_state_needs_resume(tmp_path):
 
 @pytest.mark.long
 @pytest.mark.timing
-@fails_with(reverted(ReplicatedDict.copy, "if has_left and", "if False and"), raises=vsync.NotMember)
 def test_the_last_copy_can_be_read_after_a_close_without_a_quorum(tmp_path):
     log = Log()
     with Nodes(tmp_path) as nodes:

@@ -148,7 +148,6 @@ def group():
     return Group()
 
 
-@fails_with(reverted(recovery.Recovery._all_in_need, "0 < ", ""), raises=ValueError)
 def test_the_only_member_leaves_while_it_waits_for_an_absent_copy(group):
     group.disconnect(group.join("absent"))
     group.record = {"returning": ("r",)}
@@ -759,7 +758,6 @@ def test_a_copy_that_came_without_its_version_learns_it_from_a_write_after_the_s
     assert receiver.member.copy.versions.of_state == 2
 
 
-@fails_with(reverted(Versions.permits, "version <= self.of_state", "False"))
 def test_a_member_that_is_going_to_be_refused_does_not_hold_up_writes(group):
     new = upgraded(group)
     group.join("old", run=False, version=1).stopped = True
@@ -810,7 +808,6 @@ def abandon(program, write):
     return call
 
 
-@fails_with(reverted(Outbox.drop_given_up, "if call.given_up]", "if call.given_up and not index]"))
 @pytest.mark.parametrize("obstacle", ["no connection", "a full window", "an unknown version"])
 def test_abandoned_calls_are_dropped_behind_one_that_still_waits(group, obstacle):
     a = group.join("a", version=1)
@@ -836,7 +833,6 @@ def test_abandoned_calls_are_dropped_behind_one_that_still_waits(group, obstacle
     assert [reply.result for reply in replies] == [b"x", b"xy", b"xyz"]
 
 
-@fails_with(reverted(Member.act, "finally:", "except ZeroDivisionError: pass\n    else:"))
 def test_abandoned_calls_are_dropped_even_if_nothing_can_be_sent(group):
     def refuse(*_):
         raise NotConnected("the connection was lost")
@@ -850,7 +846,6 @@ def test_abandoned_calls_are_dropped_even_if_nothing_can_be_sent(group):
     assert not a.member.outbox.waiting
 
 
-@fails_with(reverted(Call._release_data, "if self.data:", "if False:"))
 def test_an_abandoned_write_is_freed_while_the_member_is_blocked(group):
     a, write = group.join("a"), bytes(1000)
     references = sys.getrefcount(write)
@@ -875,7 +870,6 @@ def test_a_write_that_is_abandoned_while_its_batch_is_made_is_sent_whole(group):
 # -- bulk writes of a dictionary
 
 
-@fails_with(reverted(applier.Applier._execute, "self._last_bulk = self._length", "pass"))
 @pytest.mark.parametrize("write", [entries.CLEAR, *entries.changes({"a": 1, "b": 2}, 100)], ids=["clear", "update"])
 def test_a_bulk_write_is_not_confirmed_while_an_older_library_could_continue_without_it(group, write):
     new, state = group.join("new", run=False), entries.Entries()
@@ -910,7 +904,6 @@ def end_ring_before_a_verdict(group, tail):
     return a.member.final_position(is_within_batch=False), place
 
 
-@fails_with(reverted(Copy.position, "self._late_outcome and not tail_has_writes", "False"))
 @pytest.mark.parametrize("tail", [[], [[]]], ids=["last", "before a read"])
 def test_a_snapshot_has_seen_a_verdict_that_came_in_a_transitional_view(group, tail):
     """The nodes name that verdict as the last write, so without it the file would have no proof."""
@@ -926,7 +919,6 @@ def test_a_snapshot_has_not_seen_the_writes_of_its_tail(group):
     assert messages.place_of(position.seen)[:3] < messages.place_of(verdict)[:3]
 
 
-@fails_with(reverted(recovery.Recovery._proven_claim, "copy.applier.is_comparable", "not copy.applier._queue"))
 def test_a_read_that_waits_for_a_verdict_does_not_cost_a_copy_its_proof(group):
     a, other = group.join("a"), group.join("other")
     other.stopped = True

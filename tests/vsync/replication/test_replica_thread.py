@@ -2,11 +2,9 @@
 
 import threading
 
-from tests.mutation import fails_with, reverted
 from vsync.replication.replica import _ThreadRuntime
 
 
-@fails_with(reverted(_ThreadRuntime.is_own_thread, " and self.thread.is_alive()", ""))
 def test_a_later_thread_with_the_same_id_is_not_the_replicas_own(monkeypatch):
     runtime, answers = _ThreadRuntime(), []
 

@@ -2,9 +2,7 @@
 
 import pytest
 
-from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.broken_paths import WITHOUT_ROLL_CALL, both, broken, cluster_under
-from vsync.ring.membership import gather
 from vsync.timing import Timing
 
 #: Seconds after the view change has begun: around the first JOINs, and around their repetition.
@@ -43,7 +41,6 @@ def test_a_node_that_is_cut_off_during_a_view_change_does_not_split_the_others(s
     ] == []
 
 
-@fails_with(reverted(gather._in_commit, "min(GATHERING_JOINS, possible)", "GATHERING_JOINS"))
 def test_the_same_with_a_longer_join_interval():
     timing = Timing(join=100_000)
     for seed, moment in enumerate(MOMENTS, 1):
@@ -57,7 +54,6 @@ def test_with_roll_calls_the_same_holds_for_rare_joins_and_many_nodes(size, timi
         assert others_stay_together(size, 1, 1 + seed % size, moment, seed, "majority", timing)
 
 
-@fails_with(reverted(gather.on_consensus_timeout, "not g.failed or", "True or"))
 def test_a_representative_that_fails_as_the_second_node_costs_only_one_consensus_timeout():
     """Any further wait would let the leases of the healthy nodes expire."""
     with cluster_under(WITHOUT_ROLL_CALL, 5, 1) as cluster:

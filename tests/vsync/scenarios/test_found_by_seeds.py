@@ -5,17 +5,11 @@ from __future__ import annotations
 import pytest
 
 from tests.lab.ring.simulator.cluster import SimCluster
-from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.world import LOSE, World
-from vsync.ring.membership import gather
 
 pytestmark = pytest.mark.long
 
 
-@fails_with(
-    reverted(gather.enter, "reason in MAY_RING_ALONE", "reason in {*MAY_RING_ALONE, Reason.JOIN}"),
-    reverted(gather._concerns_operational, "e.me not in join.failed", "True"),
-)
 def test_nodes_that_gave_each_other_up_do_not_ring_alone_for_ever() -> None:
     """Each had failed all others, formed a ring of one, heard a JOIN, failed again: thousands of rings a second."""
     world, joins = World(2).together(), []

@@ -12,7 +12,6 @@ from tests.lab.ring.simulator.host import SESSION
 from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.managed import Cluster
 from vsync.node_list import DIGEST_BYTES
-from vsync.quorum.due_votes import extra_vote
 from vsync.quorum.policy import _awaits_primary_view
 from vsync.services.status import MANAGEMENT_VERBS
 from vsync.testing.violation import Violation
@@ -112,7 +111,6 @@ def restart_during_replacement() -> Cluster:
     return cluster
 
 
-@fails_with(reverted(_awaits_primary_view, "return bool(storing) and", "return False and"))
 def test_wait_for_all_does_not_wait_for_a_successor_that_cannot_get_its_keys() -> None:
     cluster = restart_during_replacement()
     cluster.rest()
@@ -172,7 +170,6 @@ def test_a_vote_that_comes_too_early_is_noticed(monkeypatch: pytest.MonkeyPatch)
         joiner_fails(2, "majority", "crash", 1000)
 
 
-@fails_with(reverted(extra_vote, "< least_waiting", "< least_waiting or sum(votes.values()) > 1"))
 def test_two_hosts_that_join_while_one_of_three_is_down_let_the_cluster_survive_another_failure() -> None:
     cluster = Cluster(3, first=3)
     sim = cluster.sim

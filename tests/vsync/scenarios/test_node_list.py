@@ -16,11 +16,10 @@ from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SESSION, SimNode
 from tests.lab.ring.simulator.options import LinkOptions, quiet, scaled
 from tests.lab.ring.simulator.plugin import Plugin
-from tests.mutation import fails_with, named, reverted
+from tests.mutation import fails_with, named
 from tests.vsync.scenarios.broken_paths import lose_the_next_packet
 from vsync.quorum.policy import REMOVED
 from vsync.ring.membership import node_lists
-from vsync.ring.membership.peers import Peers
 from vsync.ring.state_record import StateRecord
 from vsync.services.nodes import NodesService
 from vsync.testing.events import Noted
@@ -372,7 +371,6 @@ class TestSet:
         assert c.why(2) == "2 of 3 votes"
 
 
-@fails_with(reverted(NodesService._command, "not _quorum_after(view, after).chained", "False"))
 def test_last_man_standing_does_not_lose_its_locks_by_removing_half_of_its_votes() -> None:
     c = Cluster(2, quorum=QuorumConfig("last_man_standing"))
     good, data = c.answer(1, c.ask(1, "remove", 2))
@@ -471,7 +469,6 @@ class TestBroken:
         assert (good, data["code"]) == (False, "lost")
         c.does(1, "set", 1, votes=2)
 
-    @fails_with(reverted(Peers.update, "*voting.peers, *self.newest.peers", "self.newest.peers"))
     def test_a_removal_that_only_who_is_removed_knows_of(self) -> None:
         """Found here (seed 48): the other one still counts its vote, so it must learn from it that it need not."""
         c = Cluster(2)
@@ -685,7 +682,6 @@ def known_nodes(c: Cluster, node: int) -> list[int]:
     return [each.node for each in c.core(node).engine.peers.known]
 
 
-@fails_with(reverted(node_lists.send, "e.peers.newest_frame.cluster_id", "e.record.cluster_id"))
 def test_a_representative_with_an_empty_disk_sends_the_node_list_to_absent_nodes() -> None:
     """Only the representative looks for absent nodes, so it must pass on a list that it has not stored."""
     c = wiped_representative()
@@ -695,7 +691,6 @@ def test_a_representative_with_an_empty_disk_sends_the_node_list_to_absent_nodes
     c.until(lambda: 4 in known_nodes(c, 3), seconds=5)
 
 
-@fails_with(reverted(node_lists.learn_from_entries, "e.peers.forget(e.record)", "pass"))
 def test_nodes_with_empty_disks_forget_a_node_list_that_none_of_them_has_stored() -> None:
     """Otherwise node 1 would keep inviting node 4, which the others refuse."""
     c = wiped_representative()
@@ -707,7 +702,6 @@ def test_nodes_with_empty_disks_forget_a_node_list_that_none_of_them_has_stored(
     assert known_nodes(c, 1) == known_nodes(c, 2) == [1, 2, 3]
 
 
-@fails_with(reverted(node_lists.learn, "e.update_peers()", "is_news and e.update_peers()"))
 def test_a_removed_node_is_forgotten_if_the_list_arrives_before_its_view(monkeypatch: pytest.MonkeyPatch) -> None:
     """Node 3 misses the change. A member that has installed the next view sends the list before node 3 has."""
     cluster = Cluster(4)

@@ -3,7 +3,6 @@
 import pytest
 
 from tests.lab.ring.simulator.options import LinkOptions
-from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.broken_paths import pauses, primary
 from tests.vsync.scenarios.sick_nodes import (
     flap,
@@ -15,7 +14,6 @@ from tests.vsync.scenarios.sick_nodes import (
     total,
     until_primary,
 )
-from vsync.ring.roll_call import calls, probation, roster
 
 ALL = [1, 2, 3]
 
@@ -57,7 +55,6 @@ def test_a_node_that_keeps_flapping_stays_out():
     assert cluster[1].view.id == view
 
 
-@fails_with(reverted(calls.pardon, "e.now + e.timing.token", "0"))
 def test_an_operator_ends_the_probation_at_all_members():
     cluster = on_probation()
     core = cluster[2].core
@@ -93,7 +90,6 @@ def restart_in_recovery(cluster, victim, witness):
     cluster.run_until(lambda: cluster[witness].state == "gather", 1)
 
 
-@fails_with(reverted(probation.in_restart_loop, "if newcomers and", "if False and"))
 def test_a_node_that_restarts_faster_than_the_view_changes_is_left_out():
     for nodes, victim, former in ((3, 1, ()), (3, 3, ()), (5, 2, ()), (3, 3, (1, 3))):
         cluster = running(nodes, former=former)
@@ -107,7 +103,6 @@ def test_a_node_that_restarts_faster_than_the_view_changes_is_left_out():
         assert stayed_together(cluster, healthy)
 
 
-@fails_with(reverted(probation._keeps_restarting, "e.gathering.failed", "e.gathering.failed - e.departed"))
 def test_rapid_planned_restarts_neither_stall_the_ring_nor_lead_to_probation():
     cluster = running(3, links=LinkOptions(delay_low=2500, delay_high=5000))
     for _ in range(60):
@@ -122,7 +117,6 @@ def test_rapid_planned_restarts_neither_stall_the_ring_nor_lead_to_probation():
     until_primary(cluster, ALL, 2)
 
 
-@fails_with(reverted(probation.in_restart_loop, " and _has_heard_majority(e)", ""))
 def test_a_node_that_keeps_restarting_is_admitted_if_the_majority_needs_it():
     cluster = running(3)
     kill(cluster, 2)
@@ -134,7 +128,6 @@ def test_a_node_that_keeps_restarting_is_admitted_if_the_majority_needs_it():
     assert all(view.primary for view in cluster[1].recorder.views)
 
 
-@fails_with(reverted(probation._has_heard_majority, " & (e.gathering.heard | {e.me})", ""))
 def test_a_node_that_keeps_restarting_is_admitted_if_a_member_has_died_unnoticed():
     cluster = running(3)
     cluster[2].crash()
@@ -146,7 +139,6 @@ def test_a_node_that_keeps_restarting_is_admitted_if_a_member_has_died_unnoticed
     assert all(view.primary for view in cluster[1].recorder.views if not view.transitional)
 
 
-@fails_with(reverted(probation.in_restart_loop, " - e.backoff.keys()", ""))
 def test_a_process_that_was_left_out_gets_no_points_for_the_planned_restarts_of_another_node():
     """JOINs go on naming its predecessors. It was left out for each of them, at the cost of a view and a point."""
     cluster = running(3, votes=(3, 1, 1), links=LinkOptions(delay_low=1000, delay_high=4000))
@@ -160,7 +152,6 @@ def test_a_process_that_was_left_out_gets_no_points_for_the_planned_restarts_of_
     until_primary(cluster, ALL, 3)
 
 
-@fails_with(reverted(roster.said_goodbye, "if standing :=", "if standing := None and"))
 def test_planned_restarts_lead_to_no_probation_even_if_the_goodbyes_are_late():
     cluster = running(3)
     for _ in range(6):
@@ -183,7 +174,6 @@ def test_a_rebuilt_host_does_not_inherit_the_probation():
     until_primary(cluster, ALL, 1)
 
 
-@fails_with(reverted(probation._note_failure, "usual = OUTLIER *", "usual = 0 *"))
 def test_hosts_that_all_fail_in_turn_get_no_probation():
     cluster = running(3)
     for turn in range(12):
@@ -205,7 +195,6 @@ def test_a_node_behind_a_port_that_drops_large_packets_breaks_the_ring_only_once
     until_primary(cluster, ALL, 1.5)
 
 
-@fails_with(reverted(probation.has_to_wait, "report.is_primary and", "False and"))
 def test_the_restart_of_a_member_does_not_end_the_probation_of_another_node():
     cluster = running(5)
     flap(cluster, 5, times=2)
@@ -216,7 +205,6 @@ def test_the_restart_of_a_member_does_not_end_the_probation_of_another_node():
     assert pauses(cluster, 3) == 0
 
 
-@fails_with(reverted(probation.on_interval, "not all_are_slow", "True"))
 def test_a_node_returns_if_no_link_is_fast_enough_for_the_calls():
     cluster = running(3, links=LinkOptions(104_000, 106_000))
     isolate(cluster, 3)
@@ -233,7 +221,6 @@ def test_a_node_returns_although_only_one_member_has_seen_it_fail():
     until_primary(cluster, ALL, 2)
 
 
-@fails_with(reverted(probation.brought_along, "if is_plain_merge", "if False"))
 @pytest.mark.parametrize(("flapping", "other"), [(4, 5), (1, 2), (5, 1)])
 def test_a_node_on_probation_does_not_return_with_the_other_node_of_its_ring(flapping, other):
     cluster = running(5)

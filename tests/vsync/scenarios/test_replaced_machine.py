@@ -9,9 +9,7 @@ from tests.manual.desk import Desk
 from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.managed import Cluster
 from vsync.ring.membership import node_lists
-from vsync.ring.membership.peers import Peers
 from vsync.ring.state_record import StateRecord
-from vsync.services.nodes import NodesService
 
 
 def replaced_after_an_override(policy="majority"):
@@ -127,7 +125,6 @@ def test_a_host_that_was_replaced_before_its_first_start_stays_out_at_the_addres
     assert cluster.acts((1, 2, 3))
 
 
-@fails_with(reverted(Peers.learn, "is_admission_void or ", ""))
 def test_a_host_that_was_replaced_before_its_first_start_learns_that_and_forms_no_further_views():
     cluster, first_admission = replaced_and_stopped()
     sim = cluster.sim
@@ -141,7 +138,6 @@ def test_a_host_that_was_replaced_before_its_first_start_learns_that_and_forms_n
     assert is_replaced(sim[3])
 
 
-@fails_with(reverted(NodesService.asides, "engine.peers.added_again_in(engine.record) or ", ""))
 @pytest.mark.parametrize("has_heard_of_removal", [False, True])
 def test_a_joined_disk_that_is_added_again_after_an_override_completes_the_list(has_heard_of_removal):
     """It ends the override and has no vote yet, so the view is primary only because all nodes are present."""

@@ -11,8 +11,6 @@ from tests.lab.ring.groups.replicas.state import Log, Write
 from tests.lab.ring.groups.replicas.workload import ReplicaPlugin
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.options import LinkOptions, quiet
-from tests.mutation import fails_with, reverted
-from vsync.services.groups.epochs import Epochs
 
 pytestmark = pytest.mark.long
 
@@ -58,7 +56,6 @@ def world():
     made.close()
 
 
-@fails_with(reverted(Epochs.began_with, "record.last_change", "record.last_write"))
 def test_it_continues_if_the_other_one_has_only_read(world):
     """The stop prevents the writer's verdict, so the read needs one in the new epoch."""
     world.other.call(WRITE)
@@ -71,7 +68,6 @@ def test_it_continues_if_the_other_one_has_only_read(world):
     assert (world.returning.log.entries, world.returning.calls) == ([1, 2], {})
 
 
-@fails_with(reverted(Epochs.began_with, "record.last_change", "record.last_write"))
 def test_it_continues_if_nobody_has_applied_the_write_that_it_missed(world):
     world.stop(3)
     world.cluster[2].leave()

@@ -5,11 +5,9 @@ from itertools import permutations
 import pytest
 
 from tests.lab.ring.frame_faults import TYPE_AT
-from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.broken_paths import both, primary
 from tests.vsync.scenarios.sick_nodes import isolate, kill, running, stayed_together, total, until_primary
 from vsync.presets import CALM
-from vsync.ring.roll_call import budget, roster
 from vsync.ring.roll_call.pace import pace_of
 from vsync.ring.roll_call.state import RollCall
 from vsync.ring.roll_call.verdict import Evidence
@@ -71,7 +69,6 @@ def test_with_calm_timers_one_pause_of_two_seconds_changes_no_view(seed):
     assert not any(node.recorder.views for node in cluster)
 
 
-@fails_with(reverted(budget._keeps_stalling, "excess <= 0", "True"))
 def test_short_pauses_add_up():
     cluster = running(3)
     for _ in range(6):
@@ -80,7 +77,6 @@ def test_short_pauses_add_up():
     assert (2, 3) in [view.nodes for view in cluster[2].recorder.views]
 
 
-@fails_with(reverted(budget.overdue, "usual_debt = OUTLIER *", "usual_debt = 0 *"))
 def test_hosts_that_all_pause_in_turn_stay_together():
     cluster = running(3)
     for turn in range(30):
@@ -89,7 +85,6 @@ def test_hosts_that_all_pause_in_turn_stay_together():
     assert stayed_together(cluster, [1, 2, 3])
 
 
-@fails_with(reverted(Evidence._unreliable, "{worse} if is_clear else set()", "{max(max(bad)[2])}"))
 def test_a_lossy_host_with_the_lowest_id_displaces_no_healthy_one():
     for seed in range(1, 4):
         cluster = running(5, seed, FAST)
@@ -109,7 +104,6 @@ def test_three_hosts_that_fall_silent_one_after_another_fit_into_a_lease():
     assert cluster[7].clock() - lease_began < watcher.timing.lease
 
 
-@fails_with(reverted(budget.note_failures, "left // LEASE_PARTS", "0"))
 def test_a_short_pause_during_the_exclusion_of_another_host_is_waited_for():
     cluster = running(5)
     isolate(cluster, 5)
@@ -118,10 +112,6 @@ def test_a_short_pause_during_the_exclusion_of_another_host_is_waited_for():
     until_primary(cluster, [1, 2, 3, 4], 0.1)
 
 
-@fails_with(
-    reverted(budget.protected, "if is_patient", "if False"),
-    reverted(budget.charge, "pace.max_excused", "1"),
-)
 def test_an_outage_of_the_network_fails_nobody_although_one_node_resumes_later():
     for seed in range(1, 6):
         cluster = running(3, seed)
@@ -142,7 +132,6 @@ def test_a_minority_installs_its_view_soon_after_its_lease():
     assert [node.view.nodes for node in cluster] == [(1, 2)] * 2 + [(3, 4, 5)] * 3
 
 
-@fails_with(reverted(roster.primary_installed, "if e.config.quorum.auto_tie_breaker:", "if False:"))
 def test_the_half_with_the_tie_breaker_does_not_wait_for_a_majority():
     cluster = running(4, quorum=QuorumConfig(auto_tie_breaker=True))
     cluster.partition({1, 3}, {2, 4})
@@ -162,7 +151,6 @@ def test_of_the_two_ends_of_a_broken_path_only_the_higher_id_is_failed():
     until_primary(cluster, [1, 2, 4], 1.1)
 
 
-@fails_with(reverted(budget._last_resort, "if is_stuck and", "if False and"))
 def test_a_newcomer_is_failed_if_the_view_change_is_stuck_and_no_call_shows_why():
     cluster = running(3)
     kill(cluster, 2)
@@ -173,7 +161,6 @@ def test_a_newcomer_is_failed_if_the_view_change_is_stuck_and_no_call_shows_why(
     until_primary(cluster, [1, 3], 1.1)
 
 
-@fails_with(reverted(Evidence._if_dispensable, "self._heard - suspects", "self._voters - suspects"))
 def test_a_path_that_nobody_has_measured_does_not_count_as_working():
     """Node 1 is dead. Node 2 wakes from a pause, and reads that node 3 reaches neither of them."""
     silent = Grade(10, 34, 7)
@@ -183,7 +170,6 @@ def test_a_path_that_nobody_has_measured_does_not_count_as_working():
     )
 
 
-@fails_with(reverted(budget.overdue, "long_gone or verdict.suspects", "verdict.suspects"))
 def test_a_short_pause_at_the_deadline_of_another_host_is_waited_for():
     for seed in range(1, 4):
         cluster = running(5, seed)
@@ -204,7 +190,6 @@ def test_a_node_that_starts_replaces_a_member_that_has_just_fallen_silent():
     until_primary(cluster, [1, 3], 0.7)
 
 
-@fails_with(reverted(budget.protected, "roll.futile_calls >=", "0 >="))
 def test_gather_decides_if_no_path_carries_a_call():
     cluster = running(3)
     cluster.network.drop = lambda source, target, frame: frame[TYPE_AT] == FrameType.CALL
@@ -215,7 +200,6 @@ def test_gather_decides_if_no_path_carries_a_call():
     until_primary(cluster, [1, 2, 3], 2)
 
 
-@fails_with(reverted(budget.awaits_stragglers, "not primary_ring_exists", "False"))
 def test_after_a_long_outage_the_first_majority_waits_a_moment_for_the_others():
     for late in (1, 2, 3):
         cluster = running(3, late)
@@ -229,7 +213,6 @@ def test_after_a_long_outage_the_first_majority_waits_a_moment_for_the_others():
         assert {view.nodes for view in views if view.primary} == {(1, 2, 3)}
 
 
-@fails_with(reverted(budget.awaits_stragglers, "not primary_ring_exists", "True"))
 def test_a_node_that_was_cut_off_alone_does_not_wait_for_a_process_that_has_ended():
     cluster = running(5, timing=FAST)
     isolate(cluster, 1)

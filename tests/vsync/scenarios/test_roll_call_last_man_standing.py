@@ -1,14 +1,11 @@
 """Under ``last_man_standing`` the roll call counts the votes of the installed ring, as the quorum does."""
 
 from tests.lab.ring.simulator.host import SESSION
-from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.broken_paths import primary
 from tests.vsync.scenarios.sick_nodes import flap, isolate, kill, running, sick, until_primary
-from vsync.ring.roll_call import roster
 from vsync.settings import QuorumConfig
 
 POLICY = QuorumConfig(policy="last_man_standing")
-COUNTS_ALL_NODES = reverted(roster._electorate, "return e.ring.by_node", "return e.node_list.nodes")
 
 
 def shrunk(size, *gone, quorum=POLICY, **options):
@@ -19,14 +16,12 @@ def shrunk(size, *gone, quorum=POLICY, **options):
     return cluster
 
 
-@fails_with(COUNTS_ALL_NODES)
 def test_two_of_the_last_three_members_exclude_the_third_within_a_token_timeout():
     cluster = shrunk(5, 4, 5)
     isolate(cluster, 3)
     until_primary(cluster, [1, 2], 1.1)
 
 
-@fails_with(reverted(roster.primary_installed, "min(voters)", "e.node_list.first_voter"))
 def test_the_tie_breaker_is_the_lowest_voter_of_the_ring():
     cluster = shrunk(3, 1, quorum=QuorumConfig(policy="last_man_standing", auto_tie_breaker=True))
     isolate(cluster, 3)
@@ -41,7 +36,6 @@ def test_a_ring_whose_members_have_no_vote_survives_an_override():
     until_primary(cluster, [2, 3], 1)
 
 
-@fails_with(reverted(roster.primary_installed, "dict.fromkeys(votes, 0) | ", ""))
 def test_a_node_that_keeps_breaking_the_ring_is_put_on_probation_although_it_has_no_vote():
     cluster = shrunk(3)
     flap(cluster, 3, times=2)

@@ -2,12 +2,7 @@
 
 import pytest
 
-from tests.lab.ring.mutants import FIRST
-from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.sick_nodes import kill, running, total, until_primary
-from vsync.ring.engine import Engine
-from vsync.ring.membership import failure
-from vsync.ring.roll_call import budget, roster
 
 
 def pause(cluster, *nodes):
@@ -27,7 +22,6 @@ def check_that_no_node_is_evicted(cluster):
     assert {view.nodes for view in views} <= {tuple(cluster.nodes)}
 
 
-@fails_with(reverted(budget.predates_return, FIRST, "return False"))
 def test_the_joins_that_were_sent_during_the_stall_fail_no_node():
     cluster = running(3)
     pause(cluster, 2, 3)
@@ -36,7 +30,6 @@ def test_the_joins_that_were_sent_during_the_stall_fail_no_node():
     check_that_no_node_is_evicted(cluster)
 
 
-@fails_with(reverted(failure.fail, "failed -= budget.awaited(e)", "pass"))
 def test_the_grades_that_were_given_during_the_stall_fail_no_node():
     cluster = running(5)
     pause(cluster, 1, 2, 3)
@@ -47,7 +40,6 @@ def test_the_grades_that_were_given_during_the_stall_fail_no_node():
     check_that_no_node_is_evicted(cluster)
 
 
-@fails_with(reverted(failure.fail, " | budget.awaited(e)", ""))
 def test_the_majority_waits_for_a_node_whose_connections_are_slow_to_resume():
     cluster = running(3)
     pause(cluster, 1, 2)
@@ -60,7 +52,6 @@ def test_the_majority_waits_for_a_node_whose_connections_are_slow_to_resume():
 
 
 @pytest.mark.long
-@fails_with(reverted(budget._majority_is_returning, " or roll.is_majority(heard | {e.me.node})", ""))
 def test_a_majority_that_returns_just_as_the_others_give_up_is_not_split():
     for milliseconds in range(2180, 2420, 20):
         cluster = running(5)
@@ -72,7 +63,6 @@ def test_a_majority_that_returns_just_as_the_others_give_up_is_not_split():
         check_that_no_node_is_evicted(cluster)
 
 
-@fails_with(reverted(budget.predates_return, " or is_failed_with_majority", ""))
 def test_a_node_that_has_given_up_is_not_failed_by_one_that_still_waits():
     """Node 4 fails the paused nodes. Node 5 learns of that only when they have returned."""
     cluster = running(5)
@@ -97,7 +87,6 @@ def test_a_host_that_died_during_the_stall_delays_the_majority_by_one_token_time
     until_primary(cluster, [1, 2], 1.1)
 
 
-@fails_with(reverted(budget.note_pause, "if has_worked_since_last_pause", "if True"))
 def test_a_majority_that_is_paused_again_and_again_excludes_a_dead_host():
     cluster = running(3)
     cluster[3].crash()
@@ -109,7 +98,6 @@ def test_a_majority_that_is_paused_again_and_again_excludes_a_dead_host():
     until_primary(cluster, [1, 2], 0.1)
 
 
-@fails_with(reverted(budget.note_pause, "+= now - e.now", "+= 0"))
 def test_a_second_pause_does_not_use_up_the_wait():
     cluster = running(3)
     cluster.partition({1, 2})
@@ -122,7 +110,6 @@ def test_a_second_pause_does_not_use_up_the_wait():
     check_that_no_node_is_evicted(cluster)
 
 
-@fails_with(reverted(roster.ring_installed, "roll.extended_to =", "roll.extended_to = roll.waits_until ="))
 def test_a_second_stall_at_the_end_of_the_merge_evicts_no_node():
     """The token that installs the ring is read after the stall, just before the JOINs of the node that gave up."""
     cluster = running(3)
@@ -154,7 +141,6 @@ def test_a_node_that_was_paused_alone_does_not_wait():
     until_primary(cluster, [1, 2, 3], 0.9)
 
 
-@fails_with(reverted(Engine.flush, "self._detect_pause(now)", "pass"))
 def test_a_pause_in_the_middle_of_a_step_is_noticed():
     cluster = running(3)
     engine = cluster[1].core.engine

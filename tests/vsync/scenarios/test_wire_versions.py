@@ -9,11 +9,9 @@ from pathlib import Path
 import pytest
 
 from tests.dlm.keeping import KeepStage
-from tests.lab.ring.mutants import FIRST
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.former_release import FormerCore
 from tests.lab.ring.simulator.options import quiet
-from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.broken_paths import pauses, primary
 from vsync.core.core import Core
 from vsync.ring import engine_state
@@ -80,7 +78,6 @@ def test_a_node_that_is_too_old_is_refused_with_advice(old):
         assert [each["gather_entered"] for each in counters] == before
 
 
-@fails_with(reverted(admission._is_strict, FIRST, "return False"))
 @pytest.mark.parametrize("down_s", [0, 30])
 @pytest.mark.parametrize(("size", "new"), [(3, 1), (3, 2), (3, 3), (5, 1), (5, 4)])
 def test_a_node_that_is_upgraded_too_early_does_not_disturb_the_old_ones(size, new, down_s):

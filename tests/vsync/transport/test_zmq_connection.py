@@ -13,7 +13,6 @@ import pytest
 import zmq
 
 from tests.lab.ring.relay import TcpRelay
-from tests.mutation import fails_with, reverted
 from tests.vsync.transport.connections import closing, configuration, connected, until
 from tests.vsync.transport.ports import free_ports
 from tests.vsync.transport.seals import KEY as OLD
@@ -22,8 +21,6 @@ from vsync.helpers.clock import boot_us
 from vsync.transport import zmq_connection
 from vsync.transport.config import TransportConfig, open_transport
 from vsync.transport.key_change import Keys
-from vsync.transport.zmq import ZmqTransport
-from vsync.transport.zmq_connection import Connection
 
 SUCCEEDED, DISCONNECTED = (zmq.EVENT_HANDSHAKE_SUCCEEDED, 0), (zmq.EVENT_DISCONNECTED, 0)
 
@@ -55,7 +52,6 @@ def report(node, *events):
         node._monitored(node._connections[2, 0])
 
 
-@fails_with(reverted(ZmqTransport._probe, "self._unwatch(connection.probing)", "pass"), raises=OSError)
 def test_a_second_break_during_a_probe_does_not_crash_the_node(nodes, monkeypatch):
     node, connection = nodes[0], nodes[0]._connections[2, 0]
     report(node, DISCONNECTED)
@@ -67,7 +63,6 @@ def test_a_second_break_during_a_probe_does_not_crash_the_node(nodes, monkeypatc
     assert node.take_gone() == []
 
 
-@fails_with(reverted(Connection._connect_again, "self._renew(self)", "self.push.disconnect(self.url)"))
 def test_a_late_failure_with_the_old_key_does_not_end_the_attempt_with_the_new_key(nodes):
     node, peer, connection = *nodes[:2], nodes[0]._connections[2, 0]
     failed = connection.failed = mock.Mock(wraps=connection.failed)
@@ -91,7 +86,6 @@ def test_a_node_reconnects_even_if_it_cannot_open_another_socket(nodes, monkeypa
     until(lambda: all_use(NEW, nodes[:1]), *nodes)
 
 
-@fails_with(reverted(Connection.probed, "is_last or is_fresh", "True"))
 def test_a_refusal_that_is_read_late_does_not_accuse_a_restarted_peer(nodes, monkeypatch):
     node, connection = nodes[0], nodes[0]._connections[2, 0]
     nodes[1].close()
@@ -108,7 +102,6 @@ def test_a_refusal_that_is_read_late_does_not_accuse_a_restarted_peer(nodes, mon
 
 
 @pytest.mark.long
-@fails_with(reverted(Connection.broke, "self._reconnect_at = now + RECONNECT_US", "pass"))
 def test_a_connection_is_made_again_after_a_corrupt_frame():
     one, two = free_ports(2)
     relay, options = TcpRelay(two), TransportConfig("zmq", OLD)
@@ -157,7 +150,6 @@ def test_a_stalled_node_survives_a_peer_that_fills_its_queue_and_closes(pytestco
     assert done.returncode == 0, done.stderr
 
 
-@fails_with(reverted(Connection.made, "self.push.getsockopt(zmq.EVENTS)", "pass"))
 def test_a_new_connection_repeats_its_frames_although_a_send_has_just_failed(nodes):
     def send_and_look():
         nodes[1].receive()

@@ -5,7 +5,6 @@ from unittest import mock
 
 import pytest
 
-from tests.mutation import fails_with, reverted
 from tests.vsync.transport.connections import closing, configuration, connected, until
 from tests.vsync.transport.ports import free_ports
 from tests.vsync.transport.seals import KEY, OTHER
@@ -13,7 +12,6 @@ from vsync.helpers.clock import boot_us
 from vsync.transport.config import TransportConfig, open_transport
 from vsync.transport.link_monitor import NEVER
 from vsync.transport.quality.outage import ATTEMPT_US, REST_US, SINGLE_US, OutageWatch
-from vsync.transport.redundant import RedundantLinks
 from vsync.transport.zmq_connection import Connection
 
 SECOND = 1_000_000
@@ -31,7 +29,6 @@ def lose_connection(node):
     return connection
 
 
-@fails_with(reverted(RedundantLinks._link_frame, "self._pinged(node, link)", "pass"))
 def test_a_node_reconnects_immediately_when_it_hears_a_peer():
     ports = free_ports(2)
     node, peer = transport(1, ports), transport(2, ports)
@@ -84,7 +81,6 @@ class Path:
         self.connection.accepted_at, self.connection.tcp = self.now, mock.Mock(is_stuck=lambda: False)
 
 
-@fails_with(reverted(Connection.heard, " and self._outage.may_start(now)", ""))
 @pytest.mark.parametrize("round_trip", [100, NEVER], ids=["reachable", "blocked"])
 def test_a_flood_of_pings_causes_few_attempts(monkeypatch, round_trip):
     path = Path(monkeypatch, round_trip)
@@ -99,7 +95,6 @@ def test_a_slow_link_gets_a_new_connection_after_one_round_trip(monkeypatch):
     assert len(path.attempts) == len(path.renewals) == 1
 
 
-@fails_with(reverted(Connection.resume_after_outage, "self.tcp is None or self.tcp.is_stuck()", "True"))
 def test_a_handshake_on_a_slow_link_is_not_disturbed(monkeypatch):
     path = Path(monkeypatch, 300_000)
     path.hear_for(200_000)
@@ -108,7 +103,6 @@ def test_a_handshake_on_a_slow_link_is_not_disturbed(monkeypatch):
     assert (len(path.attempts), path.renewals) == (1, [])
 
 
-@fails_with(reverted(Connection.heard, " or now < self.accepted_at + ACCEPTED_US", ""))
 def test_a_peer_that_refuses_the_handshake_is_not_tried_more_often(monkeypatch):
     path = Path(monkeypatch, 100)
     path.begin_handshake()

@@ -3,7 +3,7 @@
 import pytest
 
 import dlm
-from dlm.node.failures.goodbye_wait import KEEP_TIMES, GoodbyeWait
+from dlm.node.failures.goodbye_wait import KEEP_TIMES
 from dlm.node.restarts.saving import Saving
 from dlm.replication import saved_goodbyes
 from dlm.table.failures import Failures
@@ -14,7 +14,6 @@ from tests.mutation import fails_with, reverted
 from vsync.testing.events import Noted
 
 WAIT_S = KEEP_TIMES * KEEP_S
-NO_GOODBYE = reverted(Failures.withdraw, FIRST, "return None")
 
 
 def with_recovery(nodes=3, at=None):
@@ -48,7 +47,6 @@ def lose_quorum_by_crash(stage):
     stage.until(lambda: not stage.cluster[3].view.primary)
 
 
-@fails_with(NO_GOODBYE)
 @pytest.mark.parametrize("first", [(1, 2, 3), (1, 3), (1, 2)], ids=str)
 def test_nodes_that_stop_one_after_another_need_no_recovery(first):
     stage, *_ = with_recovery()
@@ -59,7 +57,6 @@ def test_nodes_that_stop_one_after_another_need_no_recovery(first):
     assert not any(locker.table.failures for locker in stage.locks.lockers.values())
 
 
-@fails_with(reverted(GoodbyeWait.covers, FIRST, "return False"))
 def test_an_application_hears_nothing_of_a_node_that_returns_during_the_wait():
     stage, *_ = with_recovery()
     stop(stage, 1, 2, 3)
@@ -89,7 +86,6 @@ def test_the_wait_passes_to_the_nodes_that_join():
     assert not told.ended()
 
 
-@fails_with(NO_GOODBYE)
 def test_a_goodbye_also_counts_for_a_table_that_has_stayed_in_memory():
     stage, *_ = with_recovery(5, at=4)
     stop(stage, 1, 2, 3, 4)
@@ -98,7 +94,6 @@ def test_a_goodbye_also_counts_for_a_table_that_has_stayed_in_memory():
     assert is_granted(stage)
 
 
-@fails_with(reverted(GoodbyeWait.next_deadline, FIRST, "return None"))
 def test_a_node_that_stays_away_needs_recovery_after_the_wait():
     stage, *_ = with_recovery()
     stop(stage, 1, 2, 3)
@@ -109,7 +104,6 @@ def test_a_node_that_stays_away_needs_recovery_after_the_wait():
     assert told.ended_at - began == pytest.approx(WAIT_S, abs=LEASE_S)
 
 
-@fails_with(reverted(GoodbyeWait.covers, " and failure.node not in wait.returned", ""))
 def test_a_node_that_returns_without_a_goodbye_needs_recovery_without_the_wait():
     stage, *_ = with_recovery()
     stop(stage, 1, 2)

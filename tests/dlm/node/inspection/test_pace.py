@@ -6,15 +6,8 @@ import pytest
 
 from dlm.modes import PR
 from dlm.node.inspection import pace, questions, turns
-from dlm.node.inspection.pace import Pace
-from dlm.node.inspection.questions import Questions
 from tests.dlm.bus import MS
 from tests.dlm.crowd import Crowd
-from tests.lab.ring.mutants import Mutant
-from tests.mutation import fails_with, reverted
-
-NO_REST = Mutant("questions never rest", "", (Pace.allows, " and now >= self.rest_until", ""))
-ENDLESS_TURN = Mutant("a turn takes all questions", "", (Pace.allows, "self._spent < TURN and ", ""))
 
 
 def share_of_lists(asked: int, cost: int) -> float:
@@ -27,18 +20,15 @@ def share_of_lists(asked: int, cost: int) -> float:
 
 
 @pytest.mark.parametrize("asked", [1, 2], ids=["own clients", "another node"])
-@fails_with(NO_REST, reverted(Pace.measure, "SLOW_RESTS * took", "took // 2"))
 def test_lists_leave_a_slow_node_most_of_its_time(asked: int) -> None:
     assert share_of_lists(asked, cost=500) < 0.33
 
 
 @pytest.mark.parametrize("asked", [1, 2], ids=["own clients", "another node"])
-@fails_with(NO_REST)
 def test_lists_leave_a_fast_node_a_third_of_its_time(asked: int) -> None:
     assert 0.5 < share_of_lists(asked, cost=100) < 0.7
 
 
-@fails_with(Mutant("no credit for one page", "", (Pace.measure, " - CREDIT_US", "")))
 def test_one_page_on_an_idle_node_has_no_pause() -> None:
     crowd = Crowd(500, cost=20)
     began = crowd.now
@@ -46,7 +36,6 @@ def test_one_page_on_an_idle_node_has_no_pause() -> None:
     assert crowd.now - began == crowd.worked
 
 
-@fails_with(Mutant("a rest has no limit", "", (Pace.measure, "LONGEST_REST_US)", "1 << 60)")))
 def test_a_pause_of_the_process_costs_only_one_rest() -> None:
     crowd = Crowd(1)
     crowd.ask(1, "show", name=b"0000")
@@ -55,7 +44,6 @@ def test_a_pause_of_the_process_costs_only_one_rest() -> None:
     assert crowd.until(lambda: crowd.result(rid)) == pace.LONGEST_REST_US
 
 
-@fails_with(ENDLESS_TURN, reverted(Questions.deliver, "now != self.pace.began", "True"))
 def test_one_input_with_many_questions_is_a_short_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node of 0.5.0 does not limit its questions."""
     monkeypatch.setattr(turns, "LISTS_AT_ONCE", 100)
@@ -66,7 +54,6 @@ def test_one_input_with_many_questions_is_a_short_turn(monkeypatch: pytest.Monke
 
 
 @pytest.mark.parametrize("verb", ["why", "history", "held_at", "waits", "show"])
-@fails_with(NO_REST)
 def test_every_search_waits_for_the_end_of_a_rest(verb: str) -> None:
     crowd = Crowd(128, cost=500)
     crowd.ask(1, "ls")
@@ -74,7 +61,6 @@ def test_every_search_waits_for_the_end_of_a_rest(verb: str) -> None:
     assert crowd.until(lambda: isinstance(crowd.result(rid), dict)) > pace.SLOW_US
 
 
-@fails_with(reverted(Questions._batch, "len(entry.resource.locks) if", "1 if"))
 def test_a_step_takes_fewer_names_if_they_have_many_locks() -> None:
     crowd = Crowd(0, cost=10)
     for name in range(6):

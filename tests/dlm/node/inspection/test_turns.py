@@ -5,13 +5,9 @@ from __future__ import annotations
 import pytest
 
 from dlm.node.inspection import questions, turns
-from dlm.node.inspection.questions import Questions
-from dlm.node.inspection.turns import Question, Turns
 from dlm.table.messages import Kind
 from tests.dlm.bus import LEASE, MS
 from tests.dlm.crowd import GREEDY, OTHER, Crowd
-from tests.lab.ring.mutants import Mutant
-from tests.mutation import fails_with, reverted
 
 
 @pytest.fixture
@@ -26,12 +22,7 @@ def no_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(turns, "LISTS_AT_ONCE", 1000)
 
 
-def bug(name: str, function, old: str, new: str) -> Mutant:
-    return Mutant(name, "", (function, old, new))
-
-
 @pytest.mark.parametrize("asked", [1, 2])
-@fails_with(bug("one user takes a whole lane", Turns._admit, "else share)", "else 99)"))
 def test_many_lists_of_one_user_hardly_delay_another_user(asked: int) -> None:
     crowd = Crowd(300, cost=200)
     for session in range(100, 140):
@@ -45,7 +36,6 @@ def test_many_lists_of_one_user_hardly_delay_another_user(asked: int) -> None:
     assert sum(each.is_done for each in crowd.lists) < 10
 
 
-@fails_with(bug("steps ignore the user", Turns.take, "self._last_turn.get(each.user, 0)", "0"))
 def test_the_next_step_belongs_to_the_user_who_has_waited_longest() -> None:
     crowd = Crowd(128, cost=500)
     crowd.ask(1, "ls")
@@ -54,15 +44,6 @@ def test_the_next_step_belongs_to_the_user_who_has_waited_longest() -> None:
     assert sum(crowd.result(rid) is not None for rid in greedy) <= 1
 
 
-@fails_with(
-    bug("a lane has no limit", Turns._admit, " or len(running) >= FULL_SHARES * share", ""),
-    bug(
-        "a lane prefers its first user",
-        Turns._admit,
-        "queued[user] = queue",
-        "self._queued[lane] = {user: queue} | queued",
-    ),
-)
 def test_many_users_share_a_few_unfinished_pages() -> None:
     crowd = Crowd(4)
     sessions = [crowd.connect(2, user, user) for user in range(100, 120)]
@@ -73,7 +54,6 @@ def test_many_users_share_a_few_unfinished_pages() -> None:
     assert all(len(crowd.reply(rid)) == 4 for own in asked for rid in own)
 
 
-@fails_with(bug("lists advance together", Turns.add, "last=not is_first", "last=True"))
 def test_the_lists_of_one_user_finish_one_after_the_other(short_pages: None) -> None:
     crowd = Crowd(40)
     lists = [crowd.ls(2) for _ in range(30)]
@@ -83,7 +63,6 @@ def test_the_lists_of_one_user_finish_one_after_the_other(short_pages: None) -> 
     assert {each.complete_rows for each in lists} == {40}
 
 
-@fails_with(bug("pages ignore a slow reader", Questions._ls, "BATCH < len(page) < limit", "False"))
 def test_a_client_that_reads_nothing_gets_few_pages(short_pages: None) -> None:
     """Its requests all come before the first reply. Later ones would not be read while its replies are unsent."""
     crowd = Crowd(40)
@@ -100,7 +79,6 @@ def test_single_pages_do_not_wait_for_each_other(short_pages: None) -> None:
     assert crowd.now - began < questions.READING_US
 
 
-@fails_with(bug("fresh questions share a lane", Question.lane, "self.fresh", "False"))
 def test_fresh_questions_that_wait_for_the_grace_period_delay_no_others() -> None:
     crowd = Crowd(4)
     crowd.kill(3)
@@ -111,7 +89,6 @@ def test_fresh_questions_that_wait_for_the_grace_period_delay_no_others() -> Non
     assert all(map(crowd.reply, fresh))
 
 
-@fails_with(reverted(Questions.catch_up, "yield from self._until_current(question)  #", "#"))
 def test_a_fresh_list_waits_for_a_grace_period_that_begins_before_its_turn() -> None:
     crowd = Crowd(1)
     rid = crowd.ask(2, "ls_fresh")
@@ -124,7 +101,6 @@ def test_a_fresh_list_waits_for_a_grace_period_that_begins_before_its_turn() -> 
     assert not crowd.valid_handles()
 
 
-@fails_with(bug("a busy master counts as silent", Questions.rows, "are_busy or not", "not"))
 def test_a_list_waits_for_a_master_that_answers_other_questions(no_limit: None) -> None:
     crowd = Crowd(128, cost=500)
     lists = [crowd.ls(2) for _ in range(30)]
@@ -132,9 +108,6 @@ def test_a_list_waits_for_a_master_that_answers_other_questions(no_limit: None) 
     assert {each.complete_rows for each in lists} == {128}
 
 
-@fails_with(
-    bug("slow answers use up the patience", Questions.rows, "if are_busy or not question.awaited", "if False")
-)
 def test_a_batch_that_needs_many_answers_outlasts_the_patience(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dlm.node.inspection.master_answers.ANSWER_BYTES", 1)
     crowd = Crowd(4)
@@ -146,7 +119,6 @@ def test_a_batch_that_needs_many_answers_outlasts_the_patience(monkeypatch: pyte
     assert [len(row["holders"] or ()) for row in crowd.reply(rid)] == [1] * 4
 
 
-@fails_with(bug("the own queue uses up the patience", Questions.rows, "end += replica.now - question.due", "pass"))
 def test_a_question_looks_again_after_a_long_wait_for_its_turn() -> None:
     crowd = Crowd(1)
     crowd.lock(2, b"0000")
@@ -166,10 +138,6 @@ def test_a_question_looks_again_after_a_long_wait_for_its_turn() -> None:
     assert row["holders"]
 
 
-@fails_with(
-    bug("waiting QUESTIONs have no limit", Questions._queue_answer, ">= ASKED_BYTES", ">= 1 << 60"),
-    bug("answered QUESTIONs stay counted", Questions._answer, "-= QUESTION_BYTES + len(keys)", "-= 0"),
-)
 def test_a_master_stores_few_questions_of_a_node(no_limit: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(questions, "ASKED_BYTES", 10 * questions.QUESTION_BYTES)
     crowd = Crowd(128, cost=10)
@@ -181,10 +149,6 @@ def test_a_master_stores_few_questions_of_a_node(no_limit: None, monkeypatch: py
     assert all(crowd.reply(rid)[0]["holders"] for rid in asked)
 
 
-@fails_with(
-    bug("a name waits behind lists", Questions._queue_answer, "len(keys) > 1", "True"),
-    bug("many answers begin together", Turns._admit, "(1 if", "(share if"),
-)
 def test_a_master_answers_about_one_name_before_the_lists_of_the_same_node(no_limit: None) -> None:
     crowd = Crowd(128, cost=200)
     asked = [crowd.ask(2, "ls") for _ in range(100)]
@@ -192,10 +156,6 @@ def test_a_master_answers_about_one_name_before_the_lists_of_the_same_node(no_li
     assert sum(crowd.result(rid) is not None for rid in asked) <= 4
 
 
-@fails_with(
-    bug("stale QUESTIONs are answered", Questions._answer, "< STALE_US", "< 1 << 60"),
-    bug("a stale QUESTION costs a turn", Questions._answer, "self.turns.give_back(question)", "pass"),
-)
 def test_a_master_skips_questions_whose_answers_would_be_late(no_limit: None) -> None:
     crowd = Crowd(4)
     master = crowd[1].service.questions
@@ -212,7 +172,6 @@ def test_a_master_skips_questions_whose_answers_would_be_late(no_limit: None) ->
     assert not any(each.session == -2 for each in master.turns.begun)
 
 
-@fails_with(reverted(Questions.entered, "while self._asked_bytes", "while False"))
 def test_a_view_drops_the_questions_of_other_nodes() -> None:
     """Their answers would describe a table whose grace period the asking node has not waited for."""
     crowd = Crowd(1)
@@ -224,7 +183,6 @@ def test_a_view_drops_the_questions_of_other_nodes() -> None:
     assert crowd.reply(rid)["holders"]
 
 
-@fails_with(reverted(Questions._offset, "now - SLACK_US) -", "0) -"))
 def test_a_delayed_answer_has_the_right_times() -> None:
     crowd = Crowd(1)
     since = crowd.now

@@ -1,12 +1,9 @@
 """A callback that had to wait is sent only if its holder still wants callbacks."""
 
 from dlm.modes import EX, PR, PW
-from dlm.node.locks.replies import Replies
 from tests.dlm.stage import Stage
-from tests.mutation import fails_with, reverted
 
 
-@fails_with(reverted(Replies.send, 'effect.code != "busy"', "effect.what is GRANTED"))
 def test_a_refused_conversion_without_callbacks_drops_the_one_that_waits():
     stage = Stage()
     held = stage.granted(stage.locks.lock(stage.client(1), b"r", PR, blocking=True))

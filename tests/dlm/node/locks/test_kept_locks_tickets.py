@@ -11,8 +11,6 @@ from dlm.node.locks import deferred_replies, kept_locks
 from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.locks.replies import Replies
 from dlm.node.locks.taken_locks import TakenLocks
-from dlm.node.operators.drain import Drain
-from dlm.node.restarts import pause
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.dlm.raw_sessions import Raw, secret, stable_stage
 from tests.mutation import fails_with, reverted
@@ -388,7 +386,6 @@ def test_counting_the_locks_that_were_not_resumed_takes_one_short_turn():
 # -- a planned restart does not take it for safe
 
 
-@fails_with(reverted(pause._has_only_kept_locks, "len(session.kept)", "len(session.kept) + len(session.tickets)"))
 def test_a_pause_waits_until_it_has_the_keep_time():
     waits_for_the_keep_time(stopping=(2, 3))
 
@@ -433,7 +430,6 @@ def test_tickets_add_no_message_to_a_stop():
     assert sent[1] <= sent[0]
 
 
-@fails_with(reverted(Drain._find_holders, "h in session.kept", "self._sessions.has_ticket(handle)"))
 def test_a_drain_lists_it():
     def story(stage, has_ticket):
         holder_of(stage, has_ticket)

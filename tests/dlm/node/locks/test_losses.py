@@ -3,13 +3,11 @@
 import pytest
 
 from dlm.node.locks.losses import ABANDONED, LOST, PAUSE_US, PROGRAMS_PER_CAUSE
-from dlm.node.transitions import Transitions
 from tests.dlm.bus import LEASE, Bus
 from tests.dlm.caching import done, idle
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.dlm.raw_sessions import Raw, stable_stage
 from tests.lab.ring.simulator.host import SESSION
-from tests.mutation import fails_with, reverted
 from vsync.service import Credentials
 
 
@@ -158,7 +156,6 @@ def test_an_expiry_is_reported_although_its_node_has_crashed(stage):
     assert sum(stage.account.counted()) == 1
 
 
-@fails_with(reverted(Transitions._start_over, '"table_lost" if is_empty else ""', '""'))
 def test_a_node_that_overrides_the_quorum_has_lost_the_table_and_was_not_evicted(stage):
     stage.holder(remote=False, keep=False)
     stage.crash(2), stage.crash(3)

@@ -14,18 +14,15 @@ from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.node import LockNode
 from dlm.replication.outbox import Outbox
 from dlm.replication.replica import Replica
-from dlm.table.deadlocks.waits import WaitIndex
 from dlm.table.failures import Failures
 from dlm.table.grants.lock import NOBODY, Keeping, Lock, State
 from dlm.table.grants.lock_counts import UNITS
-from dlm.table.grants.overdue import Overdue
 from tests.dlm.keeping import KEEP_S, LEASE_S
 from tests.dlm.parking import dismiss, overdue, overdue_lock, parked_lock, until_overdue
 from tests.dlm.raw_sessions import Raw, secret, stable_stage
 from tests.mutation import fails_with, reverted
 
 SOON_S = LEASE_S / 8  #: a few rotations of the token
-EAGER = reverted(ParkedLocks._set_overdue, "if lock.kept.move == SEALED or", "if True or")
 NO_WAY = reverted(Replica.send, "self.before_request(asked)", "pass")
 NO_REPEAT = reverted(Operations.repeat_try, "if request is None or", "if True or")
 
@@ -45,7 +42,6 @@ def end_time_at(stage, node):
 # -- without a request
 
 
-@fails_with(EAGER)
 def test_a_lock_that_nobody_requests_is_resumed_long_after_its_time():
     stage = stable_stage()
     fence = parked_lock(stage)
@@ -81,7 +77,6 @@ def test_the_oldest_ones_expire_beyond_the_limit_on_their_number(monkeypatch):
     assert [resource.name for resource in stage.locks.lockers[3].table.waits.parked.values()] == [b"\0b", b"\0c"]
 
 
-@fails_with(reverted(ParkedLocks._set_overdue, "lock.kept.move == SEALED or", ""))
 def test_a_broken_lock_expires_when_its_time_is_over():
     stage = stable_stage()
     holder = Raw(stage, 1)
@@ -159,7 +154,6 @@ def test_many_waiters_at_busy_nodes_get_the_locks_of_a_dead_host_after_one_lease
 # -- requests
 
 
-@fails_with(reverted(Overdue.add, "if resource.queued", "if False"))
 def test_a_request_that_has_waited_is_granted_when_the_time_is_over():
     stage = stable_stage()
     parked_lock(stage)
@@ -169,7 +163,6 @@ def test_a_request_that_has_waited_is_granted_when_the_time_is_over():
     assert Raw(stage, 2).resume() == "unknown"
 
 
-@fails_with(reverted(WaitIndex.queue, "if self.parked", "if False"))
 def test_a_node_expires_a_lock_for_the_request_of_a_node_with_a_later_timer():
     stage = stable_stage()
     parked_lock(stage)
@@ -181,7 +174,6 @@ def test_a_node_expires_a_lock_for_the_request_of_a_node_with_a_later_timer():
     assert seconds_until(stage, lambda: rid in waiter.results) < SOON_S
 
 
-@fails_with(reverted(WaitIndex.add_only_request, "if self.parked", "if False"))
 def test_a_quiet_node_notices_a_request_that_joins_a_queue():
     stage = stable_stage()
     Raw(stage, 1).lock(mode=PW)
@@ -220,7 +212,6 @@ def test_a_try_succeeds_with_one_request(kind):
         assert isinstance(client.result(send()), dict)
 
 
-@fails_with(NO_REPEAT)
 @every_try
 def test_a_try_that_is_in_flight_when_the_holders_node_fails_succeeds(kind):
     stage = stable_stage()

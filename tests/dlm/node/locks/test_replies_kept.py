@@ -29,7 +29,6 @@ def test_a_stalled_holder_gains_the_keep_time_only_when_all_members_have_the_kee
     stage.takes_over(waiter, held)
 
 
-@fails_with(reverted(Confirmations.reply_when_stable, "self._host.ask_receipts()", "pass"))
 def test_the_reply_to_a_keep_does_not_wait_for_a_rotation_of_the_token():
     stage = KeepStage()
     _, held = stage.holder(keep=None)

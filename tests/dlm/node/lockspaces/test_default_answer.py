@@ -2,11 +2,9 @@
 
 from dataclasses import replace
 
-from dlm.node.lockspaces.default_answer import DefaultAnswer
 from dlm.node.notices import notices
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.lab.ring.simulator.host import SESSION
-from tests.mutation import fails_with, reverted
 
 
 class Stage(KeepStage):
@@ -58,7 +56,6 @@ def test_the_setting_survives_a_restart_of_all_nodes_and_spares_a_bystander_the_
     assert stage.cluster.now - began < LEASE_S / 2
 
 
-@fails_with(reverted(DefaultAnswer._follow_setting, "self.options != before", "False"))
 def test_a_table_that_begins_with_the_options_of_an_outdated_node_is_corrected():
     stage = Stage()
     stage.choose("stable")

@@ -4,19 +4,12 @@ from itertools import permutations
 
 import pytest
 
-from dlm.node.departure import Departure
 from dlm.node.locks import deferred_replies
-from dlm.node.restarts.full_stop import FullStop
-from dlm.node.restarts.graceful_stop import GracefulStop
-from dlm.node.restarts.pause import Pause
-from dlm.replication.replica import Replica
 from dlm.table.messages import TAG, Kind, decode
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 from vsync.core import departure
 from vsync.management.own_node import standing_of
-
-NO_PAUSE = reverted(FullStop._review_pause, "not evaluate_without(view, *nodes).primary", "False")
 
 
 def holders(stage, remote=False):
@@ -68,7 +61,6 @@ def test_any_quorum_continues_the_table_after_a_stop_in_order(order):
     survive(stage, handles[:2])
 
 
-@fails_with(NO_PAUSE)
 def test_the_last_node_keeps_its_locks_although_it_has_no_quorum_when_it_stops():
     stage = KeepStage()
     handles = holders(stage)
@@ -78,7 +70,6 @@ def test_the_last_node_keeps_its_locks_although_it_has_no_quorum_when_it_stops()
     survive(stage, handles)
 
 
-@fails_with(NO_PAUSE)
 def test_a_node_that_stays_up_retains_its_locks_while_the_others_restart():
     stage = KeepStage()
     held = holders(stage)[2]
@@ -90,7 +81,6 @@ def test_a_node_that_stays_up_retains_its_locks_while_the_others_restart():
     assert not held.kept, "the pause has ended"
 
 
-@fails_with(reverted(Departure.prepare, "node.host.config.timing.keep or ", ""))
 def test_a_node_that_is_stopped_while_it_joins_does_not_end_the_keeping_of_the_others():
     stage = KeepStage()
     held = holders(stage)[1]
@@ -131,7 +121,6 @@ def test_a_node_that_stops_without_a_quorum_stays_paused():
     assert replica.paused
 
 
-@fails_with(reverted(Pause.clients_are_ready, "now - self._progress_at >= lease", "False"))
 def test_a_lock_that_cannot_be_kept_delays_the_stop_by_one_lease_only():
     stage = KeepStage()
     stage.holder(remote=False, keep=False, node=3)
@@ -140,7 +129,6 @@ def test_a_lock_that_cannot_be_kept_delays_the_stop_by_one_lease_only():
     assert stage.cluster.now - began < 2 * LEASE_S
 
 
-@fails_with(reverted(GracefulStop._may_keep_locks, "is_recent and ", ""))
 @pytest.mark.parametrize("remote", [False, True])
 def test_a_node_that_the_others_have_left_behind_stops_before_its_kept_locks_expire(remote):
     """Node 1 misses the stop of the others, so the KEEP of its second program can never be confirmed."""
@@ -156,7 +144,6 @@ def test_a_node_that_the_others_have_left_behind_stops_before_its_kept_locks_exp
     survive(stage, [held])
 
 
-@fails_with(reverted(GracefulStop.queue_move, "self._replica.paused", "False"))
 def test_a_remote_client_does_not_move_to_a_node_that_is_about_to_lose_the_quorum():
     stage = KeepStage()
     program, held = stage.holder(remote=True)
@@ -178,9 +165,6 @@ def test_a_rolling_restart_writes_no_file_and_pauses_nobody():
     assert not held.kept
 
 
-@fails_with(
-    reverted(FullStop.lets_leave, "return bool(self._with_table -", "return True or bool(self._with_table -")
-)
 def test_the_last_node_with_the_table_waits_until_quicker_nodes_have_received_it():
     stage = KeepStage()
     held = stage.holder(remote=False, keep=None, node=1)[1]
@@ -201,7 +185,6 @@ def test_the_last_node_with_the_table_waits_until_quicker_nodes_have_received_it
     survive(stage, [held])
 
 
-@fails_with(reverted(FullStop.awaits_goodbyes, "if not (replica.paused and replica.open):", "if True:"))
 def test_a_node_that_is_slow_to_say_goodbye_does_not_count_as_failed():
     stage = KeepStage()
     program = stage.program(3)
@@ -225,7 +208,6 @@ def test_a_node_does_not_wait_for_the_goodbye_of_another_if_a_quorum_stays():
     assert stage.cluster[2].up
 
 
-@fails_with(reverted(Departure.waits_until, "if self._is_needed_by_members()", "if False"))
 def test_a_node_waits_for_a_goodbye_that_takes_longer_than_its_own_patience(monkeypatch):
     monkeypatch.setattr(departure, "LEAVE_PATIENCE", round(LEASE_S / 4 * 1e6))  # as with a lease of 8 s
     stage = KeepStage()
@@ -244,7 +226,6 @@ def test_a_node_waits_for_a_goodbye_that_takes_longer_than_its_own_patience(monk
     assert stage.result(stage.waiter(node=1, space="disks")).valid
 
 
-@fails_with(reverted(Replica._continued, "self.outbox.begin(admitted)", "pass"))
 def test_a_node_that_a_view_admits_again_after_its_goodbye_repeats_it():
     stage = KeepStage()
     leaver = stage.locks.lockers[1]

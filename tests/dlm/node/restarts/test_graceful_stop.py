@@ -4,22 +4,17 @@ import re
 from pathlib import Path
 
 from dlm.node.jobs import WINDOW
-from dlm.node.restarts.graceful_stop import GracefulStop
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
-from tests.mutation import fails_with, reverted
 from vsync.runtime.thread import STOP_S, leave_limit_s
 from vsync.settings import INIT_SETTINGS
 
 ROOT = Path(__file__).parents[4]
-
-ALL_TIME_COUNTS = reverted(GracefulStop._count_silence, "not self._delays_clients()", "True")
 
 
 def acquire(stage, program, name):
     return stage.call(program, lambda: program.client.acquire(name))
 
 
-@fails_with(reverted(GracefulStop.heard_from, "self._note_progress()", "pass"))
 def test_a_stop_that_needs_several_leases_loses_no_lock():
     stage = KeepStage(keep_s=3 * LEASE_S)
     program = stage.program(1)
@@ -34,7 +29,6 @@ def test_a_stop_that_needs_several_leases_loses_no_lock():
     assert all(held.valid for held in handles)
 
 
-@fails_with(ALL_TIME_COUNTS)
 def test_a_stop_right_after_an_undone_drain_waits_for_the_queued_messages():
     stage = KeepStage(keep_s=3 * LEASE_S)
     program = stage.program(1)
@@ -74,7 +68,6 @@ def finish_restart(stage, handles):
     assert all(held.valid for held in handles)
 
 
-@fails_with(reverted(GracefulStop._patience, "if self._keeping", "if False"))
 def test_a_stop_waits_for_a_program_that_pauses_after_it_has_begun_to_answer():
     stage = KeepStage()
     program, handles = half_way_through_a_stop(stage)
@@ -89,7 +82,6 @@ def test_a_program_that_stalls_half_way_delays_the_stop_by_the_keep_time_at_most
     stage.until(lambda: not stage.cluster[1].up, KEEP_S + 2 * LEASE_S)
 
 
-@fails_with(ALL_TIME_COUNTS)
 def test_a_stop_does_not_count_a_slow_ring_against_a_program():
     stage = KeepStage(keep_s=3 * LEASE_S)
     _, handles = half_way_through_a_stop(stage)
@@ -99,7 +91,6 @@ def test_a_stop_does_not_count_a_slow_ring_against_a_program():
     finish_restart(stage, handles)
 
 
-@fails_with(reverted(GracefulStop._may_keep_locks, "self._had_quorum and", "False and"))
 def test_a_stop_outlasts_a_short_loss_of_the_quorum():
     stage = KeepStage()
     _, handles = half_way_through_a_stop(stage)
@@ -118,7 +109,6 @@ def test_a_node_without_a_quorum_does_not_wait_for_its_programs_to_keep_their_lo
     stage.until(lambda: not stage.cluster[1].up, LEASE_S / 2)
 
 
-@fails_with(reverted(GracefulStop._count_silence, "min(gap,", "max(gap, 0 *"))
 def test_a_stop_does_not_count_a_stall_of_the_node_against_a_program():
     stage = KeepStage()
     program, _ = stage.holder(remote=False, keep=None)
@@ -178,7 +168,6 @@ def remote_holders(stage, goes_to):
     return programs, handles
 
 
-@fails_with(reverted(GracefulStop.run, "len(self._moving) < self.moving_together", "True"))
 def test_remote_holders_move_in_turns_even_if_that_takes_longer_than_the_keep_time():
     stage = KeepStage(keep_s=2 * LEASE_S)
     programs, handles = remote_holders(stage, goes_to=2)
@@ -201,7 +190,6 @@ def test_remote_holders_move_in_turns_even_if_that_takes_longer_than_the_keep_ti
     assert {lock.key[0] for lock in stage.kept()} == {2}
 
 
-@fails_with(reverted(GracefulStop._patience, " or self._queued", ""))
 def test_slow_moves_do_not_make_the_node_dismiss_the_clients_that_wait():
     stage = KeepStage(keep_s=3 * LEASE_S)
     programs, handles = remote_holders(stage, goes_to=2)

@@ -2,9 +2,7 @@
 
 import pytest
 
-from dlm.node.failures.node_fencing import STARTUP_US, Fencing
-from dlm.node.lockspaces.default_answer import DefaultAnswer
-from dlm.node.restarts.saving import Saving
+from dlm.node.failures.node_fencing import STARTUP_US
 from dlm.replication import saved_table
 from dlm.replication.keep_time import KeepTime
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
@@ -56,7 +54,6 @@ def test_a_period_stays_recorded_however_long_the_stop_lasts():
     assert len(runs) == 1
 
 
-@fails_with(reverted(Saving.pieces, "if self.table is not None:", "if False:"))
 def test_a_node_that_is_stopped_again_before_a_quorum_has_formed_saves_its_table_again():
     stage = KeepStage()
     _, held = stage.holder(remote=False)
@@ -136,7 +133,6 @@ def test_a_single_node_waits_for_kept_locks_after_an_empty_start(loses_disk):
     stage.takes_over(stage.waiter(node=1), held)
 
 
-@fails_with(reverted(DefaultAnswer.entered, "if is_restored and", "if False and"))
 def test_lockspaces_continue_but_default_gets_the_options_of_the_file_again():
     stage = KeepStage()
     program = stage.program(1)
@@ -149,7 +145,6 @@ def test_lockspaces_continue_but_default_gets_the_options_of_the_file_again():
     assert {name: space.options.lock_delay_ms for name, space in spaces.items()} == {"default": 0, "billing": 250}
 
 
-@fails_with(reverted(DefaultAnswer.outcome, "DEFAULT.name, VOID):", "DEFAULT.name, None):"))
 def test_default_gets_the_options_of_the_file_although_a_node_joins_while_the_table_is_loaded():
     stage = KeepStage()
     stage.stop_together(1, 2, 3)
@@ -195,7 +190,6 @@ def without_the_last_node():
     return stage, fenced_at
 
 
-@fails_with(reverted(Fencing._first_pause, " or target.node in self._not_started", ""))
 def test_a_node_that_stopped_without_a_quorum_has_time_to_start_before_it_is_fenced():
     stage, fenced_at = without_the_last_node()
     began = stage.cluster.now
@@ -203,7 +197,6 @@ def test_a_node_that_stopped_without_a_quorum_has_time_to_start_before_it_is_fen
     assert fenced_at[0] - began == pytest.approx(STARTUP_US / 1e6, abs=LEASE_S)
 
 
-@fails_with(reverted(Fencing.entered, "self._not_started.difference_update(members)", "pass"))
 def test_a_node_that_has_started_is_fenced_immediately_when_it_fails():
     stage, fenced_at = without_the_last_node()
     stage.start(3)

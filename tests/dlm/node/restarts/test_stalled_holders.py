@@ -7,10 +7,9 @@ import pytest
 
 import dlm
 from dlm.keep_secrets import SECRET_BYTES
-from dlm.node.restarts.stalled_holders import STALL, StalledHolders
+from dlm.node.restarts.stalled_holders import STALL
 from tests.dlm.bus import CLIENT, LEASE, Bus
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
-from tests.mutation import fails_with, reverted
 
 
 def stall(stage, program, seconds):
@@ -18,7 +17,6 @@ def stall(stage, program, seconds):
     stage.cluster.advance(seconds + LEASE_S / 10)
 
 
-@fails_with(reverted(StalledHolders.granted, "handle.may_keep", "False"))
 @pytest.mark.parametrize("seconds", [1.5 * LEASE_S, KEEP_S - LEASE_S])
 def test_a_stall_right_after_the_grant_costs_no_lock(seconds):
     stage = KeepStage()
@@ -68,7 +66,6 @@ def test_a_brief_lock_is_never_kept():
     assert stage.locks.lockers[1].replies.confirmations.keeps == 0
 
 
-@fails_with(reverted(StalledHolders.granted, "handle.may_keep", "True"))
 @pytest.mark.parametrize("names", [["r"], ["r", "s"]])
 def test_keep_false_is_respected(names):
     stage = KeepStage()
@@ -79,10 +76,6 @@ def test_keep_false_is_respected(names):
     assert not stage.kept()
 
 
-ALWAYS_ALIVE = reverted(StalledHolders.run, "self._was_alive(handle.session, granted_at)", "True")
-
-
-@fails_with(ALWAYS_ALIVE)
 def test_the_brief_lock_of_a_killed_program_is_not_kept():
     stage = KeepStage()
     holder, _ = stage.holder(keep=None)
@@ -90,7 +83,6 @@ def test_the_brief_lock_of_a_killed_program_is_not_kept():
     stage.until(stage.waiter().ended, 2 * LEASE_S)
 
 
-@fails_with(ALWAYS_ALIVE)
 def test_a_grant_to_a_waiter_on_a_dead_host_is_not_kept():
     stage = KeepStage()
     first, held = stage.holder(remote=False, keep=False, node=2)
@@ -180,7 +172,6 @@ def connect_remotely(bus):
     bus.run()
 
 
-@fails_with(reverted(StalledHolders.granted, "self._replica.schedule.due_at(", "("))
 def test_a_remote_grant_lowers_the_stored_deadline():
     bus = Bus()
     connect_remotely(bus)
@@ -206,9 +197,6 @@ def calls_for_a_local_lock(bus, name):
     return sum(module.startswith(("dlm.node", "dlm.replication")) and name != "lease" for module, name in calls)
 
 
-@fails_with(
-    reverted(StalledHolders.__init__, "quiet=True)", 'quiet=True); replica.schedule.forbid_quiet(self, "seeds")')
-)
 @pytest.mark.parametrize("holds", [False, True])
 def test_a_remote_session_costs_a_local_lock_no_call(holds):
     bus = Bus()

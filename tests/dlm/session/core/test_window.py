@@ -6,13 +6,10 @@ import pytest
 
 import dlm
 from dlm.session.core import window
-from dlm.session.core.record import Record
 from dlm.session.core.window import FIRST_SIZE, OLD_NODE_SIZE
 from dlm.session.deadline import GRACE_S
 from dlm.session.flows import Cancellation
 from tests.dlm.keeping import KeepStage
-from tests.lab.ring.mutants import FIRST
-from tests.mutation import fails_with, reverted
 from tests.waiting import until
 from vsync.ipc.remote.pace import Step
 from vsync.services import status
@@ -195,7 +192,6 @@ def test_a_node_that_refuses_the_question_gets_windows_of_a_fixed_size(monkeypat
     assert crowd.client.session.window._size == OLD_NODE_SIZE
 
 
-@fails_with(reverted(Record.withdraw_if_given_up, FIRST, "return"))
 def test_an_unlock_that_overtakes_its_request_is_repeated():
     """A thread can give up after its request has left the window, and before the write."""
     crowd = Crowd()

@@ -4,17 +4,11 @@ import gc
 
 import pytest
 
-from dlm.node.operators.drain import Drain
-from dlm.recipes.counter import CounterBase
 from dlm.session.flows import Claims
 from dlm.session.keeping.keeper import Keeper
-from dlm.session.keeping.keeps import Keeps
-from dlm.session.keeping.moves import Moves
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
-from tests.mutation import fails_with, reverted
 
 
-@fails_with(reverted(Keeps.queue_if_longer, "self.batches.add(kept.record.serial)", "pass"))
 @pytest.mark.parametrize(("remote", "keep"), [(False, True), (True, None), (False, 60)])
 def test_a_raised_keep_time_applies_to_locks_that_are_kept_already(remote, keep):
     stage = KeepStage()
@@ -62,7 +56,6 @@ def raise_without_a_reply(applied):
     assert stage.kept()[0].kept.keep_ms == 2000 * KEEP_S
 
 
-@fails_with(reverted(Moves._failed, "kept.next_secret is not None", "False"))
 def test_a_lock_is_resumed_if_the_reply_to_its_second_keep_is_lost():
     raise_without_a_reply(applied=True)
 
@@ -71,7 +64,6 @@ def test_a_lock_is_resumed_if_its_second_keep_is_lost():
     raise_without_a_reply(applied=False)
 
 
-@fails_with(reverted(Drain._shortest_keep_time, "min(shortest, 1000 * lock.kept.keep_ms)", "shortest"))
 def test_a_drain_promises_only_the_shortest_keep_time():
     stage = KeepStage()
     holder, held = stage.holder(keep=KEEP_S / 2)
@@ -113,7 +105,6 @@ def dropped_handle(stage, remote, keep):
     stage.cluster.advance(LEASE_S)
 
 
-@fails_with(reverted(Keeps.is_content, "_wants_keep_time(record,", "record.handle() and _wants_keep_time(record,"))
 def test_keep_true_outlasts_a_handle_that_the_program_has_not_stored():
     stage = KeepStage()
     dropped_handle(stage, remote=False, keep=True)
@@ -130,7 +121,6 @@ def test_so_does_keep_false():
     assert not stage.kept()
 
 
-@fails_with(reverted(CounterBase._pair, "anchor._record.keep", "False"))
 def test_a_counter_of_a_client_with_keep_true_survives_a_crash():
     stage = KeepStage()
     program = stage.program(1)

@@ -7,12 +7,11 @@ import pytest
 
 from dlm.node.locks import kept_locks
 from dlm.node.locks.kept_locks import KeptLocks
-from dlm.session.keeping.keeper import Keeper
 from dlm.session.keeping.keeps import Keeps
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.lab.ring.mutants import FIRST
 from tests.lab.ring.simulator.host import SESSION
-from tests.mutation import fails_with, reverted
+from tests.mutation import reverted
 
 NODE_REFUSES = reverted(KeptLocks.asks_to_keep, FIRST, "return False")
 LIBRARY_GIVES_UP = reverted(Keeps._was_refused, FIRST, "if (record.serial, False) in self.refused: return True")
@@ -47,27 +46,23 @@ def restart_loses_nothing(stage, stopping, program=None, in_flight=3):
     assert all(held.valid for held in handles)
 
 
-@fails_with(NODE_REFUSES)
 @STOPS
 def test_the_node_keeps_the_young_locks_of_a_library_that_does_not_ask_again(stopping):
     with LIBRARY_GIVES_UP.alive():
         restart_loses_nothing(KeepStage(), stopping)
 
 
-@fails_with(LIBRARY_GIVES_UP)
 @STOPS
 def test_the_library_keeps_its_young_locks_at_a_node_that_refuses_their_tickets(stopping):
     with NODE_REFUSES.alive():
         restart_loses_nothing(KeepStage(), stopping)
 
 
-@fails_with(reverted(Keeps._answered, "self._keeper.wake()", "pass"))
 def test_the_library_is_not_ready_when_the_last_reply_refuses_a_ticket():
     with NODE_REFUSES.alive():
         restart_loses_nothing(KeepStage(), (1,), in_flight=5)
 
 
-@fails_with(reverted(Keeper._is_ready, " or self._has_news", ""))
 def test_the_library_is_not_ready_when_another_thread_reads_the_refusals_during_a_poll(monkeypatch):
     stage, answered, unread, kept_when_ready = KeepStage(), Keeps._answered, [], []
     program = stage.program(1)

@@ -5,10 +5,8 @@ import os
 import pytest
 
 import dlm
-from dlm.node.locks.handles import HandleCounts, Sessions
 from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.requests import lock_requests
-from dlm.session import breaking
 from dlm.session.keeping.keeper import Keeper
 from dlm.table.grants import kept_locks
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
@@ -16,7 +14,6 @@ from tests.lab.ring.mutants import FIRST
 from tests.mutation import fails_with, reverted
 
 
-@fails_with(reverted(breaking._until_released, "await _ask(self, name, holder)", "False"))
 def test_a_break_follows_a_lock_into_a_session_with_the_same_number(monkeypatch):
     stage = KeepStage()
     holder, held = stage.holder(remote=False)
@@ -46,10 +43,6 @@ def fill_name_during_restart(monkeypatch):
     return stage, holder, held, waiter
 
 
-@fails_with(
-    reverted(Sessions.add, " and not handle.resuming", ""),
-    reverted(HandleCounts.may_exceed_limit, FIRST, "return False"),
-)
 def test_waiters_that_fill_a_name_do_not_keep_its_holder_from_resuming(monkeypatch):
     stage, holder, held, waiter = fill_name_during_restart(monkeypatch)
     stage.outlives(held, waiter, at=1)

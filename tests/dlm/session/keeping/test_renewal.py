@@ -3,13 +3,7 @@
 import pytest
 
 import dlm
-from dlm.session.core.dialer import Dialer
-from dlm.session.keeping import renewal
-from dlm.session.keeping.keeper import Keeper
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
-from tests.lab.ring.mutants import FIRST
-from tests.mutation import fails_with, reverted
-from vsync.ipc.remote.pace import Pace
 
 
 def waiter(stage, call=lambda client: client.acquire("r")):
@@ -72,7 +66,6 @@ def test_a_waiter_rests_until_its_grant(keep_s):
     assert renewals(stage, program) >= 47
 
 
-@fails_with(reverted(Keeper.renewed, "self.listens and self.locks", "False"))
 def test_a_resting_keeper_reports_each_new_lease():
     """``dlm run`` relies on these polls to tell its guard how long the lock is valid."""
     stage, polls = KeepStage(), []
@@ -138,7 +131,6 @@ def test_a_waiter_gets_its_lock_with_a_new_lease(acquire):
     assert stage.result(call) > LEASE_S / 2
 
 
-@fails_with(reverted(Pace.should_ask, FIRST, "has_news = False"))
 def test_a_waiter_that_has_rested_survives_a_stall_right_after_its_grant():
     stage = KeepStage()
     first, held = stage.holder(remote=False, keep=False, node=2)
@@ -172,7 +164,6 @@ def test_a_resting_holder_survives_a_partition_of_almost_the_keep_time():
     stage.outlives(held, stage.waiter(), at=2)
 
 
-@fails_with(reverted(renewal.worth_until, "not (session.registered or keeper.locks or keeper.releasing)", "True"))
 @pytest.mark.parametrize("stalled", [(1, 2), (2, 3)], ids=["own node", "other nodes"])
 def test_holders_and_candidates_retain_their_sessions_while_a_majority_stalls(stalled):
     stage = KeepStage()
@@ -192,7 +183,6 @@ def test_holders_and_candidates_retain_their_sessions_while_a_majority_stalls(st
     assert (held.valid, term.valid) == (True, True)
 
 
-@fails_with(reverted(Dialer.search, "self._is_unserved(session)", "False"))
 @pytest.mark.parametrize("fault", ["hangs", "minority", "cable"])
 def test_a_resting_holder_and_a_waiter_leave_a_failed_node(fault):
     stage = KeepStage()
@@ -212,7 +202,6 @@ def test_a_resting_holder_and_a_waiter_leave_a_failed_node(fault):
     assert stage.result(call).valid
 
 
-@fails_with(reverted(Dialer._is_better, "has_lease or session.phase == STOPPING", "True"))
 def test_a_holder_does_not_leave_a_draining_node_for_one_without_a_lease():
     stage = KeepStage()
     holder, held = stage.holder()

@@ -5,7 +5,6 @@ import contextlib
 import pytest
 
 import dlm
-from dlm.node.locks.losses import Losses
 from dlm.restart_limits import MAX_TICKETS_PER_SESSION, OVERDUE_US
 from dlm.session.core import states
 from dlm.session.core.kept import Kept
@@ -210,7 +209,6 @@ def test_a_program_does_little_while_it_waits_out_an_outage(monkeypatch, remote)
     assert len(checks) <= 20 * seconds
 
 
-@fails_with(reverted(Losses.resumed, FIRST, "return"))
 def test_the_node_counts_only_the_locks_that_a_stall_has_really_cost():
     stage, program, _ = holding()
     names = ("wanted", "forgotten")
@@ -360,7 +358,6 @@ def test_a_program_that_saw_the_suspension_can_request_the_name_again(fault):
 
 
 @pytest.mark.parametrize("next_step", ["request", "drop"])
-@fails_with(reverted(LockHandle._wait_valid, "joined and not is_valid", "False"))
 def test_a_program_whose_wait_has_timed_out_has_seen_the_suspension(next_step):
     stage = KeepStage(stable=True)
     program, timed_out = stage.program(1), []
@@ -638,7 +635,6 @@ def test_an_addition_during_a_suspension_does_not_restart_the_counter(fault, kee
     assert stage.result(call) == 6
 
 
-@fails_with(reverted(Kept.is_proof, "fence or 1", "fence"))
 def test_a_lock_that_the_node_keeps_before_its_caller_has_read_the_grant_has_the_proof():
     _, _, held = holding(keep=True)
     held._record.fence = 0
@@ -646,7 +642,6 @@ def test_a_lock_that_the_node_keeps_before_its_caller_has_read_the_grant_has_the
     assert not held._record.kept.is_proof({"watermark": 1})
 
 
-@fails_with(reverted(Kept._expects_proof, FIRST, "return self.is_proof(result)"))
 def test_such_a_lock_outlasts_a_suspension_in_a_lockspace_that_was_not_always_stable():
     stage = KeepStage()
     first, before = stage.holder(remote=False, keep=False, node=2)

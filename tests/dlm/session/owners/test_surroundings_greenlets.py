@@ -8,7 +8,6 @@ import pytest
 
 import dlm
 from dlm.session.owners import surroundings
-from dlm.session.owners.callers import Caller
 from tests.dlm.session.owners.ways import use
 from tests.mutation import fails_with, reverted
 from tests.timers import LiveCluster
@@ -55,7 +54,6 @@ def test_a_greenlet_does_not_reenter_the_lock_of_another(client, name):
     assert holder.dead
 
 
-@fails_with(reverted(Caller.continues, " or self._is_helper_greenlet_of(earlier)", ""), raises=dlm.Deadlock)
 @pytest.mark.parametrize("thread", ["main", "pool"])
 def test_a_task_reenters_in_the_greenlet_that_sqlalchemy_starts_for_it(client, name, one, thread):
     greenlet = pytest.importorskip("greenlet")

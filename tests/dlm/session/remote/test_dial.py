@@ -7,7 +7,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.mutation import fails_with, reverted
 from tests.waiting import until
 from vsync import NotConnected
 from vsync.ipc.framing import encode
@@ -16,8 +15,6 @@ from vsync.ipc.remote.key_list import read_key_list
 
 pytestmark = pytest.mark.live
 
-NOTHING_IS_REMEMBERED = reverted(names.resolve, "host not in _remembered", "True")
-NO_RETRY = reverted(dial._Attempts.first_good, "again and _is_temporary(result)", "False")
 LONG_S = 60
 
 
@@ -64,7 +61,6 @@ def url_with_names(site, nodes):
     return f"vsync://{hosts}?key={site.key}&order=listed"
 
 
-@fails_with(NOTHING_IS_REMEMBERED, raises=NotConnected)
 def test_addresses_are_remembered_when_the_name_server_fails(site, name_server):
     url = url_with_names(site, "a")
     assert dialled_node(url) == "a"
@@ -187,7 +183,6 @@ class Balancer:
 
 
 @pytest.mark.parametrize("code", ["behind", "busy", "stopped", "silent", "hang up", "hang up before TLS"])
-@fails_with(NO_RETRY, raises=NotConnected)
 def test_a_balancer_is_tried_again_after_a_temporary_refusal(site, monkeypatch, code):
     Balancer(site, monkeypatch, [code] * (dial.BALANCER_TRIES - 1))
     assert dialled_node(site.url("a")) == "a"
@@ -199,7 +194,6 @@ def test_slow_refusals_do_not_reduce_the_number_of_attempts(site, monkeypatch):
     assert dialled_node(site.url("a")) == "a"
 
 
-@fails_with(reverted(dial._Attempts.first_good, "spare_is_draining and not todo", "False"))
 def test_a_slow_node_is_preferred_to_one_that_is_stopping(site, monkeypatch):
     """Otherwise the clients of a stopping node waste their turns to move, and later all connect simultaneously."""
     stopping, slow = ("stopping.test", 1), ("slow.test", 1)

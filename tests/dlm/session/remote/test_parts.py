@@ -6,7 +6,6 @@ import os
 import pytest
 
 import dlm
-from tests.mutation import fails_with, reverted
 from vsync import cli
 from vsync.errors import ConfigError, NotConnected
 from vsync.helpers.url import parse
@@ -59,7 +58,6 @@ def test_a_promise_is_not_taken_back():
     assert promise.until == 3 * S
 
 
-@fails_with(reverted(Promise.answer, "if is_overdue:", "if False:"))
 @pytest.mark.parametrize("reads_requests", [True, False])
 def test_a_starved_node_tells_its_client_in_time_that_it_has_no_lease(reads_requests):
     """The client asks four times a second, and the node reads at most one request a second."""

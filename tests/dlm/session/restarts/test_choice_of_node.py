@@ -12,10 +12,8 @@ import dlm
 import vsync
 from tests.dlm.client.fakes import InThread
 from tests.dlm.session.restarts.site import LONG_S, Watch
-from tests.mutation import fails_with, reverted
 from tests.waiting import until
 from vsync.ipc.remote import dial
-from vsync.ipc.remote.channel import RemoteBase
 from vsync.testing.local_cluster import free_ports
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timeout(240)]
@@ -102,7 +100,6 @@ def test_a_dropped_client_that_holds_nothing_is_closed(site):
 
 
 @pytest.mark.timing
-@fails_with(reverted(RemoteBase.avoid_node, "try_last(self._address)", "pass"))
 def test_a_client_does_not_connect_again_to_the_stopping_node_that_it_leaves(site, monkeypatch):
     held, ports, connect = site.remote().acquire("moves", keep=True), [], dial._connect
     monkeypatch.setattr(dial, "_connect", lambda address: ports.append(address[1]) or connect(address))

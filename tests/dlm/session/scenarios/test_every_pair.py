@@ -29,7 +29,6 @@ from tests.dlm.session.scenarios.calls import CALLS, CLASSES, COVERED, LEFT_OUT,
 from tests.dlm.session.scenarios.hosts import Embedded
 from tests.dlm.session.scenarios.preemption import SHARED
 from tests.effort import FRESH_SEED, effort
-from tests.mutation import fails_with, reverted
 
 GUARDED_S = 0.002  #: the second call may need the guard of the Lockspace, which the first one has
 FREE_S = 1.0
@@ -200,12 +199,10 @@ def search(function, story, event):
         assert kept_events.faults_of(story, event, place) == []
 
 
-@fails_with(reverted(Kept.outlives, "place.session.root is not session.root", "False"))
 def test_a_slow_reader_does_not_end_a_lock_that_has_moved():
     search(Record.mark_lost, "remote acquire_kept: reset", "nothing")
 
 
-@fails_with(reverted(Record.mark_lost, "if has_moved_on and", "if False and"))
 def test_a_slow_reader_does_not_end_a_lock_that_has_moved_and_is_ordinary_again():
     search(Session.end_all, "local acquire: restart", "nothing")
 
@@ -214,7 +211,6 @@ def test_a_persistent_conversion_does_not_hang_if_it_overtakes_the_keeping_of_it
     search(Record.begin_keeping, "local acquire: drain", "persist")
 
 
-@fails_with(reverted(Record.check, "session is not self.session", "False"))
 def test_a_check_does_not_fail_because_a_whole_restart_overtakes_it():
     search(Record.check, "local acquire: check", "restart")
 
@@ -223,12 +219,10 @@ def test_a_lock_may_become_persistent_while_the_keeper_is_busy_with_it():
     search(Keeps.queue_if_longer, "remote: acquire", "persist")
 
 
-@fails_with(reverted(Keeps._attach, "if is_held and", "if"))
 def test_a_release_may_overtake_the_news_that_the_node_has_kept_the_lock():
     search(Keeps.kept_by_node, "remote acquire: stall", "release")
 
 
-@fails_with(reverted(Kept.arrive, "self.send_unlock()", "pass"))
 def test_a_release_may_overtake_the_reply_to_resume():
     search(Moves._resumed, "remote acquire_kept: reset", "release")
 

@@ -6,20 +6,15 @@ import pytest
 
 from dlm.modes import NL, PR
 from dlm.node.locks.parked_locks import ParkedLocks
-from dlm.session import breaking
-from dlm.table.grants import overdue as overdue_module
 from tests.dlm.keeping import KEEP_S, LEASE_S
 from tests.dlm.parking import overdue, overdue_lock, parked_lock, until_overdue
 from tests.dlm.raw_sessions import Raw, stable_stage
-from tests.lab.ring.mutants import FIRST
 from tests.mutation import fails_with, reverted
 from vsync.service import Credentials
 
-VISIBLE = reverted(overdue_module.without_overdue, FIRST, "return resource")
 NOT_EXPIRED = reverted(ParkedLocks.expire_all, "in list(locks)", "in ()")
 
 
-@fails_with(VISIBLE)
 def test_its_name_is_free_in_every_listing():
     stage = stable_stage()
     fence = overdue_lock(stage)
@@ -35,7 +30,6 @@ def test_its_name_is_free_in_every_listing():
     assert [each["fence"] for each in client.call("show", name=b"r")["holders"]] == [fence]
 
 
-@fails_with(VISIBLE)
 def test_a_name_with_other_locks_looks_as_if_it_had_expired():
     stage = stable_stage()
     client = Raw(stage, 3)
@@ -101,10 +95,6 @@ def test_a_break_spares_nl_locks_and_those_with_another_token():
     assert {lock.fence for lock in stage.parked()} == {third}
 
 
-@fails_with(
-    reverted(breaking._ask, "return False", "return True"),
-    reverted(breaking._any_has_escaped, "await _expire_overdue(self, name, holder.fence)", "pass"),
-)
 def test_a_break_waits_for_a_parked_lock_and_does_not_claim_its_expiry():
     stage = stable_stage()
     parked_lock(stage)

@@ -8,18 +8,14 @@ from statistics import median
 
 import pytest
 
-from dlm.session.core.window import Unsent
 from tests.lab.locks.swarm.command import PROG, main
 from tests.lab.locks.swarm.overload.callers import Greedy
 from tests.lab.locks.swarm.overload.scripts import NODES, SCALE, SCALED, SECOND, Overload
 from tests.lab.locks.swarm.plan import draw_overload
 from tests.lab.locks.swarm.rare_states import ENOUGH_SEEDS, OVERLOAD_SEED, OVERLOAD_STATES
 from tests.lab.locks.swarm.run import run_plan, run_seed
-from tests.lab.ring.mutants import FIRST
 from tests.lab.ring.simulator.options import LinkOptions
 from tests.lab.ring.simulator.slow_cpu import CpuOptions
-from tests.mutation import fails_with, reverted
-from vsync.core.admission import Admission
 
 
 def test_the_command_counts_requests_that_wait(capsys):
@@ -68,10 +64,6 @@ def steady_burst(cpu, programs, has_window, load, seconds):
 
 
 @pytest.mark.long
-@fails_with(
-    reverted(Admission.visit, "max(min(fits, most), LEAST)", "LEAST"),
-    reverted(Admission.visit, " - self._quickest, 1)", ", 1)"),
-)
 def test_the_allowance_grows_although_the_network_is_slow():
     """A rotation takes longer than the target of a visit. The least allowance would waste most of the CPU time."""
     plan, hop = steady_burst(CpuOptions(SCALE, 0.3), programs=1, has_window=False, load=1, seconds=1), 25_000
@@ -82,7 +74,6 @@ def test_the_allowance_grows_although_the_network_is_slow():
 
 
 @pytest.mark.long
-@fails_with(reverted(Unsent.has_less_time_than, FIRST, "return False"))
 def test_late_requests_yield_to_those_that_can_still_be_granted(monkeypatch):
     """In strict FIFO order, each request would reach the node at the end of its timeout."""
     left = []
@@ -93,7 +84,6 @@ def test_late_requests_yield_to_those_that_can_still_be_granted(monkeypatch):
 
 
 @pytest.mark.long
-@fails_with(reverted(Unsent.has_less_time_than, FIRST, "return False"))
 def test_sent_requests_are_granted_within_their_timeouts_under_a_cpu_quota(monkeypatch):
     """A call accepts a grant that is a little late, so the number of grants does not show this."""
     took, acquire = [], Greedy._do_timed

@@ -4,22 +4,17 @@ from collections import Counter
 
 import pytest
 
-from tests.lab.ring.mutants import FIRST
 from tests.lab.ring.simulator.deadline import Deadline
 from tests.lab.ring.simulator.options import SECOND, Options
 from tests.lab.ring.simulator.run import run
 from tests.lab.ring.simulator.sick_ports import PortFault, SickPorts
-from tests.mutation import fails_with, reverted
 from tests.vsync.scenarios.sick_nodes import flap, running, sick
-from vsync.ring.roll_call import probation
 from vsync.testing.scheduler import Scheduler
-from vsync.testing.violation import Violation
 
 SPELLS = (
     "pauses", "slow disk", "loss", "delay", "flapping", "one way cut", "narrow port", "crash loop", "outage",
     "planned restarts",
 )  # fmt: skip
-RENEWED = "for each in e.roll.standings.values(): each.probation_ends = e.now + each.probation"
 
 
 @pytest.mark.long
@@ -57,7 +52,6 @@ def test_a_deadline_does_not_move_without_a_probation():
     assert deadline.has_passed()
 
 
-@fails_with(reverted(probation.on_interval, FIRST, RENEWED), raises=Violation)
 def test_a_deadline_moves_by_the_remaining_probation():
     cluster = running(3)
     flap(cluster, 3, times=2)

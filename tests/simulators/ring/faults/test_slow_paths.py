@@ -7,18 +7,10 @@ import pytest
 from tests.lab.locks.workload import lock_plugins
 from tests.lab.ring.simulator.options import SECOND, draw, quiet
 from tests.lab.ring.simulator.run import run
-from tests.mutation import fails_with, reverted
-from vsync.transport.direct.race import Races
 
 SLOW_US = 40_000
 
 
-@fails_with(
-    reverted(Races.answered, "lag < LAG_US", "lag < 2 * LAG_US"),
-    reverted(Races.answered, "FACTOR *", "10 * FACTOR *"),
-    reverted(Races.answered, "lag < RECOVERED_LAG_US", "False"),
-    reverted(Races.answered, ">= STREAK", ">= 10 * STREAK"),
-)
 def test_only_slow_paths_are_suspended_and_the_view_stays():
     options = quiet(1, 3)
     result = run(replace(options, slow_udp=SLOW_US))

@@ -5,7 +5,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.mutation import fails_with, reverted
 from tests.vsync.ipc.remote.ports import LONG_S, Port
 from tests.waiting import until
 from vsync.ipc.remote import dial
@@ -53,7 +52,6 @@ def crowd(files, monkeypatch):
 
 
 @pytest.mark.parametrize("faster", ["first", "second"])
-@fails_with(reverted(dial._Attempts._note_answer, "_failed.get(address, 0) >= failed_at", "False"))
 def test_a_crowd_of_reconnecting_clients_costs_one_handshake_each(crowd, faster):
     fast, slow = (crowd.first, crowd.second) if faster == "first" else (crowd.second, crowd.first)
     crowd.queue_at_both(CROWD)

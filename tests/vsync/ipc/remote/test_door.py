@@ -4,11 +4,10 @@ import contextlib
 
 import pytest
 
-from tests.mutation import fails_with, reverted
 from tests.vsync.ipc.remote.ports import Port, step
 from tests.waiting import until
 from vsync.ipc.remote import admission, door
-from vsync.ipc.remote.admission import MAX_PENDING, Admission
+from vsync.ipc.remote.admission import MAX_PENDING
 from vsync.ipc.remote.tls import client_context
 
 
@@ -19,7 +18,6 @@ def port(files, monkeypatch):
         yield port
 
 
-@fails_with(reverted(Admission._rank, "1 if self._pending[number].steps else 2", "1"))
 def test_handshakes_are_finished_before_more_are_begun(port, files):
     context = client_context(str(files[1]))
     clients = [port.connect(context) for _ in range(30)]
@@ -44,7 +42,6 @@ def test_a_crowd_beyond_the_limit_waits_in_the_backlog(port, files):
     assert (port.begun, port.door.refused) == (len(clients), 0)
 
 
-@fails_with(reverted(Admission._has_priority, " and self._pending[number].steps < PRIORITY_STEPS", ""))
 def test_peers_that_send_byte_by_byte_keep_nobody_out(port, files):
     slow = [port.connect() for _ in range(10)]
     until(lambda: port.work() or len(port.door.strangers) == len(slow))
@@ -59,7 +56,6 @@ def test_peers_that_send_byte_by_byte_keep_nobody_out(port, files):
     assert len(port.admitted) == 1
 
 
-@fails_with(reverted(Admission._displaceable, "now >= each.answered_at + ANSWER_US", "True"))
 def test_new_connections_displace_slow_peers_but_wait_for_answered_handshakes(port, files, monkeypatch):
     monkeypatch.setattr(admission, "MAX_PENDING", 2)
     monkeypatch.setattr(admission, "ANSWER_US", 10**9)

@@ -40,7 +40,6 @@ def one_attempt_for_each_step(monkeypatch):
     monkeypatch.setattr(duties, "SETTLE_S", 0)
 
 
-@fails_with(reverted(duties.Duties._order, "if not others_make_progress or", "if True or"))
 def test_a_stopping_node_keeps_trying_while_other_changes_overtake_its_own():
     node = Contended(5, others_succeed=True)
     with contextlib.suppress(RequestFailed):

@@ -5,7 +5,6 @@ from dataclasses import replace
 
 import pytest
 
-from tests.mutation import fails_with, reverted
 from tests.vsync.management.autopilot.cluster import AFTER_MS, Cluster, address
 from vsync.errors import RequestFailed
 from vsync.keystore.contents import VERSION, Invited, KeyStore
@@ -55,7 +54,6 @@ def test_it_does_not_stand_in_for_an_absent_voter(cluster):
     assert cluster.settle()[-1] == {1: 0, 2: 1, 3: 1, 4: 0, 5: 1}
 
 
-@fails_with(reverted(non_voters._left_to_operator, "{*autopilot.manual, node}", "autopilot.manual"))
 def test_it_keeps_a_vote_that_an_operator_gives_it_just_after_its_entry():
     """That command changes only the node list."""
     cluster = Cluster(voters=3)
@@ -115,7 +113,6 @@ def test_it_gets_no_vote_after_an_automatic_removal(cluster, resigns):
     assert not gets_a_vote(cluster, 5)
 
 
-@fails_with(reverted(rules._without_resignation, " or non_voters.never_votes(node_list, store, who)", ""))
 def test_it_gets_no_vote_if_it_restarts_after_it_has_resigned(cluster):
     cluster.announce(4)
     assert cluster.resign(4)

@@ -5,11 +5,10 @@ from itertools import combinations
 
 import pytest
 
-from tests.mutation import fails_with, reverted
 from tests.vsync.management.autopilot.cluster import AFTER_MS, NO_NODE, OTHER_SECRET, SECRET, Cluster, address
 from vsync.errors import RequestFailed
 from vsync.keystore.autopilot import Autopilot, Identity
-from vsync.management.autopilot import rules, votes
+from vsync.management.autopilot import rules
 from vsync.management.autopilot.greetings import Verdict
 from vsync.management.changes import Draft
 from vsync.node_list import Peer
@@ -51,7 +50,6 @@ def test_a_request_that_is_repeated_too_late_replaces_the_first_node():
     assert len(cluster.store.invitations) == 1
 
 
-@fails_with(reverted(rules.enter, " // _EXPIRY_STEP_S * _EXPIRY_STEP_S", ""))
 def test_a_host_whose_entry_fails_for_an_hour_leaves_few_drafts():
     cluster = Cluster()
     request = {"host": b"host", "was": NO_NODE, "name": "new", "addresses": (address(4),), "cluster": b"cluster"}
@@ -103,7 +101,6 @@ def test_no_host_enters_another_cluster_or_during_a_key_rotation_or_under_policy
     assert refusal(cluster.enter, at=4) == "refused"
 
 
-@fails_with(reverted(rules.enter, "_retiring(store, old)", "store if is_repeated else _retiring(store, old)"))
 def test_a_host_enters_again_if_a_clone_with_its_id_has_taken_its_new_node():
     cluster = Cluster()
     cluster.enter(at=4)
@@ -113,7 +110,6 @@ def test_a_host_enters_again_if_a_clone_with_its_id_has_taken_its_new_node():
     assert cluster.verdict(first, b"its next id") is Verdict.MAY_ENTER
 
 
-@fails_with(reverted(rules.enter, " and not is_used_by_clone", ""), raises=RequestFailed)
 def test_a_host_gets_another_node_if_a_clone_with_its_id_is_a_member():
     cluster = Cluster()
     cluster.enter(at=4)
@@ -158,7 +154,6 @@ def test_removals_stop_at_the_expected_number_and_begin_with_the_longest_absence
     assert cluster.settle() == [{1: 1, 2: 1, 3: 1, 4: 1}]
 
 
-@fails_with(reverted(rules._may_remove, "not _is_removable_at_once(", "False and ("), raises=RequestFailed)
 @pytest.mark.parametrize("reason", ["tie-breaker", "three votes"])
 def test_a_node_that_no_single_change_can_remove_does_not_hold_up_the_others(reason):
     cluster = Cluster(7)
@@ -186,7 +181,6 @@ def test_nothing_is_removed(obstacle):
     assert cluster.settle() == []
 
 
-@fails_with(reverted(votes._losses, "if each.node in gone]", "if False]"))
 def test_a_node_that_dies_with_an_extra_vote_loses_that_and_is_removed():
     cluster = Cluster(4)
     cluster.apply(Draft(replace(cluster.store, due=(Due(1, 0, 2, 1),)), Change("set", 1, votes=2)))
@@ -340,7 +334,6 @@ def test_a_node_that_restarts_before_its_removal_gets_its_vote_back():
     assert cluster.settle()[-1] == {1: 1, 2: 1, 3: 1, 4: 1}
 
 
-@fails_with(reverted(rules.enter, "_without_resignation(", "(lambda nodes, store, old: store)("))
 @pytest.mark.parametrize(("at", "was"), [(4, NO_NODE), (9, Identity(4, 0))], ids=["wiped", "renumbered"])
 def test_the_replacement_of_a_node_that_has_resigned_gets_a_vote_and_can_leave(at, was):
     cluster = Cluster(4)

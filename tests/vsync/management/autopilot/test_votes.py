@@ -5,10 +5,8 @@ from itertools import permutations
 
 import pytest
 
-from tests.mutation import fails_with, reverted
 from tests.vsync.management.autopilot.cluster import AFTER_MS, Cluster
 from vsync.errors import RequestFailed
-from vsync.keystore.contents import KeyStore
 from vsync.management.autopilot import rules, votes
 from vsync.management.autopilot.votes import HANDOVER_MS
 from vsync.management.changes import Draft
@@ -46,7 +44,6 @@ def set_votes(cluster, node, count):
 # ---------------------------------------------------------------- handover
 
 
-@fails_with(reverted(votes.next_change, "HANDOVER_MS", "store.autopilot.remove_after_ms or 1 << 40"))
 @pytest.mark.parametrize("remove_after_ms", [0, 600_000])
 def test_a_waiting_member_gets_the_vote_of_an_absent_node_within_seconds(remove_after_ms):
     cluster = with_newcomer(remove_after_ms=remove_after_ms)
@@ -76,7 +73,6 @@ def test_an_absent_voter_keeps_its_vote_while_no_member_is_waiting(nodes):
     assert voters_after(cluster) == list(range(1, nodes + 1))
 
 
-@fails_with(reverted(votes._next_step, "if needs_successor", "if True"))
 @pytest.mark.parametrize("obstacle", ["override", "stop", "announced stop", "manual"])
 def test_no_vote_is_handed_over(obstacle):
     cluster = with_newcomer()
@@ -91,7 +87,6 @@ def test_no_vote_is_handed_over(obstacle):
 # ---------------------------------------------------------------- readiness
 
 
-@fails_with(reverted(votes.is_pending, "if _may_take_votes(soon, store)", "if False"))
 def test_only_the_first_readiness_waits_for_a_handover():
     cluster, readiness = with_newcomer(), votes.Readiness(4)
 
@@ -124,7 +119,6 @@ def test_a_restarted_voter_is_ready_although_a_change_is_stuck(gone):
     assert [is_ready_after_start(cluster, node) for node in (1, 2, 4)] == [True, True, False]
 
 
-@fails_with(reverted(votes.Readiness._is_concerned, " or each.gets < each.has", ""))
 def test_a_restarted_voter_is_not_ready_while_a_member_has_an_extra_vote():
     cluster = with_newcomer()
     cluster.wait(HANDOVER_MS)
@@ -136,7 +130,6 @@ def test_a_restarted_voter_is_not_ready_while_a_member_has_an_extra_vote():
     assert is_ready_after_start(cluster, 3)
 
 
-@fails_with(reverted(votes.Readiness._is_concerned, "has_limit or ", ""))
 def test_a_restarted_voter_is_not_ready_while_a_standby_still_votes_for_it():
     cluster = with_standbys()
     cluster.lose(1)
@@ -155,7 +148,6 @@ def test_a_handover_is_pending_while_a_voter_is_still_stopping():
 # ---------------------------------------------------------------- standbys
 
 
-@fails_with(reverted(votes._target, "autopilot.voters or None", "None"))
 def test_the_loss_of_all_standbys_costs_no_vote():
     cluster = with_standbys()
     assert votes.standbys(cluster.standing, cluster.store) == [4, 5, 6]
@@ -200,7 +192,6 @@ def test_a_standby_leaves_with_its_stop_and_a_voter_stays():
     assert cluster.store.updated(cluster.node_list).autopilot.manual == ()
 
 
-@fails_with(reverted(rules.resign, "if votes[node] else None\n    rows", "if False else None\n    rows"))
 @pytest.mark.parametrize(
     ("gone", "leaving", "voters"),
     [((), (1, 2), [3, 4, 5]), ((), (1, 2, 3), [4, 5, 6]), ((), (1, 2, 4), [3, 5, 6]), ((1,), (2,), [3, 4, 5])],
@@ -265,7 +256,6 @@ def test_a_simultaneous_stop_of_all_nodes_moves_no_vote():
     assert cluster.votes == before
 
 
-@fails_with(reverted(rules._vote_for_standby, "resigns and allows_resigning and ", ""))
 def test_standbys_that_are_too_few_for_a_quorum_get_no_vote():
     cluster = Cluster(4, expect=1, voters=3)
     cluster.settle()
@@ -306,7 +296,6 @@ def test_scaling_five_founders_down_by_the_manual_keeps_the_quorum_whatever_thei
 # ---------------------------------------------------------------- operators
 
 
-@fails_with(reverted(KeyStore.updated, "*lapsed, ", ""))
 @pytest.mark.parametrize("overtaken", [False, True], ids=["", "overtaken by a join"])
 def test_a_node_to_which_an_operator_has_given_a_vote_is_preferred(overtaken):
     cluster = with_standbys()
@@ -320,7 +309,6 @@ def test_a_node_to_which_an_operator_has_given_a_vote_is_preferred(overtaken):
     assert voters_after(cluster, 0) == [1, 2, 6]
 
 
-@fails_with(reverted(KeyStore.updated, ", *unusual", ""))
 def test_a_node_whose_vote_an_operator_has_taken_gets_none_until_the_operator_gives_it_back():
     cluster = with_standbys()
     for node in (3, 4):

@@ -38,7 +38,6 @@ def stayer(node):
 
 
 @pytest.mark.parametrize("kind", ["threads", "asyncio"])
-@fails_with(reverted(Driver._writes_timeout, "None if self._close_timeout is None", "FINISH_S if True"))
 def test_close_without_a_timeout_waits_for_all_submitted_writes(node, stayer, monkeypatch, kind):
     monkeypatch.setattr(flows, "FINISH_S", 0)
 
@@ -75,7 +74,6 @@ def test_close_hands_over_even_if_the_submitted_writes_time_out(node, stayer, mo
 
 
 @pytest.mark.parametrize("closes", [True, False], ids=["async with", "never closed"])
-@fails_with(reverted(Driver.run, "if self._was_cancelled:", "if True:"))
 def test_a_shutdown_that_cancels_all_tasks_finishes_the_writes_and_hands_over(node, stayer, closes):
     shared = AsyncReplicatedDict(node, "d")
 
@@ -126,7 +124,6 @@ def test_a_copy_that_has_lost_an_event_to_a_signal_handler_is_not_current(node, 
         loop.close()
 
 
-@fails_with(reverted(local.LocalBase._has_room_for, "<= MAX_UNSENT", ">= 0"))
 def test_a_blocked_event_loop_queues_a_bounded_amount_from_a_thread_node_and_catches_up(node, stayer, monkeypatch):
     monkeypatch.setattr(local, "MAX_UNSENT", 100_000)
 

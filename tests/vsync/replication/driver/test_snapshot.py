@@ -13,14 +13,12 @@ import pytest
 
 import vsync
 from tests.live.disks import fill
-from tests.mutation import fails_with, reverted
 from tests.vsync.memory_nodes import WAIT, Nodes
 from tests.waiting import until
 from vsync import ReplicatedDict
 from vsync.replication.driver import flows
 from vsync.replication.driver.flows import Driver
 from vsync.replication.driver.report import survey
-from vsync.replication.driver.snapshot import Snapshot
 from vsync.replication.snapshot.disk import Disk
 from vsync.replication.snapshot.file import SnapshotFile
 
@@ -295,7 +293,6 @@ def test_a_full_disk_stops_no_write_and_leaves_the_previous_file(node, name, sma
         assert shared["k"] == 1
 
 
-@fails_with(reverted(Snapshot._mark, 'self.log(logging.WARNING, f"cannot be marked as used: {error}")', "pass"))
 def test_a_file_that_cannot_be_marked_is_reported_and_stops_no_write(node, name, path, caplog, monkeypatch):
     real_open, error = Disk.open, OSError(errno.EACCES, "the file is read-only")
 

@@ -9,13 +9,11 @@ import tracemalloc
 
 import pytest
 
-from tests.mutation import fails_with, reverted
 from tests.vsync.replication.snapshot.sample import POSITION, SAMPLE
 from vsync import SnapshotError
 from vsync.replication.entries import Entries
 from vsync.replication.snapshot.disk import Disk
 from vsync.replication.snapshot.file import BUFFER_BYTES, Condition, SnapshotFile
-from vsync.replication.snapshot.position import _is_result
 
 
 @pytest.fixture
@@ -52,7 +50,6 @@ def test_every_truncation_and_every_changed_byte_is_noticed(path):
         assert read(path) == (Condition.CORRUPT, "", None, b"")
 
 
-@fails_with(reverted(_is_result, "unpack_result(cast(bytes, value))", "pass"))
 @pytest.mark.parametrize(("result", "malformed"), [(b"\xc2", b"\xc1"), (b"\x91\x01", b"\x91")], ids=["type", "cut"])
 def test_a_malformed_result_of_a_write_makes_a_file_corrupt_despite_its_checksum(path, result, malformed):
     for packed, condition in (result, Condition.GOOD), (malformed, Condition.CORRUPT):

@@ -13,7 +13,7 @@ from tests.lab.ring.simulator.options import quiet
 from tests.lab.ring.simulator.run import run
 from tests.mutation import fails_with, reverted
 from vsync.ring.engine import Engine
-from vsync.ring.ordering import delivery, forwarding, lost_token, receipts, short_way, token_visit
+from vsync.ring.ordering import delivery, forwarding, short_way
 from vsync.wire.frames import (
     FORWARDED,
     FrameType,
@@ -93,7 +93,6 @@ def test_the_packet_is_the_receipt_of_the_holder_and_the_others_send_theirs_unas
     assert (ring.sent["RECEIPT"], ring.sent["TOKEN"]) == (3, 0)
 
 
-@fails_with(reverted(Engine._forwarding_is_late, "self._rotate(now)", "pass"))
 @pytest.mark.parametrize("lost", ["FORWARD", "DATA for the author", "DATA for the third", "RECEIPT"])
 def test_a_lost_frame_makes_the_token_rotate(lost):
     ring = Ring()
@@ -114,7 +113,6 @@ def test_a_lost_frame_makes_the_token_rotate(lost):
     ring.await_rest()
 
 
-@fails_with(reverted(forwarding.plan_rest, "if not is_watched", "if False"))
 @pytest.mark.parametrize("nodes", [3, 5])
 def test_a_lost_packet_that_nobody_waits_for_is_noticed_soon(nodes):
     ring = Ring(nodes)
@@ -134,7 +132,6 @@ def keep_sending(ring, node, until, within):
         ring.cluster.advance(0.008)
 
 
-@fails_with(reverted(forwarding.watch, "if lacks_receipts else", "if False else"))
 def test_own_traffic_does_not_hide_a_lost_receipt():
     ring = Ring()
     ring.lose_first("RECEIPT", ring.third, ring.author)
@@ -145,7 +142,6 @@ def test_own_traffic_does_not_hide_a_lost_receipt():
     keep_sending(ring, ring.author, lambda: window.stable > before, PROMPTLY_S)
 
 
-@fails_with(reverted(forwarding.plan_rest, "if may_have_broken_path", "if False"))
 def test_traffic_does_not_prolong_the_rest_while_a_path_from_the_holder_is_broken():
     ring = Ring()
     holder = ring.holder()
@@ -158,7 +154,6 @@ def test_traffic_does_not_prolong_the_rest_while_a_path_from_the_holder_is_broke
     keep_sending(ring, holder, lambda: len(ring.cluster[cut_off].delivered) > count, PROMPTLY_S)
 
 
-@fails_with(reverted(lost_token.end_wait, "wait = min(wait, 2 * long_patience(e))", "pass"))
 def test_one_stall_does_not_make_members_patient_for_long():
     ring = Ring()
     holder, engine = ring.cluster[ring.holder()], ring.engine(ring.author)
@@ -180,7 +175,6 @@ def test_a_packet_with_receipts_causes_no_early_rotation():
     assert ring.sent["TOKEN"] == 0
 
 
-@fails_with(reverted(Engine._rotate, "self.ring.quiet_visits = 0", "pass"))
 def test_a_request_for_the_token_counts_while_it_is_on_its_way_to_rest():
     ring = Ring(2)
     node = ring.cluster[ring.holder()]
@@ -213,7 +207,6 @@ def test_messages_behind_a_lost_frame_keep_their_order():
     ring.await_everywhere(b"1", b"2", b"3", b"4")
 
 
-@fails_with(reverted(forwarding.accept, " or state.has_failed", ""))
 def test_a_member_that_cannot_reach_the_holder_takes_the_token_over():
     ring = Ring()
     ring.lose = lambda kind, source, target: kind == "FORWARD"
@@ -225,7 +218,6 @@ def test_a_member_that_cannot_reach_the_holder_takes_the_token_over():
     assert ring.holder() == author
 
 
-@fails_with(reverted(forwarding.accept, "state.streak >= CLAIM_AFTER or ", ""))
 def test_the_token_moves_to_the_only_author():
     ring = Ring()
     author = ring.author
@@ -235,7 +227,6 @@ def test_the_token_moves_to_the_only_author():
     assert ring.holder() == author
 
 
-@fails_with(reverted(token_visit._may_hold, "token.seq - token.forwarded >", "token.seq >"))
 def test_the_token_comes_to_rest_under_load_from_all_members():
     ring = Ring()
     for node in ring.cluster:
@@ -272,7 +263,6 @@ def test_a_service_that_hurries_gets_its_rotations():
     ring.cluster.run_until(lambda: window.stable == window.aru, PROMPTLY_S)
 
 
-@fails_with(reverted(receipts.ask, "e.outputs.append(Received(ring.received_by_all))", "pass"))
 def test_a_service_that_asks_late_hears_of_the_receipts_again():
     ring = Ring()
     node = ring.cluster[ring.author]

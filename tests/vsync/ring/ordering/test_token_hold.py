@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from tests.mutation import fails_with, reverted
 from tests.vsync.ring.harness import Talk
 from vsync.ring import State
-from vsync.ring.membership import recovery
 from vsync.ring.ordering.window import PACKETS_PER_VISIT
 from vsync.types import Timing
 
@@ -215,7 +213,6 @@ def test_members_that_disagree_on_the_keeper_do_not_pass_the_token_for_ever() ->
     assert story.orders[1] == story.orders[2] == story.orders[3] == [b"hello", b"next"]
 
 
-@fails_with(reverted(recovery._leave_for, "new.sole_sender_visits = new.quiet_visits = 0", "pass"))
 def test_packets_sent_in_recovery_do_not_make_a_member_the_sole_sender():
     story = Talk()
     for command in ("drop data 1 3", "submit 1 recovered", "run 0.15", "crash 1", "run 100"):

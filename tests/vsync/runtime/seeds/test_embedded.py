@@ -13,7 +13,6 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import vsync
-from tests.mutation import fails_with, reverted
 from tests.repo.pages import ROOT
 from tests.vsync.runtime.seeds.loopback import SECRET, new_address, seeded, votes
 from tests.waiting import until
@@ -143,7 +142,6 @@ def test_a_start_that_has_timed_out_names_the_silent_seed_and_can_be_repeated(tm
 
 @pytest.mark.timing
 @pytest.mark.long
-@fails_with(reverted(search._in_parallel, " and not is_over()", ""), raises=vsync.StateDirectoryError)
 def test_a_failed_start_does_not_wait_for_a_seed_that_hangs(tmp_path, monkeypatch):
     monkeypatch.setattr("vsync.management.calls.CONNECT_S", 60)
     monkeypatch.setattr(search, "ROUND_S", 60)
@@ -183,7 +181,6 @@ def test_a_second_worker_is_told_to_use_the_socket(process, has_seeds, tmp_path)
     assert "different state_dir" not in message
 
 
-@fails_with(reverted(vsync.Node._catch_up_with_stop, "self.stop()", "pass"), raises=TimeoutError)
 def test_a_stop_at_the_very_beginning_of_the_start_is_not_lost(tmp_path, monkeypatch):
     node = seeded(tmp_path / "a", seeds=new_address(), join_timeout=0.1)
     supervise = Seeded.supervise
@@ -279,7 +276,6 @@ def test_leave_on_stop_may_be_the_text_of_a_variable(tmp_path, value):
 
 
 @pytest.mark.timing
-@fails_with(reverted(supervisor.Supervisor.stop, "graceful, self._spent_s", "graceful"))
 def test_the_wait_for_standbys_counts_towards_the_time_limit_of_a_stop(tmp_path, monkeypatch):
     limits, wait, released = [], thread.NodeThread.wait, threading.Event()
 

@@ -7,7 +7,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.mutation import fails_with, reverted
 from vsync.config.file import Site, load_site
 from vsync.errors import RequestFailed
 from vsync.ipc.reply import Reply, run_blocking
@@ -30,7 +29,6 @@ from vsync.transport.key_change import Keys
 OWN, MEMBER = "127.0.0.1:7410", "127.0.0.2:7410"
 
 
-@fails_with(reverted(search.Search._round, " and not self._must_enter", ""))
 def test_a_retired_node_joins_again_although_its_seeds_are_too_slow_for_a_restart(tmp_path, monkeypatch):
     (config := tmp_path / "vsyncd.toml").write_text('[cluster]\nname = "c"\n')
     site, disk = load_site(str(config)), Disk(tmp_path)

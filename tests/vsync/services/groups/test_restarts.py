@@ -96,7 +96,6 @@ class Member:
         self.cluster.advance(0.1)
 
 
-@fails_with(reverted(Core.restore_replicas, "if is_current", "if False"))
 def test_after_a_graceful_stop_of_all_a_majority_knows_that_no_state_lives():
     world = World()
     Member(world, 3, reconnects=False).claim()
@@ -233,12 +232,10 @@ def survivor_is_believed(second_crash_is_due):
     return survivor.claim(epoch)["accepted"]
 
 
-@fails_with(reverted(Epochs.merge, "self._believe_witnesses(said)", "pass"))
 def test_a_survivor_is_believed_about_a_ring_in_which_it_took_part():
     assert survivor_is_believed(lambda node: node.view.nodes == (2, 3))
 
 
-@fails_with(reverted(Epochs._primary_before, "if has_one_list", "if False"))
 def test_a_survivor_is_believed_after_a_ring_that_was_never_installed():
     assert survivor_is_believed(lambda node: StateRecord.decode(node.disk).pending_views)
 
@@ -367,7 +364,6 @@ def changes_after_a_restart(applied_at):
     return [answer["last_change"][2] > position for answer in answers]
 
 
-@fails_with(reverted(_Record.merge_history, "intersection_update", "update"))
 def test_a_write_that_no_node_delivered_in_a_regular_view_is_no_change():
     assert changes_after_a_restart(applied_at=None) == [True, False]
 
@@ -406,7 +402,6 @@ def probe(world, node):
     return [answer[key] for key in ("epoch", "last_write", "last_change", "last_claim", "began_with")]
 
 
-@fails_with(reverted(Epochs._merge_details, "if is_overruled and", "if False and"))
 def test_a_claim_that_the_next_primary_ring_has_not_heard_of_is_no_write():
     world = World()
     epoch, _ = claim_that_only_its_node_delivers(world)

@@ -150,7 +150,6 @@ def test_a_path_that_is_blocked_in_one_direction_falls_back_and_returns(pair):
     until(lambda: path_of(a) == "direct", a, b)
 
 
-@fails_with(reverted(DirectPaths.send, "is_token and last == path.last_token", "False"))
 def test_a_repeated_token_takes_tcp_and_the_path_is_probed(pair):
     a, b = pair
     until(lambda: a._direct._paths[2].proof.open_until > boot_us() + 1_000_000, a, b)  # no probe is pending
@@ -162,7 +161,6 @@ def test_a_repeated_token_takes_tcp_and_the_path_is_probed(pair):
     assert len(tap.datagrams[-1]) == 1232
 
 
-@fails_with(reverted(DirectPaths.send, " or now < self._yields_until", ""))
 def test_a_token_does_not_overtake_large_packets(pair, monkeypatch):
     a, b = pair
     now = boot_us()

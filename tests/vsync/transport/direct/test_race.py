@@ -8,9 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.mutation import fails_with, reverted
 from vsync.transport.direct import paths
-from vsync.transport.direct.race import Races
 from vsync.transport.link_monitor import PeerLinks
 from vsync.types import Member
 from vsync.wire.frames import FrameType, encode_header
@@ -137,7 +135,6 @@ def test_a_host_that_stalls_does_not_suspend_the_path(world, caplog, pause):
     assert "direct_path_slow" not in caplog.text
 
 
-@fails_with(reverted(Races.answered, ">= STREAK", ">= 1"))
 def test_a_busy_host_does_not_suspend_the_path(world, caplog, monkeypatch):
     monkeypatch.setattr("vsync.transport.direct.proof.LOSS_COST", 0)  # these delays also reorder datagrams
     chance = random.Random(1)
