@@ -79,12 +79,12 @@ class NodeList:
 
     @property
     def has_new_format(self) -> bool:
-        """True if it needs state record 7, because of a keep time or a key store."""
+        """True if it has a keep time or a key store."""
         return bool(self.key_store) or any(each and each.timing.keep for each in (self.settings, self.files))
 
     @property
     def has_answer(self) -> bool:
-        """True if it needs state record 8, because of the setting ``locks.answer``."""
+        """True if it has the setting ``locks.answer``."""
         return any(each and each.is_stable for each in (self.settings, self.files))
 
     @property

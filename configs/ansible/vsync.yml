@@ -20,8 +20,6 @@
   serial: "{{ vsync_serial | default('100%') }}"
   environment: &environment
     PATH: /usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin  # sudo may omit /usr/local/bin
-    # Not an option, because hosts that still have release 0.4.0 would refuse it.
-    VSYNC_VOTERS: "{{ vsync_voters | default(0) }}"
   vars: &variables
     # The seeds are the whole group, even with --limit, so that some of its hosts cannot found a second cluster.
     vsync_seeds: >-
@@ -35,6 +33,7 @@
       - --secret-file=/etc/vsync/join.secret
       - --seeds={{ vsync_seeds.split() | join(',') }}
       - --expect={{ vsync_expect | default(3) }}
+      - --voters={{ vsync_voters | default(0) }}
   tasks:
     - name: Check that there is a join secret  # the next task hides its errors
       ansible.builtin.assert:
@@ -52,7 +51,7 @@
       no_log: true
       diff: false
 
-    # Release 0.4.0 left no marker, so its file is the only sign that a host with an empty disk has been a node.
+    # Without a marker, that file is the only sign that a host with an empty disk has been a node.
     - name: Keep the history of a configuration that vsync has written
       ansible.builtin.shell:
         cmd: "! grep -qs '^# The cluster manages its nodes' /etc/vsync/vsyncd.toml || touch /etc/vsync/vsyncd.toml.used"

@@ -27,12 +27,11 @@ from zlib import crc32
 
 import msgpack
 
-from dlm.replication.present_rules import RULES_ASIDE
+from dlm.replication.old_recordings import OLDEST, ReplayedTable
 from dlm.replication.surviving_state import HeldMessage, StateSummary, primary_view
 from dlm.table.messages import TAG, Message
 from dlm.table.names.history import Event
 from dlm.table.snapshot import Damage
-from dlm.table.table import Table
 from vsync.errors import RecordingError
 from vsync.helpers.shapes import fits, unpacked
 from vsync.node_list import NodeList
@@ -41,9 +40,7 @@ from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
 
 MAGIC = b"dlmrec"
 VERSION = 4
-OLDEST = 3  #: its views do not say which members know the present rules, as none does
 LONGEST = 1 << 26  #: bytes of one record
-OBSERVER = 0  #: no node has this number: the replayed table is of a node without private names
 
 Row = Sequence[Any]
 
@@ -63,9 +60,8 @@ def _view_from(ring: Row, members: Iterable[Row], memberships: Iterable[Row]) ->
     present = tuple(Member(*member) for member in members)
     incarnation = {member.node: member for member in present}
     entries = {}
-    for node, admitted, split, *knows_rules in memberships:
-        said = {RULES_ASIDE: b""} if any(knows_rules) else {}
-        said[TAG] = StateSummary(admitted=RingId(*admitted), split=split).encode()
+    for node, admitted, split, *_ in memberships:
+        said = {TAG: StateSummary(admitted=RingId(*admitted), split=split).encode()}
         entries[node] = Entry(incarnation[node], NO_RING, 1, said)
     return View(RingId(*ring), present, (), (), QuorumResult(True), False, "recorded", entries, NO_RING)
 
@@ -147,7 +143,7 @@ class Replay:
         snapshot = b"".join(row[1] for row in rows[1:size])
         self._rows = rows[size:]
         try:
-            self.table = Table.decode(OBSERVER, snapshot, self.head["now"])
+            self.table = ReplayedTable(snapshot, self.head["now"])
         except Damage as damage:
             text = f"{where}: the initial table is corrupt ({damage}), so nothing can be replayed"
             raise RecordingError(text) from damage
@@ -184,6 +180,7 @@ class Replay:
                 view = _view_from(ring, members, memberships)
                 view = _with_word(view, *word) if word else view
                 held = list(map(_message_from, before)), list(map(_message_from, behind))
+                table.expect_view(memberships)
                 primary_view(table, view, frozenset(continuing), *held)
                 self._sound()
             case "mark":

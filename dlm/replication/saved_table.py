@@ -27,8 +27,7 @@ FORMAT = 1  #: of the header. It must rise with the format of the snapshot, whic
 
 _HEADER = struct.Struct(">HQQQQ")  # format, ring number, ring representative, position, rest of the wait
 _READ_BYTES = 1 << 16
-#: Release 0.4.0 reads this as the start of a string that is never completed, and so ignores it. A snapshot ends
-#: with a hash, so no lock name or value can imitate it.
+#: A snapshot ends with a hash, so no lock name or value can imitate this.
 _GOODBYE = b"\xc4\xffgoodbye\n"
 
 

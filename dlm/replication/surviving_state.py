@@ -14,7 +14,6 @@ from functools import lru_cache
 
 import msgpack
 
-from dlm.replication.present_rules import all_know_rules
 from dlm.replication.provisional import may_yield, newest_table_view
 from dlm.replication.saved_goodbyes import goodbyes_in
 from dlm.replication.saved_table import newest_saved
@@ -257,7 +256,7 @@ def _enter(
     done.before = len(done.applied)
     # 2
     former_ring = table.ring
-    table.begin_epoch(view.id, all_know_rules(view))
+    table.begin_epoch(view.id)
     if not _follows_all_primary_views(view):
         table.spaces.raise_watermarks(table.highest_token)
     # 3
@@ -304,7 +303,7 @@ def empty_view(me: int, view: View) -> Table:
     every = [summary for _, summary in summaries_of(view).values()]
     for lowest in every[:1]:
         table.spaces.set_options(table.spaces.by_name["default"], lowest.options)
-    table.begin_epoch(view.id, all_know_rules(view))
+    table.begin_epoch(view.id)
     admit_members(table, view, [])
     absent = _absent_nodes(view) | {
         n for n, (_, summary) in summaries_of(view).items() if summary.complete and is_guest(view.entries, n)

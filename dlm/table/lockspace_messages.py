@@ -65,7 +65,7 @@ def on_release_in_view(table: TableState, sender: Membership, body: tuple[Any, .
 
 
 def _is_in_view(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> bool:
-    """True if the message names the present view. Else it is void: an older node may have joined since."""
+    """True if the message names the present view. Else it is void: the members may have changed since."""
     name, session, ticket, _, view_seq, view_rep = body
     if (view_seq, view_rep) != table.ring:
         out.append(LockspaceReply(sender.node, session, ticket, name, VOID))

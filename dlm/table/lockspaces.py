@@ -106,7 +106,7 @@ class Space:
         """Return the replicated part as a msgpack-able tuple."""
         release = None if self.release is None else tuple(self.release)
         if release is not None and not release[-1]:
-            release = release[:-1]  # the last release also omits a false ``in_view``
+            release = release[:-1]  # the format omits a false ``in_view``
         made = self.name, self.uid, self.gid, self.permissions, self.value_limit, self.created
         return *made, tuple(self.options), release
 

@@ -24,7 +24,7 @@ DEMOTE_AFTER = 8
 VACANT_KEPT = 1024
 
 #: Fencing tokens that are reserved for a master at once, at most. Every member counts them, so with another value a
-#: token would be given twice, or fall. In a recorded view with a node of wire version 3 all blocks have this size.
+#: token would be given twice, or fall.
 FENCE_BLOCK = 4096
 
 #: The block of a name that becomes private. Most names are locked once or twice, and a view has 2^31 tokens.

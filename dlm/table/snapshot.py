@@ -10,8 +10,8 @@ the stream, piece by piece. It encodes again what it has built: if the sums are 
 was sent.
 
 A copy may have *notes*: what its node knows beyond the replicated state. They are extra fields at the end of a row,
-and are not part of the sum, so release 0.4.0 reads such a stream and ignores them. The row of a lockspace has its
-watermark (M23). The row of a name may have a note of the caller's choice (M25).
+and are not part of the sum. The row of a lockspace has its watermark (M23). The row of a name may have a note of
+the caller's choice (M25).
 """
 
 from __future__ import annotations
@@ -34,8 +34,6 @@ from dlm.table.names.sharded import ShardedDict
 from dlm.table.state import TableState
 from vsync.types import RingId
 
-FORMAT = 3  #: says that the table has ``small_blocks``; nothing else differs from format 2
-FORMER = 2  #: in recordings of views that had a node of wire version 3 or older
 MODULUS = 1 << 64
 
 NoteFor = Callable[[Resource], object]  #: returns the note for a name; something false if it has none
@@ -81,9 +79,8 @@ def _objects(table: TableState) -> list[bytes]:
 def _head(table: TableState, with_watermarks: bool = False) -> bytes:
     members = tuple(table.members[node].encode() for node in sorted(table.members))
     state = tuple(table.ring), table.applied, table.last_fence, members, tuple(table.vacant)
-    version = FORMAT if table.small_blocks else FORMER
     spaces = table.spaces.encode(with_watermarks)
-    return _PACK((version, *state, spaces, table.failures.encode(), table.history.rolling.value))
+    return _PACK((table.snapshot_format, *state, spaces, table.failures.encode(), table.history.rolling.value))
 
 
 def _with_note(row: bytes, note: bytes | None) -> bytes:
@@ -244,9 +241,9 @@ class StateReader:
 
 def _put_head(table: TableState, row: tuple[Any, ...], now: int) -> None:
     version, ring, applied, last_fence, members, vacant, registry, failures, chain = row
-    if version not in (FORMER, FORMAT):
-        raise Damage(f"it is of format {version}, this release has {FORMAT}")
-    table.now, table.small_blocks = now, version == FORMAT
+    if version != table.snapshot_format:
+        raise Damage(f"it is of format {version}, this release has {table.snapshot_format}")
+    table.now = now
     table.ring, table.applied, table.last_fence = RingId(*ring), applied, last_fence
     for member in map(Membership.decode, members):
         table.members[member.node] = member

@@ -14,7 +14,8 @@ def voters_of_playbook(**variables):
     """Return the value that the playbook passes to ``vsync up``."""
     reason = "Ansible is not installed: pip install -e '.[packages]'"
     jinja2, yaml = (pytest.importorskip(name, reason=reason) for name in ("jinja2", "yaml"))
-    template = yaml.safe_load(PLAYBOOK.read_text())[0]["environment"]["VSYNC_VOTERS"]
+    words = yaml.safe_load(PLAYBOOK.read_text())[0]["vars"]["vsync_up"]
+    (template,) = [word.removeprefix("--voters=") for word in words if word.startswith("--voters=")]
     return int(jinja2.Template(template).render(variables))
 
 

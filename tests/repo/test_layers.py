@@ -15,10 +15,10 @@ ROOT = Path(__file__).parents[2]
 #: What each package may import of its own distribution, besides itself. ``base``: the other files at the top.
 BASE = "base"
 VSYNC = (
-    "errors", "helpers", "status", BASE, "wire", "quorum", "health",
+    "errors", "helpers", "status", BASE, "formats", "wire", "quorum", "health",
     "ring", "services", "core", "transport", "keystore", "config", "ipc", "client", "replication",
     "management", "runtime", "config_check", "daemon",
-    "metrics", "web", "testing", "bench", "demo", "install", "setup", "report", "cli",
+    "metrics", "web", "testing", "demo", "install", "setup", "report", "cli",
 )  # fmt: skip
 MAY_IMPORT = {
     "vsync": {package: set(VSYNC[:place]) for place, package in enumerate(VSYNC)},
@@ -63,7 +63,7 @@ MAY_IMPORT = {
     },
 }
 #: These stand on top of everything else, and everything may be imported there.
-TOP = {"testing", "bench", "cli", "demo"}
+TOP = {"testing", "cli", "demo"}
 
 #: No socket, clock, randomness, thread, file or process: the same inputs always give the same outputs.
 PURE = (
@@ -72,7 +72,7 @@ PURE = (
     "vsync.types", "vsync.limits", "vsync.helpers.shapes", "vsync.manual_membership", "vsync.health",
     "vsync.status", "vsync.helpers.lately", "vsync.transport.quality.loss", "vsync.transport.quality.size_probe",
     "vsync.transport.datagrams.pieces", "vsync.helpers.shared_words",
-    "vsync.ipc.remote.admission", "vsync.presets",
+    "vsync.ipc.remote.admission", "vsync.presets", "vsync.formats",
     "dlm.idle_page", "dlm.restart_limits", "dlm.keep_secrets", "vsync.ipc.remote.lease", "vsync.helpers.arguments",
     "dlm.modes", "dlm.types", "dlm.errors", "dlm.arguments", "dlm.table", "dlm.replication", "dlm.node",
     "vsync.ipc.remote.pace", "dlm.session.core.states",

@@ -9,18 +9,16 @@ from pathlib import Path
 from typing import Any
 
 from vsync.errors import ConfigError, StateDirectoryError
+from vsync.formats.state_files import old_seeds
 from vsync.helpers.option_types import bare
-from vsync.helpers.shapes import COUNT, either
+from vsync.helpers.shapes import COUNT, either, fits
 from vsync.keystore import sealed
 from vsync.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS, VOTERS, is_key
 from vsync.transport.cluster_key import ClusterKey
 
 FILE = "seeds"
-_MAGIC = b"vsync-seeds-1\n"
-_SHAPE = ([str], is_key, COUNT, COUNT, bool, str, [str])
-#: A later version is written only if it is needed, so that earlier releases can read the file otherwise.
-_MAGIC_2, _SHAPE_2 = b"vsync-seeds-2\n", (*_SHAPE, COUNT, either(is_key, None))
-_MAGIC_3 = b"vsync-seeds-3\n"  #: version 2 with ``no_vote``, which 0.5.0 must not ignore
+_MAGIC = b"vsync-seeds-3\n"
+_SHAPE = ([str], is_key, COUNT, COUNT, bool, str, [str], COUNT, either(is_key, None), bool)
 _LIST = re.compile(r"\[(?![\w.]*:[\w.]*:[\w.:%-]*\])(.*)\]", re.DOTALL)  #: in brackets, but not an IPv6 address
 
 
@@ -67,9 +65,11 @@ class Wishes:
     def read(cls, state_dir: Path) -> Wishes | None:
         """Return ``None`` if the node does not use seeds. Raises ``StateDirectoryError``."""
         row = sealed.read_with(state_dir / FILE, _decode, "repeat vsync up")
+        if row is None:
+            return None
         try:
-            literal = [key and ClusterKey(key) for key in row[8:9]] if row else []
-            return row and cls(row[0], ClusterKey(row[1]), *row[2:8], *literal, *row[9:])
+            values: list[Any] = [row[0], ClusterKey(row[1]), *row[2:8], row[8] and ClusterKey(row[8]), row[9]]
+            return cls(*values)
         except ConfigError:
             raise StateDirectoryError(
                 f"{state_dir / FILE} was written by a later release; repeat vsync up"
@@ -77,13 +77,14 @@ class Wishes:
 
     def write(self, state_dir: Path) -> None:
         """Raises ``StateDirectoryError``."""
-        rest = self.expect, self.remove_after_ms, self.leave_on_stop, self.name, self.addresses
-        new = self.voters, self.literal and self.literal.secret
-        magic, added = (_MAGIC_3, (*new, True)) if self.no_vote else (_MAGIC_2, new) if any(new) else (_MAGIC, ())
-        sealed.write(state_dir / FILE, magic, (self.seeds, self.secret.secret, *rest, *added))
+        rest = self.expect, self.remove_after_ms, self.leave_on_stop, self.name, self.addresses, self.voters
+        literal = self.literal and self.literal.secret
+        sealed.write(state_dir / FILE, _MAGIC, (self.seeds, self.secret.secret, *rest, literal, self.no_vote))
 
 
 def _decode(data: bytes) -> Any:
-    later = (_MAGIC_2, _SHAPE_2), (_MAGIC_3, (*_SHAPE_2, bool))
-    magic, shape = next((each for each in later if data.startswith(each[0])), (_MAGIC, _SHAPE))
-    return sealed.unseal(data, magic, shape)
+    magic, missing = old_seeds(data) or (_MAGIC, ())
+    row = *sealed.unseal(data, magic, (...,)), *missing
+    if not fits(row, _SHAPE):
+        raise ValueError("it has an unknown form")
+    return row

@@ -8,13 +8,13 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from vsync.formats.state_files import upgraded_record
 from vsync.helpers.shapes import COUNT, PAIR, either, fits
 from vsync.node_list import Moves, NodeList
 from vsync.types import NO_RING, ClusterConfig, RingId, VoterSet, VoterSets
 from vsync.wire.frames import MAX_RING_SEQ, pack
 
-VERSION = 8  #: the newest; a record is written in the oldest version that can hold its node lists
-READABLE = (5, 6, 7, VERSION)  #: in 5, node lists have no settings
+VERSION = 8
 _PLACE = either(int, None)  #: of a node list
 _VIEW = (PAIR, COUNT, [PAIR], bool, _PLACE)
 _RECORD = (int, range(MAX_RING_SEQ), [_VIEW], PAIR, COUNT, [(PAIR, [PAIR])], _PLACE, [bytes], bool)
@@ -61,12 +61,6 @@ class StateRecord:
         node_lists = [view.node_list for view in self.pending_views if view.node_list is not None]
         return max((known.settings.timing.lease for known in node_lists if known.settings is not None), default=0)
 
-    @property
-    def has_new_format(self) -> bool:
-        """True if one of its node lists has a keep time or a key store."""
-        node_lists = self.node_list, *(view.node_list for view in self.pending_views)
-        return any(each and each.has_new_format for each in node_lists)
-
     def moved(self, moves: Moves) -> StateRecord:
         """Return the record with other addresses in all its node lists. Nothing that votes depend on changes."""
         views = [v._replace(node_list=v.node_list and v.node_list.moved(moves)) for v in self.pending_views]
@@ -79,15 +73,14 @@ class StateRecord:
         places = [None if node_list is None else node_lists.index(node_list.packed) for node_list in named]
         views = [(*view[:4], place) for view, place in zip(self.pending_views, places[1:], strict=True)]
         known = self.last_primary, self.cluster_id, self.voter_sets, places[0], node_lists, self.new_list
-        has_answer = any(each and each.has_answer for each in named)
-        version = VERSION if has_answer else 7 if self.has_new_format else 6
-        return pack((version, self.ring_seq, views, *known))
+        return pack((VERSION, self.ring_seq, views, *known))
 
     @classmethod
     def decode(cls, stored: bytes) -> StateRecord:
         """Read the bytes that ``encode`` made. Raises ``ValueError`` for anything else."""
         try:
-            version, seq, views, *last_primary, place, packed, new_list = row = msgpack.unpackb(stored)
+            row = upgraded_record(msgpack.unpackb(stored))
+            version, seq, views, *last_primary, place, packed, new_list = row
             node_lists = {number: NodeList.unpack(each) for number, each in enumerate(packed)} | {None: None}
             made = tuple(
                 PendingView(RingId(*ring), int(name), _pairs(votes), bool(certain), node_lists[at])
@@ -98,7 +91,7 @@ class StateRecord:
             record = cls(seq, made, *known, bool(new_list))
         except Exception as error:
             raise ValueError(f"the stored ring record is unreadable: {error!r}") from error
-        if version not in READABLE or not fits(row, _RECORD):
+        if version != VERSION or not fits(row, _RECORD):
             raise ValueError(f"the stored ring record has an unknown form: {reprlib.repr((version, seq))}")
         return record
 

@@ -82,7 +82,7 @@ class Place:
 
     @property
     def is_declared(self) -> bool:
-        """True if the configuration is the user's. All releases have begun their own with the same comment."""
+        """True if the configuration is the user's. A generated one has a comment that never changes."""
         with writing(self.config):
             return self.config.exists() and _HEAD.strip().encode() not in read_file(self.config, 5)
 

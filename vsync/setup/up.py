@@ -152,7 +152,7 @@ def _missing_timers(place: Place, network: Network) -> str:
 
 
 def _with_secret_of_cluster(wishes: Wishes, stored: StoredNode, tell: Callable[[str], None]) -> Wishes:
-    """A node founds nothing, so it needs only the reading that its cluster has. Then 0.4.0 can read its file."""
+    """A node founds nothing, so it needs only the reading that its cluster has."""
     known = stored.store.autopilot and stored.store.autopilot.secret
     if not known or known not in (wishes.secret, wishes.literal):
         return wishes

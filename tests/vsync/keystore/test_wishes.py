@@ -19,16 +19,9 @@ def test_the_brackets_of_an_ipv6_address_are_not_a_list(seeds, form):
     assert split_seeds([form(seeds)]) == seeds
 
 
-@pytest.mark.parametrize(("voters", "version"), [(0, b"1"), (3, b"2")])
-def test_only_voters_need_the_second_version(tmp_path, voters, version):
-    wishes = replace(Wishes(("a:7410",), KEY, 3), voters=voters)
-    wishes.write(tmp_path)
-    assert Wishes.read(tmp_path) == wishes
-    assert (tmp_path / "seeds").read_bytes().startswith(b"vsync-seeds-" + version)
-
-
-def test_only_a_host_that_never_votes_needs_the_third_version(tmp_path):
-    wishes = Wishes(("a:7410",), KEY, 3, no_vote=True)
+@pytest.mark.parametrize("changes", [{}, {"voters": 3}, {"literal": KEY}, {"no_vote": True}])
+def test_the_newest_version_is_written(tmp_path, changes):
+    wishes = replace(Wishes(("a:7410",), KEY, 3), **changes)
     wishes.write(tmp_path)
     assert Wishes.read(tmp_path) == wishes
     assert (tmp_path / "seeds").read_bytes().startswith(b"vsync-seeds-3")

@@ -117,11 +117,8 @@ def test_a_node_list_with_anything_else_in_that_place_is_refused(last: dict[str,
         NodeList.unpack(msgpack.packb([*msgpack.unpackb(BY_FILES.packed), last]))
 
 
-@pytest.mark.parametrize(
-    ("stored", "pending", "version"), [(b"", b"", 6), (b"", ADOPTING, 7), (ADOPTING, NEW, 7), (NEW, b"", 7)]
-)
-def test_only_a_record_with_a_key_store_has_version_7(stored: bytes, pending: bytes, version: int) -> None:
+@pytest.mark.parametrize(("stored", "pending"), [(b"", b""), (b"", ADOPTING), (ADOPTING, NEW), (NEW, b"")])
+def test_a_record_has_the_key_stores_of_its_lists(stored: bytes, pending: bytes) -> None:
     view = PendingView(RingId(9, 1), 77, ((1, 1),), node_list=replace(MANAGED, key_store=pending))
     record = StateRecord(9, (view,), RingId(8, 1), 77, node_list=replace(MANAGED, key_store=stored))
-    assert msgpack.unpackb(record.encode())[0] == version
     assert StateRecord.decode(record.encode()) == record

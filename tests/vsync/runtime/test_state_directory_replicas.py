@@ -6,13 +6,12 @@ import os
 import threading
 from contextlib import closing
 
-import msgpack
 import pytest
 
 from tests.vsync.memory_nodes import WAIT
 from vsync.errors import StateDirectoryError
 from vsync.runtime.state_directory import StateDirectory
-from vsync.services.groups.epochs import Epochs, Knowledge
+from vsync.services.groups.epochs import Knowledge
 from vsync.services.groups.last_claims import Claims
 from vsync.services.groups.stored import Expected, Stored
 from vsync.types import RingId
@@ -62,15 +61,11 @@ def test_a_failed_write_is_only_logged(directory, caplog):
     assert "replicas_not_stored" in caplog.text
 
 
-def test_synced_claims_are_on_disk_immediately_and_need_no_new_version(directory):
+def test_synced_claims_are_on_disk_immediately(directory):
     stored = Stored(claims=Claims(RingId(8, 1), listed=(("g", (8, 1, 5)),)))
     directory.store_replicas(Stored().encode())
     directory.store_replicas(stored.encode(), sync=True)
     assert directory.former_replicas().claims == stored.claims
-    version, _, _, _, records = msgpack.unpackb(stored.encode())
-    as_the_last_release = Epochs()
-    as_the_last_release.restore(Knowledge(), records, [], is_complete=False)
-    assert (version, as_the_last_release.records) == (1, {})
 
 
 def test_a_file_that_cannot_be_synced_is_deleted(directory):
@@ -97,10 +92,9 @@ def test_a_file_of_version_1_is_read(directory):
     assert directory.former_replicas().encode() == expected.encode()
 
 
-def test_a_file_of_version_1_gets_version_2_with_the_first_snapshot_file(directory):
+def test_a_file_of_version_1_is_written_again_as_version_2(directory):
     (directory.path / "replicas").write_bytes(VERSION_1)
     former = directory.former_replicas()
-    assert VERSION_1.endswith(former.encode())
     directory.store_replicas(former._replace(files=FILES).encode())
     directory.close()
     assert (directory.path / "replicas").read_bytes() == VERSION_2

@@ -8,19 +8,18 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from vsync.helpers.shapes import COUNT, either, unpacked
+from vsync.formats.state_files import upgraded_replicas
+from vsync.helpers.shapes import COUNT, either, fits, unpacked
 from vsync.services.groups.epochs import KNOWLEDGE, NO_EPOCH, Knowledge
 from vsync.services.groups.last_claims import Claims
 from vsync.services.groups.messages import EPOCH, HISTORY
 from vsync.services.groups.places import FILE_PLACES
 
-#: Of the stored format. A node ignores a file of a version that it does not know. Version 2 appends ``files``, and
-#: is written only if there are some.
-VERSION = 2
+VERSION = 2  #: of the stored format. A node ignores a file of a version that it does not know
 
 _RECORD = (str, EPOCH, EPOCH, [COUNT], [COUNT], HISTORY)
 _FIELDS = ([(str, range(1 << 31))], either(None, COUNT), KNOWLEDGE, [_RECORD])
-_SHAPE = either((range(1, 2), *_FIELDS), (range(2, 3), *_FIELDS, [(str, FILE_PLACES)]))
+_SHAPE = (range(VERSION, VERSION + 1), *_FIELDS, [(str, FILE_PLACES)])
 
 
 @dataclass(slots=True)
@@ -51,19 +50,20 @@ class Stored(NamedTuple):
     def encode(self) -> bytes:
         """Return the bytes to store."""
         records = list(self.records)
-        if self.claims != Claims():  # as a record without a name and without keepers, which 0.4.0 drops
+        if self.claims != Claims():  # as a record without a name and without keepers
             records.append(("", NO_EPOCH, NO_EPOCH, [], [], (NO_EPOCH, self.claims.encode(), NO_EPOCH, [])))
         fields = self.expected, self.ring_seq, self.knowledge, records
-        packed: bytes = msgpack.packb(
-            (VERSION, *fields, self.files) if self.files else (1, *fields), default=sorted
-        )
+        packed: bytes = msgpack.packb((VERSION, *fields, self.files), default=sorted)
         return packed
 
     @classmethod
     def decode(cls, content: bytes) -> Stored:
         """Reverse ``encode``. Raises ``ValueError``."""
-        _, expected, ring_seq, knowledge, records, *files = unpacked(content, _SHAPE)
-        stored = cls([Expected(*row) for row in expected], ring_seq, Knowledge.from_row(knowledge), records, *files)
+        fields = upgraded_replicas(unpacked(content, (...,)))
+        if not fits(fields, _SHAPE):
+            raise ValueError("it has an unknown form")
+        _, expected, ring_seq, knowledge, records, files = fields
+        stored = cls([Expected(*row) for row in expected], ring_seq, Knowledge.from_row(knowledge), records, files)
         if records and not records[-1][0]:
             *_, (_, claims, _, _) = records[-1]
             return stored._replace(records=records[:-1], claims=Claims.decode(claims))

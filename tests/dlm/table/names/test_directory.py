@@ -1,11 +1,9 @@
 """Blocks of fencing tokens: small for a name that is hardly used, and equal at all members."""
 
 from dlm.modes import EX, PR
-from dlm.replication.present_rules import RULES_ASIDE
 from dlm.table import protocol
 from dlm.table.names.directory import GROWTH
-from dlm.table.table import Table
-from tests.dlm.bus import LEASE, Bus
+from tests.dlm.bus import Bus
 
 
 def use(bus, name, times):
@@ -21,13 +19,6 @@ def use(bus, name, times):
 def used(bus):
     (count,) = {node.table.last_fence for node in bus.alive()}
     return count
-
-
-def let_older_in(bus):
-    """No live ring has such a view, but the table must replay those in recordings."""
-    asides = bus[3].service.asides
-    bus[3].service.asides = lambda attempts=(): {k: v for k, v in asides(attempts).items() if k != RULES_ASIDE}
-    bus.view([1, 2, 3])
 
 
 def test_a_name_takes_tokens_in_proportion_to_its_use():
@@ -57,25 +48,3 @@ def test_more_waiters_than_tokens_are_granted_at_once():
     bus.call(1, "unlock", h=h)
     bus.run()
     assert len({bus.result(rid)["fence"] for rid in waiting}) == 100
-
-
-def test_blocks_are_large_with_a_node_of_the_former_release():
-    bus = Bus(3)
-    let_older_in(bus)
-    use(bus, b"R", 1)
-    bus.run()
-    assert used(bus) == protocol.FENCE_BLOCK
-    assert not Table.decode(0, bus[1].table.encode(), 0).small_blocks
-
-
-def test_a_request_for_a_small_block_counts_nowhere_after_such_a_node_has_joined():
-    bus = Bus(3)
-    assert Table.decode(0, bus[1].table.encode(), 0).small_blocks
-    fences = use(bus, b"R", protocol.FIRST_BLOCK // 2 - 1)
-    bus.lock(1, b"R", 0, session=2)  # its request for a block waits for the token
-    assert bus[1].queue
-    let_older_in(bus)
-    bus.run()
-    bus.advance(LEASE // 10)
-    assert used(bus) == 0
-    assert fences == sorted(set(fences))
