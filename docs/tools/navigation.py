@@ -13,8 +13,6 @@ HOME, CONTENTS = "README", "docs/README"
 PARTS = ["Start", "Program", "Operate", "Reference", "Appendix", "Develop"]
 #: The pages of these directories are nested below a parent page, in the order in which it links to them.
 NESTED = {"docs/reference/api": "docs/reference/api"}
-#: How a page begins that only points to its successor, because released programs and files name its path.
-MOVED = "This page has moved to "
 
 _log = logging.getLogger(__name__)
 
@@ -31,9 +29,6 @@ def _prepare(app: Sphinx, name: str, source: list[str]) -> None:
         text += _trees(Path(app.srcdir, f"{CONTENTS}.md").read_text(encoding="utf-8"))
     elif name in NESTED.values():
         text += _tree([page for page in _linked(text, name) if _parent(page) == name])
-    elif text.startswith(MOVED):
-        app.env.metadata[name].update(orphan=True, nosearch=True)
-        text = f"# Moved\n\n{text}"
     elif name == CONTENTS or not name.startswith("docs/"):
         app.env.metadata[name]["orphan"] = True  # Sphinx warns of any other page that is in no part
     source[0] = text

@@ -1,14 +1,12 @@
-"""The manual stays short, teaches one form of the client, and keeps the pages that releases name."""
+"""The manual stays short, teaches one form of the client, and has the pages that the product names."""
 
 import re
 import tomllib
-import zipfile
 
 import pytest
 
 from docs.tools import codes
-from tests.released.cluster import RELEASES
-from tests.repo.pages import MANUAL, PAGES, ROOT, anchors, blocks
+from tests.repo.pages import MANUAL, ROOT, anchors, blocks
 from vsync.health.steps import Step
 
 DOCS = ROOT / "docs"
@@ -17,9 +15,6 @@ APPENDIX = {DOCS / name for name in re.findall(r"\]\((.*?\.md)", _APPENDIX)}
 MAIN = {
     page for page in MANUAL if page.is_relative_to(DOCS) and not page.is_relative_to(DOCS / "reference")
 } - APPENDIX
-POINTERS = {page for page in PAGES if page.read_text().startswith("This page has moved to ")}
-#: Only the docstrings of internal modules named these, and only before 0.4.0.
-NEVER_PRINTED = {f"docs/{name}.md" for name in ("hosts", "logging", "pitfalls-tests", "simulator", "status", "web")}
 
 
 @pytest.mark.parametrize(("pages", "budget"), [(MAIN, 25_000), (APPENDIX, 4_500)], ids=["manual", "appendix"])
@@ -36,33 +31,17 @@ def test_all_examples_create_their_client_as_the_rules_say():
     assert [call for call in calls if not re.match(r"\w+ = dlm\.\w*Client\(.*patience=None\)", call)] == []
 
 
-def shipped_files():
-    """Yield the contents of the packages and configuration files of each release, and of this checkout."""
-    directories = [ROOT / name for name in ("vsync", "dlm", "pytest_dlm", "configs")]
-    for release in RELEASES:
-        directories.append(release / "shipped")
-        (path,) = release.glob("*.whl")
-        with zipfile.ZipFile(path) as wheel:
-            yield from (wheel.read(name) for name in wheel.namelist() if ".dist-info/" not in name)
-    for directory in directories:
-        yield from (path.read_bytes() for path in directory.rglob("*") if path.is_file() and path.suffix != ".pyc")
-
-
-def test_every_page_that_a_release_names_leads_somewhere():
+def test_every_page_that_the_product_names_exists():
     named = set()
-    for content in shipped_files():
-        found = re.findall(r"docs/([\w/-]+)(?:\.md(?:#([\w-]+))?|(?<!/)`)", content.decode(errors="replace"))
-        named |= {(f"docs/{name}.md", anchor) for name, anchor in found}
-    for path, anchor in sorted(named):
-        assert path in NEVER_PRINTED or (ROOT / path).exists(), path
-        assert not anchor or anchor in anchors(ROOT / path), f"{path}#{anchor}"
-    assert {ROOT / path for path, _ in named} >= POINTERS
-
-
-def test_no_page_links_to_a_page_that_has_moved():
-    for page in PAGES:
-        linked = {(page.parent / path).resolve() for path in re.findall(r"\]\(([^)#]+\.md)", page.read_text())}
-        assert not linked & POINTERS, page
+    for directory in ("vsync", "dlm", "pytest_dlm", "configs"):
+        for path in (ROOT / directory).rglob("*"):
+            if path.is_file() and path.suffix != ".pyc":
+                text = path.read_text(errors="replace")
+                named.update(re.findall(r"docs/([\w/-]+)(?:\.md(?:#([\w-]+))?|(?<!/)`)", text))
+    assert named
+    for name, anchor in sorted(named):
+        assert (DOCS / f"{name}.md").exists(), name
+        assert not anchor or anchor in anchors(DOCS / f"{name}.md"), f"{name}#{anchor}"
 
 
 def test_the_source_has_every_code_of_the_reference():
