@@ -109,7 +109,7 @@ def test_the_debian_package_asks_for_that_only_at_an_upgrade(host):
     host.write("/var/mock/deb-systemd-invoke", '#!/bin/sh\necho "$@"')
     postinst = f"chmod 755 /var/mock/*; PATH=/var/mock:$PATH sh {ROOT}/configs/debian/postinst configure"
     assert host(postinst) == ""
-    assert host(f"{postinst} 0.2.0") == "try-restart vsync-metrics.service"
+    assert host(f"{postinst} 0.6.0") == "try-restart vsync-metrics.service"
 
 
 def test_logrotate(host):

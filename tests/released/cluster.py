@@ -1,4 +1,4 @@
-"""A cluster of ``vsyncd`` of several releases, made from a copy of what a release has stored."""
+"""A static cluster, made from a copy of what a release has stored. Its nodes run this release or the last one."""
 
 from __future__ import annotations
 
@@ -28,12 +28,20 @@ NAMES = "abc"
 LIMIT_S = 40.0
 CONFIGS = ("cluster.toml", "remote.toml")
 PORT = re.compile(r'(?<=:)\d+(?=")')
-#: Oldest first. The second and the third both call themselves 0.2.0.
-RELEASES = [
-    Path(__file__).with_name(commit)
-    for commit in ("78ab309", "4fc77d6", "68a3f4d", "e4889033", "74ccb8c2", "62f31b4c")
-]
-FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH, LAST = *RELEASES[:6], RELEASES[-1]
+#: The version of each release by its commit, the oldest first. Two call themselves 0.2.0.
+VERSIONS = {
+    "78ab309": "0.1.0",
+    "4fc77d6": "0.2.0",
+    "68a3f4d": "0.2.0",
+    "e4889033": "0.3.0",
+    "74ccb8c2": "0.4.0",
+    "62f31b4c": "0.5.0",
+    "0a57a15a": "0.6.0",
+}
+RELEASES = [Path(__file__).with_name(commit) for commit in VERSIONS]
+SECOND, _, FOURTH, FIFTH, SIXTH, SEVENTH = RELEASES[1:7]
+LAST = RELEASES[-1]
+COMPLETE = RELEASES[:6]  #: those with samples of all their formats; later ones omit what has not changed
 SLOT, SECTOR = 64 * 1024, 512  #: of the file ``record``
 SLOT_HEAD = struct.Struct(">8sQII")  #: magic, number, length of the body, its CRC-32; then the CRC-32 of this
 
@@ -43,18 +51,13 @@ def for_releases(*releases: Path) -> pytest.MarkDecorator:
     return pytest.mark.parametrize("release", releases[::-1], indirect=True, ids=lambda path: path.name)
 
 
-first_release = for_releases(FIRST)  #: for tests of what only its directory has
-later_releases = for_releases(*RELEASES[1:])  #: for tests of features that the first release lacks
-managed_releases = for_releases(*RELEASES[2:])  #: those with ``vsync init`` and kept locks
-recent_releases = for_releases(*RELEASES[3:])  #: those with an API reference, backups and replica records
-saving_releases = for_releases(*RELEASES[4:])  #: those with saved lock tables, snapshot files and autopilot
-last_release = for_releases(LAST)  #: for tests of mixed rings: no other release forms one with the current code
+later_releases = for_releases(*COMPLETE[1:])  #: for tests of features that the first release lacks
+managed_releases = for_releases(*COMPLETE[2:])  #: those with ``vsync init`` and kept locks
+saving_releases = for_releases(*COMPLETE[4:])  #: those with saved lock tables, snapshot files and autopilot
 
 
 def version_of(release: Path) -> str:
-    """Return the version of a release's wheel."""
-    (wheel,) = release.glob("*.whl")
-    return wheel.name.split("-")[1]
+    return VERSIONS[release.name]
 
 
 class Package(NamedTuple):
@@ -106,7 +109,6 @@ class Cluster:
         timers = "" if states else "".join(f"{key} = {value}\n" for key, value in timers_ms().items())
         for name, config in configs.items():
             moved = PORT.sub(lambda port: ports[port[0]], config) + (timers and f"[timing]\n{timers}")
-            # Absolute, since clients in other folders cannot use a daemon of 78ab309 with a relative path.
             (self.folder / name).write_text(re.sub(r'"\.\.?/', f'"{self.folder}/', moved))
         for key in (*release.glob("*.key"), *release.glob("*.keys")):
             shutil.copyfile(key, self.folder / key.name)
@@ -191,6 +193,13 @@ class Cluster:
             process.kill()
             process.wait()
         shutil.rmtree(self.folder)
+
+
+def check_logs(folder: Path) -> None:
+    """No daemon with its log in or below this folder has failed, or has found a fault in another one."""
+    for log in folder.rglob("*.log"):
+        text = log.read_text()
+        assert not re.search("Traceback|diverged|garbage|damaged|corrupt", text), text[-3000:]
 
 
 def has_operator_rights(url: str) -> bool:

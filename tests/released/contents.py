@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import enum
+import json
 import shutil
 import sys
 import tempfile
@@ -19,7 +20,6 @@ from typing import Any
 from unittest import mock
 
 from dlm.replication.recording import Replay, read
-from tests.released.surface import json_lines
 from vsync import ClusterKey
 from vsync.keystore.backup import read_backup
 from vsync.keystore.folder import Folder
@@ -47,16 +47,17 @@ def contents(release: Path) -> dict[str, Any]:
     for lock in sorted(release.glob("managed/snapshots/*.lock")):
         found[str(lock.with_suffix("").relative_to(release))] = _read_snapshot(lock.with_suffix(""))
     found["managed/cluster.backup"] = read_backup(str(release / "managed/cluster.backup"))
-    found["locks.record"] = _final_value_blocks(release / "locks.record")
+    for recording in release.glob("locks.record"):
+        found[recording.name] = _final_value_blocks(recording)
     return _plain(found)
 
 
 def _state_directories(release: Path) -> Iterator[tuple[Path, str, int]]:
     """Yield each with the cluster name and the node id of its owner."""
-    for directory in (release, release / "manual"):
-        config = tomllib.loads((directory / "cluster.toml").read_text())
+    for file in (*release.glob("cluster.toml"), *release.glob("manual/cluster.toml")):
+        config = tomllib.loads(file.read_text())
         for node in config["nodes"]:
-            yield directory / f"{node['name']}.state", config["cluster"]["name"], node["id"]
+            yield file.parent / f"{node['name']}.state", config["cluster"]["name"], node["id"]
     for state in (*sorted(release.glob("managed/*/state")), *release.glob("single/state")):
         if stored := Folder(state).read():  # a waiting host has no node
             yield state, stored.cluster, stored.node
@@ -129,4 +130,5 @@ def differences(stored: Any, now: Any, path: str = "") -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    print("{\n" + json_lines(contents(Path(sys.argv[1]))) + "\n}")
+    rows = (f"{json.dumps(path)}: {json.dumps(value)}" for path, value in contents(Path(sys.argv[1])).items())
+    print("{\n" + ",\n".join(rows) + "\n}")

@@ -1,16 +1,18 @@
-"""A program for every release but the first: ``operations.py SPACE HERE THERE``. It fails if something is wrong.
+"""Uses the features of either library: ``operations.py NAME HERE THERE``. It fails if something is wrong.
 
-It holds locks at the node with the URL ``HERE``, and takes them away at ``THERE``.
+It holds locks at the node with the URL ``HERE``, and has their rivals and partners at ``THERE``.
 """
 
 import sys
+import tempfile
 
 import dlm
+import vsync
 
 LIMIT_S = 30
 space, here, there = sys.argv[1:]
 
-with dlm.connect(here) as holder, dlm.connect(there) as operator:
+with dlm.connect(here, name="holder") as holder, dlm.connect(there) as operator:
     operator.create_space(space, answer="stable")
     with holder.space(space, create=False) as mine, operator.space(space) as theirs:
         both = mine.acquire_all("one", "two", timeout=LIMIT_S)
@@ -37,6 +39,44 @@ with dlm.connect(here) as holder, dlm.connect(there) as operator:
         assert held.lost.wait(LIMIT_S)
     with operator.space(space) as again, again.lock("released", timeout=LIMIT_S) as after:
         assert after.fence > held.fence
+
+    held = holder.acquire(f"{space}/limited", max_hold=1, timeout=LIMIT_S)
+    with operator.lock(f"{space}/limited", timeout=LIMIT_S):
+        assert (held.valid, held.lost.reason) == (False, "max_hold")
+
+    with holder.lock(f"{space}/cached", cache=True, timeout=LIMIT_S) as held:
+        assert operator.try_lock(f"{space}/cached") is None
+        assert [each.program for each in operator.holders(f"{space}/cached", fresh=True)] == ["holder"]
+    operator.acquire(f"{space}/cached", timeout=LIMIT_S).release()
+
+    for now in (0, 60):
+        runs = [
+            each.once_per(f"{space}/job", 60, id, timeout=LIMIT_S, clock=lambda now=now: now)
+            for each in (holder, operator)
+        ]
+        assert runs == [True, False]
+    with holder.counter(f"{space}/count") as mine, operator.counter(f"{space}/count") as theirs:
+        assert [mine.add(), theirs.add(), mine.add()] == [1, 2, 3]
+    with holder.semaphore(f"{space}/permits", 1):
+        assert operator.semaphore(f"{space}/permits", 1).try_acquire() is None
+
     for _ in range(150):  # two runs make so many messages that the members compare their tables
         with operator.lock(space, dlm.Mode.PR, timeout=LIMIT_S), holder.lock(space, dlm.Mode.PR, timeout=LIMIT_S):
             pass
+
+with vsync.connect(here) as first, vsync.connect(there) as second, tempfile.TemporaryDirectory() as folder:
+    with first.join(space) as sender, second.join(space) as receiver:
+        sender.send(bytes(1 << 20), order="safe", wait=True)
+        while not isinstance(event := receiver.receive(LIMIT_S), vsync.Message):
+            pass
+        assert (event.sender, event.data) == (sender.me, bytes(1 << 20))
+
+    name, snapshot = f"{space}/dict", f"{folder}/snapshot"
+    with vsync.ReplicatedDict(first, name, snapshot=snapshot) as mine:
+        mine.update({"a": 1, "b": 2}, timeout=LIMIT_S)
+        with vsync.ReplicatedDict(second, name) as theirs:
+            theirs.set("c", 3, timeout=LIMIT_S)
+        assert mine.copy(timeout=LIMIT_S) == {"a": 1, "b": 2, "c": 3}
+        generation = mine.generation
+    with vsync.ReplicatedDict(first, name, snapshot=snapshot) as mine:
+        assert (mine.copy(timeout=LIMIT_S), mine.generation) == ({"a": 1, "b": 2, "c": 3}, generation)

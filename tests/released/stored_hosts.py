@@ -32,10 +32,10 @@ DEFAULT_DATE = datetime(2027, 1, 2, tzinfo=UTC)  #: every stored invitation is v
 class StoredHosts(Hosts):
     """A copy of the stored nodes. It has a loopback address of its own, because the stored ports may be in use."""
 
-    def __init__(self, release: Path) -> None:
+    def __init__(self, release: Path, part: str = "managed") -> None:
         super().__init__()
         self.host = "127.{}.{}.{}".format(*random.SystemRandom().choices(range(1, 10), k=3))
-        shutil.copytree(release / "managed", self.folder, dirs_exist_ok=True)
+        shutil.copytree(release / part, self.folder, dirs_exist_ok=True)
         for name in ("single", "lone"):
             if (release / name).exists():
                 shutil.copytree(release / name, self.folder / name)

@@ -6,13 +6,12 @@ import json
 
 import pytest
 
-from tests.released.cluster import LAST, NAMES, Cluster, Package, for_releases
+from tests.released.cluster import NAMES, Cluster, Package
 from tests.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 
-@for_releases(LAST)
 @pytest.mark.parametrize("daemons_are_old", [False, True])
 def test_check_across_releases(fresh: Cluster, old: Package, today: Package, daemons_are_old: bool) -> None:
     daemons, command = (old, today) if daemons_are_old else (today, old)

@@ -7,19 +7,19 @@ import sys
 import pytest
 
 from tests.lab.ring.simulator.former_release import FormerCore
-from tests.released.cluster import LIMIT_S, last_release
+from tests.released.cluster import LIMIT_S
 from vsync.wire.versions import CLAIMS_ASIDE
 
-pytestmark = [pytest.mark.long, last_release]
+pytestmark = pytest.mark.long
 
-#: Prints what a node says about itself. Its arguments: the quorum policy, the keep time, and whether it has locks.
+#: Prints what a node in the wheel's own simulator says about itself.
+#: Its arguments: the quorum policy, the keep time, and whether it has locks.
 INTRODUCE = """
 import json, sys
 from dataclasses import replace
 from dlm.node.service import DlmService
 from vsync.core.core import Core
-from tests.lab.ring.simulator.cluster import SimCluster
-from tests.lab.ring.simulator.options import quiet
+from vsync.testing import SimCluster, quiet
 from vsync.timing import Timing
 
 policy, keep, has_locks = json.loads(sys.argv[1])

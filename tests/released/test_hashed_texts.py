@@ -1,6 +1,6 @@
 """Texts that look free to reword, but that nodes or programs of two releases hash and compare.
 
-The expected values come from the wheel of 68a3f4d. Do not update them: a change breaks the rolling upgrade.
+The expected values are those of the last release. Do not update them: a change breaks the rolling upgrade.
 ``tests/vsync/ipc/remote/test_key_list.py`` pins the text of the client key list.
 """
 
@@ -18,7 +18,7 @@ import pytest
 from dlm.keep_secrets import ticket_of
 from dlm.recipes.notifier import group_of
 from dlm.tooz_driver import layout
-from tests.released.cluster import LAST
+from tests.released.cluster import SIXTH
 from vsync.ipc.remote.key_list import read_key_list
 from vsync.keystore.folder import Folder
 from vsync.management.certificates import invitation_secret, member_secret, pin_of
@@ -92,6 +92,6 @@ def test_the_words_in_the_checksum_of_the_lock_table_are_unchanged(module: str) 
 
 
 def test_a_key_list_is_hashed_exactly_as_the_last_release_wrote_it(tmp_path: Path) -> None:
-    file = Path(shutil.copy(LAST / "clients.keys", tmp_path))
+    file = Path(shutil.copy(SIXTH / "clients.keys", tmp_path))
     file.chmod(0o600)
     assert read_key_list(str(file))[0].text() == file.read_text()

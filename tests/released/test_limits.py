@@ -9,7 +9,7 @@ import pytest
 
 from dlm.replication.recording import Replay, read
 from dlm.table import protocol
-from tests.released.cluster import RELEASES, SECOND, later_releases
+from tests.released.cluster import COMPLETE, SECOND, later_releases
 
 
 def replayed(release: Path) -> Replay:
@@ -24,7 +24,7 @@ SMALL_BLOCKS = {"FIRST_BLOCK", "OPERATION_BLOCK"}  #: the second release did not
 FIXED_BLOCKS = {"FENCE_BLOCK"}  #: later releases send the size of a block in the message that asks for it
 CONSTANTS = [
     pytest.param(release, name, id=f"{release.name}-{name}")
-    for release in RELEASES[1:]
+    for release in COMPLETE[1:]
     for name in protocol.__all__
     if name not in (SMALL_BLOCKS if release == SECOND else FIXED_BLOCKS)
 ]

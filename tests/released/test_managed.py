@@ -22,7 +22,6 @@ from tests.released.cluster import (
     for_releases,
     has_operator_rights,
     managed_releases,
-    recent_releases,
     saving_releases,
 )
 from tests.released.stored_hosts import StoredHosts
@@ -98,6 +97,11 @@ AUTOPILOT = {
     "62f31b4c": Autopilot(
         "16c8d80d", {"p": 27774, "q": 27778, "r": 27782}, {"waiting": 27790, "second": 27794}, "later.env", voters=3
     ),
+}
+#: By folder in ``literal/``: the port of the node, and the value that ``$VSYNC_SECRET`` had.
+LITERAL = {
+    "path": (27702, "/var/run/secrets/vsync/join.secret"),
+    "env-file": (27706, "# Ours\nVSYNC_SECRET=5f0c9b1e7a3d48c2b6e19f04d7a8c35e\nA=1\n"),
 }
 NODES = "pqr"
 MOVED_TO, RESTORED_AT = 27586, 27594  #: ports: that of r since its move, and an unused one
@@ -199,7 +203,7 @@ def test_a_node_that_was_removed_after_its_crash_learns_of_that(stored: StoredHo
     until(lambda: log.exists() and "was removed" in log.read_text(), "the news of the removal")
 
 
-@recent_releases
+@for_releases(FOURTH, FIFTH, SIXTH)
 def test_the_stored_backup_restores_settings_and_client_keys(release: Path) -> None:
     with StoredHosts(release) as hosts:
         hosts("t", "restore", hosts.backup(), "--yes", "--address", f"{hosts.host}:{RESTORED_AT}")
@@ -258,6 +262,24 @@ def test_the_only_node_of_a_cluster_continues_with_its_autopilot(release: Path) 
         options = "--cluster", "released-lone", "--expect", "1"
         assert not up(hosts, "lone", LONE_AT, "lone/join.secret", {"lone": LONE_AT}, *options)["changed"]
         hosts.check_logs()
+
+
+@for_releases(FIFTH)
+@pytest.mark.parametrize("name", LITERAL)
+def test_a_cluster_that_took_a_text_literally_still_admits_its_hosts(release: Path, name: str) -> None:
+    port, text = LITERAL[name]
+    with StoredHosts(release, "literal") as hosts:
+        hosts.env["VSYNC_SECRET"] = text
+        hosts.start(name)
+        hosts.together([name])
+        seeds = "--seeds", f"{hosts.host}:{port}"
+        hosts("t", "up", "--address", f"{hosts.host}:{NEWCOMER_AT}", *seeds, "--expect", "1", "--wait", "90s")
+        hosts.together([name, "t"])
+        assert "join_secret_guessable" in (hosts.folder / "t/vsyncd.log").read_text()
+        assert (
+            "easy to guess" in hosts.attempt("t", "up", "--address", f"{hosts.host}:{NEWCOMER_AT}", *seeds).stderr
+        )
+        assert not ask(hosts, "t", "autopilot", "set", "--secret-variable")["changed"]
 
 
 @for_releases(SIXTH)

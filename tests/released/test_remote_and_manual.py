@@ -9,10 +9,10 @@ import pytest
 
 import dlm
 import vsync
-from tests.released.cluster import LIMIT_S, Cluster, Package, has_operator_rights, later_releases
+from tests.released.cluster import COMPLETE, LIMIT_S, SIXTH, Cluster, Package, has_operator_rights, later_releases
 from tests.waiting import until
 
-pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, later_releases]
+pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
 #: The last fencing token that each stored cluster issued, and its keep time.
 STORED_FENCE = {
@@ -26,7 +26,12 @@ STORED_KEEP_MS = {"4fc77d6": 0, "68a3f4d": 12000, "e4889033": 12000, "74ccb8c2":
 STORED_LEASE_MS = {"62f31b4c": 7000}
 
 
-@pytest.mark.parametrize("daemons", ["today", "old"])
+@pytest.mark.parametrize(
+    ("release", "daemons"),
+    [*((each, "today") for each in COMPLETE[:0:-1]), (SIXTH, "old")],
+    indirect=["release"],
+    ids=lambda value: getattr(value, "name", value),
+)
 def test_stored_keys_serve_clients_of_both_releases(
     release: Path, old: Package, today: Package, daemons: str
 ) -> None:
@@ -54,6 +59,7 @@ def test_stored_keys_serve_clients_of_both_releases(
         assert "state_repaired" not in cluster.logs()
 
 
+@later_releases
 def test_the_stored_word_stays_in_force(release: Path, today: Package) -> None:
     """By their files alone x and y would wait for z. That node comes with an older word, which changes nothing."""
     with Cluster(release, part="manual") as cluster:

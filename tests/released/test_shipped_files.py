@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.released.cluster import FIFTH, LAST, LIMIT_S, last_release
+from tests.released.cluster import FIFTH, LAST, LIMIT_S, RELEASES, SIXTH, for_releases
 
-pytestmark = [pytest.mark.long, last_release]
+pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).parents[2]
 CONFIG_MAP = re.compile(r"(?m)^( +)\S+\.toml: \|\n((?:\1 .*\n|\n)+)")
@@ -68,7 +68,7 @@ for files in (CURRENT, RELEASED):
 def read(tmp_path):
     """A function that returns what a package reads in a configuration, as far as the whole cluster shares it."""
     for name in ("cluster.key", "clients.keys"):
-        (tmp_path / name).write_bytes((LAST / name).read_bytes())
+        (tmp_path / name).write_bytes((SIXTH / name).read_bytes())
         (tmp_path / name).chmod(0o600)
 
     def read(package, text):
@@ -82,7 +82,7 @@ def read(tmp_path):
     return read
 
 
-def test_the_files_are_found(release):
+def test_the_files_are_found():
     assert {"vsync.yaml", "vsyncd.toml", "three-hosts.toml"} <= set(RELEASED) <= set(CURRENT)
 
 
@@ -95,6 +95,14 @@ def test_the_last_release_reads_the_file_and_no_setting_changes(name, read, old,
     assert {key: after[key] for key in before} == before
     if name in RELEASED:  # settings that the last release does not know keep their defaults
         assert after == read(today, RELEASED[name])
+
+
+@for_releases(*RELEASES[3:-1])
+def test_the_files_of_earlier_releases_are_read(release, read, today):
+    files = configurations(release / "shipped")
+    assert len(files) == 6
+    for name, text in files.items():
+        assert read(today, with_node_list(text) if name == "vsync.yaml" else text)["nodes"]
 
 
 def test_a_new_table_and_a_changed_setting_are_noticed(read, old):

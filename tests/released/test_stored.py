@@ -1,11 +1,10 @@
-"""What users of a release have stored: state directories, recordings of the lock table, flight recordings."""
+"""What users of a release have stored: state directories, configurations, and recordings of locks and flights."""
 
 from __future__ import annotations
 
 import json
 import re
-import subprocess
-import sys
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,16 +12,29 @@ import pytest
 
 import dlm
 import vsync
-from tests.released.cluster import LAST, LIMIT_S, NAMES, Cluster, Package, recent_releases, version_of
+from dlm.replication.saved_table import SavedTable
+from dlm.table.messages import key_of
+from dlm.table.table import Table
+from tests.released.cluster import (
+    FIFTH,
+    LIMIT_S,
+    NAMES,
+    RELEASES,
+    SIXTH,
+    Cluster,
+    Package,
+    for_releases,
+    version_of,
+)
 from tests.released.contents import contents, differences
 from tests.released.facts import facts
-from tests.released.surface import answers
 from vsync.core import flight_recorder
+from vsync.core.saved_state import stamp_and_content
 from vsync.testing import replay
 
 #: The position that ``locks.table`` shows, if the table is empty at the end. Two kept locks are parked there.
 TABLE_AT = {"68a3f4d": "29"}
-RECORDINGS = Path(__file__).with_name("recordings")
+ROLL_CALL = Path(__file__).with_name("recordings") / "roll-call.rec"
 
 
 def test_every_field_of_the_state_record_is_read(release: Path) -> None:
@@ -31,7 +43,7 @@ def test_every_field_of_the_state_record_is_read(release: Path) -> None:
     assert {node: {name: fields[name] for name in stored[node]} for node, fields in read.items()} == stored
 
 
-@recent_releases
+@for_releases(*RELEASES[3:])
 def test_everything_in_the_binary_files_is_read(release: Path) -> None:
     """State records, key stores, replica records, the backup, records of periodic jobs, seeds and snapshots."""
     assert list(differences(json.loads((release / "contents.json").read_text()), contents(release))) == []
@@ -76,14 +88,26 @@ def test_a_cluster_goes_on_from_its_state_directories(release: Path, running: Cl
     assert fences == sorted(set(fences))
 
 
-@pytest.mark.live
-@pytest.mark.long
-@pytest.mark.timing
-def test_scripts_find_every_field_of_json(release: Path, running: Cluster) -> None:
-    running.together()
-    before, now = json.loads((release / "surface.json").read_text())["answers"], answers(running)
-    missing = {command: sorted(set(known) - set(now[command])) for command, known in before.items()}
-    assert not any(missing.values()), missing
+@pytest.mark.parametrize("second_key", ["next_key", "previous_key"])  # a file may have only one of them
+def test_every_key_of_the_configuration_is_known(
+    release: Path, today: Package, tmp_path: Path, second_key: str
+) -> None:
+    """Also those of services: a daemon refuses what it does not know."""
+    config = tmp_path / "every-key.toml"
+    config.write_text((release / config.name).read_text().replace("next_key", second_key))
+    for key in (*release.glob("*.key"), *release.glob("*.keys")):
+        Path(shutil.copy(key, tmp_path)).chmod(0o600)
+    done = today.run("vsyncd", "--check-config", "--config", config)
+    assert f"{config}: good" in done.stdout, done.stderr
+
+
+@for_releases(FIFTH)
+def test_the_watermarks_of_a_saved_table_without_notes_cover_all_its_locks(release: Path) -> None:
+    table = Table(1)
+    _, content = stamp_and_content((release / "managed/p/state/dlm.saved").read_bytes())
+    list(SavedTable(content).load(table))
+    highest = max(lock.fence for lock in table.waits.kept)
+    assert all(table.spaces.watermark(key_of(space, b"r")) >= highest for space in ("default", "vault"))
 
 
 @pytest.mark.parametrize(("options", "said"), [((), "locks.events"), (("--state",), "locks.table")])
@@ -101,18 +125,16 @@ def test_a_recorded_lock_table_is_replayed(
     assert [{title: row[title] for title in wanted[0]} for row in cells(done.stdout)] == wanted
 
 
-def test_a_flight_recording_is_replayed_or_its_release_is_named(release: Path) -> None:
-    """One of the last release is replayed. For an older one the user must at least be told which release can."""
+def test_a_flight_recording_opens_and_names_its_release(release: Path, today: Package) -> None:
+    """A replay needs the same engine. If it fails, the user must be told which release has that."""
     (file,) = (release / "a.state/flight").glob("*.rec")
-    command = [sys.executable, "-m", "vsync", "record", "replay", file]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    if release == LAST or done.returncode == 0:  # an older one is replayed as long as the engine is the same
-        assert "node a (1) of released" in done.stdout
-        assert "VIEW" in done.stdout
-        assert "every output as it was live; no rule is broken" in done.stdout
-    else:
-        assert (done.returncode, done.stderr) == (1, "")
-        assert f"vsync {version_of(release)}" in done.stdout
+    recording = flight_recorder.Recording.read(file.read_bytes(), file.name)
+    assert (recording.head["cluster"], recording.head["name"]) == ("released", "a")
+    assert recording.writer == f"vsync {version_of(release)}"
+    done = today.run("vsync", "record", "replay", file)
+    said = done.stdout + done.stderr
+    assert "Traceback" not in said
+    assert (recording.writer if done.returncode else "every output as it was live") in said
 
 
 def cells(table: str) -> list[dict[str, str]]:
@@ -125,12 +147,7 @@ def cells(table: str) -> list[dict[str, str]]:
     ]
 
 
-def test_a_flight_recording_of_a_roll_call_in_the_last_release_is_replayed() -> None:
-    """Its simulator wrote it while a path was broken."""
-    assert replay.replay_files([str(RECORDINGS / "roll-call.rec")], 60) == 0
-
-
 def test_a_replay_that_differs_names_the_release_that_replays_the_file(monkeypatch, capsys) -> None:
     monkeypatch.setattr(flight_recorder, "digest", lambda outputs: 0)  # as if the engine had changed
-    assert replay.replay_files([str(RECORDINGS / "roll-call.rec")], 60) == 1
-    assert re.fullmatch(rf"DIVERGED .*; replay it with vsync {version_of(LAST)}\n", capsys.readouterr().out)
+    assert replay.replay_files([str(ROLL_CALL)], 60) == 1
+    assert re.fullmatch(rf"DIVERGED .*; replay it with vsync {version_of(SIXTH)}\n", capsys.readouterr().out)

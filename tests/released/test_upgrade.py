@@ -1,4 +1,4 @@
-"""A cluster of a release is upgraded node by node while programs of both releases use its locks."""
+"""A cluster of the last release is upgraded node by node, and goes back, while programs of both releases use it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,17 @@ from dlm import Flag, Mode
 from tests.live.programs import python
 from tests.live.replica_fleet import SHARED, Fleet
 from tests.managed.hosts import Hosts
-from tests.released.cluster import LAST, NAMES, Cluster, Package, last_release, version_of
+from tests.managed.seeded import SeededHosts
+from tests.released.cluster import (
+    LAST,
+    LIMIT_S,
+    NAMES,
+    Cluster,
+    Package,
+    check_logs,
+    has_operator_rights,
+    version_of,
+)
 from tests.waiting import until
 from vsync.testing.local_cluster import die_with_parent
 
@@ -28,6 +38,8 @@ pytestmark = [pytest.mark.live, pytest.mark.long]
 
 TURNS = 6  #: that every worker makes in each mixture of releases
 MANY = 1000  #: locks in one session
+KEEP_MS = 60_000  #: a busy machine starts a daemon slowly
+HOLDER, OPERATIONS = (Path(__file__).with_name(name) for name in ("holder.py", "operations.py"))
 
 LOGGED_LOSS = re.compile(r"(lock '.*\) was|\d+ locks were) lost: ")  #: the library writes these to standard error
 
@@ -108,17 +120,15 @@ def orphans(cluster: Cluster, node: str) -> set[str]:
         return {lock.name.decode()[-1] for lock in locks.ls("orphan/") if lock.holders}
 
 
-def operate_across_releases(cluster: Cluster, upgraded: str, old: Package, today: Package) -> None:
-    """Lockspace operations, breaks and multi-locks between an upgraded node and the last one, in both directions.
-
-    Each client holds its locks at a daemon of the other release.
-    """
+def operate_across_releases(cluster: Cluster | Hosts, upgraded: str, old: Package, today: Package) -> None:
+    """Each library uses every feature at a daemon of the other release, with a partner at one of its own."""
     for package, here, there in ((old, upgraded, NAMES[-1]), (today, NAMES[-1], upgraded)):
-        words = [Path(__file__).with_name("operations.py"), here + there, cluster.url(here), cluster.url(there)]
-        done = subprocess.run(
-            [sys.executable, *words], env=package.env, capture_output=True, text=True, timeout=100, check=False
-        )
+        command = [sys.executable, OPERATIONS, here + there, cluster.url(here), cluster.url(there)]
+        done = subprocess.run(command, env=package.env, capture_output=True, text=True, timeout=100)
         assert done.returncode == 0, done.stderr
+        for words in ("vsync status", "vsync nodes", "vsync groups", "vsync config show", "dlm ls", "dlm space ls"):
+            done = package.run(*words.split(), "--url", cluster.url(here))
+            assert done.returncode == 0, done.stderr
 
 
 @pytest.fixture
@@ -132,8 +142,7 @@ def managed(old: Package, today: Package, transport: str) -> Iterator[Hosts]:
         hosts.env = today.env
         yield hosts
         print(hosts.logs())
-        for log in hosts.folder.glob("*/vsyncd.log"):
-            assert not any(word in log.read_text() for word in ("Traceback", "diverged"))
+        check_logs(hosts.folder)
 
 
 @contextmanager
@@ -160,13 +169,7 @@ def holding(hosts: Hosts, package: Package, sessions: list[tuple[str, int, str]]
     programs, granted = [], {node: {} for node in NAMES}
     with ExitStack() as stack:
         for number, (node, count, kind) in enumerate(sessions):
-            words = (
-                Path(__file__).with_name("holder.py"),
-                hosts.url(node),
-                f"held/{node}/{number}",
-                str(count),
-                kind,
-            )
+            words = HOLDER, hosts.url(node), f"held/{node}/{number}", str(count), kind
             programs.append(stack.enter_context(python(*words, env=package.env, stdin=subprocess.PIPE)))
             fences = json.loads(programs[-1].stdout.readline())
             assert len(fences) == count
@@ -178,7 +181,8 @@ def holding(hosts: Hosts, package: Package, sessions: list[tuple[str, int, str]]
             assert program.returncode == 0
 
 
-def upgrade(hosts: Hosts, node: str) -> None:
+def restart(hosts: Hosts, node: str) -> None:
+    """Restart a node with the release in ``hosts.env``."""
     hosts.stop(node)
     hosts.start(node)
     hosts.together(NAMES)
@@ -195,14 +199,13 @@ def check_pending_upgrade(hosts: Hosts, at: str, pending: str) -> None:
     assert remedies == [f"upgrade {each}, one node at a time" for each in advice]
 
 
-@last_release
 @pytest.mark.alone  # each restart must fit into the keep time of ``vsync init``
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("transport", ["zmq", "udp"])
 def test_a_rolling_upgrade_of_a_managed_cluster_loses_no_lock_and_no_replicated_state(
     managed: Hosts, old: Package, today: Package
 ) -> None:
-    """The settings are those of ``vsync init``. Each node also has the only copy of one replicated state."""
+    """The settings are those of ``vsync init``. Each node has the only copy of one state. At last, b goes back."""
     sessions = [(node, *locks) for node in NAMES for locks in ((MANY, "kept"), (20, "default"))]
     with (
         holding(managed, old, sessions) as check_locks,
@@ -213,20 +216,24 @@ def test_a_rolling_upgrade_of_a_managed_cluster_loses_no_lock_and_no_replicated_
             fleet.start(kind, managed.url(node), (*SHARED, f"idle-{node}"), library.env)
         fleet.fill()
         all_take_turns(workers)
-        for done, node in enumerate(NAMES, 1):
-            upgrade(managed, node)
+        for done, node in enumerate((*NAMES, "b"), 1):
+            is_going_back = done > len(NAMES)
+            managed.env = (old if is_going_back else today).env
+            restart(managed, node)
+            if node == "a":
+                operate_across_releases(managed, node, old, today)
             check_locks()
             all_take_turns(workers)
             fleet.wait_for_progress()
             fleet.wait_until_current()
-            check_pending_upgrade(managed, node, NAMES[done:])
+            managed.env = today.env
+            check_pending_upgrade(managed, "a", node if is_going_back else NAMES[done:])
         fleet.verify()
         for worker in workers:
             assert (worker.said("loses"), len(worker.said("begins"))) == ([], 1), worker.name
         check_turns([turn for worker in workers for turn in worker.said("turn")])
 
 
-@last_release
 @pytest.mark.alone
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("transport", ["zmq"])
@@ -234,11 +241,10 @@ def test_a_busy_node_loses_no_lock_in_a_rolling_upgrade(managed: Hosts, old: Pac
     """The old daemon must make them all kept locks while it stops, with the timers of ``vsync init``."""
     with holding(managed, old, [("b", MANY, "default")] * 10) as check_locks:
         for node in NAMES:
-            upgrade(managed, node)
+            restart(managed, node)
             check_locks()
 
 
-@last_release
 @pytest.mark.alone  # a disk that others keep busy may delay a view change beyond the lease
 @pytest.mark.timeout(400)
 def test_without_a_keep_time_an_upgrade_costs_only_the_clients_of_the_node_that_restarts(
@@ -259,7 +265,7 @@ def test_without_a_keep_time_an_upgrade_costs_only_the_clients_of_the_node_that_
             fresh.leave(upgraded)
             fresh.start(upgraded, today)
             fresh.together()
-            if upgraded != NAMES[-1]:
+            if upgraded == "b":
                 operate_across_releases(fresh, upgraded, old, today)
             all_take_turns(workers)
             for worker in workers:
@@ -276,8 +282,177 @@ def test_without_a_keep_time_an_upgrade_costs_only_the_clients_of_the_node_that_
                 assert "PRIMARY  3 of 3 votes" in done.stdout
             leave_an_orphan(fresh, upgraded)
         turns = [turn for worker in workers for turn in worker.said("turn")]
-    for log in fresh.folder.glob("*.log"):
-        assert not any(word in log.read_text() for word in ("Traceback", "diverged")), fresh.logs()
     check_turns(turns)
     with dlm.connect(fresh.url("c")) as locks:
         locks.acquire("orphan/c", flags=Flag.ORPHAN, timeout=20).release(wait=True)
+
+
+def start(cluster: Cluster, packages: dict[str, Package]) -> None:
+    for node, package in packages.items():
+        cluster.start(node, package)
+    cluster.together("".join(packages))
+
+
+def configure(cluster: Cluster, command: Package, setting: str) -> None:
+    done = command.run("vsync", "config", "set", setting, "--url", cluster.url("a"))
+    assert done.returncode == 0, done.stderr
+
+
+def set_keep_time(cluster: Cluster, command: Package, nodes: str = NAMES) -> None:
+    """After the start, because a cluster with empty disks would wait for the keep time of its files."""
+    configure(cluster, command, f"timing.keep_ms={KEEP_MS}")
+    until(lambda: all(cluster.status(node)["services"]["dlm"]["keep_ms"] == KEEP_MS for node in nodes))
+    cluster.together(nodes)
+
+
+def holders(cluster: Cluster, node: str) -> list[tuple[int, bool]]:
+    with dlm.connect(cluster.url(node)) as locks:
+        return [(each.fence, each.parked) for row in locks.ls("held/") for each in row.holders]
+
+
+@pytest.mark.timing
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("policy", ["majority", "last_man_standing", "none", "two_node"])
+def test_a_static_cluster_loses_no_lock_in_an_upgrade_and_on_its_way_back(
+    fresh: Cluster, old: Package, today: Package, policy: str
+) -> None:
+    nodes, unsafe = "ab" if policy == "two_node" else NAMES, str(policy in ("two_node", "none")).lower()
+    fresh.configure("[daemon]", f'[quorum]\npolicy = "{policy}"\nunsafe = {unsafe}\n[daemon]')
+    if "c" not in nodes:
+        third = re.search(r"\[\[nodes]]\nid = 3\n.*\n.*\n", (fresh.folder / "cluster.toml").read_text())
+        fresh.configure(third[0], "")
+    start(fresh, dict.fromkeys(nodes, old))
+    set_keep_time(fresh, today, nodes)
+    with dlm.connect(fresh.url("a")) as a, dlm.connect(fresh.url("b")) as b:
+        held = [a.acquire("held/a", keep=True, timeout=LIMIT_S), b.acquire("held/b", max_hold=600, timeout=LIMIT_S)]
+        for package, answer in ((today, "stable"), (old, "delivery")):
+            for node in nodes:
+                fresh.leave(node)
+                fresh.start(node, package)
+                fresh.together(nodes)
+                assert all(each.wait_valid(LIMIT_S) for each in held)
+                until(lambda: holders(fresh, "a") == [(each.fence, False) for each in held], "both locks resumed")
+                if node == "a":  # the command of the other release changes a setting in the mixed ring
+                    configure(fresh, old if package is today else today, f"locks.answer={answer}")
+                    fresh.together(nodes)
+                    until(lambda answer=answer: a.spaces()[0].answer == b.spaces()[0].answer == answer, answer)
+
+
+@pytest.mark.timing
+@pytest.mark.timeout(300)
+def test_a_mixed_ring_uses_the_direct_path_and_excludes_a_paused_node(
+    fresh: Cluster, old: Package, today: Package
+) -> None:
+    def is_direct(node: str) -> bool:
+        return [row["path"] for row in fresh.status(node)["transport"]["links"]] == ["direct"] * 2
+
+    fresh.configure("[daemon]", '[quorum]\npolicy = "last_man_standing"\n[daemon]')
+    start(fresh, {"a": old, "b": old, "c": today})
+    until(lambda: all(map(is_direct, NAMES)), "direct paths")
+    for paused, healthy in (("c", "ab"), ("a", "bc")):
+        with fresh.paused(paused):
+            fresh.together(healthy)
+            with dlm.connect(fresh.url("b")) as locks:
+                locks.acquire(f"without {paused}", timeout=LIMIT_S).release(wait=True)
+        fresh.together()
+    for status in fresh.together():
+        assert status["io"]["frames_direct"] > 0
+        assert status["io"]["link_frames_bad"] == status["io"]["auth_failures"] == 0
+        assert not status["bad_messages"]
+
+
+@pytest.mark.timing
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize(("before", "after"), [("abc", "c"), ("c", "ab")], ids=["upgrade", "downgrade"])
+def test_the_table_survives_a_stop_of_all_nodes(
+    fresh: Cluster, old: Package, today: Package, before: str, after: str
+) -> None:
+    """``before`` and ``after`` are the nodes that run the last release. So does the holder's library."""
+    start(fresh, {node: old if node in before else today for node in NAMES})
+    set_keep_time(fresh, today)
+    with python(HOLDER, fresh.url("b"), "held", "5", "default", env=old.env, stdin=subprocess.PIPE) as holder:
+        granted = [(fence, False) for fence in json.loads(holder.stdout.readline()).values()]
+        for node in "acb":  # the library has to keep its locks when its node loses the quorum
+            fresh.leave(node)
+        start(fresh, {node: old if node in after else today for node in NAMES})
+        until(lambda: holders(fresh, "b") == granted, "all locks resumed")
+        for node in NAMES:
+            with dlm.connect(fresh.url(node)) as locks:
+                locks.acquire("new", timeout=LIMIT_S).release()  # an empty table would wait for the keep time
+                assert [each.fence for each in locks.holders("held/0", fresh=True)] == [granted[0][0]]
+        print(file=holder.stdin, flush=True)
+        assert json.loads(holder.stdout.readline()) == {"valid": True, "lost": {}}
+
+
+@pytest.mark.timing
+@pytest.mark.timeout(400)
+def test_autopilot_keeps_its_votes_and_admits_hosts_of_both_releases(old: Package, today: Package) -> None:
+    """Host d never votes. The commands of both releases manage the mixed ring, and at last all nodes go back."""
+
+    def use(package: Package) -> None:
+        hosts.env = package.env | {"VSYNC_SECRET": hosts.env["VSYNC_SECRET"]}
+
+    def restart_all(names: str, members: str) -> None:
+        for name in names:
+            hosts(name, "stop")
+            hosts(name, "start")
+            hosts(name, "status", "--ready", "--wait", "60s")
+            hosts.together(members)
+            until(lambda at=name: hosts.votes(at) == {each: int(each in "abc") for each in members}, "the votes")
+
+    with SeededHosts() as hosts:
+        use(old)
+        hosts.found("--voters", "3")
+        hosts("a", "config", "set", f"timing.keep_ms={KEEP_MS}")
+        hosts.together("abc")
+        with dlm.connect(hosts.url("a"), patience=None) as locks, locks.lock("x", timeout=LIMIT_S) as held:
+            use(today)
+            restart_all("a", "abc")
+            hosts.new_secret()
+            hosts("a", "autopilot", "set", "--secret-variable")
+            hosts("a", "clients", "add", "operator", "--user", "4242", "--operator")
+            hosts.together("abc")
+            hosts.up_together("d", "--voters", "3", "--no-vote", seeds="b")
+            use(old)
+            hosts("b", "keys", "rotate")  # an old node writes the key store again
+            hosts.up_together("e", "--voters", "3", seeds="a")
+            hosts.together("abcde")
+            use(today)
+            restart_all("cb", "abcde")  # meanwhile the old standby votes, but d never does
+            assert has_operator_rights(f"vsync://{hosts.address('c')}?key={hosts.folder}/operator.key")
+            use(old)
+            restart_all("dabc", "abcde")
+            assert held.wait_valid(LIMIT_S)
+        assert {row["version"] for row in hosts.answer("a")["facts"]} == {version_of(LAST)}
+        check_logs(hosts.folder)
+
+
+@pytest.mark.timing
+@pytest.mark.parametrize("transport", ["zmq"])
+def test_nodes_of_both_releases_move(managed: Hosts, old: Package, today: Package) -> None:
+    restart(managed, "a")
+    moved = {name: f"{managed.address(name)}:7500" for name in "ab"}
+    for name, package in (("a", today), ("b", old)):
+        managed.env = package.env
+        managed(name, "move", "--address", moved[name])
+        managed.together(NAMES)
+    for name in NAMES:
+        rows = json.loads(managed(name, "nodes", "--json"))["nodes"]
+        assert {row["name"]: row["addresses"][0] for row in rows}.items() >= moved.items()
+
+
+@pytest.mark.timing
+def test_replicated_state_survives_an_upgrade_of_the_library_and_its_rollback(
+    fresh: Cluster, old: Package, today: Package
+) -> None:
+    kinds = {"a": "threads", "b": "asyncio"}
+    start(fresh, {"a": old, "b": today, "c": today})
+    with Fleet() as fleet:
+        running = {node: fleet.start(kind, fresh.url(node), env=old.env) for node, kind in kinds.items()}
+        fleet.fill()
+        for library in (today, old):
+            for node, kind in kinds.items():
+                fleet.stop(running[node])
+                running[node] = fleet.start(kind, fresh.url(node), env=library.env)
+                fleet.fill()
+        fleet.verify()

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 from packaging.version import Version
 
 import vsync
-from tests.released.cluster import RELEASES, version_of
+from tests.released.cluster import LAST, version_of
 
 
-def test_the_version_exceeds_that_of_every_released_wheel(release: Path) -> None:
+def test_the_version_exceeds_that_of_the_last_release() -> None:
     """Otherwise ``pip install -U`` keeps the old code, and ``vsync status`` cannot tell old nodes from new ones."""
-    assert Version(vsync.__version__) > Version(version_of(release))
+    assert Version(vsync.__version__) > Version(version_of(LAST))
 
 
-def test_every_wheel_belongs_to_a_listed_release() -> None:
-    assert sorted(wheel.parent for wheel in Path(__file__).parent.rglob("*.whl")) == sorted(RELEASES)
+def test_only_the_last_release_has_a_wheel() -> None:
+    assert list(LAST.parent.rglob("*.whl")) == [LAST / f"vsync-{version_of(LAST)}-py3-none-any.whl"]

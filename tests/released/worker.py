@@ -1,4 +1,4 @@
-"""A program of a user, for any release: ``worker.py URL NAME``. It says what it sees, one JSON list a line.
+"""A program of a user, for both releases: ``worker.py URL NAME``. It says what it sees, one JSON list a line.
 
 It keeps a lock of its own, and takes turns with others at two more. Of each turn it tells from when until when it
 certainly had the lock. When its daemon ends it waits for the next one.

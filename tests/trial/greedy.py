@@ -3,8 +3,8 @@
 It is calm at first. Each line of its input begins or finishes a burst, and it exits when its input is closed.
 
 With the current library, calls arrive whether or not earlier ones have returned, and the excess times out. The
-library of 0.5.0 sends all requests, so that would leave a backlog of minutes. Its calls therefore have no timeout,
-and their number is limited, but to more than a node queues for one user.
+last release's library gets the other kind of overload: its calls have no timeout, and their number is limited, but
+to more than a node queues for one user.
 """
 
 import asyncio

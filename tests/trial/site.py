@@ -22,7 +22,7 @@ NAMES = "abcde"
 REMOTE_PLACES = ("remote1", "remote2")
 LIBRARIES = ("old", "new")
 HOLDERS = [f"holder-{number}" for number in range(100)]
-#: By library, because the last release's library could starve other programs of the same user.
+#: By library, so that the verdict can require a share of the grants for each.
 GREEDY_USERS = {"old": 54_321, "new": 54_322}
 CALM_WATCH_S = 5  #: for how long the greedy program must show that it has recovered
 TURN_S = 0.3

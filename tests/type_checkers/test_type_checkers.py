@@ -1,7 +1,6 @@
 """mypy and pyright reject wrong calls of the public interface, and accept correct programs (extra ``lint``)."""
 
 import inspect
-import itertools
 import json
 import os
 import subprocess
@@ -13,40 +12,16 @@ import pytest
 import dlm
 import dlm.aio
 import vsync
-from tests.released.cluster import RELEASES
+from tests.released.cluster import LAST
 from tests.repo.pages import blocks
 
 pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).parents[2]
 PROGRAM = Path(__file__).with_name("program.py").read_text()
-RELEASED_PAGES = (
-    "README",
-    "asyncio",
-    "fencing",
-    "from-redis",
-    "libdlm",
-    "locks",
-    "lockspaces",
-    "migrating",
-    "modes",
-    "recipes",
-    "rules-for-locking",
-    "sessions",
-    "tutorial",
-)
+RELEASED_PAGES = "README", "libdlm", "recipes", "rules-for-locking", "sessions", "tutorial"
 #: These lines of the released examples use a value that may be ``None``, so they never passed.
-NEVER_PASSED = {
-    ("released_68a3f4d_libdlm_0.py", 6),
-    ("released_68a3f4d_recipes_2.py", 7),
-    ("released_e4889033_libdlm_0.py", 6),
-    ("released_e4889033_recipes_3.py", 7),
-    ("released_74ccb8c2_libdlm_0.py", 6),
-    ("released_74ccb8c2_migrating_1.py", 7),
-    ("released_74ccb8c2_recipes_4.py", 7),
-    ("released_62f31b4c_libdlm_0.py", 6),
-    ("released_62f31b4c_recipes_2.py", 7),
-}
+NEVER_PASSED = {("released_libdlm_0.py", 6), ("released_recipes_2.py", 7)}
 
 
 def output_of(directory, *words):
@@ -106,10 +81,9 @@ def misspelt_calls():
 @pytest.mark.parametrize("checker", [mypy, pyright])
 def test_exactly_the_wrong_lines_are_rejected(checker, tmp_path):
     programs = {"program.py": PROGRAM, "misspelt.py": "\n".join(misspelt_calls())}
-    for release, page in itertools.product(RELEASES[2:], RELEASED_PAGES):  # earlier examples are fragments
-        path = release / "examples" / f"{page}.md"
-        for number, (text, _) in enumerate(blocks(path, "python") if path.exists() else ()):
-            programs[f"released_{release.name}_{page.replace('-', '_')}_{number}.py"] = text
+    for page in RELEASED_PAGES:
+        for number, (text, _) in enumerate(blocks(LAST / f"examples/{page}.md", "python")):
+            programs[f"released_{page.replace('-', '_')}_{number}.py"] = text
     lines = {}
     for name, text in programs.items():
         (tmp_path / name).write_text(text)
