@@ -34,7 +34,6 @@ from tests.live.arena import needs_network
 from tests.waiting import until
 from vsync.helpers.clock import boot_us
 from vsync.ipc.remote.key_changes import certificate_of, new_pem
-from vsync.ipc.remote.tls import pem_parts
 from vsync.settings import INIT_SETTINGS
 
 pytestmark = [pytest.mark.live, pytest.mark.timing, needs_network]
@@ -213,7 +212,7 @@ def test_it_waits_for_its_turn_and_loses_nothing_without_need(scene):
 @pytest.mark.long
 def test_it_refuses_a_node_with_another_certificate(scene, tmp_path):
     text, key = scene.cluster.access.key.read_text(), tmp_path / "other.key"
-    key.write_text(text.replace(pem_parts(text)[2], certificate_of(new_pem())))
+    key.write_text(text[: text.rindex("-----BEGIN")] + certificate_of(new_pem()))
     holder = scene.start("foreign", key=key)
     until(lambda: holder.process.poll() is not None or holder.records("foreign"), "its exit", PATIENCE_S)
     assert not holder.records("foreign")

@@ -12,7 +12,6 @@ from vsync.ipc.lease_page import LeasePage
 from vsync.ipc.remote.key_changes import add_key, certificate_of
 from vsync.ipc.remote.lease import Answer, Promise
 from vsync.ipc.remote.pace import ASKS_PER_LEASE
-from vsync.ipc.remote.tls import pem_parts
 from vsync.services import nodes, status
 
 ROOT = Path(__file__).parents[2]
@@ -84,7 +83,7 @@ def test_the_remote_deadline_is_that_of_the_python_client():
 def test_the_port_and_the_blocks_of_the_key_file(tmp_path):
     assert f"port {DEFAULT_PORT}." in section("Remote clients")
     keys = add_key(tmp_path / "clients.keys", "web", 1, 1, tmp_path / "web.key")
-    secret, own, of_nodes = pem_parts((tmp_path / "web.key").read_text())
+    secret, own, of_nodes = re.split("(?=-----BEGIN)", (tmp_path / "web.key").read_text())[1:]
     assert secret.startswith("-----BEGIN PRIVATE KEY-----")
     assert ssl.PEM_cert_to_DER_cert(own) == keys.clients[0].certificate
     assert of_nodes == certificate_of(keys.node)

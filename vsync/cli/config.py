@@ -11,14 +11,13 @@ import click
 
 from vsync.cli.options import EXIT_ERROR, daemon_options, print_json, timers_option
 from vsync.client.client import connect
-from vsync.config.toml import parse_toml
 from vsync.errors import VsyncError
 from vsync.health.declared import short_wait
 from vsync.helpers.option_types import MAX_COUNT, duration
 from vsync.helpers.text import setting
 from vsync.helpers.text_table import say, show
-from vsync.ipc.framing import encode
 from vsync.presets import Preset, lease_advice
+from vsync.settings import INIT_SETTINGS
 from vsync.status.node import Status
 
 
@@ -106,20 +105,17 @@ _NOT_YET = "The nodes have not agreed on settings yet: each uses its own file un
 
 
 def _pair(text: str) -> tuple[str, Any]:
-    """Return key and value of ``key=value``. The value is written as in the file; a word needs no quotes."""
+    """Return key and value of ``key=value``. The setting decides the type of the value."""
     key, equals, value = (part.strip() for part in text.partition("="))
     if not equals or not key or not value:
         raise click.UsageError(f"{text!r} is not KEY=VALUE, as in timing.lease_ms=3000")
-    if key.endswith("_ms") and value.endswith(("s", "m", "h")):
-        with contextlib.suppress(ArgumentTypeError):  # the node says what it wants
-            ms = round(duration(unit="ms", high=MAX_COUNT)(value), 6)
+    with contextlib.suppress(ArgumentTypeError, click.BadParameter):  # given text, the node says what it wants
+        if key.endswith("_ms"):
+            ms = round(duration(-MAX_COUNT, high=MAX_COUNT, unit="ms")(value), 6)
             return key, int(ms) if ms.is_integer() else ms
-    try:
-        parsed = parse_toml(f"value = {value}")["value"]
-        encode([parsed])
-    except (ValueError, TypeError, OverflowError):  # a word, or what cannot be sent: a date, a huge number
-        return key, value
-    return key, value if isinstance(parsed, list | dict) else parsed  # as text, the node names what it wants
+        if isinstance(INIT_SETTINGS.by_key().get(key), bool):
+            return key, click.BOOL(value)
+    return key, value.strip("\"'")  # a word may have quotes, as in the file
 
 
 def _show(answer: Mapping[str, Any], as_json: bool) -> None:

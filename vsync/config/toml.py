@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
+import errno
 import re
 import tomllib
-import unicodedata
 from typing import Any
 
 from vsync.errors import ConfigError
-from vsync.helpers.files import read_file
-from vsync.helpers.text import one_line
+from vsync.helpers.files import decode_text, read_file
 
 MAX_MIB = 4
 MAX_DEPTH = 32
@@ -26,21 +25,18 @@ _SKIPPED = (
     r"#.*",
 )
 _DEEP_OR_SKIPPED = re.compile("|".join((f"({_DEEP_KEY})", *_SKIPPED)))
-_PLACE = re.compile(r"\(at line (\d+), column (\d+)\)$")
 
 
 def read_toml(file: str) -> dict[str, Any]:
-    """Return the tables of a file. A byte order mark is skipped. Raises ``ConfigError``."""
+    """Return the tables of a file. Raises ``ConfigError``."""
     try:
-        text = read_file(file, MAX_MIB).decode().removeprefix("\ufeff")
-        return parse_toml(re.sub(r"\r\n?", "\n", text))
+        return parse_toml(decode_text(read_file(file, MAX_MIB)))
     except OSError as e:
         denied = isinstance(e, PermissionError)
         rights = "correct its owner and permissions, or run as a different user"
         remedy = rights if denied else "specify the correct file with --config"
-        raise ConfigError(f"{file}: cannot be read: {e.strerror}; {remedy}") from e
-    except UnicodeDecodeError as e:
-        raise ConfigError(f"{file}: is not UTF-8 text ({e.reason} at byte {e.start}); save it as UTF-8") from e
+        why = e.strerror if e.errno == errno.EILSEQ else f"{e.strerror}; {remedy}"  # that has its own remedy
+        raise ConfigError(f"{file}: cannot be read: {why}") from e
     except ValueError as e:
         raise ConfigError(f"{file}: {e}") from e
 
@@ -52,7 +48,7 @@ def parse_toml(text: str) -> dict[str, Any]:
     try:
         tables = tomllib.loads(text)
     except tomllib.TOMLDecodeError as e:
-        raise ValueError(f"is not valid TOML: {e}{_odd_character(text, str(e))}") from e
+        raise ValueError(f"is not valid TOML: {e}") from e
     except RecursionError:
         raise ValueError(_TOO_DEEP) from None
     except ValueError:  # more digits than Python converts
@@ -69,13 +65,3 @@ def _check(value: object, depth: int) -> None:
     if isinstance(value, dict | list):
         for each in value.values() if isinstance(value, dict) else value:
             _check(each, depth + 1)
-
-
-def _odd_character(text: str, error: str) -> str:
-    """Name a character of the word at which the parser has stopped, if it is invisible or may look like another."""
-    if place := _PLACE.search(error):
-        rest = text.split("\n")[int(place[1]) - 1][int(place[2]) - 1 :]
-        for c in re.split(r"[ \t#]", rest, maxsplit=1)[0]:
-            if not c.isascii() or one_line(c) != c:
-                return f"; found U+{ord(c):04X} ({unicodedata.name(c, 'a control code')}): retype that part"
-    return ""

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import codecs
 import errno
+import io
 import os
 import select
 import stat
@@ -50,19 +50,20 @@ def read_standard_input(limit_mib: int) -> bytes:
     return data
 
 
-def as_text(raw: bytes) -> str:
-    """Return a file of keys as text, however an editor has saved it. Its lines have no blanks at their ends.
+def decode_text(raw: bytes) -> str:
+    """Return UTF-8 as text, without a byte order mark and with plain line ends. Raises like ``read_file``."""
+    try:
+        text = io.TextIOWrapper(io.BytesIO(raw), "utf-8-sig").read()
+        if "\0" not in text:  # UTF-16 without a byte order mark is valid UTF-8
+            return text
+    except UnicodeDecodeError:
+        pass  # it has the bytes, which may be a secret
+    raise OSError(errno.EILSEQ, "it is not UTF-8 text; save it as UTF-8")
 
-    All that counts in such a file is ASCII. So the encoding of a comment need not be known.
-    """
-    if raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        encoding = "utf-16"
-    elif raw[1:4:2] == b"\0\0":
-        encoding = "utf-16-le"
-    else:
-        encoding = "utf-16-be" if raw[0:4:2] == b"\0\0" else "utf-8-sig"
-    lines = raw.decode(encoding, "replace").replace("\r\n", "\n").replace("\r", "\n").split("\n")
-    return "\n".join(line.strip() for line in lines)
+
+def as_text(raw: bytes) -> str:
+    """Like ``decode_text``, for a file of keys: its lines have no blanks at their ends."""
+    return "\n".join(line.strip() for line in decode_text(raw).split("\n"))
 
 
 def replace_file(path: Path, data: bytes, mode: int) -> None:

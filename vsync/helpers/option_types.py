@@ -21,7 +21,10 @@ _T = TypeVar("_T")
 
 
 def bare(text: str) -> str:
-    """Return a value without the white space, quotes and byte order mark that ``.env`` files leave around it."""
+    """Return a value without the white space, quotes and byte order mark that ``.env`` files leave around it.
+
+    The keys of join secrets depend on exactly these characters.
+    """
     return text.strip(" \t\r\n\v\f\u00a0\ufeff\"'")
 
 
@@ -30,7 +33,7 @@ def whole(low: int, high: int, what: str = "a whole number") -> Callable[[str], 
 
     def convert(text: str) -> int:
         with contextlib.suppress(ValueError):
-            if low <= (value := int(bare(text))) <= high:
+            if low <= (value := int(text)) <= high:
                 return value
         raise ArgumentTypeError(f"{text!r} is not {what} from {low} to {high}")
 
@@ -42,7 +45,7 @@ def number(low: float, high: float, what: str = "a number", endless: bool = Fals
 
     def convert(text: str) -> float:
         with contextlib.suppress(ValueError):
-            if low <= (value := float(bare(text))) <= high or (endless and value == math.inf):
+            if low <= (value := float(text)) <= high or (endless and value == math.inf):
                 return value
         raise ArgumentTypeError(f"{text!r} is not {what} from {low} to {high}{', or inf' if endless else ''}")
 
@@ -58,9 +61,9 @@ def duration(
     """
 
     def convert(text: str) -> float:
-        found = re.fullmatch(r"(.*[\d.]) *(ms|s|m|h|d)", bare(text))
+        found = re.fullmatch(r"(.*[\d.]) *(ms|s|m|h|d)", text.strip())
         with contextlib.suppress(ValueError):
-            value = float(found[1]) * UNIT_MS[found[2]] / UNIT_MS[unit] if found else float(bare(text))
+            value = float(found[1]) * UNIT_MS[found[2]] / UNIT_MS[unit] if found else float(text)
             if low <= value <= high or (endless and value == math.inf):
                 return value
         limits = f"from {low} to {high} {unit}{', or inf' if endless else ''}"

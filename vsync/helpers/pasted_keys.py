@@ -45,14 +45,3 @@ def without_secrets(message: str, arguments: Iterable[str]) -> str:
         if len(argument) >= _SHORTEST_SECRET and not os.path.exists(argument):
             message = message.replace(argument, "[hidden]").replace(repr(argument)[1:-1], "[hidden]")
     return message
-
-
-def unescaped(text: str) -> str:
-    """Undo what JSON, a ``.env`` file, a URL or a quotation in an email does to a text with PEM blocks.
-
-    Such blocks contain no backslash, percent sign or angle bracket, so an intact block is never changed.
-    """
-    text = re.sub(r"%([0-7][0-9A-Fa-f])", lambda code: chr(int(code[1], 16)), text)
-    text = re.sub(r"\\+u00([0-7][0-9A-Fa-f])", lambda code: chr(int(code[1], 16)), text)
-    text = re.sub(r"\\+[nr]", "\n", text).replace("\\", "")
-    return re.sub(r"(?m)^[> ]+", "", text)

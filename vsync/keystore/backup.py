@@ -17,7 +17,7 @@ import msgpack
 
 from vsync.errors import ConfigError
 from vsync.helpers.files import as_text, read_file, read_standard_input
-from vsync.helpers.pasted_keys import may_be_secret, unescaped
+from vsync.helpers.pasted_keys import may_be_secret
 from vsync.helpers.shapes import COUNT, unpacked
 from vsync.keystore.contents import Client
 from vsync.settings import Settings
@@ -66,7 +66,7 @@ class Backup:
     @classmethod
     def parse(cls, text: str) -> Backup:
         """Reverse ``text``. Raises ``ValueError`` with a cause and a remedy, which quote nothing of the text."""
-        blocks = _BEGIN.findall(unescaped(text))
+        blocks = _BEGIN.findall(text)
         if not blocks:
             raise ValueError("it is not a backup; specify a file that vsync backup wrote")
         if len(blocks) > 1:
@@ -77,7 +77,7 @@ class Backup:
         try:
             return cls.unpack(base64.b64decode("".join(letters.split()), validate=True))
         except ValueError:
-            raise ValueError("it is corrupt or incomplete; use another copy") from None
+            raise ValueError("it is corrupt or incomplete; use an unaltered copy") from None
 
     @classmethod
     def unpack(cls, data: bytes) -> Backup:

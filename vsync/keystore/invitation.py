@@ -25,7 +25,7 @@ MAX_ADDRESSES = 5  #: more would only make the line longer
 _BEGINNING = "vsync1"
 _SUM_BYTES = 4
 _NONE = "this is not an invitation (invitations begin with vsync1); run vsync invite on a member to get one"
-_DAMAGED = "the invitation is altered or incomplete; copy all of it again"
+_DAMAGED = "the invitation is altered or incomplete; copy all of it again, without other text"
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +49,7 @@ class Invitation:
 
     @classmethod
     def parse(cls, text: str) -> Invitation:
-        """Read the word, also in quotes, in its whole line, or wrapped by a mail program.
+        """Read the word, also in quotes, in its whole line, or wrapped over several lines.
 
         Raises ``ConfigError``, whose text quotes none of it.
         """
@@ -58,12 +58,11 @@ class Invitation:
             raise ConfigError(_NONE)
         if len(begins) > 1:
             raise ConfigError("the input contains several invitations; use one for each host")
-        letters = ""
-        for word in re.findall(r"[A-Za-z0-9]+", text[begins[0].end() :][:8192]):
-            letters += word.upper()
-            if (found := cls._of(letters)) is not None:
-                return found
-        raise ConfigError(_DAMAGED)
+        letters = re.split(r"[^A-Za-z0-9\s]", text[begins[0].end() :], maxsplit=1)[0]
+        found = cls._of("".join(letters.split()).upper())
+        if found is None:
+            raise ConfigError(_DAMAGED)
+        return found
 
     @classmethod
     def _of(cls, letters: str) -> Invitation | None:

@@ -126,9 +126,13 @@ def read_secret(file: str | os.PathLike[str] | None, option: str) -> JoinSecret:
             raise ConfigError(f"the join secret is missing; {remedy}; {_CREATE}")
         return parse_secret(os.environ[VARIABLE], VARIABLE)
     try:
-        text = as_text(read_file(file, 1))
+        raw = read_file(file, 1)
     except (OSError, ValueError) as e:
         why = e.strerror if isinstance(e, OSError) else "that is not a path"
         remedy = f"specify the path of a file that contains the secret, or put the secret itself into {VARIABLE}"
         raise ConfigError(f"the file of {option} cannot be read: {why}; {remedy}") from None
+    try:
+        text = as_text(raw)
+    except OSError as e:  # the file exists, so its path is not the secret
+        raise ConfigError(f"{os.fspath(file)}, the file of {option}, cannot be read: {e.strerror}") from None
     return parse_secret(text, f"the file of {option}")

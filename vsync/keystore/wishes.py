@@ -10,7 +10,6 @@ from typing import Any
 
 from vsync.errors import ConfigError, StateDirectoryError
 from vsync.formats.state_files import old_seeds
-from vsync.helpers.option_types import bare
 from vsync.helpers.shapes import COUNT, either, fits
 from vsync.keystore import sealed
 from vsync.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS, VOTERS, is_key
@@ -19,14 +18,18 @@ from vsync.transport.cluster_key import ClusterKey
 FILE = "seeds"
 _MAGIC = b"vsync-seeds-3\n"
 _SHAPE = ([str], is_key, COUNT, COUNT, bool, str, [str], COUNT, either(is_key, None), bool)
-_LIST = re.compile(r"\[(?![\w.]*:[\w.]*:[\w.:%-]*\])(.*)\]", re.DOTALL)  #: in brackets, but not an IPv6 address
+#: A host or an IPv6 address in brackets, perhaps with a port. What JSON, YAML and quotes add does not match.
+_SEED = re.compile(r"[\w:][\w.:%/-]*|\[(?:\w*:){2}[\w.:%-]*\](?::\w*)?")
 
 
 def split_seeds(texts: Iterable[str]) -> tuple[str, ...]:
-    """Return the seeds in these texts. Each may list several, with commas or spaces, or as in JSON or YAML."""
-    lists = [found[1] if (found := _LIST.fullmatch(text)) else text for text in map(bare, texts)]
-    seeds = [bare(seed) for text in lists for seed in re.findall(r"[^,\s]+", text)]
-    return tuple(dict.fromkeys(filter(None, seeds)))
+    """Return the seeds in these texts. Each may list several, with commas or spaces. Raises ``ConfigError``."""
+    seeds = [seed for text in texts for seed in text.replace(",", " ").split()]
+    for seed in seeds:
+        if not _SEED.fullmatch(seed):
+            remedy = "write hosts like a,b:7410,[fd00::1], without quotes or the marks of a list"
+            raise ConfigError(f"{seed!r} is not HOST[:PORT]; {remedy}")
+    return tuple(dict.fromkeys(seeds))
 
 
 @dataclass(frozen=True, slots=True)

@@ -142,9 +142,15 @@ def load_key(path: str | os.PathLike[str], *, any_owner: bool = False) -> Cluste
 
 
 def _parse(path: Path, raw: bytes) -> ClusterKey:
-    words = [word for line in as_text(raw).split("\n") for word in line.partition("#")[0].split()]
-    if cause := f"it has more than {_MAX_FILE} bytes" if len(raw) > _MAX_FILE else _why_no_key(words):
-        _fail(path, f"is not a cluster key file: {cause}; copy the cluster's key file there again")
+    again = "copy the cluster's key file there again"
+    if len(raw) > _MAX_FILE:
+        _fail(path, f"is not a cluster key file: it has more than {_MAX_FILE} bytes; {again}")
+    try:
+        words = [word for line in as_text(raw).split("\n") for word in line.partition("#")[0].split()]
+    except OSError as e:
+        _fail(path, f"is not a cluster key file: {e.strerror}, or {again}")
+    if cause := _why_no_key(words):
+        _fail(path, f"is not a cluster key file: {cause}; {again}")
     try:
         secret = base64.b64decode("".join(words[1:]), validate=True)
     except (binascii.Error, ValueError):

@@ -18,9 +18,9 @@ NODE = '[[nodes]]\nid = {0}\nname = "n{0}"\naddress = "127.0.0.1:{0}"\n'
 GOOD = NODE.format(1) + '[cluster]\nname = "x"\n'
 DEEP = "more than 32 deep"
 WRONG = {
-    "no-break space": ("mtu\u00a0= 1500", r"line 7.*U\+00A0 \(NO-BREAK SPACE\)"),
-    "zero width": ("[quorum]\nunsafe = tr\u200bue", "ZERO WIDTH SPACE"),
-    "typographic quote": ("transport = \u201cudp\u201d", "LEFT DOUBLE QUOTATION MARK"),
+    "no-break space": ("mtu\u00a0= 1500", "line 7, column 4"),
+    "zero width": ("[quorum]\nunsafe = tr\u200bue", "line 8, column 10"),
+    "typographic quote": ("transport = \u201cudp\u201d", "line 7, column 13"),
     "in a word": ('transport = "udp\u00a0"', r"'udp\\xa0' is not one of"),
     "deep table": ("[dlm" + ".a" * 10_000 + "]", DEEP),
     "deep key": ("a" + ' . "a"' * 100_000 + " = 1", DEEP),

@@ -126,6 +126,16 @@ def test_a_setting_in_milliseconds_takes_units(text, value):
     assert (found, type(found)) == (value, type(value))
 
 
+@pytest.mark.parametrize(
+    ("text", "value"),
+    [("wait_for_all=True", True), ("unsafe=false", False), ("unsafe=x", "x"), ("policy=none", "none"),
+     ('policy="manual"', "manual"), ("policy=1", "1")],
+)  # fmt: skip
+def test_a_setting_decides_the_type_of_its_value(text, value):
+    found = _pair(f"quorum.{text}")[1]
+    assert (found, type(found)) == (value, type(value))
+
+
 def test_every_node_may_be_a_name():
     """``vsync nodes add --id`` makes an id."""
     nodes = {

@@ -13,13 +13,15 @@ from vsync.helpers.option_types import duration, leading_url
 @pytest.mark.parametrize(
     ("text", "seconds"),
     [("5s", 5), ("500ms", 0.5), ("2m", 120), ("1h", 3600), ("1.5m", 90), ("5 s", 5), ("7", 7), (".5", 0.5),
-     ("1e3", 1000), ("0ms", 0), ("10m\r", 600), (" 10m \n", 600), ("\"10m\"\r", 600), ("'600'", 600)],
+     ("1e3", 1000), ("0ms", 0), ("10m\r", 600), (" 10m \n", 600)],
 )  # fmt: skip
 def test_a_time(text, seconds):
     assert duration()(text) == seconds
 
 
-@pytest.mark.parametrize("text", ["", "s", "5x", "5S", "-1s", "1m30s", "5ss", "nans", "inf", "1e400h", "5\ns"])
+@pytest.mark.parametrize(
+    "text", ["", "s", "5x", "5S", "-1s", "1m30s", "5ss", "nans", "inf", "1e400h", "5\ns", "'5s'"]
+)
 def test_what_is_no_time(text):
     with pytest.raises(ArgumentTypeError, match="write it like 5s, 500ms, 2m or 1h"):
         duration()(text)

@@ -24,8 +24,8 @@ TEXT = BACKUP.text()
 
 
 @pytest.mark.parametrize("line_end", ["\n", "\r\n", "\r", " ", "\n    "])
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_a_backup_survives_other_line_ends_and_encodings(tmp_path, line_end, encoding):
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+def test_a_backup_survives_other_line_ends_and_a_byte_order_mark(tmp_path, line_end, encoding):
     (tmp_path / "saved").write_bytes(TEXT.replace("\n", line_end).encode(encoding))
     assert read_backup(tmp_path / "saved") == BACKUP
 
@@ -61,8 +61,9 @@ def test_a_restore_begins_above_the_backup_the_clock_and_an_earlier_restore(ring
 
 
 @pytest.mark.parametrize("text", [json.dumps(TEXT), TEXT.replace("\n", "\n> ")], ids=["JSON", "email"])
-def test_a_backup_survives_quoting(text):
-    assert Backup.parse(text) == BACKUP
+def test_a_quoted_backup_is_refused(text):
+    with pytest.raises(ValueError, match="use an unaltered copy"):
+        Backup.parse(text)
 
 
 REAL = (Path(__file__).parents[2] / "released/e4889033/managed/cluster.backup").read_text()

@@ -17,7 +17,7 @@ from vsync.management.certificates import invitation_secret, member_secret, pin_
 ONE = Invitation(b"1234", invitation_secret(KEY, b"1234"), pin_of(KEY), ("10.0.0.1:7410", "[fd00::2]:7410"))
 WORD = ONE.text()
 NONE = "this is not an invitation (invitations begin with vsync1); run vsync invite on a member to get one"
-DAMAGED = "the invitation is altered or incomplete; copy all of it again"
+DAMAGED = "the invitation is altered or incomplete; copy all of it again, without other text"
 
 
 def refusal(text: str) -> str:
@@ -45,9 +45,14 @@ def test_upper_case() -> None:
     assert Invitation.parse(WORD.upper()) == ONE
 
 
-@pytest.mark.parametrize("between", ["\n", "\r\n", "\n> ", " \\\n    ", "=\n"])
+@pytest.mark.parametrize("between", ["\n", "\r\n", " \n    "])
 def test_wrapped(between: str) -> None:
     assert Invitation.parse(between.join(textwrap.wrap(WORD, 40))) == ONE
+
+
+@pytest.mark.parametrize("text", [f"{WORD}\nThanks", "\n> ".join(textwrap.wrap(WORD, 40))], ids=["word", "quoted"])
+def test_other_text_among_its_letters_is_refused(text: str) -> None:
+    assert refusal(text) == DAMAGED
 
 
 def test_wrapped_at_any_place_behind_its_first_ten_letters() -> None:

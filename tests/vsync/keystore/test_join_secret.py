@@ -18,11 +18,10 @@ SAVED = {
     "plain": SECRET.encode(),
     "newline": f"{SECRET}\n".encode(),
     "windows": f"{SECRET}\r\n\r\n".encode("utf-8-sig"),
-    "powershell": f"{SECRET}\r\n".encode("utf-16"),
-    "utf-16 without a mark": SECRET.encode("utf-16-le"),
+    "CR": f"# The secret\r{SECRET}\r".encode(),
     "quoted": f' "{SECRET}" \n'.encode(),
     "wrapped": f"{SECRET[:40]}\n  {SECRET[40:]}\u00a0\n".encode(),
-    "a German comment": f"# Schl\u00fcssel\n{SECRET}\n".encode("cp1252"),
+    "a German comment": f"# Schl\u00fcssel\n{SECRET}\n".encode(),
 }
 ANNOTATED = [
     f"VSYNC_SECRET={SECRET}\n",

@@ -5,18 +5,24 @@ from dataclasses import replace
 import pytest
 
 from tests.vsync.key_stores import KEY
+from vsync.errors import ConfigError
 from vsync.keystore.wishes import Wishes, split_seeds
 
 
-@pytest.mark.parametrize("text", ["a,b", '"a,b"\r', "'a' 'b'", '["a", "b"]', "['a', 'b']\n", "'[a, b]'"])
-def test_quotes_and_lists_are_understood(text):
+@pytest.mark.parametrize("text", ["a,b", "a, b\r", "a b", "a,b,a,"])
+def test_commas_and_spaces_separate_seeds(text):
     assert split_seeds([text]) == ("a", "b")
 
 
 @pytest.mark.parametrize("seeds", [("[::1]",), ("[fd00::1]:7410", "[fd00::2]"), ("[fe80::1%e-0]",), ("a:7410",)])
-@pytest.mark.parametrize("form", [",".join, lambda seeds: str(list(seeds)), lambda seeds: f"[{', '.join(seeds)}]"])
-def test_the_brackets_of_an_ipv6_address_are_not_a_list(seeds, form):
-    assert split_seeds([form(seeds)]) == seeds
+def test_ipv6_addresses_and_ports(seeds):
+    assert split_seeds([",".join(seeds)]) == seeds
+
+
+@pytest.mark.parametrize("text", ['"a,b"', '["a", "b"]', "[a, b]", "[a]", "[10.0.0.1:7410]", "- a\n- b", "\ufeffa"])
+def test_quotes_and_lists_are_refused(text):
+    with pytest.raises(ConfigError, match="without quotes or the marks of a list"):
+        split_seeds([text])
 
 
 @pytest.mark.parametrize("changes", [{}, {"voters": 3}, {"literal": KEY}, {"no_vote": True}])

@@ -116,7 +116,14 @@ def _standard_input() -> str:
         return ""
     if sys.stdin.isatty():
         return _pasted_lines()
-    return as_text(sys.stdin.buffer.read(_MOST_INPUT))
+    return _as_text(sys.stdin.buffer.read(_MOST_INPUT))
+
+
+def _as_text(raw: bytes) -> str:
+    try:
+        return as_text(raw)
+    except OSError as e:
+        raise ConfigError(f"standard input cannot be read: {e.strerror}") from None
 
 
 def _pasted_lines() -> str:
@@ -125,7 +132,7 @@ def _pasted_lines() -> str:
 
     tell("Paste the invitation (an empty line ends the input):")
     text = ""
-    while len(text) < _MOST_INPUT and (line := as_text(sys.stdin.buffer.readline(_MOST_INPUT))).strip():
+    while len(text) < _MOST_INPUT and (line := _as_text(sys.stdin.buffer.readline(_MOST_INPUT))).strip():
         text += line
         with contextlib.suppress(ConfigError):
             Invitation.parse(text)

@@ -12,7 +12,7 @@ from vsync.cli.host.common import listen_option, node_options, opened_place, rep
 from vsync.cli.options import EXIT_NOT_PRIMARY, daemon_options, manage, print_json, timers_option
 from vsync.client.client import connect
 from vsync.errors import RequestFailed
-from vsync.helpers.option_types import bare, time_type
+from vsync.helpers.option_types import time_type
 from vsync.helpers.text_table import say
 from vsync.ipc.portability import require_linux
 from vsync.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS, VOTERS
@@ -55,7 +55,7 @@ def _cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 class _WithVariables(click.Command):
-    """Takes the default of an option from the environment, where values often have quotes or a line end.
+    """Takes the default of an option from the environment, where a value may have a line end.
 
     Release 0.4.0 required ``--seeds`` and read no such variable, so its scripts may use these names otherwise.
     Beside ``--seeds``, only the variables of later options count.
@@ -68,7 +68,7 @@ class _WithVariables(click.Command):
         given = {word.partition("=")[0] for word in args}
         for option in self.params:
             variable = "VSYNC_" + option.opts[-1].removeprefix("--").replace("-", "_").upper()
-            if option.name and option.expose_value and (text := bare(os.environ.get(variable, ""))):
+            if option.name and option.expose_value and (text := os.environ.get(variable, "").strip()):
                 if "--seeds" not in given or option.name in ("voters", "timers", "no_vote"):
                     defaults[option.name] = split_seeds([text]) if option.multiple else text
                 elif option.opts[-1] not in given:

@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from vsync.errors import ConfigError
 from vsync.helpers.files import as_text, read_file
 from vsync.ipc.remote.key_list import MAX_ID, OPERATOR_MARK, ClientKey, KeyList, key_fingerprint, read_key_list
-from vsync.ipc.remote.tls import pem_parts
+from vsync.ipc.remote.tls import certificates_in
 from vsync.node_list import NAME
 
 MAX_KEYS = 1000
@@ -79,12 +79,16 @@ def fingerprint_of_file(path: Path, name: str) -> str:
 
     Raises ``OSError``, and ``ConfigError`` if the file contains anything else.
     """
-    text = as_text(read_file(path, 1))
+    raw = read_file(path, 1)
+    try:
+        text = as_text(raw)
+    except OSError as e:
+        raise ConfigError(f"{path} exists, and {e.strerror}, or choose a different file") from None
     if text and not text.startswith(f"vsync client key {name}\n"):
         raise ConfigError(f"{path} exists, and is not a client key named {name}; choose a different file")
     try:
-        _secret, certificate, _node_certificate = pem_parts(text)
-        return key_fingerprint(ssl.PEM_cert_to_DER_cert(certificate))
+        certificate, _node_certificate = certificates_in(text)
+        return key_fingerprint(certificate)
     except ValueError:
         return ""
 

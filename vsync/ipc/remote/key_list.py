@@ -15,7 +15,7 @@ from vsync.config.table import Section
 from vsync.config.toml import MAX_MIB, parse_toml
 from vsync.errors import ConfigError
 from vsync.helpers.files import as_text, read_file
-from vsync.ipc.remote.tls import node_context, pem_parts, reason
+from vsync.ipc.remote.tls import node_context, reason, without_blank_lines
 
 MAX_ID = (1 << 31) - 1  #: of a user or a group
 #: Begins the name in the certificate of an operator's key. Every release stores and passes on a certificate
@@ -89,7 +89,7 @@ def read_key_list(path: str) -> tuple[KeyList, ssl.SSLContext]:
             raise ConfigError(f"the key list {path} is accessible to other users; run chmod {right} on it")
         root = Section(path, "", _tables(path))
         root.integer("version", 1, 1)
-        pem = "".join(pem_parts(root.table("node", required=True).text("pem")))
+        pem = without_blank_lines(root.table("node", required=True).text("pem"))
         keys = KeyList(pem, tuple(map(_client, root.tables("clients"))))
         return keys, node_context(path, pem, (key.certificate for key in keys.clients))
     except ConfigError:
@@ -103,9 +103,11 @@ def read_key_list(path: str) -> tuple[KeyList, ssl.SSLContext]:
 
 
 def _tables(path: str) -> dict[str, Any]:
-    text = as_text(read_file(path, MAX_MIB))
+    raw = read_file(path, MAX_MIB)
     try:
-        return parse_toml(text)
+        return parse_toml(as_text(raw))
+    except OSError as e:
+        raise ConfigError(f"the key list {path} cannot be read: {e.strerror}") from None
     except ValueError as e:
         raise ConfigError(f"the key list {path} {e}; copy it again from another node") from None
 

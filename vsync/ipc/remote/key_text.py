@@ -8,7 +8,7 @@ import re
 from dataclasses import dataclass, field
 
 from vsync.helpers.files import as_text
-from vsync.helpers.pasted_keys import may_be_secret, unescaped
+from vsync.helpers.pasted_keys import may_be_secret
 
 KEY_VARIABLE = "VSYNC_CLIENT_KEY"
 _FIRST_LINE = re.compile(r"""["']?vsync client key \S+\s*""")
@@ -26,11 +26,12 @@ class KeyText:
         return _FIRST_LINE.fullmatch(self.value) is not None
 
     def decoded(self) -> str:
-        """Return the text of the key file, without escapes or base64. Raises ``ValueError``."""
-        text = unescaped(self.value)
-        if "-----BEGIN" in text or "vsync-key-1 " in text:
-            return text
-        return as_text(base64.urlsafe_b64decode(f"{text}=="))  # it ignores quotes, spaces and extra padding
+        """Return the text of the key file, or nothing if the value is neither that text nor its base64."""
+        is_plain = "-----BEGIN" in self.value or "vsync-key-1 " in self.value
+        try:
+            return as_text(os.fsencode(self.value) if is_plain else base64.b64decode(self.value))
+        except (ValueError, OSError):
+            return ""
 
 
 def key_from_environment() -> str | KeyText:

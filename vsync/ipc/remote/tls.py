@@ -17,8 +17,7 @@ from vsync.helpers.cpython import has_tls_state
 from vsync.helpers.files import as_text, read_file
 from vsync.ipc.remote.key_text import KEY_VARIABLE, KeyText
 
-_PART = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----([^-]*+)-----END \1-----")
-_PEM_LINE = 64
+_CERTIFICATE = re.compile(rf"(?m)^{ssl.PEM_HEADER}\n[^-]*+{ssl.PEM_FOOTER}$")
 _CLOEXEC = 1
 _LONGEST_RECORD = 1 << 14  # bytes. If a read took only a part of one, ``epoll`` would not report the rest
 RECORDS_PER_READ = 64  #: so that a stream of tiny records cannot occupy a node
@@ -69,14 +68,14 @@ class NodeTlsSocket(TlsSocket):
         return data
 
 
-def pem_parts(text: str) -> list[str]:
-    """Return the secrets and certificates in a text, each laid out as OpenSSL writes it."""
-    parts = []
-    for label, body in _PART.findall(re.sub(r"(?m)^#.*", "", text)):
-        letters = "".join(body.split())
-        lines = "".join(f"{letters[at : at + _PEM_LINE]}\n" for at in range(0, len(letters), _PEM_LINE))
-        parts.append(f"-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
-    return parts
+def without_blank_lines(pem: str) -> str:
+    """OpenSSL refuses a block that has one."""
+    return "".join(f"{line}\n" for line in pem.split("\n") if line)
+
+
+def certificates_in(text: str) -> list[bytes]:
+    """Return the certificates in a text as DER, in their order. Raises ``ValueError``."""
+    return [ssl.PEM_cert_to_DER_cert(block) for block in _CERTIFICATE.findall(text)]
 
 
 def _file_in_memory() -> int:
@@ -110,7 +109,7 @@ def load_own(context: ssl.SSLContext, path: str | None, pem: str) -> None:
             context.load_cert_chain(file.name, password="")
 
 
-def _context(protocol: int, path: str | None, own: str, trusted: str) -> ssl.SSLContext:
+def _context(protocol: int, path: str | None, own: str, trusted: bytes) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.sslsocket_class = TlsSocket
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -124,7 +123,7 @@ def _context(protocol: int, path: str | None, own: str, trusted: str) -> ssl.SSL
 
 def node_context(key_list: str, pem: str, clients: Iterable[bytes]) -> ssl.SSLContext:
     """Return the context of a node that admits these certificates. Raises ``OSError``."""
-    context = _context(ssl.PROTOCOL_TLS_SERVER, key_list, pem, "")
+    context = _context(ssl.PROTOCOL_TLS_SERVER, key_list, pem, b"")
     for certificate in filter(None, clients):
         context.load_verify_locations(cadata=certificate)
         time.sleep(0)  # that call holds the GIL, which the ring's thread needs
@@ -158,29 +157,30 @@ def _context_or_error(key: str | KeyText) -> ssl.SSLContext | str:
     name, path = (f"in {KEY_VARIABLE}", None) if isinstance(key, KeyText) else (key, key)
     try:
         text = key.decoded() if isinstance(key, KeyText) else as_text(read_file(key, 1))
-        parts = pem_parts(text)
-        certificates = [part for part in parts if part.startswith("-----BEGIN CERTIFICATE-")]
-        if len(certificates) == 2 and len(parts) > 2:
-            context = _context(ssl.PROTOCOL_TLS_CLIENT, path, "".join(parts), certificates[1])
-            _node_certificates[context] = ssl.PEM_cert_to_DER_cert(certificates[1])
+        certificates = certificates_in(text)
+        if len(certificates) == 2:
+            context = _context(ssl.PROTOCOL_TLS_CLIENT, path, without_blank_lines(text), certificates[1])
+            _node_certificates[context] = certificates[1]
             return context
-        cause = _why_no_key(text, len(parts))
-    except (ValueError, TypeError, ssl.SSLError):  # TypeError: a certificate is not ASCII
+        cause = _why_no_key(text, len(certificates), is_file=path is not None)
+    except (ValueError, ssl.SSLError):
         cause = "it is corrupt; copy it again"
     except OSError as e:
         return f"the client key {name} cannot be read: {e.strerror}"
     return f"{path or f'the text {name}'} is not a client key: {cause}"
 
 
-def _why_no_key(text: str, parts: int) -> str:
+def _why_no_key(text: str, certificates: int, is_file: bool) -> str:
     remedy = "an operator can create a client key with vsync clients add"
     if "vsync-key-1 " in text:
         return f"it is the cluster key, which only nodes may have; {remedy}"
     if "[node]" in text:
         return f"it is the key list, which only nodes may have; {remedy}"
+    if not is_file and not certificates:
+        return "it is neither an unaltered key file nor its base64; save it as UTF-8, and encode it with base64 -w0"
     if "-----BEGIN" not in text:
         return f"it has no -----BEGIN line; {remedy}"
-    return f"it has {parts} complete PEM blocks instead of a private key and two certificates; copy it again"
+    return f"it has {certificates} complete certificates instead of 2; copy it again, with its line breaks"
 
 
 def reason(error: Exception) -> str:

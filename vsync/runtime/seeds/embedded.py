@@ -12,7 +12,6 @@ from vsync.config import addresses
 from vsync.config.file import DEFAULT_CLUSTER, Site, load, load_site, load_without_file, refuse_client_keys
 from vsync.errors import ConfigError, NotConnected
 from vsync.helpers.logs import get_logger
-from vsync.helpers.option_types import bare
 from vsync.keystore import ports
 from vsync.keystore.autopilot import MOST_EXPECTED
 from vsync.keystore.folder import Folder
@@ -58,20 +57,25 @@ def wishes_of(
         given.key,
         0 if expect is None else expect,
         math.ceil(1000 * (remove_after or 0)),
-        _is_true(leave_on_stop),
+        _is_true(leave_on_stop, "leave_on_stop"),
         addresses.checked_name(name, "name=") if name is not None else "",
         own,
         0 if voters is None else voters,
         given.literal,
-        _is_true(no_vote),
+        _is_true(no_vote, "no_vote"),
     )
 
 
-def _is_true(value: object) -> bool:
-    """Programs pass the text of a variable. Other values than a ``bool`` have always worked, so none is refused."""
-    if isinstance(value, str):
-        return bare(value).lower() not in ("", "0", "false", "f", "no", "n", "off")
-    return bool(value)
+def _is_true(value: object, argument: str) -> bool:
+    """Programs may pass the text of a variable. It means the same as for ``vsync up``."""
+    if not isinstance(value, str):
+        return bool(value)
+    import click  # takes milliseconds
+
+    try:
+        return bool(click.BOOL(value.strip() or False))
+    except click.BadParameter:
+        raise ConfigError(f"{argument} must be True or False, not {value!r}") from None
 
 
 def _texts(given: str | Sequence[str], argument: str) -> list[str]:
@@ -115,7 +119,7 @@ class Seeded:
         if self._file and self._wishes.expect and not Folder(self.state_dir).exists():
             try:
                 refuse_client_keys(self._file)
-            except ConfigError as e:  # 0.4.0 ignored them, and such a program must still start
+            except ConfigError as e:
                 _log.warning("client_keys_ignored", why=str(e))
 
         def launch_stored() -> NodeThread | NodeProcess:

@@ -39,9 +39,21 @@ def up(folder, monkeypatch):
     return run
 
 
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [("SEEDS", "a"), ("EXPECT", "3"), ("REMOVE_AFTER", "10m"), ("NAME", "n"), ("NO_VOTE", "false"),
+     ("ADDRESS", "127.0.0.1"), ("CLUSTER", "shop"), ("TRANSPORT", "udp"), ("TIMERS", "calm")],
+)  # fmt: skip
+def test_a_variable_in_quotes_is_refused(up, folder, name, value):
+    done = up(**{f"VSYNC_{name}": f'"{value}"'})
+    assert done.exit_code
+    assert f'"{value}"' in f"{done.output}{done.exception}"
+    assert Wishes.read(folder / "state") is None
+
+
 def test_options_come_from_variables_as_env_files_deliver_them(up, folder):
-    variables = {"SEEDS": '["a", "b"]', "EXPECT": '"3"', "VOTERS": "5\r", "REMOVE_AFTER": "'10m'", "NAME": '"n"'}
-    variables |= {"LEAVE_ON_STOP": '"false"', "TIMERS": "calm\r", "ADDRESS": "", "TRANSPORT": "udp"}
+    variables = {"SEEDS": "a, b\r", "EXPECT": "3", "VOTERS": "5\r", "REMOVE_AFTER": "10m ", "NAME": "n\r"}
+    variables |= {"LEAVE_ON_STOP": "false", "TIMERS": "calm\r", "ADDRESS": "", "TRANSPORT": "udp"}
     done = up("--expect", "2", **{f"VSYNC_{name}": value for name, value in variables.items()})
     assert done.exit_code == 0, done.output
     stored = Wishes.read(folder / "state")

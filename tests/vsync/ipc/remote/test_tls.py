@@ -34,11 +34,6 @@ def test_files_that_were_saved_by_hand_work(files, form):
     shake_hands(*files)
 
 
-def test_a_key_whose_lines_were_joined_works(files):
-    files[1].write_text(files[1].read_text().replace("\n", " "))
-    shake_hands(*files)
-
-
 def test_without_files_in_memory_openssl_reads_the_files_themselves(files, monkeypatch):
     monkeypatch.setattr("ctypes.CDLL", lambda _: object())
     shake_hands(*files)
@@ -48,8 +43,10 @@ def test_without_files_in_memory_openssl_reads_the_files_themselves(files, monke
     ("change", "cause"),
     [
         (lambda key, _: "", "it has no -----BEGIN line"),
-        (lambda key, _: key[:-40], "it has 2 complete PEM blocks"),
-        (lambda key, _: key * 2, "it has 6 complete PEM blocks"),
+        (lambda key, _: key[:-40], "it has 1 complete certificates"),
+        (lambda key, _: key.replace("\n", " "), "it has 0 complete certificates.* with its line breaks"),
+        (lambda key, _: key[key.index("-----BEGIN CERT") :], "it is corrupt"),
+        (lambda key, _: key * 2, "it has 4 complete certificates"),
         (lambda key, _: key.replace("\nMI", "\nM"), "it is corrupt"),
         (lambda key, _: key.replace("\nMI", "\nMü"), "it is corrupt"),
         (lambda _, key_list: key_list, "it is the key list"),

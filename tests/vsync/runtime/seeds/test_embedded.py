@@ -269,10 +269,16 @@ def test_a_forked_child_neither_uses_the_node_nor_keeps_its_directory_and_ports(
     """, tmp_path / "a")  # fmt: skip
 
 
-@pytest.mark.parametrize("value", [True, 1, "true", "yes", False, 0, None, "", "false", '"False"\r', "0", "no"])
+@pytest.mark.parametrize("value", [True, 1, "true", "yes", False, 0, None, "", "false", "False\r", "0", "no"])
 def test_leave_on_stop_may_be_the_text_of_a_variable(tmp_path, value):
     node = seeded(tmp_path / "a", leave_on_stop=value)
     assert node._seeded._wishes.leave_on_stop is (value in (True, "true", "yes"))
+
+
+@pytest.mark.parametrize("value", ["None", "disabled", '"false"'])
+def test_a_text_that_is_no_boolean_is_refused(tmp_path, value):
+    with pytest.raises(vsync.ConfigError, match="no_vote must be True or False"):
+        seeded(tmp_path / "a", no_vote=value)
 
 
 @pytest.mark.timing
