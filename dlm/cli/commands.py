@@ -1,4 +1,4 @@
-"""The group of ``dlm`` commands, and ``dlm show``.
+"""The group of ``dlm`` commands, with ``dlm show`` and the options of ``dlm bench``.
 
 Exit codes of all commands: 0; 1 error, or nothing found; 2 usage; 3 the node is not in the primary component;
 4 no daemon.
@@ -30,6 +30,7 @@ from dlm.cli.suspended import describe, suspended_locks
 from dlm.session.replies import suggest_demo
 from vsync import __version__
 from vsync.helpers.habits import url_option, with_habits
+from vsync.helpers.option_types import time_type
 from vsync.helpers.text_table import any_text, say
 
 NO_QUORUM = 3
@@ -122,6 +123,23 @@ def show(url: str | None, name: str, space_name: str, explain: bool, fresh: bool
     for lock in suspended:
         say(f"dlm: {describe(name, lock)}", err=True)
     return 1 if info is None else 0
+
+
+@program.command("bench")
+@click.option("-u", "--url", metavar="URL", help="Measure the cluster of this daemon instead of temporary nodes.")
+@click.option(
+    "--seconds", type=time_type(0.01, 600), default="2s", show_default=True, help="The length of each measurement."
+)
+@json_option
+def bench(url: str | None, seconds: float, as_json: bool) -> int:
+    """Measure uncontended locks per second, on a name's master and off it.
+
+    The command starts temporary clusters of two and three nodes on this machine, and ignores $VSYNC_URL. With
+    --url, it loads your own cluster instead, with a name of its own.
+    """
+    from dlm.cli.bench import run as run_bench
+
+    return run_bench(url, seconds, as_json)
 
 
 # `run` is dispatched before click is imported; this entry is for --help.

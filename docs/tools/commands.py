@@ -85,8 +85,7 @@ def _entry(command: Command) -> str:
     usage = re.sub(r" \[COMMAND\] \[ARGS\]\.\.\.", "", re.sub(r" \[(OPTIONS|options)\]", as_json, command.usage[0]))
     text = textwrap.indent("\n\n".join(map(_paragraph, command.text.split("\n\n"))), "  ")
     lines = [f"- **`{usage}`**: {text.lstrip()}"]
-    if "bench" not in command.words.split():  # docs/benchmarks.md has their options
-        lines += [f"  - {_option(option)}" for option in options if "--json" not in option.flags]
+    lines += [f"  - {_option(option)}" for option in options if "--json" not in option.flags]
     return "\n".join(lines)
 
 

@@ -33,7 +33,7 @@ from vsync.cli.view import view as view_command
 from vsync.cli.web import web
 from vsync.client.client import connect
 from vsync.helpers.json_output import json_text
-from vsync.helpers.option_types import MAX_COUNT
+from vsync.helpers.option_types import MAX_COUNT, time_type
 from vsync.helpers.text_table import say
 from vsync.replication.driver.report import survey
 
@@ -226,6 +226,31 @@ def demo(arguments: tuple[str, ...]) -> int:
     from vsync.demo import main
 
     return main(list(arguments))
+
+
+@cli.command()
+@click.option("-u", "--url", metavar="URL", help="Measure the cluster of this daemon instead of temporary nodes.")
+@click.option(
+    "--seconds", type=time_type(0.01, 600), default="2s", show_default=True, help="The length of each measurement."
+)
+@click.option(
+    "--size",
+    type=click.IntRange(1, 64_000),
+    default=64,
+    show_default=True,
+    metavar="BYTES",
+    help="The message size.",
+)
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a table.")
+def bench(url: str | None, seconds: float, size: int, as_json: bool) -> int:
+    """Measure the latency and throughput of ordered messages.
+
+    The command starts three temporary nodes on this machine, and ignores $VSYNC_URL. With --url, it loads your own
+    cluster instead, in a group of its own.
+    """
+    from vsync.cli.bench import run
+
+    return run(url, seconds, size, as_json)
 
 
 def _primary(answer: dict[str, Any]) -> bool:
