@@ -11,8 +11,8 @@ import pytest
 
 import dlm
 import vsync
-from dlm.cli import main
 from dlm.modes import EX
+from tests.lab.lock_bench.__main__ import main
 from tests.lab.lock_bench.load import clients as rows
 from tests.lab.lock_bench.load.crowd import Crowd, request
 from tests.live.strangers import as_nobody, first_frame
@@ -65,7 +65,7 @@ def test_a_flood_waits_in_its_sockets_and_is_served_whole(cluster):
 def test_the_load_table_has_rows_for_clients_and_overload(monkeypatch, capsys):
     for seconds in ("IDLE_S", "PEAK_S", "OVERLOAD_S"):
         monkeypatch.setattr(rows, seconds, 0.2)
-    assert main(["bench", "--only", "load-clients", "--only", "load-overload", "--json"]) == 0
+    assert main(["--only", "load-clients", "--only", "load-overload", "--json"]) == 0
     found = json.loads(capsys.readouterr().out)["rows"]
     assert [row["what"] for row in found] == ["load-clients"] * 4 + ["load-overload"]
     assert "of the peak" in found[-1]["note"]

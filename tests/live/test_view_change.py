@@ -1,6 +1,7 @@
 """How fast a failure becomes a view, on real daemons, as ratios of the configured timers.
 
-``vsync bench view-change`` prints the figures. Medians of three rounds, so that each node is the victim once.
+``python -m tests.lab.ring_bench view-change`` prints the figures.
+Medians of three rounds, so that each node is the victim once.
 """
 
 from __future__ import annotations

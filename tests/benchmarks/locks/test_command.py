@@ -1,4 +1,4 @@
-"""What ``dlm bench`` makes of what it measured, without clusters."""
+"""What ``lock_bench`` makes of what it measured, without clusters."""
 
 from __future__ import annotations
 

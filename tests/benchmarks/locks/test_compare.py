@@ -42,9 +42,11 @@ def test_each_checkout_is_measured_with_its_own_library(tmp_path, capsys):
     (tmp_path / "vsync").symlink_to(ROOT / "vsync")
     (tmp_path / "dlm").mkdir()
     for entry in (ROOT / "dlm").iterdir():
-        if entry.name not in ("__init__.py", "__pycache__", "bench"):
+        if entry.name not in ("__init__.py", "__pycache__"):
             (tmp_path / "dlm" / entry.name).symlink_to(entry)
     (tmp_path / "dlm/__init__.py").write_text((ROOT / "dlm/__init__.py").read_text() + SLOW_ACQUIRE)
+    (tmp_path / "tests/lab").mkdir(parents=True)
+    (tmp_path / "tests/lab/__init__.py").write_text("raise ImportError('the loads must be ours')")
     slow, fast = compare(capsys, tmp_path, ROOT, "--only", "sparse", "-t", "udp")
     assert (slow["TRANSPORT"], fast["TRANSPORT"]) == ("udp", "udp")
     assert float(slow["VALUE"]) > DELAY_US

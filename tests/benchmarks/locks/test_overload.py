@@ -1,4 +1,4 @@
-"""``dlm bench --only overload`` in a small size, and what it makes of its measurements."""
+"""``lock_bench --only overload`` in a small size, and what it makes of its measurements."""
 
 import json
 import os
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from dlm.cli import main as dlm_main
+from tests.lab.lock_bench.__main__ import main as lock_bench
 from tests.lab.lock_bench.faults.systems import NODES, EtcdCluster
 from tests.lab.lock_bench.overload import phases, programs
 from tests.lab.lock_bench.overload.__main__ import main
@@ -45,7 +45,7 @@ def check(capsys, *fields):
 @pytest.mark.timing
 @needs_etcd
 def test_both_systems_are_measured(small, capsys):
-    assert dlm_main(["bench", "--only", "overload", "--peers", "-n", "1", "--json"]) == 0
+    assert lock_bench(["--only", "overload", "--peers", "-n", "1", "--json"]) == 0
     assert check(capsys, "value", "peer_value") == {("TLS", 2, PEER)}
 
 

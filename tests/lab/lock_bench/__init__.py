@@ -1,1 +1,1 @@
-"""Measurements of the lock manager on real daemons: ``dlm bench``, ``python -m tests.lab.lock_bench.failover``."""
+"""Measurements of the lock manager on real daemons. ``docs/benchmarks.md`` lists the programs."""

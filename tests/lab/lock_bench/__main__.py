@@ -1,14 +1,14 @@
-"""``dlm bench``: measures locks, also beside other products."""
+"""``python -m tests.lab.lock_bench``: measures locks, also beside other products."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import click
 
-import dlm
-from vsync.errors import VsyncError
+from tests.lab.ring_bench.program import run_program, tell
 
 
 @click.command()
@@ -56,14 +56,13 @@ def bench(as_json: bool, plot: Path | None, **options: Any) -> int:
     from tests.lab.lock_bench import command
     from tests.lab.ring_bench.report.options import Options
 
-    def tell(text: str) -> None:
-        click.echo(text, err=True)
+    return command.locking(Options(**options), plot, as_json, tell)
 
-    try:
-        return command.locking(Options(**options), plot, as_json, tell)
-    except VsyncError as error:
-        raise dlm.DLMError(str(error)) from error
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Run the program and return its exit code."""
+    return run_program(bench, "tests.lab.lock_bench", argv)
 
 
 if __name__ == "__main__":
-    raise SystemExit(bench(standalone_mode=False))
+    raise SystemExit(main())

@@ -1,4 +1,4 @@
-"""The ``dlm bench`` command: its rows, and what measures them."""
+"""The rows of ``python -m tests.lab.lock_bench``, and what measures them."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ WHATS = (*PAIRS, *overview.WHATS, *(what for _, whats in OTHERS for what in what
 
 
 def locking(options: Options, plot: Path | None, as_json: bool, tell: Tell) -> int:
-    """Run ``dlm bench``. Return the exit code. Raises ``VsyncError``."""
+    """Measure and print the rows. Return the exit code. Raises ``VsyncError``."""
     if any(what.startswith(LOAD) for what in options.only):
         if plot is not None:
             raise VsyncError("--plot: the load table has no picture")

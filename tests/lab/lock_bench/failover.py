@@ -11,7 +11,7 @@ before the signal is sent until a program has the reply, on the clock that all p
   node is killed, and on private and shared names of everybody while one joins. The floor is the longest of a calm
   time of the same length in the same run; for a join, of one in which a program as large starts and joins nothing.
 
-``dlm bench`` shows the same as ``kill-to-grant`` and ``join-pause``.
+``python -m tests.lab.lock_bench`` shows the same as ``kill-to-grant`` and ``join-pause``.
 """
 
 from __future__ import annotations
@@ -43,13 +43,13 @@ from vsync.timing import Timing
 
 LEASE_MS = Timing().lease / 1000
 WATCHED_S = 2.5  #: how long pauses are measured after a failure
-ROUNDS = 3  #: of ``dlm bench``, at most: each node is hurt once, and a round takes ten seconds
+ROUNDS = 3  #: of ``lock_bench``, at most: each node is hurt once, and a round takes ten seconds
 HOPS = 400
-LEASE, HOP, CALM = "the lease", "bare hop", "calm"  #: floors; only ``dlm bench`` measures the hop
+LEASE, HOP, CALM = "the lease", "bare hop", "calm"  #: floors; only ``lock_bench`` measures the hop
 
 
 class Figure(NamedTuple):
-    """One row: its ``what`` and ``case`` in ``dlm bench``, its ``text`` here. ``target``: ms that are aimed at."""
+    """One row: its ``what`` and ``case`` in ``lock_bench``, its ``text`` here. ``target``: ms that are aimed at."""
 
     what: str
     case: str
@@ -194,7 +194,7 @@ class Failover:
 
 
 def outages(bench: Bench) -> Iterator[Row]:
-    """Yield the rows of ``dlm bench``; ``answer = "stable"`` only with ``--full``. Raises ``VsyncError``."""
+    """Yield the rows of ``lock_bench``; ``answer = "stable"`` only with ``--full``. Raises ``VsyncError``."""
     failover = Failover(bench.tell, bench.transport)
     rounds = min(bench.options.rounds, ROUNDS)
     failover.default(rounds)

@@ -1,4 +1,4 @@
-"""What the measurements of ``dlm bench`` share: clusters, turns, progress, and rows, for one transport."""
+"""What the measurements of ``lock_bench`` share: clusters, turns, progress, and rows, for one transport."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ def wakeups_by_thread(pid: int) -> Counter[str]:
 
 @dataclass(frozen=True, slots=True)
 class Bench:
-    """``dlm bench`` with one transport. ``report`` is called with the progress."""
+    """A run with one transport. ``report`` is called with the progress."""
 
     transport: str
     options: Options

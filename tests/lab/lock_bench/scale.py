@@ -13,7 +13,7 @@ the others a client at another node has an NL lock. Every time is on the clock t
   before.
 - *join*: from the start of the third node's program until its table is complete.
 
-``dlm bench`` shows the first two as ``recovery``.
+``python -m tests.lab.lock_bench`` shows the first two as ``recovery``.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ from vsync.timing import Timing
 WATCHED_S = 2.5
 CALM_S = 10.0
 SELDOM_S = 0.1  #: where asking often would be noticed
-ROUNDS = 3  #: of ``dlm bench``, at most: each node dies once
+ROUNDS = 3  #: of ``lock_bench``, at most: each node dies once
 LOCKS = (10_000, 100_000, 1_000_000)  #: all with ``--full``, else the first
 FLOOR = "2 locks"
 CASES = {"late": "{locks} locks, after the horizon", "pause": "{locks} locks, pause of others, private"}
@@ -203,7 +203,7 @@ def _wait_whole(cluster: LocalCluster, name: str) -> None:
 
 
 def recovery(bench: Bench) -> Iterator[Row]:
-    """Yield the rows of ``dlm bench``. Raises ``VsyncError``."""
+    """Yield the rows of ``lock_bench``. Raises ``VsyncError``."""
     for locks in LOCKS if bench.options.full else LOCKS[:1]:
         scale = Scale(locks, 0, lambda text: bench.tell(f"recovery: {text}"), bench.transport)
         scale.purge(min(bench.options.rounds, ROUNDS))

@@ -1,13 +1,12 @@
-"""Benchmarks of the ring."""
+"""``python -m tests.lab.ring_bench``: measures the ring, also beside other products."""
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import click
 
-
-def _tell(text: str) -> None:
-    click.echo(text, err=True)
+from tests.lab.ring_bench.program import run_program, tell
 
 
 @click.group(invoke_without_command=True)
@@ -56,7 +55,7 @@ def bench(ctx: click.Context, /, as_json: bool, plot: Path | None, **options: An
     from tests.lab.ring_bench import command
     from tests.lab.ring_bench.ordering.ordering import WHATS, OrderingOptions, run
 
-    return command.report("ordering", WHATS, OrderingOptions(**options), run, plot, as_json, _tell)
+    return command.report("ordering", WHATS, OrderingOptions(**options), run, plot, as_json, tell)
 
 
 @bench.command("view-change")
@@ -80,7 +79,7 @@ def view_change(rounds: int, transports: tuple[str, ...], no_peers: bool, as_jso
     """
     from tests.lab.ring_bench import command
 
-    return command.view_change(rounds, transports, not no_peers, as_json, _tell)
+    return command.view_change(rounds, transports, not no_peers, as_json, tell)
 
 
 @bench.command("replication")
@@ -108,8 +107,13 @@ def replication(as_json: bool, **options: Any) -> int:
     from tests.lab.ring_bench.replication.rows import WHATS, run
     from tests.lab.ring_bench.report.options import Options
 
-    return command.report("replication", WHATS, Options(**options), run, None, as_json, _tell)
+    return command.report("replication", WHATS, Options(**options), run, None, as_json, tell)
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Run the program and return its exit code."""
+    return run_program(bench, "tests.lab.ring_bench", argv)
 
 
 if __name__ == "__main__":
-    raise SystemExit(bench(standalone_mode=False))
+    raise SystemExit(main())

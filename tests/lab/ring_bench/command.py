@@ -1,4 +1,4 @@
-"""The ``vsync bench`` commands: measure, print the results, and describe the machine."""
+"""The commands of ``ring_bench``: measure, print the results, and describe the machine."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def _known(wanted: Sequence[str]) -> Sequence[str]:
 
 
 def view_change(rounds: int, wanted: Sequence[str], peers: bool, as_json: bool, tell: Tell) -> int:
-    """Run ``vsync bench view-change``. Return the exit code. Raises ``VsyncError``."""
+    """Run the command ``view-change``. Return the exit code. Raises ``VsyncError``."""
     transports = _known(wanted)
     no_namespaces = netns.missing()
     absent = corosync.missing() if peers else "not asked for"

@@ -10,9 +10,11 @@ from __future__ import annotations
 import contextlib
 import multiprocessing
 import os
+import signal
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
+from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection
 from multiprocessing.process import BaseProcess
 from typing import Any
@@ -63,10 +65,10 @@ class Workers(Opened):
         for body, arguments in self._jobs:
             ours, theirs = context.Pipe()
             stack.enter_context(ours)
-            with theirs, _safe_path():  # it notices our end only if its own end is closed here
+            with theirs, _safe_path(), _sigint_blocked():  # it notices our end only if its own end is closed here
                 process = context.Process(target=_work, args=(theirs, body, arguments), daemon=True)
                 process.start()
-            stack.callback(_end, process)
+                stack.callback(_end, process)
             assert process.pid is not None
             self.pids.append(process.pid)
             self._pipes.append(ours)
@@ -86,6 +88,17 @@ def _safe_path() -> Iterator[None]:
             del os.environ["PYTHONSAFEPATH"]
         else:
             os.environ["PYTHONSAFEPATH"] = before
+
+
+@contextlib.contextmanager
+def _sigint_blocked() -> Iterator[None]:
+    """Let a new process inherit a blocked SIGINT, or Ctrl-C during its imports would print a traceback."""
+    resource_tracker.ensure_running()  # starting the tracker unblocks the signal
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
 def cpu_s(pid: int) -> float:
@@ -119,6 +132,7 @@ def _work(pipe: Connection, body: Body, arguments: tuple[Any, ...]) -> None:
     """The body of such a process, until the pipe is closed."""
     with pipe:
         try:
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])
             with body(*arguments) as handle:
                 pipe.send(None)
                 while True:

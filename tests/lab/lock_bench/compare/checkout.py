@@ -43,18 +43,13 @@ class CheckoutCluster(LocalCluster):
 def library_of(tree: Path) -> Iterator[None]:
     """Make the ``Workers`` that start in this block use the client library of ``tree``, until the block is left.
 
-    All checkouts must run the same loads, but the loads are in the same packages as the library. So the workers
-    import from a directory of links, in which ``bench`` is ours and everything else belongs to ``tree``.
+    All checkouts must run the same loads, but ``tree`` may have a lab of its own. So the workers import from a
+    directory that has only links to its two packages.
     """
     with tempfile.TemporaryDirectory(prefix="vsync-library-") as directory:
         Path(directory).chmod(0o755)  # a worker may become another user
         for package in PACKAGES:
-            links = Path(directory, package)
-            links.mkdir()
-            targets = {entry.name: entry for entry in (tree / package).iterdir()}
-            targets["bench"] = OWN_TREE / package / "bench"
-            for name, target in targets.items():
-                (links / name).symlink_to(target.resolve())
+            Path(directory, package).symlink_to((tree / package).resolve())
         sys.path.insert(0, directory)  # multiprocessing passes this list to the processes that it spawns
         try:
             yield

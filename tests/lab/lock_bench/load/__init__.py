@@ -1,1 +1,1 @@
-"""``dlm bench --only load``: how long heavy work takes, and how long it keeps other clients waiting."""
+"""``lock_bench --only load``: how long heavy work takes, and how long it keeps other clients waiting."""

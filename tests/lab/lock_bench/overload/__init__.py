@@ -1,1 +1,1 @@
-"""``dlm bench --only overload``: what a program that asks for too many locks gets, and what it costs others."""
+"""The row ``overload``: what a program that asks for too many locks gets, and what it costs others."""

@@ -1,1 +1,1 @@
-"""Other lock services that ``dlm bench --peers`` measures: their servers and their clients."""
+"""Other lock services that ``lock_bench --peers`` measures: their servers and their clients."""

@@ -1,4 +1,4 @@
-"""The simulated rows of ``dlm bench``, and what measures them."""
+"""The simulated rows of ``lock_bench``, and what measures them."""
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@
  *     lat SIZE COUNT      one message at a time; answers COUNT times from submission to own delivery, in us
  *     thr SIZE SECONDS    as many as corosync takes; answers "MESSAGES SECONDS", own deliveries
  *
- * It delivers whatever comes, and ends with its standard input. vsync.bench.corosync_load compiles and runs it.
+ * It delivers whatever comes, and ends with its standard input. load.py compiles and runs it.
  * Declares what it needs of libcpg, so that its headers need not be installed.
  */
 #include <poll.h>

@@ -1,4 +1,4 @@
-"""``vsync bench view-change``, the rows of one link of two: it is cut while messages flow, and no program should
+"""``ring_bench view-change``, the rows of one link of two: it is cut while messages flow, and no program should
 notice.
 
 Every node sends a message each 20 ms to sessions at all nodes. After a second link 0 becomes silent for all of

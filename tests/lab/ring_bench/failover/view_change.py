@@ -1,4 +1,4 @@
-"""``vsync bench view-change``: how long it takes from a fault to the view that follows, at the last surviving node.
+"""``ring_bench view-change``: how long it takes from a fault to the view that follows, at the last surviving node.
 
 Each round disturbs another node, so that every third one is the representative. The clock is CLOCK_BOOTTIME, read
 before the fault and by each watching session when the view arrives. So a figure contains what a program on the

@@ -1,4 +1,4 @@
-"""``vsync bench``: latency and throughput of ordered multicast messages, beside corosync.
+"""``ring_bench``: latency and throughput of ordered multicast messages, beside corosync.
 
 A ring can be used in three ways, and all are measured: a *service* in the node's own thread (``via`` embedded), a
 *group* of programs with an embedded node each (embedded, case "group"), and a group of clients of ``vsyncd``. One
@@ -42,7 +42,7 @@ SILENCE_S = 1.0
 
 @dataclass(frozen=True, slots=True)
 class OrderingOptions(Options):
-    """The options of ``vsync bench``."""
+    """The options of ``ring_bench``."""
 
     nodes: int = 3
     size: int | None = None  #: of the messages, instead of the usual ones

@@ -1,4 +1,4 @@
-"""What ``vsync bench replication`` measures. The clusters are on the loopback."""
+"""What ``ring_bench replication`` measures. The clusters are on the loopback."""
 
 from __future__ import annotations
 
