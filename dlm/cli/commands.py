@@ -128,7 +128,7 @@ def show(url: str | None, name: str, space_name: str, explain: bool, fresh: bool
 @program.command("bench")
 @click.option("-u", "--url", metavar="URL", help="Measure the cluster of this daemon instead of temporary nodes.")
 @click.option(
-    "--seconds", type=time_type(0.01, 600), default="2s", show_default=True, help="The length of each measurement."
+    "--seconds", type=time_type(0.01, 3600), default="2s", show_default=True, help="The length of each measurement."
 )
 @json_option
 def bench(url: str | None, seconds: float, as_json: bool) -> int:

@@ -231,7 +231,7 @@ def demo(arguments: tuple[str, ...]) -> int:
 @cli.command()
 @click.option("-u", "--url", metavar="URL", help="Measure the cluster of this daemon instead of temporary nodes.")
 @click.option(
-    "--seconds", type=time_type(0.01, 600), default="2s", show_default=True, help="The length of each measurement."
+    "--seconds", type=time_type(0.01, 3600), default="2s", show_default=True, help="The length of each measurement."
 )
 @click.option(
     "--size",
