@@ -20,8 +20,14 @@ pytestmark = pytest.mark.long
 ROOT = Path(__file__).parents[2]
 PROGRAM = Path(__file__).with_name("program.py").read_text()
 RELEASED_PAGES = "README", "libdlm", "recipes", "rules-for-locking", "sessions", "tutorial"
-#: These lines of the released examples use a value that may be ``None``, so they never passed.
-NEVER_PASSED = {("released_libdlm_0.py", 6), ("released_recipes_2.py", 7)}
+#: These lines of the released examples use a value that may be ``None``, or a list without a type, so they
+#: never passed.
+NEVER_PASSED = {
+    ("released_libdlm_0.py", 6),
+    ("released_recipes_2.py", 7),
+    ("released_rules_for_locking_1.py", 5),
+    ("released_rules_for_locking_1.py", 6),
+}
 
 
 def output_of(directory, *words):
