@@ -17,7 +17,6 @@ from vsync.ipc.remote.key_list import read_key_list
 from vsync.keystore import wishes
 from vsync.keystore.folder import Folder
 from vsync.runtime.state_directory import StateReader
-from vsync.service import complete
 from vsync.transport.config import name_warnings
 
 __all__ = ["is_waiting", "print_check", "print_waiting_check", "start_obstacles"]
@@ -47,7 +46,7 @@ def print_check(file: str, settings: Settings, user: str | None) -> int:
         found = list(_obstacles(settings, load_corosync))
         if user is not None and (certain := [each.text for each in found if each.certain]):
             raise ConfigError(certain[0])
-    services = [complete(service) for service in load_services(cluster)]
+    services = load_services(cluster)
     names = ", ".join(service.name for service in services) or "none"
     key = settings.transport.key
     print(

@@ -33,7 +33,7 @@ from dlm.session.handle_group import NameAndMode, merged
 from dlm.session.requests import WhenNoQuorum
 from dlm.session.session import Session
 from dlm.types.locks import Mode
-from vsync.client.attributes import ForTasks
+from vsync.client.statements import ForTasks
 from vsync.helpers.clock import boot_us
 from vsync.ipc import aio
 from vsync.ipc.channel import Channel

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Generator
-from concurrent.futures import Future
 from typing import Any, Self
 
 from dlm.aio.cancel import CancelOnLost
@@ -14,7 +12,7 @@ from dlm.session.flows import Flow
 from dlm.session.handle import LockHandle
 from dlm.session.handle_group import LockHandles
 from dlm.types.locks import Mode
-from vsync.client.attributes import ForTasks
+from vsync.client.statements import ForTasks
 
 #: Called with the handle and the reason, or without arguments. It may be a coroutine function.
 OnLost = Callable[["AsyncHeld", str], object] | Callable[[], object]
@@ -111,15 +109,6 @@ class AsyncHeld(LockHandle, AsyncHandle):
     """
 
     convert = LockHandle._convert
-
-    def tell(self, on_lost: OnLost | None, on_blocking: OnBlocking | None) -> None:
-        """Call these in the event loop: ``on_lost`` once, ``on_blocking`` each time. A coroutine is awaited."""
-        self._watch(on_lost, on_blocking)
-
-    def give_back(self, invalidate: bool = False) -> tuple[LockLost | None, Future[None]]:
-        """Release the lock without a task. Return the loss, if any, and a future that ends when it is free."""
-        lost, unlocks = self._release(True, invalidate)
-        return lost, asyncio.run_coroutine_threadsafe(self._released_by(None, unlocks), asyncio.get_running_loop())
 
 
 class AsyncHeldAll(LockHandles[AsyncHeld], AsyncHandle):

@@ -16,7 +16,6 @@ from dlm.recipes.semaphore import PermitBase, SemaphoreBase
 from dlm.recipes.term import TermBase, TermEndBase
 from dlm.session.blocks import Entry
 from dlm.session.flows import Claims, Flow, async_call
-from vsync.client.attributes import assignable_property
 
 
 class AsyncPermit(PermitBase[AsyncHeld], AsyncHandle):
@@ -84,7 +83,7 @@ class AsyncTerm(TermBase[AsyncHeld], AsyncHandle):
         """An event that is set when the term is over, because leadership was lost or the leader resigned."""
         return AsyncTermEnd(self)
 
-    @assignable_property
+    @property
     def ending(self) -> AsyncTermEnd:
         """An event that is set when the leader should not start any more work.
 

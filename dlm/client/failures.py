@@ -6,27 +6,27 @@ import contextlib
 import os
 from typing import Any
 
-from dlm import records
 from dlm.errors import InvalidRequest
 from dlm.session.deadline import Deadline, Timeout
 from dlm.session.lock_client import LockClient
 from dlm.session.session import Session
+from dlm.types.failures import FailureInfo, Recovery
 
 
-async def failures(self: LockClient[Any]) -> list[records.FailureInfo]:
+async def failures(self: LockClient[Any]) -> list[FailureInfo]:
     """Return the node failures that currently delay grants.
 
     The list covers all lockspaces and reflects what this client's node knows. See :doc:`/docs/failures`.
     """
-    return [records.FailureInfo.from_row(row) for row in await self.call("failures", {})]
+    return [FailureInfo.from_row(row) for row in await self.call("failures", {})]
 
 
-async def recoveries(self: LockClient[Any]) -> list[records.Recovery]:
+async def recoveries(self: LockClient[Any]) -> list[Recovery]:
     """Return the node failures in this client's lockspace that await recovery by an application, oldest first."""
-    return [records.Recovery.from_row(row) for row in await self.call("recoveries", {})]
+    return [Recovery.from_row(row) for row in await self.call("recoveries", {})]
 
 
-async def next_recovery(self: LockClient[Any], timeout: Timeout = None) -> records.Recovery | None:
+async def next_recovery(self: LockClient[Any], timeout: Timeout = None) -> Recovery | None:
     """Wait for the next node failure that is ready for recovery.
 
     Only failures in this client's lockspace are reported, and each is returned once per session. Every waiting
@@ -41,19 +41,19 @@ async def next_recovery(self: LockClient[Any], timeout: Timeout = None) -> recor
     """
     deadline = Deadline(timeout)
 
-    async def watch(session: Session) -> records.Recovery | None:
+    async def watch(session: Session) -> Recovery | None:
         await session.call("recover_watch", {"space": session.space})
         pushed = session.recoveries[session.space]
         while await session.driver.wait(lambda: pushed or session.closed, deadline.rest(), session.changed):
             with contextlib.suppress(IndexError):  # another thread was first
-                return records.Recovery.from_row(pushed.pop(0))
+                return Recovery.from_row(pushed.pop(0))
             session.check_open()
         return None
 
     return await self.attempt(watch)
 
 
-async def recovered(self: LockClient[Any], what: records.Recovery | int) -> None:
+async def recovered(self: LockClient[Any], what: Recovery | int) -> None:
     """Report that the application has recovered from a node failure.
 
     The locks of the failed node can then be granted again. The call returns when all members have received the
@@ -70,7 +70,7 @@ async def recovered(self: LockClient[Any], what: records.Recovery | int) -> None
         ~dlm.NotConnected: The outcome is unknown. Call :meth:`dlm.Client.recoveries` later to find out whether the
             report arrived.
     """
-    if isinstance(what, records.Recovery):
+    if isinstance(what, Recovery):
         args = {"space": what.space, "node": what.node, "position": what.position}
     else:
         args = {"node": what}

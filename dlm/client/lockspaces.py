@@ -5,11 +5,11 @@ from __future__ import annotations
 import copy
 from typing import Any, Literal, TypeVar
 
-from dlm import records
 from dlm.arguments import MAX_DELAY_MS, PERMISSIONS, VALUE_LIMIT
 from dlm.errors import InvalidRequest, SpaceBusy
 from dlm.session.lock_client import LockClient
 from dlm.session.requests import WhenNoQuorum
+from dlm.types.lockspaces import SpaceInfo
 
 Answer = Literal["delivery", "stable"]
 C = TypeVar("C", bound=LockClient[Any])
@@ -49,7 +49,7 @@ async def create_space(
     lock_delay: float | None = None,
     fencing: bool | None = None,
     recovery: bool | None = None,
-) -> records.SpaceInfo:
+) -> SpaceInfo:
     """Create a lockspace that is owned by the caller's user and group.
 
     Options that are ``None`` take their values from the configuration. :doc:`/docs/lockspaces` and
@@ -80,7 +80,7 @@ async def create_space(
     """
     args = {"permissions": permissions, "value_limit": value_limit, "exclusive": bool(exclusive)}
     args |= _options(answer, lock_delay, fencing, recovery)
-    return records.SpaceInfo.from_row(await self.call("space_create", {"space": name, **args}, repeat=False))
+    return SpaceInfo.from_row(await self.call("space_create", {"space": name, **args}, repeat=False))
 
 
 async def set_space(
@@ -91,7 +91,7 @@ async def set_space(
     lock_delay: float | None = None,
     fencing: bool | None = None,
     recovery: bool | None = None,
-) -> records.SpaceInfo:
+) -> SpaceInfo:
     """Change the options of the lockspace ``name``.
 
     See :meth:`dlm.Client.create_space` for ``answer``, ``lock_delay``, ``fencing`` and ``recovery``. Options that
@@ -112,7 +112,7 @@ async def set_space(
         ~dlm.NoQuorum: The node is not in the primary view.
     """
     args = _options(answer, lock_delay, fencing, recovery)
-    return records.SpaceInfo.from_row(await self.call("space_set", {"space": name, **args}, repeat=False))
+    return SpaceInfo.from_row(await self.call("space_set", {"space": name, **args}, repeat=False))
 
 
 async def release_space(self: LockClient[Any], name: str, force: int = 0) -> None:
@@ -143,9 +143,9 @@ async def release_space(self: LockClient[Any], name: str, force: int = 0) -> Non
         await self.call("space_release", {"space": name, "force": force}, repeat=False)
 
 
-async def spaces(self: LockClient[Any]) -> list[records.SpaceInfo]:
+async def spaces(self: LockClient[Any]) -> list[SpaceInfo]:
     """Return all lockspaces that this client's node knows of, sorted by name."""
-    return [records.SpaceInfo.from_row(row) for row in await self.call("space_ls", {})]
+    return [SpaceInfo.from_row(row) for row in await self.call("space_ls", {})]
 
 
 def _options(answer: Answer | None, delay: float | None, fencing: bool | None, recovery: bool | None) -> Any:

@@ -132,7 +132,7 @@ class CallbackLock(LockHandle):
         self._ast = self._ast if isinstance(ast, Unchanged) else ast
         self._bast = self._bast if isinstance(bast, Unchanged) else bast
         self._astarg = self._astarg if isinstance(astarg, Unchanged) else astarg
-        self.tells = self._bast is not None
+        self._record.tells = self._bast is not None
 
     def limit_mode(self, lksb: Lksb, mode: Mode) -> None:
         """Give up at the call what the new mode does not allow: others may get it before the reply comes."""
@@ -148,7 +148,7 @@ class CallbackLock(LockHandle):
         if lksb.done:
             return []  # an unlock has ended it first
         if self._record.life is not GRANTED:
-            self.mark_granted(result)
+            self._record.mark_granted(result)
         elif self.operation in (lksb, None):  # else a later conversion has limited the mode
             self._record.mode = Mode(result.get("mode", self._record.mode))
             self._record.take(result, written=False)
@@ -172,7 +172,7 @@ class CallbackLock(LockHandle):
         else:
             lksb.error = NotConnected(str(failure))
         if old is None:
-            self.mark_withdrawn()
+            self._record.mark_withdrawn()
         elif self.operation in (lksb, None):
             self._record.mode = Mode.NL if lksb.flags & Outcome.DEMOTED else old
         if status is Status.ECANCEL:
@@ -240,7 +240,7 @@ class CallbackLock(LockHandle):
     def abandon(self) -> None:
         """End the lock without a completion callback, as ``Lockspace.close`` does."""
         with self._guard:
-            self.mark_withdrawn()
+            self._record.mark_withdrawn()
             self._session.post("unlock", {"h": self.serial})
 
     def mark_lost(self, reason: str, session: BaseSession | None = None) -> None:

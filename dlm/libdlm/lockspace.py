@@ -183,12 +183,12 @@ class Lockspace:
             lock.call(ast, bast, astarg)
             lock.begin(lksb, given)
             self._locks[lock.serial] = lock
-            args |= {"h": lock.serial, "blocking": lock.tells, "no_quorum": "wait"}
+            args |= {"h": lock.serial, "blocking": lock._record.tells, "no_quorum": "wait"}
             try:
                 self._request("lock", args, partial(self._answered, lock, lksb, None))
             except BaseException:
                 self._locks.pop(lock.serial, None)
-                lock.mark_withdrawn()
+                lock._record.mark_withdrawn()
                 self._session.post("unlock", {"h": lock.serial})
                 raise
         return lksb
@@ -236,7 +236,7 @@ class Lockspace:
             lock.call(ast, bast, astarg)
             lock.limit_mode(lksb, certain_mode(old, new, given))
             lock.begin(lksb, given)
-            args |= {"h": lkid, "blocking": lock.tells}
+            args |= {"h": lkid, "blocking": lock._record.tells}
             try:
                 self._request("convert", args, partial(self._answered, lock, lksb, old))
             except BaseException:
@@ -290,7 +290,7 @@ class Lockspace:
             lksb = Lksb(lkid, lock.name, lock.last.value if value is None else value, None, lock.fence)
             lock.call(UNCHANGED, UNCHANGED, astarg)
             lock.unlocking = lock.last = lksb
-            lock.mark_withdrawn()
+            lock._record.mark_withdrawn()
         try:
             self._request("unlock", args, lambda *_: self._unlocked(lock, lksb))
         except BaseException as error:
@@ -475,7 +475,7 @@ class Lockspace:
             due = [lock for lock in self._locks.values() if lock.unlocking is None and not lock.persistent]
             if self._own is None:
                 for lock in due:
-                    lock.mark_withdrawn()
+                    lock._record.mark_withdrawn()
         if self._own is not None:
             self._own.close()
             return

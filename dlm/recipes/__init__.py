@@ -22,12 +22,6 @@ from dlm.session.deadline import Keep, Timeout
 from dlm.session.flows import blocking, blocking_call
 from dlm.types.locks import Mode
 
-__all__ = [
-    "Barrier", "Counter", "Election", "Leader", "Passage", "Permit", "Recipes", "ReentrantLock", "Semaphore",
-    "Term", "synchronized",
-]  # fmt: skip
-
-
 P = ParamSpec("P")
 R = TypeVar("R")
 

@@ -37,7 +37,6 @@ from dlm.session.requests import LockRequest
 from dlm.session.session import Session
 from dlm.types.locks import Flag, Holder, Mode
 from dlm.types.names import name_text
-from vsync.client.attributes import assignable_property
 from vsync.helpers.forked import close_in_child
 from vsync.ipc.reply import Signal
 
@@ -185,7 +184,7 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
         """
         self._stop.set()
 
-    @assignable_property
+    @property
     def stopped(self) -> bool:
         """Whether :meth:`~dlm.Election.stop` has been called."""
         return self._stop.is_set

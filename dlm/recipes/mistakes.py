@@ -1,7 +1,6 @@
 """Errors and warnings that name the right form when a program uses one from another lock library.
 
-Released programs must keep working, so a form that used to fail keeps the type of its exception, and a form that
-used to run only gets a warning. Type checkers do not see the methods that exist only to fail.
+Type checkers do not see the methods that exist only to fail.
 """
 
 from __future__ import annotations
@@ -46,8 +45,6 @@ class NoDecorator:
     if not TYPE_CHECKING:
 
         def __call__(self, *args, **kwargs):
-            if hasattr(super(), "__call__"):  # noqa: B004 - a subclass has it from a mixin, such as ContextDecorator
-                return super().__call__(*args, **kwargs)
             if not args and not kwargs:  # for code that accepts a lock or its factory, and asks ``callable()``
                 return self
             raise TypeError(f"{self!r} is not a decorator: {self._instead_of_decorator}")
@@ -61,8 +58,6 @@ class ExplainsMissing:
     if not TYPE_CHECKING:
 
         def __getattr__(self, name):
-            if hasattr(super(), "__getattr__"):  # a subclass has it from a mixin
-                return super().__getattr__(name)
             try:
                 return object.__getattribute__(self, name)  # fails again, with the original error
             except AttributeError as error:

@@ -91,7 +91,6 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
     """The logic that ``Semaphore`` and ``AsyncSemaphore`` share."""
 
     permit_class: type[T]
-    _max_hold: float | None = None  #: for an object that release 0.4.0 has pickled
     _instead_of_decorator = "use a `with` statement in the function"
     _instead_of = MappingProxyType(
         {"release": "use `with`, or call release() on the permit that acquire() returns"}

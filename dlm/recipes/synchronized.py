@@ -66,8 +66,7 @@ def synchronized(
     including ``LockLost`` at its end.
     """
     checked_timeout(timeout)
-    # A subclass may override ``lock`` with the parameters of a release that had no ``max_hold``.
-    limit = {} if checked_max_hold(max_hold) is None else {"max_hold": max_hold}
+    checked_max_hold(max_hold)
     for_tasks = hasattr(client, "__aenter__")
 
     def decorate(function: Callable[P, R]) -> Callable[P, R]:
@@ -85,7 +84,7 @@ def synchronized(
             if not warned and _ADDRESS.search(name):
                 warned = True
                 _log.warning(_ADDRESS_WARNING, name, template)
-            return client.lock(name, mode=mode, timeout=timeout, reentrant=reentrant, **limit)
+            return client.lock(name, mode=mode, timeout=timeout, reentrant=reentrant, max_hold=max_hold)
 
         def given(kwargs: dict[str, Any], held: object) -> dict[str, Any]:
             return {**kwargs, held_as: held} if held_as else kwargs

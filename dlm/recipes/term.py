@@ -17,7 +17,6 @@ from dlm.session.flows import Cancellation, Claims, blocking
 from dlm.session.handle import H, LockHandle
 from dlm.session.held import BlockingHandle, Held, Loss
 from dlm.types.locks import Mode
-from vsync.client.attributes import assignable_property
 
 if TYPE_CHECKING:
     from dlm.recipes.election import ElectionBase
@@ -156,7 +155,7 @@ class Term(TermBase[Held], BlockingHandle):
         """An event that is set when the term is over, because it was lost or the leader resigned."""
         return TermEnd(self)
 
-    @assignable_property
+    @property
     def ending(self) -> TermEnd:
         """An event that is set when the leader should start no more work.
 

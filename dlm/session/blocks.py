@@ -21,7 +21,7 @@ from dlm.errors import NotHeld
 from dlm.session.flows import Claims, Owner
 from dlm.session.janitor import Note, janitor
 from dlm.session.owners.callers import Caller, only_acquisition, own_acquisition
-from vsync.client.attributes import ForThreads
+from vsync.client.statements import ForThreads
 from vsync.helpers.cpython import LOOKUP_HELPERS, get_frame
 
 T = TypeVar("T")

@@ -18,16 +18,16 @@ PUBLIC = {f"{each.__name__}.{name}": getattr(each, name) for each in PACKAGES fo
 
 #: Members without an underscore that only the packages themselves use: of any class, or of one.
 INTERNAL = {
-    "abandon", "announce", "arrived", "attempt", "begin_keeping", "begin_release", "call", "connection", "end_use",
-    "ended", "follow", "forget", "from_answer", "from_dict", "from_row", "give_back", "gone", "has_events",
-    "kept_until", "lease_rest_s", "loss_error", "loss_now", "mark_granted", "mark_lost", "mark_withdrawn",
-    "may_be_kept", "note_blocking", "on_close", "on_fork", "on_push", "remark_with", "send_buffer", "serial",
-    "start_leaving", "still_suspended", "take", "take_blocking", "tell", "wake", "who_with",
+    "abandon", "announce", "arrived", "attempt", "call", "connection",
+    "ended", "forget", "from_answer", "from_dict", "from_row", "gone", "has_events",
+    "kept_until", "lease_rest_s", "loss_error", "loss_now",
+    "on_close", "on_fork", "on_push", "remark_with", "send_buffer", "serial",
+    "start_leaving", "still_suspended", "take", "take_blocking", "wake", "who_with",
     "admit", "has_lost_session", "members_with_data", "reconnects", "redial", "reporter", "saves",
     "vsync.Client.disconnect",
     "dlm.CancelOnLost.start", "dlm.CancelOnLost.stop", "vsync.Group.permissions",
-    "dlm.Client.over", "dlm.Client.session", "dlm.Client.watch", "dlm.Flag.args", "dlm.Held.again",
-    "dlm.Held.blocking", "dlm.Held.entry", "dlm.Held.lost_reason", "dlm.Passage.gate", "dlm.Passage.seat",
+    "dlm.Client.over", "dlm.Client.session", "dlm.Client.watch", "dlm.Flag.args",
+    "dlm.Held.lost_reason", "dlm.Passage.gate", "dlm.Passage.seat",
     "dlm.Blocker.lines", "dlm.Wait.lines", "dlm.Withheld.lines", "vsync.ClusterConfig.former_keep",
     "vsync.ClusterConfig.former_lease", "vsync.ClusterConfig.stored_peers", "vsync.Client.finish_sending",
     "vsync.ClusterConfig.messages_per_visit", "vsync.ClusterConfig.admitted_in",
@@ -36,7 +36,7 @@ INTERNAL = {
     "vsync.Node.async_channel", "vsync.Node.channel", "vsync.TransportConfig.with_keys", "vsync.Group.report",
     "vsync.ClusterConfig.settings", "vsync.ClusterConfig.with_settings", "vsync.TransportConfig.keys", "confirms",
     "hold_until",
-    "dlm.Held.fences", "dlm.Held.generation", "dlm.Held.observed", "dlm.Held.tells", "dlm.Held.user",
+    "dlm.Held.generation",
 }  # fmt: skip
 #: Classes that a program instantiates, as it does their asyncio counterparts. Other constructors are internal.
 CONSTRUCTED = {

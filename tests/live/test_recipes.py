@@ -13,7 +13,9 @@ from typing import Any
 import pytest
 
 import dlm
-from dlm.recipes import Election, Leader, Permit, Term
+from dlm.recipes.election import Election, Leader
+from dlm.recipes.semaphore import Permit
+from dlm.recipes.term import Term
 from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.testing.local_cluster import LocalNode, die_with_parent

@@ -9,7 +9,6 @@ from functools import partial
 from typing import Any, Self
 
 from vsync.client.aio import AsyncClient, AsyncGroup, Embedded
-from vsync.client.attributes import assignable_property
 from vsync.client.inbox import Inbox
 from vsync.client.session_groups import FINISH_S
 from vsync.errors import Diverged, NotConnected, NotMember, VsyncError
@@ -206,17 +205,17 @@ class AsyncReplica:
         """The identifier of the state's generation. See :attr:`vsync.Replica.generation`."""
         return self._calls.member.generation if self._running else ""
 
-    @assignable_property
+    @property
     def handed_over(self) -> bool | None:
         """Whether closing left the state with another member. See :attr:`vsync.Replica.handed_over`."""
         return self._calls.handed_over if self._running else None
 
-    @assignable_property
+    @property
     def current(self) -> bool:
         """Whether this copy is following the writes. See :attr:`vsync.Replica.current`."""
         return self._running is not None and self._calls.current
 
-    @assignable_property
+    @property
     def common_version(self) -> int:
         """The lowest ``version`` among the connected members, or 0 before the replica is opened."""
         return self._calls.member.common_version if self._running else 0

@@ -6,7 +6,6 @@ from collections.abc import ItemsView, Iterator, KeysView, ValuesView
 from concurrent.futures import Future
 from typing import Any, Self
 
-from vsync.client.attributes import assignable_property
 from vsync.client.session_groups import FINISH_S
 from vsync.helpers.timeouts import countdown
 from vsync.replication.driver.calls import MAX_WRITE, Calls, plain
@@ -95,12 +94,12 @@ class ReplicatedDict:
         """The identifier of the state's generation. See :attr:`vsync.Replica.generation`."""
         return self._replica.generation
 
-    @assignable_property
+    @property
     def handed_over(self) -> bool | None:
         """Whether closing left the state with another member. See :attr:`vsync.Replica.handed_over`."""
         return self._replica.handed_over
 
-    @assignable_property
+    @property
     def current(self) -> bool:
         """Whether this copy is following the writes. See :attr:`vsync.Replica.current`."""
         return self._replica.current

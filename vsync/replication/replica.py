@@ -9,7 +9,6 @@ from concurrent.futures import Future
 from functools import partial
 from typing import Any, Protocol, Self
 
-from vsync.client.attributes import assignable_property
 from vsync.client.group import Group
 from vsync.client.inbox import Inbox
 from vsync.client.redial import ThreadRedial
@@ -171,7 +170,7 @@ class Replica:
         """
         return self._calls.member.generation
 
-    @assignable_property
+    @property
     def handed_over(self) -> bool | None:
         """Whether closing the replica left the state with another member, or ``None`` before it is closed.
 
@@ -180,7 +179,7 @@ class Replica:
         """
         return self._calls.handed_over
 
-    @assignable_property
+    @property
     def current(self) -> bool:
         """Whether this copy has the state and is following the writes, as far as the replica knows.
 
@@ -188,7 +187,7 @@ class Replica:
         """
         return self._calls.current
 
-    @assignable_property
+    @property
     def common_version(self) -> int:
         """The lowest ``version`` among the members that are currently connected."""
         return self._calls.member.common_version

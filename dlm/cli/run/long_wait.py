@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
 
-from dlm import records
 from dlm.cli.node_names import node_names
 from dlm.cli.run.job import say
 from dlm.client.client import Client
@@ -19,6 +18,7 @@ from dlm.session import replies
 from dlm.session.deadline import GRACE_S
 from dlm.types.locks import Mode
 from dlm.types.names import name_text
+from dlm.types.why import Why, Withheld
 from vsync.ipc.reply import wait_until
 
 QUIET_S = 1.0
@@ -63,8 +63,8 @@ def _ask(locks: Client, name: bytes, complain: Callable[[str], None]) -> str:
     of_node, of_name = session.probe(), session.request("why", {"space": locks.space_name, "name": name})
     answered = partial(wait_until, lambda: of_node.settled and of_name.settled)
     answered(GRACE_S, of_node, of_name)
-    why = records.Why.from_answer(of_name.result) if of_name.result else None
-    withheld = why.withheld if why else map(records.Withheld.from_row, of_node.result or ())
+    why = Why.from_answer(of_name.result) if of_name.result else None
+    withheld = why.withheld if why else map(Withheld.from_row, of_node.result or ())
     troubles = [f"{each.text}; {each.remedy}" for each in withheld if each.reason != "stable"]
     if troubles or not of_node.settled:
         complain(troubles[0] if troubles else replies.SILENT)
@@ -73,7 +73,7 @@ def _ask(locks: Client, name: bytes, complain: Callable[[str], None]) -> str:
     return _holders(why, node_names(session.channel)) if why and why.waits else ""
 
 
-def _holders(why: records.Why, nodes: Mapping[int, str]) -> str:
+def _holders(why: Why, nodes: Mapping[int, str]) -> str:
     held = [f"{one.who_with(nodes)} holds {one.mode.name}" for one in why.held if one.mode not in (None, Mode.NL)]
     if not held:
         return ""

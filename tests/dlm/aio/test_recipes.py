@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import dlm
-from dlm.recipes import Leader
+from dlm.recipes.election import Leader
 from tests.in_loop import in_loop, turns
 
 LONG_S = 20.0

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 import dlm
-from dlm.recipes import Election, Leader, Term
+from dlm.recipes.election import Election, Leader
 from dlm.recipes.notifier import Notifier
-from dlm.recipes.term import LEADER_HEAD
+from dlm.recipes.term import LEADER_HEAD, Term
 from tests.waiting import until
 
 InThread = Callable[[Callable[[], Any]], Any]

@@ -108,7 +108,7 @@ class Belief:
     def drop_handle(self) -> None:
         """Do not keep the handle alive. The program has dropped it, so it relies on it no longer."""
         self.held = _copy_of(self.held)
-        self.held.end_use()
+        self.held._record.released = True
 
     def was_resumed(self) -> bool:
         """True if the lock has moved to another session."""

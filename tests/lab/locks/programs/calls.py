@@ -357,8 +357,8 @@ class RandomCalls:
     def _got(self, held: LockHandle, max_hold: float | None = None, has_on_lost: bool = False) -> None:
         self._world.granted += 1
         belief = self.program.got(held, max_hold, has_on_lost)
-        if held.fences > 1:
-            self._world.fences.reserved(belief, held.fences)
+        if (entry := held._record.entry) is not None and not entry.uses and entry.given > 1:
+            self._world.fences.reserved(belief, entry.given)  # for later uses of the cached lock
         if held.value_valid and not has_recipes_value(belief.name):  # a rival may ask for the lock of a recipe
             self._world.values.reads(belief, held.value)
 

@@ -1,34 +1,9 @@
-"""Attributes that can be added to a public class without breaking the programs that inspect or subclass it."""
+"""Context managers that name the right statement if a program confuses ``with`` and ``async with``."""
 
 from __future__ import annotations
 
 import sys
 from typing import TYPE_CHECKING, Any
-
-__all__ = ["ForTasks", "ForThreads", "assignable_property"]
-
-if TYPE_CHECKING:
-    from builtins import property as assignable_property
-else:
-
-    class assignable_property(property):
-        """A property whose name older subclasses may already use for an attribute. An assigned value hides it.
-
-        The library must therefore not read such a property from an object of the program.
-        """
-
-        def __get__(self, instance, owner=None):
-            if instance is not None and self.fget.__name__ in vars(instance):
-                return vars(instance)[self.fget.__name__]
-            return super().__get__(instance, owner)
-
-        def __set__(self, instance, value):
-            vars(instance)[self.fget.__name__] = value
-
-        def __delete__(self, instance):
-            if self.fget.__name__ not in vars(instance):
-                raise AttributeError(self.fget.__name__)
-            del vars(instance)[self.fget.__name__]
 
 
 class WrongStatementError(TypeError, AttributeError):
@@ -44,13 +19,7 @@ class _WrongStatement:
     def __init__(self, advice: str) -> None:
         self._advice = advice
 
-    def __set_name__(self, home: type, name: str) -> None:
-        self._home, self._name = home, name
-
     def __get__(self, instance: object, owner: type) -> Any:
-        later_bases = super(self._home, owner if instance is None else instance)
-        if hasattr(later_bases, self._name):  # a subclass has the method from a mixin
-            return getattr(later_bases, self._name)
         raise WrongStatementError(f"{owner.__name__} {self._advice}")
 
 
