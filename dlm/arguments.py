@@ -186,7 +186,7 @@ def deadline(args: Mapping[str, Any], now: int) -> int:
 
 
 def max_hold(args: Mapping[str, Any]) -> int:
-    """Read the hold limit of a new lock in µs; 0 if it has none. H6 says what does not go with it."""
+    """Read the hold limit of a new lock in µs; 0 if it has none. H5 says what does not go with it."""
     found = number(args, "max_hold_us", 0, 0)
     if found:
         _refuse(args.get("cache"), "", "a lock with max_hold cannot be cached: remove one of the two options")

@@ -20,7 +20,7 @@
     ├── SpaceBusy            the lockspace has locks, or is being released
     ├── InvalidRequest       also ValueError: a name, mode, flag or value that is not valid
     │   ├── NoSuchSpace      the lockspace does not exist, or is not open
-    │   └── NotSupported     parent locks, range locks, or a request that needs a newer daemon
+    │   └── NotSupported     parent locks, range locks, or another request that the daemon does not support
     ├── StaleFence           storage refused a fencing token: a later holder has written
     └── ConfigError          also ValueError: an invalid URL, option or configuration value
 """

@@ -11,6 +11,8 @@ __all__ = [
     "SnapshotError", "StateDirectoryError", "StateLost", "TransferFailed", "TransportError", "VsyncError",
 ]  # fmt: skip
 
+OLDEST_RELEASE = "0.6.0"  #: with which the nodes, libraries and commands of this one work
+
 
 class VsyncError(Exception):
     """The base class of all exceptions that ``vsync`` defines."""
@@ -106,6 +108,12 @@ class FrameError(VsyncError):
 
 class ProtocolError(VsyncError):
     """The bytes of a local client or daemon on the Unix socket make no sense. The connection is closed."""
+
+
+class DaemonTooOld(ProtocolError):
+    """The daemon's welcome shows that it is older than ``OLDEST_RELEASE``. Programs get ``NotConnected``."""
+
+    remedy = f"upgrade all nodes to {OLDEST_RELEASE} first, and use the client of {OLDEST_RELEASE} until then"
 
 
 class RequestFailed(VsyncError):

@@ -30,7 +30,7 @@ __all__ = [
 POLICIES = ("majority", "last_man_standing", "two_node", "none", "manual")
 FILE_SETTINGS = 0x103  #: the key of a member's report among its announcements; tags of services are below 0x100
 FILE_KEEP = 0x303  #: the key of the keep time in its file
-FILE_ANSWER = 0x603  #: the key of ``locks.answer`` in its file. The last release refuses a member without it
+FILE_ANSWER = 0x603  #: the key of ``locks.answer`` in its file
 ANSWER = "locks.answer"
 ANSWERS = ("delivery", "stable")
 

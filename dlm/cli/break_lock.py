@@ -52,7 +52,7 @@ def break_lock(url: str | None, name: str, space_name: str, fence: int | None, a
         suspended = [] if as_json else suspended_locks(locks, name)
         try:
             broken = locks.break_lock(name, fence=fence)
-        except (dlm.PermissionDenied, dlm.NotSupported) as error:
+        except dlm.PermissionDenied as error:
             error.args = (REFUSED.sub(lambda found: found[1] + nodes.get(int(found[2]), found[2]), str(error)),)
             raise
         ended = _ended(locks, name, suspended, broken)

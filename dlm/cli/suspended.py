@@ -10,12 +10,9 @@ from vsync.helpers.text import as_word, process_text
 
 @blocking
 async def suspended_locks(locks: dlm.Client, name: str) -> list[dlm.Holder]:
-    """Return the locks on ``name`` that their programs can still resume. Daemons up to 0.5.0 report none."""
+    """Return the locks on ``name`` that their programs can still resume."""
     key = name_bytes(name)
-    try:
-        summary = await locks.call("summary", {"name": key}, key)
-    except dlm.NotSupported:
-        return []
+    summary = await locks.call("summary", {"name": key}, key)
     return list(map(dlm.Holder.from_row, summary.get("suspended", ())))
 
 

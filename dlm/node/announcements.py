@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dlm.node.node import LockNode
 from dlm.replication.forecast import Forecast
 from dlm.replication.lease import ASIDE
-from dlm.replication.present_rules import BATCHES_ASIDE, RULES_ASIDE, TICKETS_ASIDE, TOKENS_ASIDE
+from dlm.replication.present_rules import RULES_ASIDE
 from dlm.replication.remote_holders import report
 from dlm.replication.saved_goodbyes import GOODBYE_ASIDE, GoodbyeReport
 from dlm.replication.saved_table import SAVED_ASIDE
@@ -42,7 +42,7 @@ def asides(node: LockNode, attempts: Sequence[View]) -> dict[int, bytes]:
     lease = node.replica.lease.report(attempts, node.replica.now).encode()
     keep = node.replica.keep.report(attempts, node.replica.now)
     saved = node.saving.table.summary.encode() if node.saving.table is not None else b""
-    features = {RULES_ASIDE: b"", TOKENS_ASIDE: b"", BATCHES_ASIDE: b"", TICKETS_ASIDE: b""}
+    features = {RULES_ASIDE: b""}
     features[GOODBYE_ASIDE] = GoodbyeReport(node.saving.goodbye, node.goodbye_wait.report(attempts)).encode()
     provisional = node.replica.provisional.report(attempts, node.replica.now)
     return {ASIDE: lease, **features, SAVED_ASIDE: saved, **remote, **keep, **provisional}

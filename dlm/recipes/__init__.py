@@ -9,14 +9,12 @@ from collections.abc import Callable
 from typing import Any, ParamSpec, TypeVar, overload
 
 from dlm.recipes import once
-from dlm.recipes.barrier import Barrier, Passage
+from dlm.recipes.barrier import Barrier
 from dlm.recipes.counter import Counter
-from dlm.recipes.election import Election, Leader
+from dlm.recipes.election import Election
 from dlm.recipes.lock_object import check_plain_number
-from dlm.recipes.reentrant import ReentrantLock
-from dlm.recipes.semaphore import Permit, Semaphore
+from dlm.recipes.semaphore import Semaphore
 from dlm.recipes.synchronized import synchronized
-from dlm.recipes.term import Term
 from dlm.session import inspection
 from dlm.session.deadline import Keep, Timeout
 from dlm.session.flows import blocking, blocking_call

@@ -20,7 +20,7 @@ from datetime import timedelta
 from types import FunctionType, MethodType
 from typing import Any, TypeVar, cast
 
-from dlm.errors import DLMError, InvalidRequest, LockTimeout, NotConnected, NotHeld, NotSupported
+from dlm.errors import DLMError, InvalidRequest, LockTimeout, NotConnected, NotHeld
 from dlm.recipes.deferred_bodies import (
     body_in,
     discard,
@@ -200,14 +200,10 @@ async def _set_pin(held: LockHandle, on: bool) -> None:
         if is_done:
             return
         session = held._session
-        try:
-            with suppress(NotConnected, NotHeld):
-                reply = session.request("pin", {"h": held.serial, "on": on})
-                if await session.driver.wait(reply.done, TRY_PATIENCE_S, reply):
-                    is_done = replies.result(reply, held.name)["pinned"] == on
-        except NotSupported:
-            text = "a node of this cluster is too old to record periodic jobs: upgrade all nodes first"
-            raise NotSupported(text, code="not_supported") from None
+        with suppress(NotConnected, NotHeld):
+            reply = session.request("pin", {"h": held.serial, "on": on})
+            if await session.driver.wait(reply.done, TRY_PATIENCE_S, reply):
+                is_done = replies.result(reply, held.name)["pinned"] == on
         if not is_done:
             await session.driver.wait(lambda: False, PIN_PAUSE_S)
 
@@ -407,7 +403,6 @@ async def once_per_in_thread(
         NotConnected: The daemon is unavailable. If the job has run, the run may not have been recorded.
         InvalidRequest: The last recorded run is in the future (code ``clock``), the value block contains other data
             (code ``mismatch``), or the lockspace's ``value_limit`` is too small for the record.
-        NotSupported: A node is too old to record periodic jobs, or for ``max_hold``.
         TypeError: ``job`` is not callable, or has returned a coroutine, generator or context manager instead of
             running it. The job remains due, unless it may have begun and runs ``at_most_once``. A generator of the
             standard library, a lazy iterator, or a future that has not succeeded only causes a warning.
@@ -438,9 +433,6 @@ async def reset_once(self: Any, claims: Claims, name: str | bytes, timeout: Time
 
     Returns:
         Whether there was a record.
-
-    Raises:
-        NotSupported: A node is too old to record periodic jobs.
     """
     held = await self._acquire(claims, name, Mode.EX, timeout, cache=False)
     if await _has_foreign_value(self, held):

@@ -135,7 +135,6 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
         Raises:
             LockTimeout: No permit became available in time.
             InvalidRequest: The semaphore is in use with a different number of permits, and is not ``resizable``.
-            NotSupported: The semaphore has a ``max_hold``, and the node is too old for that.
             NoQuorum: ``timeout`` is 0, and the node has no quorum.
             NotConnected: The daemon is unavailable.
         """

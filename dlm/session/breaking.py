@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from dlm.errors import DLMError, NotSupported, PermissionDenied
+from dlm.errors import DLMError, PermissionDenied
 from dlm.session.core.dialer import RETRY_S
 from dlm.session.inspection import show
 from dlm.session.lock_client import LockClient
@@ -13,7 +13,6 @@ from dlm.types.locks import Holder, Mode
 from dlm.types.names import name_bytes, name_text
 
 FIRST_PAUSE_S = 0.002
-TOO_OLD = "this host's daemon is too old to break locks: upgrade it"
 
 
 async def break_lock(self: LockClient[Any], name: str | bytes, *, fence: int | None = None) -> tuple[Holder, ...]:
@@ -37,7 +36,6 @@ async def break_lock(self: LockClient[Any], name: str | bytes, *, fence: int | N
     Raises:
         ~dlm.PermissionDenied: The caller may not break the lock of a different user. The remaining holders still
             lose their locks.
-        ~dlm.NotSupported: A daemon is too old to break locks.
         ~dlm.NoQuorum: The node is not in the primary view.
         ~dlm.NotConnected: The daemon is unavailable.
     """
@@ -54,9 +52,10 @@ async def break_lock(self: LockClient[Any], name: str | bytes, *, fence: int | N
                 broken[holder.fence] = holder
             if holder.fence in broken or await _any_has_escaped(self, key, [holder]):
                 awaited.append(holder)
-        except (PermissionDenied, NotSupported) as error:
-            why = TOO_OLD if getattr(error, "code", "") == "unknown_verb" else error
-            error.args = (f"lock {name_text(key)!r} stays with process {holder.pid} of node {holder.node}: {why}",)
+        except PermissionDenied as error:
+            error.args = (
+                f"lock {name_text(key)!r} stays with process {holder.pid} of node {holder.node}: {error}",
+            )
             refusal = error
     await _until_released(self, key, awaited, broken)
     if refusal is None:
@@ -92,9 +91,9 @@ async def _outcome(self: LockClient[Any], args: dict[str, Any]) -> str:
 async def _expire_overdue(self: LockClient[Any], name: bytes, fence: int) -> None:
     """Expire the overdue lock with this fencing token, or all. No listing shows them, but they could be resumed.
 
-    A node that is too old has none, and the next listing reports a missing permission.
+    The next listing reports a missing permission.
     """
-    with suppress(NotSupported, PermissionDenied):
+    with suppress(PermissionDenied):
         await _outcome(self, {"name": name, "node": 0, "session": 0, "h": fence, "fence": fence})
 
 

@@ -64,7 +64,7 @@ RULES = {
     "late_stable": "late: a late reply counts only if the lockspace is stable",
     "late_watermark": "late: it counts only if the handle's fencing token is above the watermark",
     "watermark_copied": "late: a node that gets the table from a member or a file also gets the watermark",
-    "watermark_unknown": "late: a node that gets no watermark, as from 0.4.0, takes the highest token so far",
+    "watermark_unknown": "late: a node that gets no watermark, as from an old file, takes the highest token so far",
     "change_stable": "late: no grant is answered before all members have the options of its lockspace",
     "light_ordinary": "light: without a keep time, a handle ends with its session like an ordinary one",
     "light_grace": "light: the grace period covers the name of a lock that is parked without a keep time",
@@ -292,7 +292,7 @@ class Model:
         """What may cost the holder its lock: rivals, breaks, the loss of the table, and the loss of the proof."""
         yield from self._table_steps(state)
         yield from self._space_steps(state)
-        if state.space.stable:  # the limit, or a member of 0.4.0, can send the same message without a request
+        if state.space.stable:  # the limit can send the same message without a request
             yield from self._expiries(state, "EXPIRE before a request")
         for index, node in enumerate(state.nodes):
             if node.lease and not node.frees_in and state.waiter < node.lease:
@@ -338,7 +338,7 @@ class Model:
         return not (may_resume and state.table.ticket and self._has_proof(state))
 
     def _has_proof(self, state: State) -> bool:
-        """True if no node can have granted the lock in secret. A node of 0.4.0 never says so."""
+        """True if no node can have granted the lock in secret."""
         is_stable = state.space.stable or not self._obeys("late_stable")
         watermark = FENCE if state.space.below_watermark and self._obeys("late_watermark") else FENCE - 1
         is_told = is_stable and self._obeys("late_counts")
@@ -437,8 +437,8 @@ class Model:
             changed = Space(not space.stable, space.below_watermark or not space.stable, space.changes + 1)
             yield f"the answer becomes {'stable' if changed.stable else 'delivery'}", state._replace(space=changed)
         if self.bounds.changes:
-            for source, rule in ("a member or a file", "watermark_copied"), ("0.4.0", "watermark_unknown"):
-                is_below = self._obeys(rule) and (space.below_watermark or source == "0.4.0")
+            for source, rule in ("a member or a file", "watermark_copied"), ("an old file", "watermark_unknown"):
+                is_below = self._obeys(rule) and (space.below_watermark or source == "an old file")
                 after = state._replace(space=space._replace(below_watermark=is_below))
                 yield f"the holder's next node gets the table from {source}", after
 

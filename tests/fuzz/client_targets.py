@@ -33,13 +33,13 @@ from vsync.services.groups import messages
 
 WELCOME = {
     "session": 1, "node": {"id": 1, "name": "a", "incarnation": 1}, "cluster": "c", "lease_us": SECOND,
-    "services": ["dlm"], "page": "page",
+    "services": ["dlm"], "page": "page", "lineage": None,
 }  # fmt: skip
 GENERATION, DEADLINE = 3, 2 * SECOND
 
 
 def _lease_page(path):
-    """Return the bytes of a valid page, and those of release 0.1.0. The clock stands still, so runs repeat."""
+    """Return the bytes of a valid page, and of one without times. The clock stands still, so runs repeat."""
     lease_page.boot_us, lease_page.clock_id = lambda: SECOND, lambda: 7
     with contextlib.closing(LeasePage(path)) as page:
         page.write(GENERATION, DEADLINE)
@@ -131,7 +131,7 @@ class LeasePages(Target):
             return reader.read() != (0, 0)
 
     def _reader(self):
-        return contextlib.closing(LeasePageReader(self.path, SECOND, SECOND))
+        return contextlib.closing(LeasePageReader(self.path, SECOND))
 
     def _has_other_check_word(self, data):
         """Version and check word can be changed so that they fit another deadline."""

@@ -142,7 +142,7 @@ def test_no_override_is_offered_while_a_node_that_was_added_later_calls(rig, tra
 
 @pytest.mark.timing
 def test_all_hosts_have_moved_without_telling_each_other(rig):
-    """``vsync move`` of 0.3.0 could leave this state: each node knows only its own new address."""
+    """Each node knows only its own new address."""
     hosts = rig.cluster()
     for host in hosts:
         stop(host)

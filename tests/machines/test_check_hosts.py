@@ -20,7 +20,7 @@ runpy.run_module("vsync.daemon", run_name="__main__")
 """
 OLDER_RELEASE = """
 import runpy, vsync
-vsync.__version__ = "0.3.0"
+vsync.__version__ = "0.6.0"
 runpy.run_module("vsync.daemon", run_name="__main__")
 """
 LISTENER = """
@@ -141,7 +141,7 @@ def test_a_newer_release_is_installed_but_not_running(hosts):
     c = hosts[2]
     stop(c)
     python(c, OLDER_RELEASE, "--config DIR/vsyncd.toml")
-    follow(c, diagnosed(c, "restart_pending", "warning", "still runs 0.3.0"))
+    follow(c, diagnosed(c, "restart_pending", "warning", "still runs 0.6.0"))
     healthy(hosts)
 
 

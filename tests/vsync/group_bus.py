@@ -9,7 +9,6 @@ import msgpack
 from vsync.errors import Backpressure, RequestFailed
 from vsync.service import Credentials
 from vsync.services.groups import GroupService
-from vsync.services.groups.messages import ASIDE
 from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
 
 
@@ -30,7 +29,7 @@ class Bus:
             self.seq += 1
             ring = RingId(self.seq, min(component))
             members = tuple(self.ports[n].me for n in sorted(component))
-            entries = {m.node: Entry(m, self.rings[m.node], 1, {ASIDE: b""}, len(self.ports)) for m in members}
+            entries = {m.node: Entry(m, self.rings[m.node], 1, {}, len(self.ports)) for m in members}
             for n in sorted(component):
                 port, old = self.ports[n], self.rings[n]
                 along = tuple(m for m in members if m.node == n or self.rings[m.node] == old != NO_RING)

@@ -174,7 +174,7 @@ def test_a_broken_path_explains_why_a_node_is_kept_out(status):
     assert [each.code for each in findings(status)] == ["path_one_way", "absent_cut"]
 
 
-def test_metrics_name_the_sick_node_unless_the_daemon_is_too_old(status):
+def test_metrics_name_the_sick_node(status):
     metrics = [each for each in NODE if each.name in ("vsync_sick", "vsync_probation_seconds")]
     assert [each.samples(status) for each in metrics] == [[], []]
     make_sick(status, 3, [3], "apart")
@@ -196,7 +196,7 @@ def test_the_page_has_every_check():
 
 @pytest.mark.parametrize(
     ("older", "newer"),
-    [("0.2.0", "0.3.0.dev0"), ("0.3.0.dev9", "0.3.0rc1"), ("0.3.0rc1", "0.3.0"), ("0.9.0", "0.10.0"), ("x", "0.1")],
+    [("0.6.0", "0.7.0.dev0"), ("0.7.0.dev9", "0.7.0rc1"), ("0.7.0rc1", "0.7.0"), ("0.9.0", "0.10.0")],
 )
 def test_check_and_status_name_the_nodes_that_need_the_upgrade(status, older, newer):
     assert not list(troubles(status))
@@ -206,16 +206,21 @@ def test_check_and_status_name_the_nodes_that_need_the_upgrade(status, older, ne
     assert list(troubles(status)) == [f"Upgrade a, c to {newer}"]
 
 
-@pytest.mark.parametrize("old_daemon", [False, True])
+@pytest.mark.parametrize("version", ["0.5.0", "0.5.0.post1", "x"])
+def test_a_node_that_is_older_than_the_last_release_is_critical(status, version):
+    status["facts"][1]["version"] = version
+    (found,) = findings(status)
+    assert (found.level, found.code, found.steps[0].action) == (Level.CRITICAL, "version_too_old", "upgrade")
+    assert found.cause.startswith(f"b runs {version}")
+
+
 @pytest.mark.parametrize(("reason", "codes"), [(Reason.NODES, []), (Reason.TOKEN_LOST, ["ring_unstable"])])
-def test_views_that_commands_cause_are_no_breaks_even_if_another_node_began_them(status, reason, codes, old_daemon):
+def test_views_that_commands_cause_are_no_breaks_even_if_another_node_began_them(status, reason, codes):
     history, config = ViewHistory(), ClusterConfig("c", 1, (Peer(1, "a", ("127.0.0.1:1",)),))
     told = f"{Reason.JOIN.value} (node 2): {reason.value}"
     for _ in range(6):
         history.add(View(RingId(1, 1), (Member(1, 1),), (), (), QuorumResult(True), False, told, {}), config, 0)
     status["history"] = history.rows(S)
-    for row in status["history"] if old_daemon else ():
-        del row["code"]
     assert [each.code for each in findings(status)] == codes
 
 

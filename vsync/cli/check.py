@@ -27,7 +27,6 @@ from vsync.status.node import Status
 
 WIDTH = 80
 CATCH_UP_S = 1.0  #: a replica lags if it needs longer to catch up
-OLD = "this daemon is too old to report paths, pauses, disks, descriptors, clocks, missing agents and long waits"
 #: These stay in one line: a command, so that it can be pasted, and a number with its unit.
 _UNBROKEN = re.compile(r"(?<=: )(?:dlm|vsync|kill) .*|\((?:dlm|vsync|journalctl) .*?\)|\d (?:s|min|h|d)\b")
 
@@ -105,8 +104,6 @@ def _examine(
     found += [with_remedy(each, site) for each in closed_direct_paths(status)]
     if wait := longest_wait(status, max_wait and max_wait * 1_000_000, site):
         found.append(wait)
-    if "facts" not in status:
-        found.append(with_remedy(Diagnosis(Level.OK, "versions", "daemon_too_old", OLD), site))
     return _summary(status, found), found
 
 

@@ -132,8 +132,9 @@ def ls(as_json: bool, file: str, url: str | None) -> int:
     if as_json:
         print_json({"fingerprint": fingerprint, "clients": rows})
     else:
-        words = {True: "yes", False: "no", None: "unknown"}  # a daemon of 0.2.0 does not say it
-        table = [(row["name"], row["uid"], row["gid"], row["made"], words[row.get("operator")]) for row in rows]
+        table = [
+            (row["name"], row["uid"], row["gid"], row["made"], "yes" if row["operator"] else "no") for row in rows
+        ]
         show(("NAME", "USER", "GROUP", "MADE", "OPERATOR"), table)
         say(f"The fingerprint of the list is {fingerprint}.", err=True)
     return 0
@@ -199,8 +200,6 @@ def _listed_key(client: Client, name: str, rights: Mapping[str, Any]) -> str | N
     row = next((row for row in manage(client, "clients")["clients"] if row["name"] == name), None)
     if row is None:
         return None
-    if "key_fingerprint" not in row:
-        raise ConfigError("this daemon is too old for --ensure; upgrade and restart it")
     if any(row[key] != value for key, value in rights.items()):
         raise ConfigError(
             f"the client key {name} already exists with a different user, group or --operator; "

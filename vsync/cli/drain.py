@@ -10,7 +10,7 @@ import click
 
 from vsync.cli.options import EXIT_ERROR, daemon_options, print_json, seconds
 from vsync.client.client import Client, connect
-from vsync.errors import RequestFailed, VsyncError
+from vsync.errors import VsyncError
 from vsync.helpers.text import as_word, process_text
 from vsync.helpers.text_table import say
 
@@ -70,14 +70,7 @@ def drain(url: str | None, as_json: bool, timeout: float, undo: bool) -> int:
 def _ask(client: Client, on: bool | None = None) -> Report:
     if "dlm" not in client.channel.welcome["services"]:
         raise VsyncError("this node runs no lock service, so there is nothing to drain")
-    try:
-        report: Report = client.channel.call("dlm", "drain", {"on": on}, CALL_S)
-    except RequestFailed as error:
-        if error.code == "unknown_verb":
-            raise VsyncError(
-                "this host's daemon is too old to drain: check for held locks with dlm ls before you stop it"
-            ) from None
-        raise
+    report: Report = client.channel.call("dlm", "drain", {"on": on}, CALL_S)
     return report
 
 

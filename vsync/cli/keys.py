@@ -9,7 +9,6 @@ import click
 
 from vsync.cli.options import daemon_options, manage, print_json
 from vsync.client.client import Client, connect
-from vsync.errors import VsyncError
 from vsync.helpers.text_table import say, show
 
 _RELOAD_S = 30.0
@@ -84,10 +83,7 @@ def rotate(url: str | None, as_json: bool, force: bool) -> int:
 
 
 def _show(client: Client, as_json: bool) -> None:
-    transport = client.status()["transport"]
-    if transport.get("key") and "keys" not in transport:
-        raise VsyncError("this daemon is too old to change its key while it runs: upgrade and restart it")
-    known = transport.get("keys", [])
+    known = client.status()["transport"].get("keys", [])
     rows = [{**row, "step": _step(row, known)} for row in known]
     if as_json:
         print_json({"nodes": rows})

@@ -10,7 +10,7 @@ import click
 
 from vsync.cli.options import EXIT_ERROR, daemon_options, manage, print_json
 from vsync.client.client import Client, connect
-from vsync.errors import RequestFailed, VsyncError
+from vsync.errors import RequestFailed
 from vsync.helpers.option_types import leading_url
 from vsync.helpers.text import as_word
 from vsync.helpers.text_table import say, show
@@ -202,12 +202,7 @@ def end_probation(url: str | None, as_json: bool, node: str) -> int:
     rejoins as soon as it responds to all members in time.
     """
     with connect(url, "vsync") as client:
-        try:
-            answer = client.end_probation(node)
-        except RequestFailed as error:
-            if error.code == "unknown_verb":
-                raise VsyncError("this daemon is too old to put nodes on probation: see vsync check") from None
-            raise
+        answer = client.end_probation(node)
     if as_json:
         print_json(answer)
     else:

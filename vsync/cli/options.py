@@ -9,7 +9,6 @@ from typing import Any
 import click
 
 from vsync.client.client import Client
-from vsync.errors import RequestFailed, VsyncError
 from vsync.helpers.habits import url_option
 from vsync.helpers.json_output import json_text
 from vsync.helpers.option_types import time_type
@@ -58,12 +57,7 @@ def listen_address(text: str) -> tuple[str, int]:
 
 def manage(client: Client, verb: str, **args: Any) -> dict[str, Any]:
     """Give a command on the key store, and return the reply. Raises ``VsyncError``."""
-    try:
-        answer: dict[str, Any] = client.channel.call("node", verb, args, _MANAGE_S)
-    except RequestFailed as e:
-        if e.code == "unknown_verb":
-            raise VsyncError("this daemon is too old for this command: upgrade and restart it") from None
-        raise
+    answer: dict[str, Any] = client.channel.call("node", verb, args, _MANAGE_S)
     return answer
 
 

@@ -29,17 +29,13 @@ def status(answer: Mapping[str, Any], verbose: bool = False) -> None:
         say(line)
     _complaints(answer)
     say("")
-    if "facts" in answer:
-        render_facts.nodes(answer)
-        if lines := matrix(answer):
-            for line in ("", *lines):
-                say(line)
-        _history(answer["history"], verbose)
-    else:
-        say("This daemon is too old to report versions, pauses and connectivity between nodes.")
-    if verbose or "facts" not in answer:
-        _addresses(answer)
+    render_facts.nodes(answer)
+    if lines := matrix(answer):
+        for line in ("", *lines):
+            say(line)
+    _history(answer["history"], verbose)
     if verbose:
+        _addresses(answer)
         _counters(answer)
 
 
@@ -210,7 +206,7 @@ def groups(answer: Mapping[str, Sequence[Mapping[str, Any]]], names: Mapping[int
 def replicas(found: Sequence[ReplicaRow] | None, names: Mapping[int, str]) -> None:
     """The second table of ``vsync groups``."""
     if found is None:
-        say("The state of replicas is unknown: this daemon is too old or too busy to ask them")
+        say("The state of replicas is unknown: this daemon is too busy to ask them")
     if not found:
         return
     rows = []

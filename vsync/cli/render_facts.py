@@ -37,8 +37,8 @@ def _cells(row: Row) -> tuple[object, ...]:
 
 
 def matrix(status: Row) -> list[str]:
-    """Return who hears whom, in lines of at most 80 columns; nothing for a single node or an old daemon."""
-    rows: Sequence[Row] = status.get("facts", ())
+    """Return who hears whom, in lines of at most 80 columns; nothing for a single node."""
+    rows: Sequence[Row] = status["facts"]
     if len(rows) < 2:
         return []
     by_id = all(row["id"] < 100 for row in rows)  # larger ids would not fit: the rows are numbered then

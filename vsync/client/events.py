@@ -97,8 +97,6 @@ class View:
     together, and may be followed by the last messages of the departing members. The *regular* view comes next, and
     lists the ``parts`` from which its members come. If a member's first view is transitional, its ``left`` lists
     the processes whose last messages may follow.
-
-    A daemon that is too old to support transitional views sends none, and leaves ``id`` and ``parts`` empty.
     """
 
     group: str  #: The name of the group.
@@ -165,7 +163,7 @@ class Claim(NamedTuple):
     nodes whose replicas are expected back after a restart, and ``absent`` the others that may have the state.
     ``began_with`` is the data of the claim that began the newest epoch, if no copy has changed since.
     ``last_change`` is an upper bound for the place of the last message that may have changed a copy.
-    ``cluster`` is the name and the id of the cluster. It is empty from a daemon of release 0.3.0.
+    ``cluster`` is the name and the id of the cluster.
     ``last_claim`` stands in for the newest epoch when the nodes have forgotten that epoch in a crash. It is the end
     of the ring if the node cannot prove which epoch was the last.
     """

@@ -13,14 +13,22 @@ from dataclasses import dataclass
 from typing import Any, cast
 
 from vsync.client import process_state
-from vsync.errors import ProtocolError, VsyncError
+from vsync.errors import DaemonTooOld, ProtocolError, VsyncError
 from vsync.helpers.text import duration
 from vsync.helpers.url import parse
 from vsync.ipc.framing import PROTOCOL_VERSION, Decoder, encode
 from vsync.ipc.listener import second_socket
 from vsync.ipc.portability import if_systemd
 from vsync.ipc.restart_note import why_waiting
-from vsync.ipc.socket_channel import CONNECT_S, IS_IT_STOPPED, RECEIVE, connect, socket_path, url_of
+from vsync.ipc.socket_channel import (
+    CONNECT_S,
+    IS_IT_STOPPED,
+    RECEIVE,
+    check_daemon_release,
+    connect,
+    socket_path,
+    url_of,
+)
 from vsync.status.node import Status
 
 TIMEOUT_S = 0.5
@@ -34,7 +42,7 @@ _DISK = "repair the disk (see dmesg), or replace this node (docs/nodes.md)"
 class Trouble:
     """Why there is no status."""
 
-    kind: str  #: not_running, denied, stopped, disk_hung, no_descriptors, runtime_full, refused, no_answer
+    kind: str  #: not_running, denied, stopped, disk_hung, no_descriptors, runtime_full, too_old, refused, no_answer
     text: str
     remedy: str
     pid: int | None = None
@@ -115,7 +123,8 @@ class _Question:
             self._connect(deadline)
         while True:
             match _next_frame(self._socket, self._decoder, deadline):
-                case ["welcome", int(), dict()]:
+                case ["welcome", int(), dict(welcome)]:
+                    check_daemon_release(welcome)
                     self._send([1, "node", "status", {"brief": bool(self._brief)}])
                 case [1, True, dict(status)]:
                     return cast(Status, status)
@@ -175,6 +184,8 @@ class _Question:
         return None
 
     def _why_refused(self, error: OSError | ProtocolError) -> tuple[str, str, str]:
+        if isinstance(error, DaemonTooOld):
+            return "too_old", str(error), error.remedy
         if isinstance(error, PermissionError):
             return "denied", "is not accessible to this user", "ask for access to the socket's directory"
         if isinstance(error, FileNotFoundError | ConnectionRefusedError):

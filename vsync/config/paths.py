@@ -1,6 +1,6 @@
 """Where the relative paths of ``[daemon]`` begin: in the directory of the configuration file, like a key's.
 
-Up to release 0.5.0 they began in the working directory, which is ``/`` under systemd and ``vsync start``. A node
+Earlier releases began them in the working directory, which is ``/`` under systemd and ``vsync start``. A node
 that has left files there keeps that base, because an empty state directory would lack its rings and leases.
 So does every file with ``[[nodes]]``, because scripts start new nodes from it in directories of their choice.
 """
@@ -21,7 +21,7 @@ _TRACES = {"state_dir": ("/record", "/pledge", "/key_store", ".used"), "socket":
 
 
 def possible_bases(file: str) -> list[Path]:
-    """Return the usual base, and then those of 0.5.0. A pipe has no directory."""
+    """Return the usual base, and then those under which a state may be stored. A pipe has no directory."""
     has_directory = os.path.isfile(file) and not _DESCRIPTOR.fullmatch(file)
     directory = Path(file).parent
     absolute = os.path.realpath if ".." in directory.parts else os.path.abspath  # ``..`` may follow a link

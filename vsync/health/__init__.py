@@ -1,7 +1,6 @@
 """What is wrong with a cluster, and what to do: the status of a node goes in, findings come out. Pure.
 
-The checks make diagnoses, each with a code, and ``remedies`` adds the steps. A status of an older release has fewer
-facts and no codes, and gives fewer and more general findings.
+The checks make diagnoses, each with a code, and ``remedies`` adds the steps.
 """
 
 from __future__ import annotations

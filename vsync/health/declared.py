@@ -11,7 +11,7 @@ from vsync.status.node import Status
 
 
 def check(status: Status) -> Iterator[Diagnosis]:
-    """A daemon of 0.4.0 does not report whether it has seeds."""
+    """Return findings about what this host declares, or about its lack of seeds."""
     store, name = status.get("key_store"), status["node"]["name"]
     autopilot = store.get("autopilot") if store else None
     if declared := status.get("declared"):
@@ -38,8 +38,7 @@ def check(status: Status) -> Iterator[Diagnosis]:
 def short_wait(status: Status) -> Iterator[Diagnosis]:
     """Return a finding if a cluster that this host founds could grant a lock that a program still holds.
 
-    It is only a warning if the host declares neither time, as most hosts of 0.4.0 do: an upgrade that adds no
-    danger must not raise an alarm.
+    It is only a warning if the host declares neither time.
     """
     if (declared := status.get("declared")) and (excess := excess_ms(declared)):
         name, in_force = status["node"]["name"], declared["in_force"]

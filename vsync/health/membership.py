@@ -21,7 +21,7 @@ from vsync.health.network import broken_paths, lossy_hosts, refused_nodes, troub
 from vsync.health.sick_hosts import diagnosed_nodes
 from vsync.health.signs_of_life import RUNNING, has_looked, signs_of_life
 from vsync.helpers.text import duration
-from vsync.status.node import NODES_CHANGED, Dropped, NodeRow, PastView, Status
+from vsync.status.node import Dropped, NodeRow, Status
 
 LATELY_US = 60_000_000
 BREAKS = 4  #: of the ring in that time, if they cost the same node or none
@@ -57,7 +57,7 @@ def _dropped(status: Status) -> Iterator[Diagnosis]:
 
 
 def _quorum(status: Status) -> Iterator[Diagnosis]:
-    me, code, problem = status["node"]["name"], quorum_code(status), status["quorum"].get("problem")
+    me, code, problem = status["node"]["name"], quorum_code(status), status["quorum"]["problem"]
     missing = [row["name"] for row in status["nodes"] if not row["member"]]
     nodes = status["services"].get("nodes")
     if nodes and nodes.get("outside") and (outside := nodes.get("problem")):
@@ -175,15 +175,10 @@ def _why_absent(status: Status, node: int) -> tuple[str, str]:
     return f"absent_{cause}" if cause in _ABSENT else "absent_silent", text
 
 
-def _is_by_command(view: PastView) -> bool:
-    """An older daemon gives only the reason that the JOINs have carried."""
-    return view["code"] in ("nodes_changed", "started") if "code" in view else NODES_CHANGED in view["reason"]
-
-
 def _breaks(status: Status) -> Iterator[Diagnosis]:
     """A rolling restart costs each node once, and is no finding. Nor are the views that commands cause."""
     lately = [row for row in status.get("history", ()) if row["ago_us"] < LATELY_US]
-    lately = [row for row in lately if row["left"] or not _is_by_command(row)]
+    lately = [row for row in lately if row["left"] or row["code"] not in ("nodes_changed", "started")]
     breaks = [[row for row in lately if node["id"] in row["left"]] for node in status["nodes"]]
     most = max([*breaks, [row for row in lately if not row["left"] and not row["joined"]]], key=len)
     if len(most) >= BREAKS:

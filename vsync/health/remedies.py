@@ -9,6 +9,7 @@ import shlex
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 
+from vsync.errors import OLDEST_RELEASE
 from vsync.health.finding import Diagnosis, Finding
 from vsync.health.signs_of_life import ALL_OTHERS
 from vsync.health.steps import ANY_MEMBER, Site, Step, as_text, only_if
@@ -45,7 +46,6 @@ _BY_HAND = {
     "clock_differs": ("set_clock", "synchronize the clocks with NTP; leases do not depend on them"),
     "corosync_timers": ("look", "raise the timers as shown, or lower those of corosync"),
     "corosync_unusable": ("look", "read the corosync log, or restart corosync"),
-    "daemon_too_old": ("upgrade", "upgrade and restart vsyncd"),
     "descriptors_short": (
         "look",
         "raise the file limit of vsyncd on {nodes}, or stop programs that leak connections (ss -xp)",
@@ -109,6 +109,10 @@ _BY_HAND = {
         "free_space",
         "delete unneeded files from the file system of the socket or of [daemon] runtime_dir on {nodes}, "
         "which is /run by default (df -h, df -i)",
+    ),
+    "version_too_old": (
+        "upgrade",
+        f"install {OLDEST_RELEASE} on the nodes that run a later release, then on {{nodes}}, one node at a time",
     ),
     "versions_differ": ("upgrade", "upgrade {pending}, one node at a time"),
 }

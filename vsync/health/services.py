@@ -21,7 +21,7 @@ from vsync.health.finding import (
 from vsync.health.remedies import CODES, with_remedy
 from vsync.health.steps import Site
 from vsync.helpers.text import as_word, duration, process_text, setting, shell_words
-from vsync.status.locks import LockStatus, ServiceFinding, longest_blocked
+from vsync.status.locks import LockStatus, ServiceFinding
 from vsync.status.node import NodeListStatus, Status
 from vsync.status.rows import Blocker, WaitReason
 
@@ -56,7 +56,7 @@ def longest_wait(status: Status, limit_us: float | None = None, site: Site | Non
     elections do not count.
     """
     locks = status["services"].get("dlm")
-    wait = longest_blocked(locks) if locks and "longest_wait" in locks else None
+    wait = locks["longest_blocked"] if locks else None
     if not wait or wait["waited_us"] < min(limit_us or 1_000_000, 1_000_000):
         return None
     level = Level.WARNING if limit_us is not None and wait["waited_us"] > limit_us else Level.OK

@@ -1,6 +1,6 @@
 """Suggests calm timers if they would have kept a stalled node in the cluster.
 
-Nodes of 0.4.0 record the evidence too: each daemon its last pause, and the members who has dropped out and when.
+Each daemon records its last pause, and the members record who has dropped out and when.
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ def check(status: Status) -> Iterator[Diagnosis]:
 
 
 def sick_nodes(status: Status) -> dict[int, SickNode]:
-    """Return the sick nodes by id, perhaps including this one. An older daemon reports none."""
+    """Return the sick nodes by id, perhaps including this one."""
     return {node: row for node, (_, row) in _told_by_members(status).items()} | _known_here(status)
 
 

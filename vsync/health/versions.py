@@ -5,7 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from vsync.health.finding import Diagnosis, fresh_facts, warning
+from vsync.errors import OLDEST_RELEASE
+from vsync.health.finding import Diagnosis, critical, fresh_facts, warning
 from vsync.status.node import Status
 
 _STAGES = ("dev", "a", "b", "rc", None, "post")
@@ -13,14 +14,21 @@ _VERSION = re.compile(r"(\d{1,9}(?:\.\d{1,9})*)(?:\.?(dev|a|b|rc|post)(\d{1,9}))
 
 
 def check(status: Status) -> Iterator[Diagnosis]:
-    """Return a finding while the nodes run different versions."""
-    if pending := pending_upgrade(status):
+    """Return a finding while the nodes run different versions.
+
+    The ring cannot recognize every release that is too old, but each node reports its version.
+    """
+    if too_old := [row for row in fresh_facts(status) if _order(row["version"])[0] < _order(OLDEST_RELEASE)[0]]:
+        each = (f"{row['name']} runs {row['version']}" for row in too_old)
+        cause = f"{', '.join(each)}, but this release works only with {OLDEST_RELEASE} or later"
+        yield critical("versions", "version_too_old", cause, *(row["name"] for row in too_old))
+    elif pending := pending_upgrade(status):
         each = (f"{version} at {', '.join(nodes)}" for version, nodes in _by_version(status))
         yield warning("versions", "versions_differ", f"versions differ: {'; '.join(each)}", pending=pending)
 
 
 def pending_upgrade(status: Status) -> str:
-    """Return the nodes that are older than the newest one, as in ``b, c to 0.3.0``; empty if there are none."""
+    """Return the nodes that are older than the newest one, as in ``b, c to 0.7.0``; empty if there are none."""
     versions = _by_version(status)
     older = [node for _, nodes in versions[:-1] for node in nodes]
     return f"{', '.join(older)} to {versions[-1][0]}" if older else ""

@@ -41,7 +41,6 @@ def admit(standing: Standing, store: KeyStore, cluster: str, host: Mapping[str, 
     ``host`` has the arguments of the request ``join``, whose secret is checked already.
     """
     node_list, proof = standing.node_list, hashlib.sha256(host["host"]).digest()
-    check_readable(store, host)
     row = _valid(invited(store, host["number"]), proof, now)
     if row.host:
         old = node_list.peer(row.node)
@@ -78,13 +77,6 @@ def admit(standing: Standing, store: KeyStore, cluster: str, host: Mapping[str, 
     return Draft(after, Change("replace" if old else "add", node, host["name"], tuple(host["addresses"]), votes))
 
 
-def check_readable(store: KeyStore, request: Mapping[str, Any]) -> None:
-    """Raise ``RequestFailed`` if the caller cannot read this key store. Release 0.4.0 sends no ``reads``."""
-    reads = request.get("reads")
-    if store.version > (reads if type(reads) is int else 2):
-        _refuse("the cluster limits its voters (--voters), which this host's release cannot do; upgrade the host")
-
-
 def check_quorum_lasts(standing: Standing, replaces: int) -> None:
     """Raise ``RequestFailed`` if a join would cost the quorum: a new member ends an override, and has no vote."""
     settings = standing.node_list.settings
@@ -102,7 +94,7 @@ def check_quorum_lasts(standing: Standing, replaces: int) -> None:
 
 
 def _dated(row: Invited, node_list: NodeList) -> Invited:
-    """Release 0.2.0 made invitations without the version of the node list."""
+    """A stored invitation may lack the version of the node list."""
     return row._replace(added=node_list.version) if row.replaces and not row.added else row
 
 
@@ -124,7 +116,7 @@ def _check_past(host: Mapping[str, Any], row: Invited, node_list: NodeList, stor
     if host["cluster"] not in (b"", store.cluster, cluster):
         raise RequestFailed("other_cluster", refusal(Command.JOIN, HostState.FOREIGN, Names()))
     added = node_list.added_in(host["was"])
-    is_replaced = host.get("added", added) != added  # a host of release 0.2.0 does not say
+    is_replaced = host.get("added", added) != added  # a host with a static configuration does not say
     was = None if is_replaced else node_list.peer(host["was"])
     if was is not None and row.replaces != was.node:
         _refuse(

@@ -12,7 +12,7 @@ from vsync.helpers.logs import get_logger
 from vsync.helpers.shapes import fits
 from vsync.keystore.contents import KeyStore
 from vsync.keystore.folder import StoredNode
-from vsync.management.admission import NOT_VALID, admit, check_readable, invited
+from vsync.management.admission import NOT_VALID, admit, invited
 from vsync.management.adoption import file_key_list
 from vsync.management.autopilot.duties import Duties
 from vsync.management.certificates import invitation_secret, member_secret
@@ -80,7 +80,6 @@ class Answers:
             return {}
         if (store := self._local.find(args["digest"])) is None:
             raise RequestFailed("busy", "it does not have the requested key store; start the absent nodes")
-        check_readable(store, args)
         return {"store": store.packed}
 
     async def _state(self) -> dict[str, Any]:
@@ -91,7 +90,7 @@ class Answers:
             "digest": store.digest if store else b"",
             "has_state": standing.has_state,
             "has_disk": self._local.has_disk,
-            "knows_no_vote": True,
+            "knows_no_vote": True,  # release 0.6.0 demands it
             "keys": [key.fingerprint for key in self._node.keys.accepted],
             "key_list": key_list.fingerprint if key_list else "",
         }

@@ -114,12 +114,6 @@ class Changes:
                 raise answer
         await self.name_in_list(standing, store.digest, beside)
 
-    async def check_knows_no_vote(self, standing: Standing) -> None:
-        """Release 0.5.0 forgets that a node never votes when it resigns or is removed."""
-        states = await self._members.ask_all(standing.members, "state")
-        if old := ", ".join(peer.name for peer, state in states.items() if "knows_no_vote" not in state):
-            raise RequestFailed("refused", f"release 0.5.0 cannot keep a host from voting; first upgrade {old}")
-
     async def name_in_list(self, standing: Standing, digest: bytes, beside: Change | None = None) -> None:
         """Let the node list name this digest."""
         args = {"after": standing.node_list.digest, "digest": digest, "stored_at": list(standing.present)}

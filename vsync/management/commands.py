@@ -80,7 +80,7 @@ class Commands:
 
     async def run(self, verb: str, args: Mapping[str, Any], uid: int) -> Mapping[str, Any]:
         """Return the reply to the user ``uid``. Raises ``VsyncError``."""
-        shape, args = _ARGUMENTS[verb], {"voters": None, **args}  # release 0.4.0 does not send it
+        shape, args = _ARGUMENTS[verb], {"voters": None, **args}  # the command of 0.6.0 may omit it
         if not fits(dict(args), shape):
             raise RequestFailed("invalid", f"{verb} needs these arguments: {', '.join(shape)}")
         result: Mapping[str, Any] = await getattr(self, f"_{verb}")(**{name: args[name] for name in shape})
@@ -211,11 +211,8 @@ class Commands:
                 "invalid", f"user {uid} has operator rights; choose a different user, or add --operator"
             )
         new = Client(name, uid, gid, date.today().isoformat(), certificate)
-        has_rights = ClientKey(*new).operator
-        if has_rights and not operator:
+        if ClientKey(*new).operator and not operator:
             raise RequestFailed("invalid", "the certificate belongs to an operator's key; add --operator")
-        if uid == self._node.uid and not has_rights:  # the command of 0.2.0 does not mark the certificate
-            new = new._replace(uid=0)
 
         def next_draft(standing: Standing, store: KeyStore) -> Draft | None:
             if any(each.certificate == certificate for each in store.clients):

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, NamedTuple
 
-from vsync.errors import ConfigError, RequestFailed
+from vsync.errors import RequestFailed
 from vsync.keystore.folder import StoredNode
 from vsync.management.calls import call
 from vsync.management.certificates import member_secret, pin_of
@@ -43,14 +43,11 @@ def call_as_node(
     return call(address, secrets, verb, args, seconds)
 
 
-def ask_nodes(stored: StoredNode, addresses: Iterable[str], refuse_old: bool = False) -> list[Answer]:
-    """Ask at these addresses in parallel. Nodes that are off, too old or have another key give no answer.
-
-    ``refuse_old``: raise ``ConfigError`` if one is too old.
-    """
+def ask_nodes(stored: StoredNode, addresses: Iterable[str]) -> list[Answer]:
+    """Ask at these addresses in parallel. Nodes that are off or have another key give no answer."""
     distinct = list(dict.fromkeys(addresses))
     with ThreadPoolExecutor(len(distinct) or 1) as pool:
-        return [answer for answer in pool.map(partial(_ask, stored, refuse_old), distinct) if answer is not None]
+        return [answer for answer in pool.map(partial(_ask, stored), distinct) if answer is not None]
 
 
 def runs_elsewhere(stored: StoredNode, answers: Iterable[Answer], resolve: Resolve = iter) -> bool:
@@ -60,13 +57,11 @@ def runs_elsewhere(stored: StoredNode, answers: Iterable[Answer], resolve: Resol
     return any(answer.node == stored.node for answer in ask_nodes(stored, resolve(addresses)))
 
 
-def _ask(stored: StoredNode, refuse_old: bool, address: str) -> Answer | None:
+def _ask(stored: StoredNode, address: str) -> Answer | None:
     try:
         reply = call_as_node(stored, address, "standing", {})
         node_list = NodeList.unpack(reply["node_list"])
-    except (RequestFailed, ValueError) as e:
-        if refuse_old and isinstance(e, RequestFailed) and e.code == "invalid":
-            raise ConfigError(f"the node at {address} runs an older release; upgrade all nodes first") from None
+    except (RequestFailed, ValueError):
         return None
     is_own_answer = reply["node"] == stored.node and reply.get("process") == process_id()
     if reply["cluster"] != stored.store.cluster or is_own_answer:

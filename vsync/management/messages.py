@@ -40,7 +40,7 @@ SHAPES: dict[str, tuple[Any, Any]] = {
     "fetch": ({"digest": bytes, "node": COUNT}, {}),
 }
 SEEKER_VERBS = ("hello", "enter", "enter_without_vote")  #: their callers know the join secret
-#: They return a key store, so ``reads`` has the caller's newest version.
+#: They return a key store, so ``reads`` has the caller's newest version. Release 0.6.0 checks that.
 STORE_VERBS = ("join", "enter", "enter_without_vote", "get")
 
 

@@ -45,7 +45,7 @@ def sight_all(peers: Iterable[Peer], stored: StoredNode) -> dict[Peer, Sighting]
 
 
 def judge(certificate: bytes, stored: StoredNode) -> Sighting:
-    """As ``sight``, for the certificate that the port has shown. That of an older release has no roster."""
+    """As ``sight``, for the certificate that the port has shown."""
     if is_of_seeker(certificate):
         return "waiting"
     ours, theirs, store = Roster.of(stored), roster_shown(certificate), stored.store

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from vsync.metrics.metric import Metric, one_of, seconds
-from vsync.status.locks import LockStatus, longest_blocked
+from vsync.status.locks import LockStatus
 
 STATES = ("running", "no_quorum", "catching_up", "joining")
 REASONS = (
@@ -56,7 +56,7 @@ LOCKS: tuple[Metric[LockStatus], ...] = (
            lambda s: s["waiters"]),
     Metric("dlm_cluster_longest_wait_seconds",
            "Age of the oldest waiting request, or 0 if there is none. Standby candidates do not count.",
-           lambda s: seconds(wait["waited_us"]) if (wait := longest_blocked(s)) else 0),
+           lambda s: seconds(wait["waited_us"]) if (wait := s["longest_blocked"]) else 0),
     Metric("dlm_cluster_unfenced_nodes", "Failed nodes that have yet to be fenced (STONITH).",
            lambda s: len({row["node"] for row in s["fences"]})),
     Metric("dlm_cluster_fencing_attempts", "Failed attempts to power off the nodes that have yet to be fenced.",

@@ -14,7 +14,7 @@ class Metric(Generic[Source]):
     """A counter if its name ends in ``_total``, else a gauge.
 
     ``read`` returns a number, or with ``labels`` a dictionary from their values to numbers. What is unknown has no
-    sample: ``read`` gives ``None``, or raises ``KeyError`` for a field that an older daemon lacks.
+    sample: ``read`` gives ``None``, or raises ``KeyError`` for a part that this node's status lacks.
 
     Values of labels are fixed words or come from the operator. Users' names would be without bound.
     """

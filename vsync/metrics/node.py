@@ -21,8 +21,7 @@ def _own(status: Status) -> NodeFacts:
 
 
 def _info(status: Status) -> dict[tuple[str, ...], int]:
-    version = _own(status)["version"] if "facts" in status else "unknown"
-    return {(status["cluster"], status["node"]["name"], version): 1}
+    return {(status["cluster"], status["node"]["name"], _own(status)["version"]): 1}
 
 
 def _counted(*names: str) -> Callable[[Status], int]:

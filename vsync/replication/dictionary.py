@@ -209,7 +209,7 @@ class ReplicatedDict:
             **entries: Further keys and their values.
 
         Raises:
-            OutdatedMember: Another member uses the library of 0.3.0, or has not reported its version.
+            OutdatedMember: Another member has not reported its version.
             MessageTooLarge: A single entry exceeds 1 MiB.
             TypeError: A key or value cannot be stored. Or ``timeout`` could be mistaken for a key, because the call
                 has keyword entries or lacks ``other``.
@@ -223,7 +223,7 @@ class ReplicatedDict:
         """Atomically remove all keys, and wait until the write is confirmed.
 
         Raises:
-            OutdatedMember: Another member uses the library of 0.3.0, or has not reported its version.
+            OutdatedMember: Another member has not reported its version.
         """
         self._replica.write(CLEAR, timeout, version=BULK_VERSION)
 

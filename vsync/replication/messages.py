@@ -14,7 +14,7 @@ from vsync.client.events import Process
 from vsync.helpers.shapes import COUNT, PAIR, either, fits
 
 WRITES, NEED, OFFER, FETCH, PIECE, ACK, RESUME, STATUS, KEEP, FAILED, OUTCOME = range(11)
-ANNOUNCE, REQUIRES = range(11, 13)  # the library of 0.3.0 ignores these
+ANNOUNCE, REQUIRES = range(11, 13)
 
 BACKLOG_BYTES = 32_000_000  #: of unapplied writes, beyond which a slow member fetches the state instead
 BYTES_UNDER_WAY = 500_000  #: a member sends no further batch while it has so much unanswered

@@ -99,10 +99,6 @@ class Outbox:
             self._batches[self._number] = calls
             yield from self._encode(self._number)
 
-    def announce_again(self) -> None:
-        """A member has left. If it had the library of 0.3.0, it may have sent the state without the version."""
-        self._announced = 0
-
     def applied(self, number: int, results: Iterable[Any]) -> None:
         """A batch has counted. So have earlier ones; those that are left have no writes."""
         while self._batches and (first := next(iter(self._batches))) <= number:

@@ -95,17 +95,16 @@ class Sender:
             requirement = encode(REQUIRES, name, version, list(copy.announced.items()))
             self._link.group.send_buffer.put(requirement, key_of(receiver.process))
         if receiver.version < version:
-            self._refuse(receiver, name, copy.versions.too_old(receiver.version, version))
+            self._refuse(receiver, copy.versions.too_old(receiver.version, version))
             return
         save = copy.prepare_save(name, receiver.status.fingerprint if receiver.status else b"")
         copy.applier.add(partial(self._start, receiver, name, save))
 
-    def _refuse(self, receiver: Peer, name: str, reason: str) -> None:
-        """The receiver stops when it gets REQUIRES. The library of 0.3.0 needs FAILED, and then keeps trying."""
+    def _refuse(self, receiver: Peer, reason: str) -> None:
+        """Only log it, because the receiver stops when it gets REQUIRES."""
         if not receiver.transfer_failed:
             receiver.transfer_failed = True
             self._link.notices.append((logging.WARNING, f"{describe([receiver.process])} is refused: {reason}"))
-        self._link.send(FAILED, name, f"OutdatedMember: {reason}")
 
     def _start(self, receiver: Peer, name: str, save: Callable[[], Saved]) -> None:
         try:

@@ -4,8 +4,7 @@ A writer refuses a write while it sees an older member. That cannot cover member
 records the highest version among its writes. No member ever has a copy above its own version: it stops before it
 would load such a state or apply such a write. It therefore cannot send, save or resume one either.
 
-The library of 0.3.0 skips a batch and rejects a head with an additional field, but it ignores messages of an
-unknown kind. Versions therefore have their own messages: ANNOUNCE before a batch, and REQUIRES before a transfer.
+Versions have their own messages: ANNOUNCE before a batch, and REQUIRES before a transfer.
 """
 
 from __future__ import annotations
@@ -48,12 +47,9 @@ class Versions:
     def permits(self, version: int) -> bool:
         """True if a write of this version may be sent.
 
-        An older member that is going to be refused does not hold up writes that the state already requires. One
-        that has the state nevertheless got it from a member with the library of 0.3.0.
+        An older member that is going to be refused does not hold up writes that the state already requires.
         """
-        if version <= self.common:
-            return True
-        return version <= self.of_state and not any(map(_has_state, self._older_than(version)))
+        return version <= max(self.common, self.of_state)
 
     def refusal(self, version: int, now: float) -> OutdatedMember | None:
         """Return the error for a write that is not permitted, or ``None`` while versions are still unknown."""
@@ -68,7 +64,3 @@ class Versions:
 
     def _older_than(self, version: int) -> list[Peer]:
         return [peer for peer in self._link.peers.others() if peer.version < version]
-
-
-def _has_state(peer: Peer) -> bool:
-    return peer.status is not None and peer.status.seen is None

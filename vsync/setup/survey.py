@@ -47,7 +47,7 @@ def survey(place: Place, new_addresses: Sequence[str] = (), ask: bool = True, is
     """Raises ``VsyncError`` if the configuration or the key store cannot be read.
 
     The state is never ``FOREIGN`` or ``REBUILT``: only a command knows which cluster and which port it is about.
-    ``new_addresses`` are those of a move. Nodes may answer there already, and none may be too old to answer.
+    ``new_addresses`` are those of a move. Nodes may answer there already.
     Without ``ask`` nothing is sent, so a removed or cloned host may not be recognised as such.
     ``is_start``: the same applies if the name server is slow, because the daemon checks again.
     """
@@ -64,7 +64,7 @@ def survey(place: Place, new_addresses: Sequence[str] = (), ask: bool = True, is
     own_list = newest if newest.peer(stored.node) else stored.node_list
     others = [address for peer in newest.peers if peer.node != stored.node for address in peer.addresses]
     ask = ask and not (is_start and HostNames().are_silent([*stored.own.addresses, *others]))
-    answers = ask_nodes(stored, [*others, *new_addresses] if ask else [], refuse_old=bool(new_addresses))
+    answers = ask_nodes(stored, [*others, *new_addresses] if ask else [])
     host = Host(
         HostState.STOPPED,
         names._replace(cluster=stored.cluster, node=stored.own.name, address=stored.own.addresses[0]),

@@ -61,8 +61,8 @@ class LongestWait(TypedDict):
 class Waiting(TypedDict):
     waiters: int
     longest_wait: LongestWait | None
-    #: The same without the standby candidates of elections, which wait by design. A daemon of 0.3.0 lacks it.
-    longest_blocked: NotRequired[LongestWait | None]
+    #: The same without the standby candidates of elections, which wait by design.
+    longest_blocked: LongestWait | None
 
 
 class LockStatus(Waiting):
@@ -101,10 +101,5 @@ class LockStatus(Waiting):
     generation: int
     lease_left_ms: int
     grants_wait_ms: int
-    #: ``None`` before the first primary view. A daemon of 0.3.0 lacks it.
-    table_origin: NotRequired[TableOrigin | None]
-
-
-def longest_blocked(locks: Waiting) -> LongestWait | None:
-    """Return the longest wait that may indicate a problem."""
-    return locks["longest_blocked"] if "longest_blocked" in locks else locks["longest_wait"]
+    #: ``None`` before the first primary view.
+    table_origin: TableOrigin | None

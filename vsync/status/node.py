@@ -40,7 +40,7 @@ class PastView(TypedDict):
     joined: list[int]
     left: list[int]
     reason: str
-    code: NotRequired[str]  #: members_changed, nodes_changed, asked, token_lost, corosync, started or other
+    code: str  #: members_changed, nodes_changed, asked, token_lost, corosync, started or other
     text: str
     ago_us: int
 
@@ -63,7 +63,7 @@ class Quorum(TypedDict):
     wait_for_all: bool
     auto_tie_breaker: bool
     why: str
-    problem: NotRequired[ProblemRow | None]  #: unless the view is primary by its votes
+    problem: ProblemRow | None  #: unless the view is primary by its votes
     mark: str | None
     lineage: str | None
 
@@ -221,7 +221,7 @@ Sighting = Literal[
     "removed",  # its node list is later, and lacks this node
     "replaced",  # its node list is later, and has another machine in this node's place
     "foreign",  # a node of another cluster
-    "other_key",  # it has another key, and is too old to say of which cluster it is
+    "other_key",  # it has another key, and does not say of which cluster it is
     "waiting",  # a host without a node, which is waiting to join through its seeds
     "no_tls",  # something answers, but the TLS handshake fails
     "stalled",  # the host accepts the connection, but no process serves it

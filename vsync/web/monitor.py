@@ -6,7 +6,7 @@ import contextlib
 from typing import Any
 
 from vsync.client.probe import probe
-from vsync.errors import RequestFailed, VsyncError
+from vsync.errors import VsyncError
 from vsync.health import findings, level, unreachable
 from vsync.helpers.clock import boot_us
 from vsync.helpers.text import one_line
@@ -23,7 +23,6 @@ STATUS_S = 1.0
 RATE_US = 90_000_000  #: counters that are further apart say nothing about the present
 NO_ANSWER = "The daemon does not answer."
 NO_SERVICE = "This daemon has no lock service."
-TOO_OLD = "This daemon is too old to show locks here: upgrade it, or use dlm ls."
 
 
 class Monitor:
@@ -114,8 +113,7 @@ class Monitor:
 
 
 def _problem(error: Exception) -> Row:
-    too_old = isinstance(error, RequestFailed) and error.code == "unknown_verb"
-    return {"problem": TOO_OLD if too_old else one_line(f"Cannot read the locks: {error}.")}
+    return {"problem": one_line(f"Cannot read the locks: {error}.")}
 
 
 def _escaped(value: Any) -> Any:

@@ -179,7 +179,7 @@ def _stats(service: LockNode, session: int, rid: int, args: Args) -> None:
 VERBS: dict[str, Verb] = {
     "ls": _ls,
     "show": _show,
-    "ls_fresh": partial(_ls, fresh=True),  # verbs of their own: an older daemon would pass over an argument
+    "ls_fresh": partial(_ls, fresh=True),
     "show_fresh": partial(_show, fresh=True),
     "summary": _summary,
     "find": _find,

@@ -246,8 +246,6 @@ class Record:
         if (entry := self.entry) is not None:
             entry.given = int(result.get("fences", 1))
         if self.max_hold_us:
-            if "max_hold_us" not in result:
-                raise replies.no_hold_limits(self.name)
             self.hold_until = self.session.clock_us() + self.max_hold_us  # at the latest, for a RESUME
         self.life = ENDED if self.life is ENDED else GRANTED
         if self.session.keeper.listens:

@@ -27,7 +27,6 @@ from vsync.ipc.framing import encode
 from vsync.ipc.reply import Reply, Signal
 
 FIRST_SIZE = 16  #: until the node has named one
-OLD_NODE_SIZE = 64  #: for a node of 0.5.0, which refuses the question
 #: A request needs about so many of the node's answers to be granted. One that has less time left is passed over.
 #: It includes a margin, because the quicker of two answers counts, and a CPU quota makes their delays uneven.
 ANSWERS_PER_GRANT = 4
@@ -128,7 +127,7 @@ class Window:
         room, self.room = self.room, 0
         if answer is not None:
             self._delays = self._delays[1], (self._clock_us() - self._asked_at) / 1e6
-            offered = int(answer.result["requests"]) if answer.error is None else OLD_NODE_SIZE
+            offered = int(answer.result["requests"]) if answer.error is None else FIRST_SIZE
             room = self._size = min(offered, 2 * self._size) or 1  # many sessions may get the same large offer
         room -= self._send(sys.maxsize if self._channel.end_reason else room)  # at the end, each gets its error
         if room <= 0 and self.unsent:

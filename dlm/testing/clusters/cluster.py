@@ -201,7 +201,7 @@ class Cluster(ABC):
         self._note(f"restart {node}")
         self._restart(node)
         keep_s = self._configs[node].timing.keep / 1e6
-        if keep_s and self._was_killed and len(self.nodes) == 1:  # tests for release 0.3.0 do not expect this wait
+        if keep_s and self._was_killed and len(self.nodes) == 1:  # until then the node grants no lock
             self._advance(keep_s)
 
     def pause(self, node: str) -> None:

@@ -95,7 +95,7 @@ async def test_a_body_ends_when_its_daemon_is_killed(cluster: LiveCluster) -> No
             async with dlm.AsyncClient(cluster["a"].url) as at_a:
                 lock = at_a.lock("moves", timeout=LONG_S, cancel_on_lost=True)
                 async with lock as old:
-                    old.tell(lambda held, reason: told.append(reason), None)
+                    old._watch(lambda held, reason: told.append(reason), None)
                     cluster.kill("a")
                     await asyncio.Event().wait()
         assert caught.value.reason == "daemon_gone"

@@ -166,7 +166,7 @@ async def _endings(three: Any, name: str) -> None:
                 pass
         with pytest.raises(dlm.LockLost):
             async with await election.campaign() as term:
-                term.held.mark_lost("evicted")
+                term.held._record.mark_lost("evicted")
 
 
 def test_break_exceptions_and_cancellations_end_the_term(three: Any, name: str, nothing_left: Check) -> None:
@@ -312,7 +312,7 @@ async def _permits(three: Any, name: str) -> None:
         assert permit.released
         with pytest.raises(dlm.LockLost):
             async with a.semaphore(name, 2, cancel_on_lost=True) as permit:
-                permit.held.mark_lost("evicted")
+                permit.held._record.mark_lost("evicted")
                 await asyncio.Event().wait()
         assert permit.lost.reason == "evicted"
 

@@ -76,8 +76,6 @@ def test_names_that_are_imported_late_behave_like_the_others():
         assert pickle.loads(bytes.fromhex(sys.argv[1])) is dlm.AsyncLock
         assert typing.get_type_hints(dlm.Client.counter)["return"] is dlm.Counter
         from dlm import *
-        from dlm.recipes import *
-        from dlm.records import *
     """
     output_of(program, pickle.dumps(dlm.AsyncLock).hex())
 

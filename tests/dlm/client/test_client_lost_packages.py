@@ -30,7 +30,7 @@ def lose_packages():
     sys.addaudithook(refuse_files)
 """
 
-#: Release 0.3.0 has imported these names only on first use, too.
+#: The library imports these names only on first use.
 USE_ALL_NAMES = """
 for name in dlm.__all__:
     if not name.startswith("Async") and name not in ("CancelOnLost", "Access", "FencedResource"):

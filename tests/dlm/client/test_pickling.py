@@ -203,10 +203,3 @@ def test_a_bound_method_arrives_as_the_same_method(kind):
         for name, function in inspect.getmembers(type(each), inspect.isfunction):
             if not name.startswith("_") and inspect.ismethod(method := getattr(each, name)):
                 assert travelled(method).__func__ is method.__func__, function
-
-
-def test_a_lock_object_that_release_0_4_0_has_pickled_can_be_entered(client):
-    lock = client.lock("queued job", max_hold=60)
-    del lock._is_plain  # that release lacks it
-    with travelled(lock) as held:
-        assert held.remaining_hold

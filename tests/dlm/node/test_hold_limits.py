@@ -5,14 +5,12 @@ import pytest
 import dlm
 from dlm.node.locks.handles import OPEN
 from dlm.node.locks.request_timeouts import SLACK
-from dlm.node.requests.known_arguments import DLM
 from dlm.session.core.record import Record
 from dlm.session.handle import LockHandle
 from dlm.session.keeping.moves import Moves
 from dlm.table.messages import key_of
 from dlm.table.names.history import plain
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
-from tests.lab.locks.programs.channels import SimChannel
 from tests.lab.ring.mutants import FIRST
 from tests.mutation import fails_with, reverted
 from vsync.testing.violation import Violation
@@ -39,19 +37,6 @@ def passes_on(stage, waiter, held, at):
     with pytest.raises(dlm.LockLost) as lost:
         held.check()
     assert lost.value.reason == "max_hold"
-
-
-def forget_hold_limits(monkeypatch):
-    """Let all nodes refuse the argument, as those of release 0.4.0 do."""
-    read = SimChannel._read
-
-    def read_refusals_too(channel, frame):
-        is_refusal = frame and frame[1] is False and frame[-1].get("argument") == "max_hold_us"
-        return channel._handle(frame) if is_refusal else read(channel, frame)
-
-    monkeypatch.setattr(SimChannel, "_read", read_refusals_too)
-    for verb in ("lock", "lock_all", "resume"):
-        monkeypatch.setattr(DLM[verb], "names", DLM[verb].names - {"max_hold_us"})
 
 
 @local_and_remote
@@ -280,39 +265,6 @@ def test_a_drain_reports_a_short_keep_time_but_not_a_short_limit(limit_s, keep, 
     assert report["keep_us"] == reported_s * 1e6
 
 
-# -- nodes of release 0.4.0
-
-
-@pytest.mark.parametrize("method", ["acquire", "acquire_all", "try_lock", "try_all"])
-def test_an_old_node_does_not_support_it(monkeypatch, method):
-    stage = KeepStage()
-    forget_hold_limits(monkeypatch)
-    program = stage.program(1)
-    error = stage.call(program, lambda: getattr(program.client, method)("r", max_hold=LIMIT_S))
-    assert isinstance(error, dlm.NotSupported)
-    assert "too old for max_hold" in str(error)
-
-
-def test_a_node_that_ignores_the_limit_does_not_support_it(monkeypatch):
-    stage = KeepStage()
-    monkeypatch.setattr("dlm.node.locks.replies.Replies._start_limit", lambda *_: None)
-    program = stage.program(1)
-    assert isinstance(stage.call(program, lambda: program.client.acquire("r", max_hold=LIMIT_S)), dlm.NotSupported)
-    assert stage.result(stage.waiter()).valid
-
-
-@local_and_remote
-def test_a_lock_with_a_limit_does_not_move_to_an_old_node(monkeypatch, remote):
-    stage = KeepStage()
-    holder, held, end = limited(stage, remote, 3 * KEEP_S)
-    waiter, holder.goes_to = stage.waiter(), 2 if remote else 1
-    forget_hold_limits(monkeypatch)
-    stage.stop(1)
-    stage.start(1)
-    stage.takes_over(waiter, held)
-    assert stage.cluster.now < end
-
-
 # -- what does not go with it
 
 
@@ -352,7 +304,7 @@ def test_a_cached_lock_does_not_bypass_the_limit():
             await (await holder.client.acquire("r", cache=True)).release()
         for _ in range(5):
             held = await holder.client.acquire("r", max_hold=LIMIT_S)
-            assert held.entry is None
+            assert held._record.entry is None
             await held.release()
         return await holder.client.acquire("r", max_hold=LIMIT_S)
 

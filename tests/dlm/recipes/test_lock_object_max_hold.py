@@ -6,7 +6,6 @@ import pickle
 import pytest
 
 import dlm
-from dlm.node.requests.known_arguments import DLM
 from dlm.testing.clusters import MemoryCluster
 from tests.in_loop import in_loop
 from tests.waiting import until
@@ -165,16 +164,3 @@ def test_an_invalid_limit_is_refused_immediately(locks, name):
         locks.synchronized(name, max_hold=-1)
     with pytest.raises(TypeError, match="max_hold"):
         locks.once_per(name, YEAR, pytest.fail, max_hold="1m")
-
-
-def test_a_node_of_the_last_release_refuses_each_recipe(locks, name, monkeypatch, nothing_left):
-    monkeypatch.setattr(DLM["lock"], "names", DLM["lock"].names - {"max_hold_us"})
-    for call in (
-        locks.semaphore(name, 2, max_hold=LIMIT_S).acquire,
-        locks.lock(name, reentrant=True, max_hold=LIMIT_S).acquire,
-        locks.synchronized(name, max_hold=LIMIT_S)(lambda: pytest.fail("it has no limit")),
-        lambda: locks.once_per(name, YEAR, pytest.fail, max_hold=LIMIT_S),
-    ):
-        with pytest.raises(dlm.NotSupported):
-            call()
-    nothing_left(locks, name)

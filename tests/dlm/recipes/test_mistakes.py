@@ -25,27 +25,6 @@ def test_a_lock_object_is_no_decorator(kind):
         kind().semaphore("x", 1)(print)
 
 
-def test_a_subclass_can_still_get_the_missing_forms_from_mixins(client, name):
-    class Awaitable:
-        async def __aenter__(self):
-            return self.acquire()
-
-        async def __aexit__(self, *_):
-            self.release()
-
-    class Lock(dlm.Lock, contextlib.ContextDecorator, Awaitable):
-        def __init__(self, name):
-            super().__init__(client, name)
-
-    async def enter():
-        async with lock as held:
-            return held.valid
-
-    lock = Lock(name)
-    assert lock(lock.locked)()
-    assert asyncio.run(enter())
-
-
 def test_async_with_on_blocking_objects_names_the_async_client(three, client, name):
     async def enter(thing):
         async with thing:
@@ -157,17 +136,6 @@ def test_comparing_a_leader_with_a_string_warns():
 def test_a_number_that_is_not_the_exclusive_mode_warns_of_other_holders():
     with pytest.warns(FutureWarning, match="timeout=1.*lets other holders in"):
         assert dlm.Client().lock("x", 1).mode is dlm.Mode.CR
-
-
-def test_a_subclass_of_an_election_may_use_the_names_that_later_releases_added(client, name):
-    class Candidate(dlm.Election):
-        def __init__(self):
-            super().__init__(client, name)
-            self.is_leader, self.stopped = False, "its own meaning"
-
-    candidate = Candidate()
-    assert (candidate.is_leader, candidate.stopped) == (False, "its own meaning")
-    assert next(term.valid for term in candidate)
 
 
 def test_acquire_warns_that_the_timeout_of_its_semaphore_does_not_apply(three, client, name):

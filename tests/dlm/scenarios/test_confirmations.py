@@ -118,7 +118,7 @@ def test_a_confirmed_operation_behind_a_safe_message_survives_a_lost_token_and_a
 
 
 def test_a_handle_is_lost_if_it_is_resumed_in_a_weaker_mode(monkeypatch):
-    """A daemon of release 0.2.0 can still confirm a conversion that the table then drops."""
+    """A faulty daemon confirms a conversion that the table then drops."""
     monkeypatch.setattr("vsync.ring.ordering.window.RingWindow.confirmable", lambda ring, seq: seq)
     monkeypatch.setattr("tests.lab.ring.simulator.host.check_confirmed", lambda *_: None)
     stage, held = next((stage, held) for stage, held, confirmed in (conversion(2, n) for n in HOPS) if confirmed)

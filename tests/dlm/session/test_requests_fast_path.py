@@ -21,7 +21,7 @@ from vsync.errors import RequestFailed
 from vsync.service import SharedMemory
 
 CALLERS = ("dlm.session.lock_client", "dlm.client.client", "dlm.recipes.lock_object")
-FIELDS = ("name", "space", "mode", "fence", "generation", "value", "value_valid", "valid", "lost_reason", "user")
+FIELDS = ("name", "space", "mode", "fence", "generation", "value", "value_valid", "valid", "lost_reason")
 
 
 def general_path_only(kind, session, claims, name, mode, timeout, cache):
@@ -73,7 +73,7 @@ class Play:
                     self.held.pop(chance.randrange(len(self.held))).release()
 
     def note(self, held):
-        note, entry = held._session.registered[held.serial], held.entry
+        note, entry = held._session.registered[held.serial], held._record.entry
         cached = entry and (entry.fence, entry.given, entry.generation, entry.ending)
         self.log.append([getattr(held, field) for field in FIELDS] + [note.holder, note.relied_on, cached])
         return held

@@ -1,4 +1,4 @@
-"""Relative paths of a managed host begin at the file, but what worked in 0.5.0 keeps the working directory."""
+"""Relative paths of a managed host begin at the file, unless its state is under the working directory."""
 
 import os
 from pathlib import Path

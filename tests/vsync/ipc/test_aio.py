@@ -21,7 +21,14 @@ from vsync.ipc.framing import Decoder, encode
 from vsync.transport.memory import MemoryHub
 
 WAYS = ["socket", "embedded"]
-WELCOME = {"session": 1, "node": {"id": 1, "name": "a"}, "cluster": "c", "lease_us": 1, "page": None}
+WELCOME = {
+    "session": 1,
+    "node": {"id": 1, "name": "a"},
+    "cluster": "c",
+    "lease_us": 1,
+    "page": None,
+    "lineage": None,
+}
 
 
 async def open_channel(way: str, served: Served) -> LoopChannel:

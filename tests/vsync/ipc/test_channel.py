@@ -15,6 +15,7 @@ from typing import Any
 import msgpack
 import pytest
 
+import vsync
 from tests.vsync.bare_sessions import HELLO, read_frames
 from tests.vsync.served import Served
 from tests.vsync.support import FakeCore
@@ -46,6 +47,7 @@ def test_the_welcome(channel: Channel, served: Served) -> None:
     welcome = channel.welcome
     assert welcome["node"] == {"id": 1, "name": "solo", "incarnation": 7}
     assert (welcome["cluster"], welcome["lease_us"]) == ("test", 2_000_000)
+    assert welcome["version"] == vsync.__version__
     assert welcome["services"] == ["fake", "node"]
     who = served.core.opened[welcome["session"]]
     assert (who.pid, who.uid, who.name) == (os.getpid(), os.getuid(), "prog")

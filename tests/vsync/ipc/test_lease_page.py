@@ -161,7 +161,7 @@ def opened(clock, path, ahead, took=100):
     page = LeasePage(path / "p")
     clock.us += took
     clock.ahead = ahead
-    return page, LeasePageReader(path / "p", greeted, LEASE)
+    return page, LeasePageReader(path / "p", greeted)
 
 
 @pytest.mark.parametrize("ahead", [0, HOUR, -HOUR // 10, 5_000, -5_000])
@@ -211,14 +211,3 @@ def test_a_clock_that_falls_behind_while_it_is_used_is_noticed(clock, tmp_path):
     clock.ahead = -1_000
     with pytest.raises(LeasePageError, match="does not match"):
         reader.read()
-
-
-def test_a_daemon_that_does_not_write_the_time(clock, tmp_path):
-    """As in release 0.1.0: no deadline is later than a lease from now."""
-    page = LeasePage(tmp_path / "p")
-    page.write(1, clock.us + LEASE)
-    put(page, lease_page._WRITTEN, 0)
-    assert LeasePageReader(tmp_path / "p", clock.us, LEASE).read() == (1, clock.us + LEASE)
-    clock.ahead = -1_000
-    with pytest.raises(LeasePageError):
-        LeasePageReader(tmp_path / "p", clock.us, LEASE).read()

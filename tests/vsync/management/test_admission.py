@@ -160,7 +160,7 @@ def test_the_vote_that_was_due_goes_to_the_host_that_takes_the_place(joined: Clu
     assert joined.store.due == (Due(4, 7, 0, 1),)
 
 
-@pytest.mark.parametrize("made_at", [5, 0], ids=["this release", "release 0.3.0"])
+@pytest.mark.parametrize("made_at", [5, 0], ids=["dated", "stored without a version"])
 def test_an_invitation_does_not_replace_the_successor_of_its_machine(made_at: int) -> None:
     cluster = Cluster(absent=(3,))
     rows = tuple(Invited(number, EXPIRES, replaces=3, added=made_at) for number in (b"0", b"1"))

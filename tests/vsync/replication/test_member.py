@@ -8,7 +8,7 @@ from collections import deque
 import pytest
 
 from tests.mutation import fails_with, reverted
-from vsync import Diverged, NotConnected, OutdatedMember, ResultLost, StateLost, TransferFailed, VsyncError
+from vsync import Diverged, NotConnected, OutdatedMember, ResultLost, StateLost, TransferFailed
 from vsync.client.events import Claim, Message, Process, View
 from vsync.ipc.reply import Reply
 from vsync.replication import applier, entries, messages, outbox, recovery, transfer, verdicts, writers
@@ -560,34 +560,6 @@ def test_a_close_is_confirmed_by_a_member_that_dropped_its_backlog_while_it_was_
     assert a.member.handed_over is True
 
 
-def send_without_status(group, program, kind, *fields):
-    """Send a message as a library before 0.3.0 does."""
-    round_name = group.programs[-1].member._link.round
-    group.unordered.append((program.session.me, messages.encode(kind, round_name, *fields)))
-    group.run()
-
-
-def test_a_member_with_the_state_reports_a_joiner_with_an_old_library_and_continues(group):
-    a, old = group.join("a"), group.join("old", run=False)
-    old.stopped = True
-    group.programs.reverse()
-    group.run()
-    send_without_status(group, old, messages.NEED, messages.NO_EPOCH, 0)
-    ((level, text),) = a.member.notices
-    assert (level, "old (pid" in text, "older than 0.3.0" in text) == (logging.ERROR, True, True)
-    reply = a.call(b"x")
-    group.run()
-    assert reply.result == b"x"
-
-
-def test_a_joiner_stops_if_a_member_with_an_old_library_has_the_state(group):
-    old = group.join("old")
-    old.stopped = True
-    joiner = group.join("joiner")
-    with pytest.raises(VsyncError, match=r"old \(pid"):
-        send_without_status(group, old, messages.OFFER, joiner.member._link.peers.me)
-
-
 def test_a_read_needs_no_verdict_if_all_writes_have_one(group):
     a, b = group.join("a"), group.join("b")
     a.call(b"x")
@@ -745,17 +717,6 @@ def test_a_write_that_is_sent_again_is_announced_again(group):
     group.disconnect(writer)
     group.reconnect(writer)
     assert (other.state, other.member.copy.versions.of_state) == (b"x", 2)
-
-
-@fails_with(reverted(Outbox.announce_again, "self._announced = 0", "pass"))
-def test_a_copy_that_came_without_its_version_learns_it_from_a_write_after_the_sender_has_left(group):
-    writer, sender, receiver = upgraded(group), group.join("sender", version=2), group.join("receiver", version=2)
-    receiver.member.copy.versions.of_state = 0  # as after a transfer from the library of 0.3.0
-    group.disconnect(sender)
-    group.run()
-    writer.call(b"y", version=2)
-    group.run()
-    assert receiver.member.copy.versions.of_state == 2
 
 
 def test_a_member_that_is_going_to_be_refused_does_not_hold_up_writes(group):

@@ -3,11 +3,11 @@
 import pkgutil
 import re
 from dataclasses import replace
-from itertools import permutations
 from pathlib import Path
 
 import pytest
 
+import vsync
 from tests.dlm.keeping import KeepStage
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.former_release import FormerCore
@@ -15,23 +15,18 @@ from tests.lab.ring.simulator.options import quiet
 from tests.vsync.scenarios.broken_paths import pauses, primary
 from vsync.core.core import Core
 from vsync.ring import engine_state
-from vsync.ring.membership import admission
 from vsync.timing import Timing
-from vsync.wire.versions import SPOKEN_VERSION
+from vsync.wire.versions import RELEASE_ASIDE, SPOKEN_VERSION
 
 
 class TooOld(FormerCore):
-    """Release 0.4.0. It speaks the same wire version as the current code, and accepts it."""
+    """It speaks the same wire version as the current code, but also accepts an older one."""
 
     wire_min, wire_max = 5, 6
-    commit_keys = FormerCore.commit_keys - {0xF01, 0x1401, 0x1601, 0x402}
 
 
 class Older(TooOld):
-    """Release 0.3.0."""
-
     wire_min, wire_max = 4, 5
-    commit_keys = TooOld.commit_keys - {0xD01, 0xE01, 0x302, 0x703, 0x803}
 
 
 def cluster_of(cores, keep=0):
@@ -71,7 +66,7 @@ def test_a_node_that_is_too_old_is_refused_with_advice(old):
         assert primary(cluster) == [1, 2]
         problem = refusals(cluster[1])[3]
         assert problem["code"] == "release_too_old"
-        assert problem["hint"].startswith("upgrade all nodes to 0.5.0 first")
+        assert problem["hint"].startswith("upgrade all nodes to 0.6.0 first")
         counters = [cluster[node].core.engine.counters for node in (1, 2)]  # node 3 may keep trying to join them
         before = [each["gather_entered"] for each in counters]
         cluster.advance(30)
@@ -96,31 +91,6 @@ def test_a_node_that_is_upgraded_too_early_does_not_disturb_the_old_ones(size, n
         assert pauses(cluster, 20) == 0
 
 
-@pytest.mark.parametrize("simultaneously", [False, True])
-@pytest.mark.parametrize(
-    ("size", "old", "new"), [*((3, *pair) for pair in permutations((1, 2, 3), 2)), (5, 2, 4), (5, 4, 2), (5, 1, 5)]
-)
-def test_nodes_of_the_last_release_do_not_bring_a_refused_node_into_the_ring(
-    size, old, new, simultaneously, monkeypatch
-):
-    """They accept both nodes, and pass on the JOINs that the new one refuses."""
-    # ``FormerCore`` has today's engine, which would refuse the old node too.
-    monkeypatch.setattr(admission, "_is_strict", lambda engine: cores[engine.me.node] is Core)
-    cores = dict.fromkeys(range(1, size + 1), FormerCore) | {old: TooOld}
-    with cluster_of(cores) as cluster:
-        cluster.settle()
-        cores[new] = Core
-        for node in cores if simultaneously else [new]:
-            cluster.crash(node)
-            cluster.restart(node)
-        cluster.advance(10)
-        assert not [view for view in cluster[new].recorder.views if old in view.nodes]
-        assert len(primary(cluster)) == size - 1
-        assert simultaneously or old in primary(cluster)
-        assert pauses(cluster, 5) == 0
-        assert refusals(cluster[new])[old]["code"] == "release_too_old"
-
-
 def test_the_design_page_lists_the_keys_of_the_commit_token():
     page = (Path(__file__).parents[3] / "docs/design/ring.md").read_text()
     listed = {int(key, 16): name for key, name in re.findall(r"(?m)^\| `(0x\w+)` \| `(\S+)`", page)}
@@ -130,8 +100,15 @@ def test_the_design_page_lists_the_keys_of_the_commit_token():
     assert sent <= listed.keys()
 
 
-def test_every_key_of_the_last_release_is_still_sent():
+def test_every_key_that_the_last_release_reads_is_still_sent():
     """A member of that release switches a feature off, or refuses this node, if its key is missing."""
     sent = KeepStage().cluster[1].view.entries[1].announcements.keys()
     only_when_needed = {0x301, 0x901, 0x203, 0x803}
     assert FormerCore.commit_keys - only_when_needed - sent == set()
+
+
+def test_each_member_names_its_release_in_the_commit_token():
+    release = bytes(map(int, vsync.__version__.split(".")[:2]))
+    assert {entry.announcements[RELEASE_ASIDE] for entry in KeepStage().cluster[1].view.entries.values()} == {
+        release
+    }

@@ -57,8 +57,7 @@ def _cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
 class _WithVariables(click.Command):
     """Takes the default of an option from the environment, where a value may have a line end.
 
-    Release 0.4.0 required ``--seeds`` and read no such variable, so its scripts may use these names otherwise.
-    Beside ``--seeds``, only the variables of later options count.
+    Beside ``--seeds``, only some count, because a script that passes it may use the other names for itself.
     """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -208,9 +207,7 @@ def set_(
         raise click.UsageError("specify at least one setting to change; --help lists them")
     secret = _secret_to_set(url, secret_file) if has_secret else None
     remove_after_ms = None if remove_after is None else round(1000 * remove_after)
-    news = {"secret": secret, "expect": expect, "remove_after_ms": remove_after_ms}
-    if voters is not None:  # a daemon of release 0.4.0 refuses the argument
-        news["voters"] = voters
+    news = {"secret": secret, "expect": expect, "remove_after_ms": remove_after_ms, "voters": voters}
     return _ask(url, as_json, "set_autopilot", revoke=False, **news)
 
 

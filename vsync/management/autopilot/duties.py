@@ -121,10 +121,7 @@ class Duties:
 
         async def next_draft(standing: Standing, store: KeyStore) -> Draft | None:
             _check_secret(store, secret)
-            draft = rules.enter(standing, store, cluster, host, self._runtime.wall_time())
-            if draft is not None and host["no_vote"]:
-                await self._changes.check_knows_no_vote(standing)
-            return draft
+            return rules.enter(standing, store, cluster, host, self._runtime.wall_time())
 
         standing, store = await self._changes.make(next_draft, ENTER_S)
         row = invited(store, number)
@@ -205,7 +202,6 @@ class Duties:
             if peer is None:
                 raise RequestFailed("invalid", f"there is no node {text!r}: vsync nodes lists them")
             if draft := non_voters.withhold_vote(standing, store, peer.node):
-                await self._changes.check_knows_no_vote(standing)
                 changed = True
             return draft
 

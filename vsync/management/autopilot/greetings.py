@@ -73,7 +73,7 @@ class Newcomer:
     founding: Founding | None  #: to which it is committed
     aliases: tuple[str, ...] = ()  #: addresses among its seeds that its host has too, in the other IP version
     voters: int = 0  #: what it was told for ``Autopilot.voters``
-    no_vote: bool | None = False  #: ``None``: the host runs release 0.5.0, which does not know the option
+    no_vote: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,18 +89,18 @@ class Running:
     cluster: bytes
     who: Identity
     verdict: Verdict
-    node_list: NodeList | None = None  #: on which the verdict rests; 0.4.0 does not send it
+    node_list: NodeList | None = None  #: on which the verdict rests; ``None`` without a quorum
 
 
 Greeting = Newcomer | Former | Running
 
 _NEWCOMER = (str, (bytes, str, [str], COUNT), [bytes], either(Founding.SHAPE, None))
-_OPTIONS = {"aliases": [str], "voters": range(MOST_EXPECTED + 1), "no_vote": either(bool, None)}
+_OPTIONS = {"aliases": [str], "voters": range(MOST_EXPECTED + 1), "no_vote": bool}
 _RUNNING = (str, bytes, PAIR, str)
 
 
 def encode(greeting: Greeting) -> dict[str, Any]:
-    """Return the reply. 0.4.0 ignores further keys, but rejects longer rows."""
+    """Return the reply. A reader ignores further keys, but rejects longer rows."""
     if isinstance(greeting, Newcomer):
         founding = greeting.founding and greeting.founding.row
         row = greeting.terms, greeting.founder, greeting.sees, founding
@@ -118,14 +118,13 @@ def encode(greeting: Greeting) -> dict[str, Any]:
 
 def decode(reply: dict[str, Any]) -> Greeting:
     """Reverse ``encode``. Raises ``ValueError``."""
-    reply = {"aliases": (), "voters": 0, "no_vote": None, "list": None, **reply}
     if fits(reply, {"newcomer": _NEWCOMER, **_OPTIONS}):
         terms, founder, sees, founding = reply["newcomer"]
         if not founder[2]:
             raise ValueError("the host has no address")
         options = (reply[key] for key in _OPTIONS)
         return Newcomer(terms, Founder(*founder), sees, founding and Founding.of(founding), *options)
-    if fits(reply, {"running": _RUNNING}):
+    if fits(reply, {"running": _RUNNING, "list": either(bytes, None)}):
         terms, cluster, who, verdict = reply["running"]
         node_list = None if reply["list"] is None else NodeList.unpack(reply["list"])
         return Running(terms, cluster, Identity(*who), Verdict(verdict), node_list)

@@ -1,8 +1,7 @@
 """Nodes that never vote, because of ``vsync up --no-vote`` or ``vsync nodes set --votes 0``. No I/O.
 
-Such a node has no vote, and none is due. Release 0.5.0 gives it none either, so the key store needs no new version.
-A node that has resigned looks the same, however, and a removed node is in no list. For these two cases, a *note*
-among the retired nodes says that the node never votes. It matches no disk, so 0.5.0 keeps and ignores it.
+Such a node has no vote, and none is due. A node that has resigned looks the same, however, and a removed node is in
+no list. For these two cases, a *note* among the retired nodes says that the node never votes. It matches no disk.
 """
 
 from __future__ import annotations

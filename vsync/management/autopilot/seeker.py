@@ -266,11 +266,10 @@ class Seeker:
             return "the hosts have different numbers of addresses; give each one address for each network"
         if len(hosts) < own.autopilot.expect:
             return f"only {len(hosts)} of the {own.autopilot.expect} expected hosts are among the seeds so far"
-        if no_vote := self._without_vote(own, seeds):
-            if old := [address for address, each in newcomers.items() if each.no_vote is None]:
-                return f"the host at {old[0]} runs release 0.5.0, which does not know --no-vote; upgrade it"
-            if (voting := len(hosts) - len(no_vote)) < (fewest := max(VOTERS.start, own.autopilot.least_voters)):
-                return f"only {voting} hosts without --no-vote are among the seeds so far, and {fewest} must vote"
+        no_vote = self._without_vote(own, seeds)
+        voting, fewest = len(hosts) - len(no_vote), max(VOTERS.start, own.autopilot.least_voters)
+        if no_vote and voting < fewest:
+            return f"only {voting} hosts without --no-vote are among the seeds so far, and {fewest} must vote"
         for each in self._other_newcomers(seeds).values():
             there = answers.get(address := each.founder.addresses[0])
             if not isinstance(there, Newcomer) or there.founder != each.founder:  # the first view would never form
@@ -292,7 +291,7 @@ class Seeker:
                 return Wait(f"the host at {address} is not ready, or has different seeds; its log tells which")
         if self.host == self._sees[0]:
             wishes = [own.autopilot.voters, *(each.voters for each in others.values())]
-            voters = max(wishes) if all(wishes) else 0  # 0 is the most, and the only value that 0.4.0 can store
+            voters = max(wishes) if all(wishes) else 0  # 0 is the most
             return self._propose(
                 own, [founders[host] for host in self._sees], voters, self._without_vote(own, seeds)
             )
@@ -377,10 +376,7 @@ class Seeker:
             if isinstance(each, Running) and each.cluster == stored.store.cluster
         }
         self._hear(running.values())
-        # 0.4.0 sends no list, and must still be able to admit the host of a retired node.
-        trusted = {
-            address: each for address, each in running.items() if is_newer(each, stored) or not each.node_list
-        }
+        trusted = {address: each for address, each in running.items() if is_newer(each, stored)}
         if any(each.verdict is Verdict.MAY_ENTER for each in trusted.values()):
             return self._enter(own, trusted, self._identity)
         if own.addresses == stored.own.addresses:
@@ -424,11 +420,11 @@ class Seeker:
             return Store(Pledge(self.host, former=True))
         by_id = tuple(sorted(members, key=lambda address: members[address].who))
         request = {"host": self.host, "was": was or Identity(0, 0), "name": own.name, "addresses": own.addresses}
-        verb = "enter_without_vote" if own.no_vote else "enter"  # 0.5.0 would ignore a further argument
+        verb = "enter_without_vote" if own.no_vote else "enter"
         return Enter(by_id, {**request, "cluster": next(iter(members.values())).cluster}, verb)
 
 
-def _is_peer(peer: Peer, addresses: tuple[str, ...], no_vote: bool | None) -> bool:
+def _is_peer(peer: Peer, addresses: tuple[str, ...], no_vote: bool) -> bool:
     """False if the host has got other options since the proposal."""
     return (peer.addresses, peer.votes) == (addresses, int(not no_vote))
 

@@ -18,7 +18,7 @@ from vsync.replication.member import Member
 from vsync.status.replicas import ReplicaRow
 
 MAX_AWAITED = 12  #: names of nodes that fit into a report
-_SHAPE = (str, int, str, COUNT, COUNT, [str], ...)
+_SHAPE = (str, int, str, COUNT, COUNT, [str], str, ...)
 
 
 class _Report(NamedTuple):
@@ -28,7 +28,7 @@ class _Report(NamedTuple):
     begun: int  #: batches, including one whose callback has not returned
     applied: int
     awaited: Sequence[str]
-    snapshot: object = ""  #: see ``Origin.verdict``; the library of 0.3.0 omits it
+    snapshot: str  #: see ``Origin.verdict``
 
 
 def answer_surveys(group: Membership, member: Member) -> None:
@@ -83,5 +83,5 @@ def _row(member: Mapping[str, Any], report: _Report | None, newest: int | None) 
         if member["answered"]:
             row["state"], row["generation"] = report.state, report.generation
             row["applied"], row["awaited"] = report.applied, list(report.awaited)
-            row["snapshot"] = report.snapshot if report.snapshot and isinstance(report.snapshot, str) else None
+            row["snapshot"] = report.snapshot or None
     return row

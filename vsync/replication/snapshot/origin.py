@@ -110,9 +110,9 @@ class Origin:
             self._link.group.saves(self.file, is_newest, self._on_reply)
 
     def _on_reply(self, _: object, error: Exception | None) -> None:
-        if isinstance(error, RequestFailed) and error.code in ("unknown_verb", "too_many"):
-            why = "this vsyncd is older than 0.4.0" if error.code == "unknown_verb" else error.message
-            self._log(logging.WARNING, f"will not continue without resume() after all members have closed: {why}")
+        if isinstance(error, RequestFailed) and error.code == "too_many":
+            text = f"will not continue without resume() after all members have closed: {error.message}"
+            self._log(logging.WARNING, text)
 
     def _log_start(self) -> None:
         copy = self._copy

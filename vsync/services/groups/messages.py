@@ -21,12 +21,9 @@ from vsync.services.groups.places import FILE_PLACES
 
 TAG = 2
 JOIN, LEAVE, SEND, DOWN, LIST, BATCH, DATA, ACCESS, RECORDS, CLAIM = range(10)
-DIRECT, DETAILS, FAREWELL = range(11, 14)  # older releases used 10, so do not reuse it
+DIRECT, DETAILS, FAREWELL = range(11, 14)  # 10 is retired
 FILE = 14  #: precedes the LEAVE or DOWN of a replica with a snapshot file
-# Keys in the commit token. The last release takes a node that omits FILES_ASIDE for an older one.
-ASIDE = 0x100 | TAG  #: always empty
-RESTARTS_ASIDE = 0x200 | TAG  #: not empty if the node has restored records
-FILES_ASIDE = 0x300 | TAG  #: always empty; the node knows FILE and the rules for the places of files
+RESTARTS_ASIDE = 0x200 | TAG  #: in the commit token; not empty if the node has restored records
 HEAD = 16  #: the most bytes of a message besides its rows
 
 _TAG = bytes((TAG,))

@@ -15,12 +15,10 @@ from vsync.services.groups.clients import Client, Clients, Membership, WaitingSe
 from vsync.services.groups.group import Group
 from vsync.services.groups.listing import OnListed, collect
 from vsync.services.groups.messages import (
-    ASIDE,
     BATCH,
     CLAIM,
     DIRECT,
     EPOCH,
-    FILES_ASIDE,
     LEAVE,
     RESTARTS_ASIDE,
     SEND,
@@ -47,11 +45,6 @@ BATCH_HEAD = 6  #: bytes that packing adds to a message alone in its batch
 MAX_LISTINGS = 256  #: that wait, of one user
 _NEW_WORK = frozenset({"join", "join_with", "join_owned", "send"})
 
-_OLD_LIBRARY = (
-    "this program uses a vsync library older than 0.3.0, whose replicas this vsyncd does not support: "
-    "upgrade vsync in the program's Python environment from a clone, a wheel or a git URL (not from PyPI, "
-    "where the name belongs to an unrelated project), and restart the program"
-)
 
 Args = Mapping[str, Any]
 
@@ -119,9 +112,9 @@ class GroupService(Service):
         self.restarts.view(view, now)
 
     def asides(self, attempts: Sequence[View] = ()) -> Mapping[int, bytes]:
-        """Say that the others may wait for this node's list, whether it starts with records, and what it knows."""
+        """Say whether this node starts with records of replicas."""
         has_restored = not self.stream.ring and not self.stream.epochs.is_blank()
-        return {ASIDE: b"", RESTARTS_ASIDE: b"\1" if has_restored else b"", FILES_ASIDE: b"", CLAIMS_ASIDE: b""}
+        return {RESTARTS_ASIDE: b"\1" if has_restored else b"", CLAIMS_ASIDE: b""}
 
     def prepare_to_leave(self, now: int) -> int:
         """Remote sessions end first. Their replicas are to see all their own writes before that."""
@@ -256,7 +249,6 @@ class GroupService(Service):
 
     def _request_report(self, client: Client, rid: int, group: str, args: Args) -> None:
         membership = _admitted(client, group)
-        membership.has_reported = True
         if membership.leave is None:
             self._surveys.report(client.session, group, args.get("data"), self._now)
         self.host.reply(client.session, rid, {})
@@ -329,15 +321,11 @@ class GroupService(Service):
 
     def _request_claim(self, client: Client, rid: int, group: str, args: Args) -> None:
         """For a member that replicates a state. The result comes as a push, in the stream of the group."""
-        membership = _admitted(client, group)
+        _admitted(client, group)
         ring, epoch, data = args.get("ring"), args.get("epoch"), args.get("data")
         if not fits((ring, epoch, data), (str, EPOCH, bytes)) or len(args["ring"]) + len(args["data"]) > DATA_LIMIT:
             raise RequestFailed("invalid", f"a claim has a ring, an epoch of three numbers and {DATA_LIMIT} bytes")
-        if membership.is_replica and not membership.has_reported:
-            # Since 0.3.0 a replica reports before its first claim. The joins of all releases look the same, and
-            # an older replica sends nothing before that claim, so it is expelled before it can affect the state.
-            self.backlog.add(group, partial(self.table.deny, self.stream.ring, membership, _OLD_LIBRARY), self._now)
-        elif self.restarts.takes_claim(client.session, group) and not self._has_left(client.session, group):
+        if self.restarts.takes_claim(client.session, group) and not self._has_left(client.session, group):
             self.host.submit(
                 encode(CLAIM, group, client.session, (ring, epoch, bool(args.get("force")), data)), safe=True
             )

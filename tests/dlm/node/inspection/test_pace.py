@@ -45,7 +45,7 @@ def test_a_pause_of_the_process_costs_only_one_rest() -> None:
 
 
 def test_one_input_with_many_questions_is_a_short_turn(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A node of 0.5.0 does not limit its questions."""
+    """The other node does not limit its questions."""
     monkeypatch.setattr(turns, "LISTS_AT_ONCE", 100)
     crowd = Crowd(128, cost=10)
     asked = [crowd.ask(2, "ls") for _ in range(40)]

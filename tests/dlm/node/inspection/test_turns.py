@@ -18,7 +18,7 @@ def short_pages(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def no_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The asking node sends all its questions simultaneously, as 0.5.0 does."""
+    """The asking node sends all its questions simultaneously."""
     monkeypatch.setattr(turns, "LISTS_AT_ONCE", 1000)
 
 

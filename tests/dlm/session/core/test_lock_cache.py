@@ -291,7 +291,7 @@ def test_a_child_of_the_process_has_nothing_of_it(locks: dlm.Client) -> None:
 def test_who_waits_for_the_end_of_a_handle_hears_of_it(locks: dlm.Client, in_thread: Any) -> None:
     held = twice(locks)
     waiting = in_thread(lambda: held.lost.wait(20))
-    until(lambda: held.observed, "the waiter")
+    until(lambda: held._record.observed, "the waiter")
     held.release()
     assert waiting.outcome() is False
 

@@ -2,7 +2,6 @@
 
 import gc
 import weakref
-from unittest import mock
 
 import pytest
 
@@ -27,15 +26,6 @@ def test_a_lock_without_a_ticket_has_at_most_45_fields():
     assert 30 < len(fields) <= 45
 
 
-@pytest.mark.parametrize("name", ["name", "space", "held_since", "outcome"])
-def test_a_test_of_the_program_can_patch_a_documented_attribute(locks, name):
-    with locks.lock("x") as held:
-        before = getattr(held, name)
-        with mock.patch.object(held, name, "patched"):
-            assert getattr(held, name) == "patched"
-        assert getattr(held, name) == before
-
-
 @pytest.mark.parametrize("end", ["released", "lost"])
 def test_a_kept_lock_leaves_no_cycle(without_collector, end):
     stage = KeepStage()
@@ -46,7 +36,7 @@ def test_a_kept_lock_leaves_no_cycle(without_collector, end):
         if end == "released":
             await held.release(wait=True)
         else:
-            held.mark_lost("broken")
+            held._record.mark_lost("broken")
             assert not held.valid
         return weakref.ref(held._record)
 

@@ -6,13 +6,12 @@ import pytest
 
 import dlm
 from dlm.session.core import window
-from dlm.session.core.window import FIRST_SIZE, OLD_NODE_SIZE
+from dlm.session.core.window import FIRST_SIZE
 from dlm.session.deadline import GRACE_S
 from dlm.session.flows import Cancellation
 from tests.dlm.keeping import KeepStage
 from tests.waiting import until
 from vsync.ipc.remote.pace import Step
-from vsync.services import status
 
 CROWD = 10 * FIRST_SIZE
 
@@ -182,14 +181,6 @@ def test_closing_a_lockspace_cancels_its_unsent_requests():
     crowd.begin(space.close)
     assert type(crowd.finish([call])[0]) is dlm.LockCancelled
     assert b"r" not in crowd.names()
-
-
-def test_a_node_that_refuses_the_question_gets_windows_of_a_fixed_size(monkeypatch):
-    monkeypatch.setattr(status, "VERBS", ())
-    crowd = Crowd()
-    calls = crowd.fill_window() + [crowd.acquire(f"r{number}") for number in range(CROWD)]
-    assert all(held.valid for held in crowd.finish(calls))
-    assert crowd.client.session.window._size == OLD_NODE_SIZE
 
 
 def test_an_unlock_that_overtakes_its_request_is_repeated():

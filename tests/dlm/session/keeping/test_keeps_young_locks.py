@@ -1,6 +1,6 @@
 """A request for a ticket crosses the news that the node stops, and the lock can have no ticket (M28).
 
-The node and the library each save the lock without the other's help, because the other may be of release 0.5.0.
+The node and the library each save the lock without the other's help. Clients in other languages rely on the node.
 """
 
 import pytest

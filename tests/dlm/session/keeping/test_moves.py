@@ -153,7 +153,7 @@ def test_a_cached_lock_has_its_current_token_while_parked_and_after_the_restart(
     holder = stage.program(1)
 
     async def use_repeatedly():
-        while not (held := await holder.client.acquire("r", cache=True)).entry.uses:
+        while not (held := await holder.client.acquire("r", cache=True))._record.entry.uses:
             await held.release()
         return held
 

@@ -125,7 +125,7 @@ def test_the_next_use_of_a_cached_lock_inherits_no_doubt():
     stage.until(lambda: would_be_valid(first))
     task(first.release)
     second = task(lambda: use(program.client))
-    assert (second.serial, second.user > first.user) == (first.serial, True)
+    assert (second.serial, second._record.user > first._record.user) == (first.serial, True)
 
 
 def test_a_part_that_has_been_released_leaves_no_doubt_about_the_others():

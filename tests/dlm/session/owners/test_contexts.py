@@ -102,7 +102,7 @@ def test_a_context_copied_during_one_hold_does_not_reenter_a_later_hold(client, 
 
 def test_an_owner_lasts_until_another_thread_has_sent_its_release(client, name, one):
     held = one.job(client.acquire, name)
-    held.begin_release(False)  # the releasing thread is preempted here
+    held._record.begin_release(False)  # the releasing thread is preempted here
     with pytest.raises(dlm.LockTimeout):
         one.job(use, client.lock(name, timeout=BRIEF_S))
     held.abandon()

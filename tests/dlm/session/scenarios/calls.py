@@ -28,11 +28,9 @@ LEFT_OUT = {
     "it changes no lock": """
         Client.fileno Client.on_state Client.open HeldAll.count HeldAll.index Lockspace.fileno""",
     "only the other parts of the package call it": """
-        Client.attempt Client.call Held.again Held.begin_release Held.end_use Held.lease_rest_s Held.loss_error
-        Held.loss_now Held.mark_granted Held.mark_lost Held.mark_withdrawn Held.may_be_kept Held.note_blocking
-        Held.still_suspended Held.take_blocking HeldAll.lease_rest_s HeldAll.loss_error HeldAll.loss_now
-        HeldAll.take_blocking Held.begin_keeping Held.follow Held.kept_until Held.hold_until HeldAll.hold_until
-        HeldAll.still_suspended""",
+        Client.attempt Client.call Held.lease_rest_s Held.loss_error Held.loss_now Held.still_suspended
+        Held.take_blocking HeldAll.lease_rest_s HeldAll.loss_error HeldAll.loss_now HeldAll.take_blocking
+        Held.kept_until Held.hold_until HeldAll.hold_until HeldAll.still_suspended""",
 }
 
 _numbers = itertools.count()

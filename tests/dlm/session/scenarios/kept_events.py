@@ -137,7 +137,7 @@ class Trial:
         self._use(flow)
 
     def release(self):
-        self._use(lambda: self.held.release(wait=self.held.entry is None))
+        self._use(lambda: self.held.release(wait=self.held._record.entry is None))
 
     def abandon(self):
         async def flow():

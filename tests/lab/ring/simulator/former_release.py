@@ -1,8 +1,8 @@
-"""A node of the last release, 0.5.0, as far as the others notice it.
+"""A node of the last release, 0.6.0, as far as the others notice it.
 
 It offers that release's wire versions, and writes only that release's keys into the commit token. So a newer
-feature stays switched off while such a node is a member. The bugs of that release are not modelled, nor is what it
-does in a ring with still older nodes.
+feature stays switched off while such a node is a member. The bugs of that release are not modelled, nor are the
+keys that no node reads.
 """
 
 from __future__ import annotations
@@ -23,9 +23,7 @@ class FormerCore(Core):
     wire_min, wire_max = FORWARDING, FORWARDING
     #: docs/design/ring.md explains the keys.
     commit_keys = frozenset({
-        0x101, 0x301, 0x801, 0x901, 0xC01, 0xD01, 0xE01, 0xF01, 0x1401, 0x1601,
-        0x102, 0x202, 0x302, 0x402,
-        0x103, 0x203, 0x303, 0x403, 0x503, 0x603, 0x703, 0x803,
+        0x101, 0x301, 0x801, 0x901, 0xE01, 0xF01, 0x1601, 0x202, 0x402, 0x103, 0x203, 0x303, 0x603, 0x803,
     })  # fmt: skip
 
     def __init__(self, *args: Any) -> None:

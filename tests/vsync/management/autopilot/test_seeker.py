@@ -128,13 +128,6 @@ def test_no_cluster_is_founded_if_fewer_than_three_founders_may_vote():
     assert "3 must vote" in hosts[0].step(*hosts).why
 
 
-def test_a_host_with_no_vote_founds_no_cluster_with_release_0_5_0():
-    old, *hosts = with_no_vote(4, 4)
-    step = hosts[-1].step(*hosts, answers={old.address: replace(old.greeting, no_vote=None)})
-    assert "0.5.0" in step.why
-    assert hosts[-1].greeting.sees == ()
-
-
 @pytest.mark.parametrize("number", [1, 4], ids=["the proposer", "another host"])
 def test_a_proposal_is_withdrawn_if_a_founder_has_got_no_vote_since(number):
     hosts = [Host(each) for each in range(1, 5)]

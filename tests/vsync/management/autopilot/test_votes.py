@@ -6,7 +6,6 @@ from itertools import permutations
 import pytest
 
 from tests.vsync.management.autopilot.cluster import AFTER_MS, Cluster
-from vsync.errors import RequestFailed
 from vsync.management.autopilot import rules, votes
 from vsync.management.autopilot.votes import HANDOVER_MS
 from vsync.management.changes import Draft
@@ -112,7 +111,7 @@ def is_ready_after_start(cluster, node):
 
 @pytest.mark.parametrize("gone", [(), (3,)], ids=["a join", "a handover"])
 def test_a_restarted_voter_is_ready_although_a_change_is_stuck(gone):
-    """As in release 0.4.0. One blocked join port, or one member without the table, holds up every change."""
+    """One blocked join port, or one member without the table, holds up every change."""
     cluster = Cluster()
     cluster.lose(*gone)
     cluster.join(4)
@@ -323,9 +322,3 @@ def test_a_node_whose_vote_an_operator_has_taken_gets_none_until_the_operator_gi
 
 
 # ---------------------------------------------------------------- older hosts
-
-
-def test_a_host_of_release_0_4_0_enters_only_if_it_can_read_the_key_store():
-    assert Cluster().enter(at=4, reads=None)
-    with pytest.raises(RequestFailed, match="upgrade the host"):
-        Cluster(voters=3).enter(at=4, reads=None)

@@ -65,7 +65,7 @@ OF_MEMBER = {"member": ("c", MEMBER)}
         pytest.param(SECRET, OF_MEMBER, 59, False, id="member"),
         pytest.param(SECRET, OF_MEMBER, 60, True, id="a minute ago"),
         pytest.param(ClusterKey.generate(), OF_MEMBER, 0, True, id="without the join secret"),
-        pytest.param(SECRET, {}, 0, True, id="without a quorum, or of release 0.5.0"),
+        pytest.param(SECRET, {}, 0, True, id="without a quorum"),
         pytest.param(SECRET, {"member": ("other", MEMBER)}, 0, True, id="of another cluster name"),
         pytest.param(SECRET, {"member": 1}, 0, True, id="malformed"),
     ],

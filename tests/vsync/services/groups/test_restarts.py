@@ -58,7 +58,7 @@ class World(Plugin):
 
 
 class Member:
-    def __init__(self, world, node, pid=7, reconnects=True, remote=False, reports=True):
+    def __init__(self, world, node, pid=7, reconnects=True, remote=False):
         self.cluster, self.node, self.session = world.cluster, world.cluster[node], 100 + len(world.members)
         self.pushes = []
         world.members[self.session] = self
@@ -68,8 +68,7 @@ class Member:
         self.ask("view", "join", data=REPLICA_DATA)
         if reconnects:
             self.post("reconnects")
-        if reports:
-            self.post("report", data=b"")
+        self.post("report", data=b"")
 
     def post(self, verb, **args):
         self.node.request(self.session, 0, "group", verb, {"group": "g", **args})
@@ -319,16 +318,6 @@ def test_an_empty_claim_is_refused_only_while_a_place_is_held(reconnects):
     assert (answer["accepted"], answer["returning"]) == (False, [world.name(1)])
     world.cluster.advance(HOLD_S + 1)
     assert joiner.claim()["accepted"]
-
-
-def test_a_replica_that_claims_without_a_report_is_expelled_and_begins_no_state():
-    world = World(1)
-    old = Member(world, 1, reconnects=False, reports=False)
-    denied = old.ask("denied", "claim", ring=str(old.node.view.id), epoch=EMPTY, data=b"")
-    assert "older than 0.3.0" in denied["message"]
-    world.cluster.advance(0.1)
-    assert not old.node.core.groups.status()
-    assert Member(world, 1).claim()["accepted"]
 
 
 def test_a_remote_replica_sees_its_last_write_before_a_stop_ends_its_session():

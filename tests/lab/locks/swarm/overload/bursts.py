@@ -205,7 +205,7 @@ class Bursts(Episodes):
         """Return how many locks and requests the greedy user's node knows on the names that contain this.
 
         A release cannot reach the others while the node is cut off, so its lock may be left overdue. So may
-        those of a session that the library of 0.5.0 gives up because a try has found no answer.
+        those of a session that a client without a window gives up because a try has found no answer.
         """
         table = self._world.doors[self._home.id].locker.table
         names = [known for key in table.names if part in key and (known := contents_of(table, key))]

@@ -42,7 +42,7 @@ class Overload:
     home: int  #: the node of the greedy programs
     programs: int
     are_remote: bool
-    has_window: bool  #: otherwise they send each request immediately, like the library of 0.5.0
+    has_window: bool  #: otherwise they send each request immediately, like ``dlm.Lockspace``
     calls: tuple[str, ...]  #: each is the end of the name of a method of ``Greedy``
     load: int  #: a multiple of ``capacity``
     duration: int
