@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from dlm.table import protocol, snapshot
+from dlm.table.bodies import RefillSome
 from dlm.table.budget import Start
 from dlm.table.effects import Effects
 from dlm.table.messages import Kind, Message
@@ -43,7 +44,8 @@ class ReplayedTable(Table):
 
     def apply(self, origin: Member, message: Message, start: Start = sum) -> Effects | None:
         if self._has_old_rules and message.kind == Kind.REFILL_SOME:
-            message = message._replace(body=(*message.body[:-1], 0))  # it takes a position, but no tokens
+            # It takes a position, but no tokens.
+            message = message._replace(body=RefillSome(*message.body)._replace(size=0))
         return super().apply(origin, message, start)
 
     def refill_fences(self, entry: DirectoryEntry, count: int) -> None:

@@ -29,6 +29,7 @@ OTHERS = [
     "dlm ls @", "dlm ls a @", "dlm ls --space @2", "dlm show @", "dlm history @", "dlm history @ --at 1 --space @",
     "dlm space create @", "dlm space set @2 --recovery", "dlm space release @", "dlm recovered @ 1", "dlm fences",
     "dlm fence-ack @", "dlm fence-check @", "dlm record @/@", "dlm replay @", "dlm --url @ ls", "dlm --@",
+    "vsync record replay @",
     "vsync clients add @ --user @ -c @", "vsync clients ls -c @", "vsync clients revoke @ -c @",
     "dlm break @", "dlm reset-once @", "vsync drain --undo", "dlm ctdb-mutex @ --url @",
     "dlm run --@ a --", "vsync config diff", "vsync keys show", "vsync keys reload",

@@ -29,15 +29,20 @@ import vsync.daemon
 from tests.frameworks.pages import needs
 from tests.monitoring.stage import becomes, exporter, get
 from tests.released.cluster import LAST, version_of
-from tests.repo import test_examples
+from tests.repo.examples import check_docstring_example, check_example, kept_demo, running
 from tests.repo.pages import ROOT, blocks
-from tests.repo.test_examples import env, running  # noqa: F401 - a fixture
 from tests.vsync.runtime.seeds.loopback import SECRET, new_address
 from vsync.testing.local_cluster import free_ports
 
 DOCUMENTED = json.loads((LAST / "documented.json").read_text())
 #: By example, such as ``sessions-1``: the name under "Upgrading" whose change makes it fail.
 BROKEN_EXAMPLES = {}
+
+
+@pytest.fixture(scope="module")
+def env():
+    with kept_demo() as (_, env):
+        yield env
 
 
 def upgrading(changelog):
@@ -245,7 +250,7 @@ def broken_metrics(metrics, text):
 @pytest.mark.live
 @pytest.mark.long
 @pytest.mark.timing
-def test_the_metrics(env, tmp_path):  # noqa: F811
+def test_the_metrics(env, tmp_path):
     with exporter(env["VSYNC_URL"], jobs=["nightly"]) as port, exporter(f"unix://{tmp_path}/none") as orphan:
         becomes(lambda: get(port, "/readyz"), (200, "ok\n"))
         text = get(port, "/metrics")[1] + get(orphan, "/metrics")[1]
@@ -315,23 +320,22 @@ PYTEST = [name for name in EXAMPLES if name.startswith("pytest-")]
 @pytest.mark.long
 @pytest.mark.timing
 @pytest.mark.parametrize("name", list(cases(name for name in EXAMPLES if name not in (*FILES, *PYTEST))))
-def test_a_program(name, env, tmp_path, monkeypatch):  # noqa: F811
+def test_a_program(name, env, tmp_path):
     program, output = EXAMPLES[name]
     assert not program.startswith("#!"), "it needs a caller in FILES"
     # The same example of the current manual may be running on this port.
     program = program.replace("127.0.0.1:7420", f"127.0.0.1:{free_ports(1)[0]}")
     if name.startswith("docstrings-"):
-        test_examples.test_the_example_of_a_docstring_runs(program, env, tmp_path)
+        check_docstring_example(program, env, tmp_path)
     else:
-        monkeypatch.setitem(test_examples.EXAMPLES, name, (program, output))
-        test_examples.test_an_example_runs(name, env, tmp_path)
+        check_example(program, output, env, tmp_path)
 
 
 @pytest.mark.live
 @pytest.mark.long
 @pytest.mark.timing
 @pytest.mark.parametrize("name", list(cases(FILES)))
-def test_a_file(name, env, tmp_path):  # noqa: F811
+def test_a_file(name, env, tmp_path):
     packages, caller, line = FILES[name]
     needs(*packages)
     address = new_address()  # an embedded node founds a cluster of its own

@@ -1,16 +1,14 @@
 """Saved lock tables and snapshot files of a release continue with the values that they had before the stop."""
 
 import os
-from contextlib import contextmanager
 from typing import NamedTuple
 
 import pytest
 
-import dlm
 import vsync
 from tests.released.cluster import LIMIT_S, Cluster, saving_releases
+from tests.released.saved_tables import ENTRIES, check_kept, continued
 from tests.released.stored_hosts import StoredHosts
-from tests.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, saving_releases]  # the timers are stored
 
@@ -46,7 +44,6 @@ STORED = {
         ("1.5a9293d:3604480", "1.5a9293d:5308416"),
     ),
 }
-ENTRIES = {"text": "größe", b"\x00\xff": b"\xfe", 7: [1, 2.5, None, True, {"k": "v"}], "last": "q"}
 
 
 @pytest.fixture
@@ -65,27 +62,6 @@ def managed(release):
         hosts.together("pqr")
         yield hosts
         hosts.check_logs()
-
-
-@contextmanager
-def continued(url, records):
-    """Yield a client, after checking that the saved table has continued with these records of periodic jobs."""
-    with vsync.connect(url) as client:
-        origin = until(lambda: client.status()["services"]["dlm"]["table_origin"], "a lock table")
-    assert origin["code"] == "saved", origin
-    with dlm.connect(url) as locks:
-        locks.acquire("sample/new", timeout=LIMIT_S).release(wait=True)
-        for name, record in records.items():
-            info = locks.show(name, fresh=True)
-            assert (info.value, [each.pinned for each in info.holders]) == (record.encode(), [True])
-        yield locks
-
-
-def check_kept(locks, stored):
-    for name, holders in stored.items():
-        found = locks.show(name, fresh=True).holders
-        assert sorted((each.program, each.mode.name, each.fence) for each in found if each.kept) == holders
-        assert locks.try_lock(name) is None
 
 
 def test_the_table_of_a_managed_cluster_has_its_kept_locks_values_and_recipes(managed, stored):

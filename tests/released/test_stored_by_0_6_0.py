@@ -8,8 +8,8 @@ import pytest
 import dlm
 import vsync
 from tests.released.cluster import LIMIT_S, SEVENTH
+from tests.released.saved_tables import ENTRIES, check_kept, continued
 from tests.released.stored_hosts import StoredHosts
-from tests.released.test_saved_state import ENTRIES, check_kept, continued
 from tests.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]  # the timers are stored

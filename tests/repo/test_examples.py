@@ -1,6 +1,5 @@
 """The examples of the manual run as they are printed, each by itself, beside ``vsync demo --keep``."""
 
-import contextlib
 import inspect
 import json
 import os
@@ -11,16 +10,14 @@ import subprocess
 import sys
 import textwrap
 import time
-from pathlib import Path
 
 import pytest
 
 from docs.tools import api
+from tests.repo.examples import check_docstring_example, check_example, kept_demo, running
 from tests.repo.pages import MANUAL, PROGRAMS, ROOT, blocks
 from tests.waiting import until
 
-BIN = Path(sys.executable).parent
-ENDLESS = "runs until Ctrl-C"
 DAY_S = 86_400
 #: By page and number: the program, and its output if that is shown. Files and tests have tests of their own.
 EXAMPLES = {
@@ -29,32 +26,6 @@ EXAMPLES = {
     for number, (program, output) in enumerate(blocks(page, "python"), 1)
     if not program.startswith("#!") and page.name != "pytest.md"
 }
-
-
-@contextlib.contextmanager
-def running(*command, env, cwd=None):
-    """Yield a process. ``line`` returns its next line."""
-    options = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "bufsize": 0}
-    with subprocess.Popen(command, env=env, cwd=cwd, **options) as process:
-
-        def line():
-            assert select.select([process.stdout], [], [], 90)[0]
-            return process.stdout.readline().decode() or process.stderr.read().decode()
-
-        process.line = line
-        try:
-            yield process
-        finally:
-            process.terminate()
-
-
-@contextlib.contextmanager
-def kept_demo():
-    """Yield the nodes, and the environment of another terminal."""
-    env = os.environ | {"PATH": f"{BIN}:{os.environ['PATH']}", "PYTHONUNBUFFERED": "1"}
-    with running("vsync", "demo", "--keep", "--json", env=env) as demo:
-        said = json.loads(demo.line())
-        yield {node["name"]: node for node in said["nodes"]}, env | {"VSYNC_URL": said["VSYNC_URL"]}
 
 
 @pytest.fixture(scope="module")
@@ -81,17 +52,7 @@ def test_examples_look_like_programs():
 @pytest.mark.timing
 @pytest.mark.parametrize("name", EXAMPLES)
 def test_an_example_runs(name, env, tmp_path):
-    program, output = EXAMPLES[name]
-    with python(name, env, tmp_path) as process:
-        if ENDLESS in program:
-            assert re.search(r"\d{15}$", process.line())
-            process.send_signal(signal.SIGINT)
-            assert process.wait(90) == -signal.SIGINT
-        else:
-            printed, errors = process.communicate(timeout=90)
-            assert (process.returncode, errors) == (0, b"")
-            assert not re.search(rb"not free|stopped|interrupted|another host", printed)
-            assert output is None or printed.decode() == output
+    check_example(*EXAMPLES[name], env, tmp_path)
 
 
 @pytest.mark.live
@@ -190,9 +151,7 @@ def test_the_most_used_calls_have_examples():
 @pytest.mark.timing
 @pytest.mark.parametrize("program", DOCSTRING_EXAMPLES, ids=DOCSTRING_EXAMPLES.get)
 def test_the_example_of_a_docstring_runs(program, env, tmp_path):
-    with running(sys.executable, "-c", program, env=env, cwd=tmp_path) as process:
-        _, errors = process.communicate(timeout=90)
-        assert (process.returncode, errors) == (0, b"")
+    check_docstring_example(program, env, tmp_path)
 
 
 @pytest.mark.live

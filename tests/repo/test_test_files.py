@@ -7,7 +7,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 MIRRORS = ("dlm", "vsync")  #: these directories of tests have the layout of their packages
-BY_EVENT = ("/scenarios", "/dlm/session/restarts", "/dlm/session/remote")  #: files are named after what happens
+#: In these directories, files are named after what happens.
+BY_EVENT = ("/scenarios", "/dlm/session/restarts", "/dlm/session/remote", "/dlm/client/idioms")
 
 
 def names_its_module(path: Path) -> bool:

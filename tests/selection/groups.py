@@ -7,7 +7,7 @@ GROUPS = {
     "simulators": "simulators/ vsync/testing/ repo/test_known_seeds.py",
     "clients": "dlm/ vsync/ manual/",
     "storms": "live/",
-    "benchmarks": "live/test_benches.py live/test_scale.py benchmarks/ peers/",
+    "benchmarks": "live/test_benches.py live/test_bench_commands.py live/test_scale.py benchmarks/ peers/",
     "managed": "managed/",
     "hosts": "machines/",
     "releases": "released/ trial/",

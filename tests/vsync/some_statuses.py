@@ -15,11 +15,12 @@ def cluster(votes=(1, 1, 1), absent="", primary=True, cause=None, seen=None, pol
         for node, each in enumerate(votes, 1)
     ]
     members, away = ([row["id"] for row in nodes if row["member"] is is_member] for is_member in (True, False))
+    problem = None if primary else {"code": "no_quorum", "cause": "some votes", "hint": ""}
     status = {
         "node": {"id": 1, "name": "a"},
         "view": {"primary": primary},
         "since_us": 60 * S,
-        "quorum": {"why": "some votes", "policy": policy, "auto_tie_breaker": tie_breaker},
+        "quorum": {"why": "some votes", "policy": policy, "auto_tie_breaker": tie_breaker, "problem": problem},
         "nodes": nodes,
         "ring": {"refused": []},
         "transport": {"name": "zmq", "links": []},

@@ -109,12 +109,12 @@ def test_groups_and_other_services_may_use_any_key(status):
 def test_a_remote_holder_is_not_called_process_0(status, pid, expected):
     holder = {"node": 2, "pid": pid, "program": "web", "how": "holds"}
     wait = {"space": "default", "name": "x", "waited_us": 50 * S, "by": [holder]}
-    status["services"]["dlm"]["longest_wait"] = wait
+    status["services"]["dlm"]["longest_blocked"] = wait
     assert longest_wait(status).cause.endswith(f"held by {expected}")
 
 
 def test_a_long_wait_is_a_warning_only_above_a_limit(status):
-    status["services"]["dlm"]["longest_wait"] = {"space": "web", "waited_us": 50 * S}
+    status["services"]["dlm"]["longest_blocked"] = {"space": "web", "waited_us": 50 * S}
     assert [longest_wait(status, limit).level for limit in (None, 60 * S, 40 * S)] == [0, 0, 1]
 
 
@@ -133,7 +133,8 @@ def test_a_cluster_that_waits_for_an_interrupted_join_is_told_how_to_finish_it(c
 def make_sick(status, node, absent, cause, seconds=7, symptom="slow"):
     status["ring"]["sick_nodes"] = [{"node": node, "symptom": symptom, "failures": 2, "probation_us": seconds * S}]
     status["services"]["dlm"]["keep_ms"] = 10000
-    status["view"]["primary"] = len(absent) == 1
+    if len(absent) != 1:
+        status["view"]["primary"], status["quorum"] = False, cluster(primary=False)["quorum"]
     status["absent"] = [{"id": each, "name": NODES[each], "cause": cause, "text": cause} for each in absent]
     for each in absent:
         status["nodes"][each - 1]["member"] = False

@@ -20,14 +20,6 @@ UNIT_MS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 _T = TypeVar("_T")
 
 
-def bare(text: str) -> str:
-    """Return a value without the white space, quotes and byte order mark that ``.env`` files leave around it.
-
-    The keys of join secrets depend on exactly these characters.
-    """
-    return text.strip(" \t\r\n\v\f\u00a0\ufeff\"'")
-
-
 def whole(low: int, high: int, what: str = "a whole number") -> Callable[[str], int]:
     """Return the type of an option for a whole number."""
 

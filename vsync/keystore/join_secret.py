@@ -13,7 +13,6 @@ from typing import Any, NamedTuple
 
 from vsync.errors import ConfigError
 from vsync.helpers.files import as_text, read_file
-from vsync.helpers.option_types import bare
 from vsync.transport.cluster_key import KEY_BYTES, ClusterKey
 
 VARIABLE = "VSYNC_SECRET"
@@ -66,8 +65,8 @@ def parse_secret(text: str, source: str) -> JoinSecret:
     """
     text = text.removeprefix("\ufeff")
     meant = _COMMENT.sub("", "\n".join(line.strip() for line in text.splitlines())).strip()
-    values = {bare(block or line) for block, line in _ASSIGNMENT.findall(meant)}
-    meant = bare(min(values) if len(values) == 1 else meant)
+    values = {_bare(block or line) for block, line in _ASSIGNMENT.findall(meant)}
+    meant = _bare(min(values) if len(values) == 1 else meant)
     if text.strip() and not meant and not values:
         flaw = "is only a comment"
     else:
@@ -136,3 +135,11 @@ def read_secret(file: str | os.PathLike[str] | None, option: str) -> JoinSecret:
     except OSError as e:  # the file exists, so its path is not the secret
         raise ConfigError(f"{os.fspath(file)}, the file of {option}, cannot be read: {e.strerror}") from None
     return parse_secret(text, f"the file of {option}")
+
+
+def _bare(text: str) -> str:
+    """Return a value without the white space, quotes and byte order mark that ``.env`` files leave around it.
+
+    The keys of join secrets depend on exactly these characters.
+    """
+    return text.strip(" \t\r\n\v\f\u00a0\ufeff\"'")

@@ -15,7 +15,7 @@ from dlm.session.connection import USUAL_PATIENCE
 from dlm.types.names import name_bytes, name_text
 from dlm.types.periods import Periods
 from vsync.errors import NotConnected
-from vsync.helpers.option_types import bare, duration, whole
+from vsync.helpers.option_types import duration, whole
 from vsync.helpers.text import one_line
 from vsync.helpers.url import parse as parse_url
 from vsync.ipc.socket_channel import url_of
@@ -291,7 +291,7 @@ def command_line() -> argparse.ArgumentParser:
 
 def _time_or_forever(text: str) -> float:
     try:
-        return math.inf if bare(text) == "forever" else duration()(text)
+        return math.inf if text.strip() == "forever" else duration()(text)
     except argparse.ArgumentTypeError as error:
         raise argparse.ArgumentTypeError(f"{error}, or write forever") from None
 

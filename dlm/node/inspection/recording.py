@@ -17,7 +17,6 @@ from functools import partial
 from typing import Any
 
 from dlm.node.locks.handles import Sessions
-from dlm.replication.present_rules import RULES_ASIDE
 from dlm.replication.recording import message_row, word_row
 from dlm.replication.replica import Replica
 from dlm.replication.surviving_state import HeldMessage, summaries_of
@@ -168,8 +167,8 @@ class Recorders:
         if not self.open:
             return
         lives = [
-            (node, tuple(summary.admitted), summary.split, RULES_ASIDE in entry.announcements)
-            for node, (entry, summary) in summaries_of(view).items()
+            (node, tuple(summary.admitted), summary.split, True)  # it applies today's rules
+            for node, (_, summary) in summaries_of(view).items()
         ]
         members = [tuple(member) for member in view.members]
         before, behind = ([message_row(*held) for held in each] for each in (prefix, rest))

@@ -68,7 +68,7 @@ class Pending:
     again: bool = False  #: it may be made twice
     fails: bool = False  #: an error is better than to wait for quorum
     sent: bool = False
-    view: RingId | None = None  #: it counts only in this view (``dlm.replication.present_rules``)
+    view: RingId | None = None  #: it counts only in this view
     until: int = 0  #: a change of options is repeated until then while tickets are in its way
 
 

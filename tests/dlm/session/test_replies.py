@@ -64,6 +64,6 @@ def test_a_full_semaphore_names_the_holder_of_one_permit(three, name, node, time
     assert holder.fence == permit.fence
 
 
-def test_an_older_daemon_names_nobody():
+def test_a_refusal_may_name_no_holder():
     error = replies.refusal(RequestFailed("timeout", "not granted in time"), b"x", 1)
     assert (str(error), error.holders) == ("lock 'x' was not granted within 1 s", ())

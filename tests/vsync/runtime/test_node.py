@@ -125,49 +125,6 @@ def test_a_full_queue_is_the_callers_matter(verb: str, code: str) -> None:
         assert caught.value.code == code
 
 
-class Earlier:
-    """A service with the methods of an earlier release: it inherits nothing, and knows of no others."""
-
-    name = "earlier"
-    tag = 98
-
-    def __init__(self) -> None:
-        self.views = 0
-
-    def attach(self, host: Any, now: int) -> None:
-        self.host = host
-
-    def announce(self, attempts: Any = ()) -> bytes:
-        return b"here"
-
-    def deliver(self, *message: Any) -> None:
-        pass
-
-    def view(self, view: Any, now: int) -> None:
-        self.views += 1
-
-    def request(self, session: int, rid: int, verb: str, args: Mapping[str, Any], now: int) -> None:
-        self.host.reply(session, rid, {"views": self.views})
-
-    def status(self) -> dict[str, Any]:
-        return {"views": self.views}
-
-    def nothing(self, *args: Any) -> None:
-        pass
-
-    open = close = token = fire = next_deadline = leaving = nothing
-
-    def may_leave(self) -> bool:
-        return True
-
-
-def test_a_service_of_an_earlier_release_runs() -> None:
-    with vsync.Node(config=alone(), transport=MemoryHub().transport(1), services=[Earlier()]) as node:  # type: ignore[list-item]
-        next(view for view in node.views() if not view.transitional)
-        assert node.channel().call("earlier", "any", {}, 20)["views"] > 0
-        assert node.status()["services"]["earlier"]["views"] > 0
-
-
 def test_deadlines_are_kept(running: Running) -> None:
     wanted = boot_us() + 20_000
 

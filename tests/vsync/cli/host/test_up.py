@@ -62,7 +62,7 @@ def test_options_come_from_variables_as_env_files_deliver_them(up, folder):
     assert Wishes.read(folder / "state").leave_on_stop
 
 
-def test_a_command_line_of_release_0_4_0_means_the_same_beside_the_variables_of_its_script(up, folder):
+def test_a_command_line_with_seeds_means_the_same_beside_the_variables_of_its_script(up, folder):
     """Such a script may omit ``--expect`` on purpose, so that the host founds no second cluster."""
     variables = {"EXPECT": "3", "NAME": "/app/vsync", "ADDRESS": "vsync://lb", "LEAVE_ON_STOP": "1", "VOTERS": "3"}
     done = up("--seeds", "b", **{f"VSYNC_{name}": value for name, value in variables.items()})

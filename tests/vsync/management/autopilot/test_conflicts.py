@@ -83,17 +83,6 @@ def test_any_other_verdict_stops_nothing_and_is_a_conflict_when_it_is_repeated(c
     assert not seeker.conflicts
 
 
-@pytest.mark.parametrize("verdict", [Verdict.REMOVED, Verdict.MAY_ENTER])
-def test_a_seed_of_0_4_0_never_stops_a_node_with_a_quorum(verdict):
-    seeker = node_1()
-    assert isinstance(seeker.review(OWN, says(verdict, None), {}, True), Run)
-    assert seeker.suspected == {SEED: "other_list"}
-
-
-def test_a_seed_of_0_4_0_still_admits_a_retired_node():
-    assert node_1().review(OWN, says(Verdict.MAY_ENTER, None), {}, False) == Stop(False)
-
-
 def test_the_own_view_shows_that_the_stored_list_is_not_the_newest():
     own_view = {OWN.addresses[0]: replace(says(Verdict.LISTED, nodes(7, {1: 0, 2: 0}))[SEED], who=Identity(1, 0))}
     assert isinstance(node_1().review(OWN, REMOVAL, own_view, True), Run)

@@ -47,15 +47,13 @@ def test_a_greeting_survives_the_wire(greeting):
     assert decode(sent(encode(greeting))) == greeting
 
 
-def test_the_rows_are_those_of_0_4_0_and_suffice():
+def test_the_rows_are_those_that_the_last_release_reads():
     running, newcomer = ("terms", b"cluster", (2, 7), "removed"), ("terms", FOUNDER, (), None)
     assert sent(encode(Running(*running[:3], Verdict.REMOVED, NODES)))["running"] == running
     assert sent(encode(Newcomer(*newcomer, ("[fd00::1]:7410",))))["newcomer"] == newcomer
-    assert decode(sent({"running": running})).node_list is None
-    assert decode(sent({"newcomer": newcomer})).aliases == ()
-    assert decode(sent({"newcomer": newcomer})).no_vote is None
 
 
+OPTIONS = {"list": None, "aliases": (), "voters": 0, "no_vote": False}  #: valid, so that each case has one fault
 BAD = {
     "empty": {},
     "an unknown kind": {"stranger": True},
@@ -73,7 +71,7 @@ BAD = {
 @pytest.mark.parametrize("case", BAD)
 def test_a_bad_greeting_is_rejected(case):
     with pytest.raises(ValueError):
-        decode(sent(BAD[case]))
+        decode(sent(OPTIONS | BAD[case]))
 
 
 def test_each_founder_gets_its_own_node_and_the_same_key_store():

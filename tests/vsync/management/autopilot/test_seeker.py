@@ -52,6 +52,8 @@ class Host:
         """Return the first step that is not a write of the pledge, after the answer of a member."""
         cluster = self.seeker.stored.store.cluster if self.seeker.stored else b"cluster"
         answer = replace(Running("terms", cluster, Identity(9, 0), verdict), **other)
+        if verdict is Verdict.MAY_ENTER and (stored := self.seeker.stored):  # a node believes only a newer list
+            answer = replace(answer, node_list=replace(stored.node_list, version=stored.node_list.version + 1))
         while isinstance(step := self.step(answers={MEMBER: answer}), Store):
             pass
         return step
@@ -138,7 +140,7 @@ def test_a_proposal_is_withdrawn_if_a_founder_has_got_no_vote_since(number):
     assert hosts[0].seeker.stored.node_list.votes[number] == 0
 
 
-def test_a_host_with_no_vote_asks_with_a_verb_that_release_0_5_0_refuses():
+def test_a_host_with_no_vote_asks_with_a_verb_of_its_own():
     (host,) = with_no_vote(1, 1)
     assert host.hears(Verdict.MAY_ENTER).verb == "enter_without_vote"
 

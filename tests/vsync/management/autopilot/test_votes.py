@@ -319,6 +319,3 @@ def test_a_node_whose_vote_an_operator_has_taken_gets_none_until_the_operator_gi
     cluster.settle()
     set_votes(cluster, 4, 1)
     assert voters_after(cluster) == [1, 3, 4]
-
-
-# ---------------------------------------------------------------- older hosts

@@ -1,0 +1,31 @@
+"""Checks of the lock tables and replicas that releases have saved."""
+
+from contextlib import contextmanager
+
+import dlm
+import vsync
+from tests.released.cluster import LIMIT_S
+from tests.waiting import until
+
+ENTRIES = {"text": "größe", b"\x00\xff": b"\xfe", 7: [1, 2.5, None, True, {"k": "v"}], "last": "q"}
+
+
+@contextmanager
+def continued(url, records):
+    """Yield a client, after checking that the saved table has continued with these records of periodic jobs."""
+    with vsync.connect(url) as client:
+        origin = until(lambda: client.status()["services"]["dlm"]["table_origin"], "a lock table")
+    assert origin["code"] == "saved", origin
+    with dlm.connect(url) as locks:
+        locks.acquire("sample/new", timeout=LIMIT_S).release(wait=True)
+        for name, record in records.items():
+            info = locks.show(name, fresh=True)
+            assert (info.value, [each.pinned for each in info.holders]) == (record.encode(), [True])
+        yield locks
+
+
+def check_kept(locks, stored):
+    for name, holders in stored.items():
+        found = locks.show(name, fresh=True).holders
+        assert sorted((each.program, each.mode.name, each.fence) for each in found if each.kept) == holders
+        assert locks.try_lock(name) is None
