@@ -2,9 +2,7 @@
 
 It is calm at first. Each line of its input begins or finishes a burst, and it exits when its input is closed.
 
-With the current library, calls arrive whether or not earlier ones have returned, and the excess times out. The
-last release's library gets the other kind of overload: its calls have no timeout, and their number is limited, but
-to more than a node queues for one user.
+Calls arrive whether or not earlier ones have returned, and the excess times out.
 """
 
 import asyncio
@@ -23,20 +21,18 @@ from tests.trial.records import GREEDY, Recorder
 TIMEOUT_S = 1
 TICK_S = 0.05
 BURST_CALLS = 200  #: per tick
-OLD_CALLERS = 500
 TALLY_S = 1
 #: For each library. Its processes share them, so that requests pass through the ring. A new name for each call
 #: would exceed the 14,000 names that the default keep time allows in a restart (see docs/restarts.md).
 NAMES = 2500
 CONTESTED_NAMES = 3  #: only their grants are recorded, because the verdict could not keep up with all grants
-CONTESTED_SHARE = 0.01  #: of the calls with the current library
+CONTESTED_SHARE = 0.01  #: of the calls
 HOLD_S = 0.02
 
 
 class Greedy:
     def __init__(self, record, locks, is_old):
         self._record, self._locks, self._is_old = record, locks, is_old
-        self._running = set()
         self._tally = Counter()
         self._is_bursting = self._must_exit = False
 
@@ -45,17 +41,12 @@ class Greedy:
         tallied = time.monotonic()
         async with asyncio.TaskGroup() as calls:
             while not self._must_exit:
-                for _ in range(self._calls_due()):
-                    self._running.add(call := calls.create_task(self._call()))
-                    call.add_done_callback(self._running.remove)
+                for _ in range(BURST_CALLS if self._is_bursting else 1):
+                    calls.create_task(self._call())
                 await asyncio.sleep(TICK_S)
                 if time.monotonic() >= tallied + TALLY_S:
                     self._record(GREEDY, "tally", grants=self._tally["grants"], timeouts=self._tally["timeouts"])
                     self._tally, tallied = Counter(), time.monotonic()
-
-    def _calls_due(self):
-        due = BURST_CALLS if self._is_bursting else 1
-        return min(due, OLD_CALLERS - len(self._running)) if self._is_old else due
 
     def _read_command(self):
         if os.read(0, 1):
@@ -65,11 +56,11 @@ class Greedy:
             asyncio.get_running_loop().remove_reader(0)
 
     async def _call(self):
-        is_contested = not self._is_old and random.random() < CONTESTED_SHARE
+        is_contested = random.random() < CONTESTED_SHARE
         number = random.randrange(CONTESTED_NAMES) if is_contested else random.randrange(CONTESTED_NAMES, NAMES)
         name = f"{GREEDY}-{'old' if self._is_old else 'new'}-{number}"
         try:
-            async with self._locks.lock(name, timeout=None if self._is_old else TIMEOUT_S) as held:
+            async with self._locks.lock(name, timeout=TIMEOUT_S) as held:
                 self._tally["grants"] += 1
                 if is_contested:
                     self._record_validity(name, held)
