@@ -4,11 +4,10 @@ The long tests start thousands of these programs, and imports are most of their 
 ``subprocess.Popen``, so tests and rigs need not know. The fork becomes a real child of the caller, with its own
 streams, environment and command line. A call that needs anything else starts a new interpreter as usual.
 
-This file is also the server's program. It imports no other test code, because it serves old releases too.
+This file is also the server's program. It imports no other test code, because it serves the last release too.
 """
 
 import atexit
-import contextlib
 import ctypes
 import functools
 import gc
@@ -185,9 +184,8 @@ def preload():
     importlib.metadata.entry_points(group="vsync.services")
     names = ["vsync.daemon", "dlm.plugin", "rich.console", "rich.table", "encodings.idna"]
     for package in PRELOADED_PACKAGES:
-        with contextlib.suppress(ImportError, AttributeError):  # old releases lack some
-            path = importlib.import_module(package).__path__
-            names += [module.name for module in pkgutil.walk_packages(path, f"{package}.")]
+        path = importlib.import_module(package).__path__
+        names += [module.name for module in pkgutil.walk_packages(path, f"{package}.")]
     for name in names:
         importlib.import_module(name)
     gc.freeze()  # a collection in a fork would copy all shared pages

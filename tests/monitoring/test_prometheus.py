@@ -61,7 +61,7 @@ def test_a_healthy_cluster_has_no_alert(prometheus):
 
 
 def test_every_metric_has_a_value_and_a_conventional_name(scene, prometheus):
-    """A field of the status that is renamed would else pass for one that an old daemon lacks."""
+    """A field of the status that is renamed would otherwise only make its metric vanish."""
     becomes(lambda: [metric.name for metric in (*NODE, *LOCKS) if not prometheus.query(metric.name)], [])
     promtool("check", "metrics", text=get(scene.ports["a"], "/metrics")[1])
 

@@ -1,4 +1,4 @@
-"""What members say of their leases, and what earlier releases make of it."""
+"""What members say of their leases, and what the others make of it."""
 
 from __future__ import annotations
 

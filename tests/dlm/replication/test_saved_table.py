@@ -3,7 +3,7 @@
 import pytest
 
 from dlm.replication.saved_table import SavedTable, table_pieces
-from dlm.table.snapshot import Damage, decode, digest
+from dlm.table.snapshot import Damage, digest
 from dlm.table.table import Table
 from tests.dlm.keeping import KeepStage
 from tests.mutation import fails_with, reverted
@@ -36,7 +36,7 @@ def test_a_table_that_does_not_match_its_header_is_not_loaded(fault):
         loaded(next(table_pieces(table, 0)), snapshot)
 
 
-def test_a_goodbye_changes_neither_the_table_nor_what_the_previous_release_reads():
+def test_a_goodbye_changes_neither_the_table_nor_its_summary():
     stage = KeepStage(nodes=1)
     stage.holder(remote=False)
     table = stage.locks.lockers[1].table
@@ -45,5 +45,3 @@ def test_a_goodbye_changes_neither_the_table_nor_what_the_previous_release_reads
     assert (saved.has_goodbye, plain.has_goodbye) == (True, False)
     assert saved.summary == plain.summary
     assert digest(loaded(header, *pieces)) == digest(table)
-    decode(former := Table(1), b"".join(pieces), 0)  # 0.4.0 takes all that follows the header for the snapshot
-    assert digest(former) == digest(table)

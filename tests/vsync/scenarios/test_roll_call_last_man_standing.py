@@ -53,11 +53,3 @@ def test_a_node_on_probation_does_not_replace_a_member():
     assert (primary(cluster), cluster[1].view.nodes) == ([], (1, 3))
     cluster[2].start()
     until_primary(cluster, [1, 2, 3], 2)
-
-
-SICKNESSES = {
-    "silent": lambda cluster, node: cluster[node].pause(),
-    "lossy": lambda cluster, node: cluster.network.lose(node, 0.9),
-    "cut off": isolate,
-    "deaf": lambda cluster, node: [cluster.network.cut(other.id, node) for other in cluster],
-}

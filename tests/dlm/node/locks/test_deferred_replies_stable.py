@@ -11,8 +11,6 @@ from dlm.modes import EX, NL, PR
 from tests.dlm.bus import LEASE, MS, Bus
 from tests.dlm.told import Told, done, stable
 
-WITHIN = 50 * MS
-
 
 def shared(bus: Bus, name: bytes = b"R") -> None:
     """Nodes 2 and 3 have NL locks on the name, so it stays shared, and so does its value block."""
