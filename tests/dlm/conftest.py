@@ -1,4 +1,4 @@
-"""Fixtures for the tests of the clients: a scripted channel, and three nodes in this process."""
+"""Fixtures for the tests of the clients: a scripted channel, and one or three nodes in this process."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ from typing import Any
 import pytest
 
 import dlm
+import vsync
+from tests.dlm.client.embedded import single_node
 from tests.dlm.client.fakes import FakeChannel, InThread
 from tests.dlm.client.three import Three
 from tests.waiting import until
@@ -128,3 +130,21 @@ def nothing_left() -> Callable[[dlm.Client, str], None]:
         until(lambda: not rows(), "the end of all locks")
 
     return check
+
+
+@pytest.fixture(scope="module")
+def node() -> Iterator[vsync.Node]:
+    with single_node() as running:
+        yield running
+
+
+@pytest.fixture
+def one(node: vsync.Node) -> Iterator[dlm.Client]:
+    with dlm.Client(node) as client:
+        yield client
+
+
+@pytest.fixture
+def two(node: vsync.Node) -> Iterator[dlm.Client]:
+    with dlm.Client(node) as client:
+        yield client

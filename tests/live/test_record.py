@@ -10,18 +10,15 @@ import sys
 import threading
 from collections.abc import Iterator
 from functools import partial
-from importlib.metadata import entry_points
 from pathlib import Path
 
 import pytest
 
 import dlm
+from tests.dlm.client.live_settings import INSTALLED, LONG_S
 from tests.live.helpers import start
 from tests.timers import LiveCluster
 from tests.waiting import until
-
-INSTALLED = any(point.value == "dlm.plugin:service" for point in entry_points(group="vsync.services"))
-LONG_S = 30.0
 
 pytestmark = [
     pytest.mark.live,

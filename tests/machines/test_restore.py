@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.machines.rig import MARKS, Rig
+from tests.machines.rig import MARKS
 
 pytestmark = [pytest.mark.long, pytest.mark.timing, *MARKS]
 RESTORE = "vsync restore ../saved --yes --dir DIR"
@@ -23,12 +23,6 @@ def paused(*args, **more):
 Daemon.start = paused
 run(sys.argv[2:])
 """
-
-
-@pytest.fixture
-def rig():
-    with Rig(forks=True) as rig:
-        yield rig
 
 
 def back_up_and_lose(machines, keep_config=False):

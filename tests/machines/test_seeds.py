@@ -2,18 +2,12 @@
 
 import pytest
 
-from tests.machines.rig import MARKS, Rig, at_once, eventually
+from tests.machines.rig import MARKS, at_once, eventually
 from vsync.keystore.folder import Folder
 
 pytestmark = [pytest.mark.long, pytest.mark.timing, *MARKS]
 
 NAME = "vsync.internal"
-
-
-@pytest.fixture
-def rig():
-    with Rig(forks=True) as rig:
-        yield rig
 
 
 def stored(machine):

@@ -8,7 +8,7 @@ import tarfile
 import pytest
 
 from tests.machines import advice
-from tests.machines.rig import MARKS, Rig, eventually
+from tests.machines.rig import MARKS, eventually
 from vsync.keystore.folder import Folder
 from vsync.keystore.join_secret import read_secret
 from vsync.management.certificates import seeker_secret
@@ -24,12 +24,6 @@ os.write(1, b"ready")
 while True:
     os.write(1, frames.recv(1 << 17))
 """
-
-
-@pytest.fixture
-def rig():
-    with Rig(forks=True) as rig:
-        yield rig
 
 
 def stored(machine):

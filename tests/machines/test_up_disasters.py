@@ -3,16 +3,10 @@
 import pytest
 
 from tests.machines import advice
-from tests.machines.rig import MARKS, Rig, at_once, eventually
+from tests.machines.rig import MARKS, at_once, eventually
 from tests.waiting import until
 
 pytestmark = [pytest.mark.long, pytest.mark.timing, *MARKS]
-
-
-@pytest.fixture
-def rig():
-    with Rig(forks=True) as rig:
-        yield rig
 
 
 def lose_disks(machines, line, keep_config=False):

@@ -1,7 +1,8 @@
 import pytest
 
 from tests.timers import LiveCluster
-from tests.web.scene import ODD, Programs
+from tests.web.browser import chromium
+from tests.web.scene import ODD, Programs, web
 
 
 @pytest.fixture(scope="module")
@@ -17,3 +18,15 @@ def cluster():
             programs.start(b, f"{name} 1", [name], space=space)
             programs.start(a, f"{name} 2", wants=name, space=space)
         yield cluster
+
+
+@pytest.fixture(scope="module")
+def browser():
+    with chromium() as browser:
+        yield browser
+
+
+@pytest.fixture(scope="module")
+def address(cluster):
+    with web(cluster["a"].url) as address:
+        yield address

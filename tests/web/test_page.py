@@ -8,23 +8,11 @@ import itertools
 import pytest
 
 from tests.timers import LiveCluster
-from tests.web.browser import ENTER, ESCAPE, MISSING, TAB, chromium
+from tests.web.browser import ENTER, ESCAPE, MISSING, TAB
 from tests.web.scene import ODD_SHOWN, web
 from vsync.testing.local_cluster import free_ports
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.skipif(bool(MISSING), reason=f"needs {MISSING}")]
-
-
-@pytest.fixture(scope="module")
-def browser():
-    with chromium() as browser:
-        yield browser
-
-
-@pytest.fixture(scope="module")
-def address(cluster):
-    with web(cluster["a"].url) as address:
-        yield address
 
 
 @pytest.fixture

@@ -5,22 +5,10 @@ from __future__ import annotations
 import pytest
 
 from dlm.testing.clusters import MemoryCluster
-from tests.web.browser import MISSING, chromium
+from tests.web.browser import MISSING
 from tests.web.scene import ODD_SHOWN, Programs, web
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.skipif(bool(MISSING), reason=f"needs {MISSING}")]
-
-
-@pytest.fixture(scope="module")
-def browser():
-    with chromium() as browser:
-        yield browser
-
-
-@pytest.fixture(scope="module")
-def address(cluster):
-    with web(cluster["a"].url) as address:
-        yield address
 
 
 def go(browser, address, path):

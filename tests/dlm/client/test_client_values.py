@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator
 
 import pytest
 
 import dlm
-import vsync
 from dlm import Flag, Mode
-from tests.dlm.client.embedded import single_node
 
 #: Rows: from, columns: to. R resource -> caller, W caller -> resource.
 DIRECTIONS = {
@@ -22,24 +19,6 @@ DIRECTIONS = {
     "EX": "WWWWWW",
 }
 CELLS = [(Mode[old], new, row[new]) for old, row in DIRECTIONS.items() for new in Mode]
-
-
-@pytest.fixture(scope="module")
-def node() -> Iterator[vsync.Node]:
-    with single_node() as running:
-        yield running
-
-
-@pytest.fixture
-def one(node: vsync.Node) -> Iterator[dlm.Client]:
-    with dlm.Client(node) as client:
-        yield client
-
-
-@pytest.fixture
-def two(node: vsync.Node) -> Iterator[dlm.Client]:
-    with dlm.Client(node) as client:
-        yield client
 
 
 _serial = itertools.count()

@@ -13,7 +13,6 @@ import dlm
 import vsync
 from dlm import Flag, Lksb, Lockspace, Mode, Status
 from tests.dlm.client.apart import Apart
-from tests.dlm.client.embedded import single_node
 
 WAIT_S = 20
 OK, EUNLOCK, ECANCEL = Status.OK, Status.EUNLOCK, Status.ECANCEL
@@ -44,12 +43,6 @@ class Log:
         with self._more:
             self._more.wait_for(lambda: len(self.seen) >= len(expected), timeout=WAIT_S)
             assert self.seen == list(expected)
-
-
-@pytest.fixture(scope="module")
-def node() -> Iterator[vsync.Node]:
-    with single_node() as running:
-        yield running
 
 
 @pytest.fixture

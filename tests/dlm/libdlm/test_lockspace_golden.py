@@ -6,7 +6,6 @@ import itertools
 import re
 import select
 import time
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -15,7 +14,6 @@ import dlm
 import vsync
 from dlm import Flag, Lksb, Lockspace, Mode, Outcome, Status
 from tests.dlm.client.apart import Apart
-from tests.dlm.client.embedded import single_node
 from tests.dlm.golden import GOLDEN, STEP, steps
 
 WAIT_S = 20
@@ -26,12 +24,6 @@ WORDS = {
     Status.EDEADLK: "deadlock",
 }
 _serial = itertools.count()
-
-
-@pytest.fixture(scope="module")
-def node() -> Iterator[vsync.Node]:
-    with single_node() as running:
-        yield running
 
 
 class Stage:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -12,27 +12,7 @@ import pytest
 import dlm
 import vsync
 from dlm import Mode
-from tests.dlm.client.embedded import single_node
 from tests.dlm.client.fakes import FakeChannel, InThread
-
-
-@pytest.fixture(scope="module")
-def node() -> Iterator[vsync.Node]:
-    with single_node() as running:
-        yield running
-
-
-@pytest.fixture
-def one(node: vsync.Node) -> Iterator[dlm.Client]:
-    with dlm.Client(node) as client:
-        yield client
-
-
-@pytest.fixture
-def two(node: vsync.Node) -> Iterator[dlm.Client]:
-    with dlm.Client(node) as client:
-        yield client
-
 
 _serial = itertools.count()
 

@@ -10,14 +10,9 @@ from dlm.modes import EX
 from dlm.node.failures.node_fencing import STARTUP_US
 from tests.dlm.fenced_bus import GRACE_PERIOD, anew
 from tests.dlm.fencing import SECOND, FencedBus, refused
+from tests.dlm.space_requests import done
 from tests.lab.locks.swarm.mutants import MUTANTS
 from tests.mutation import fails_with, named
-
-
-def done(bus: FencedBus, node: int, verb: str, /, **args: Any) -> Any:
-    rid = bus.call(node, verb, **args)
-    bus.run()
-    return bus.result(rid)
 
 
 @fails_with(named(MUTANTS, "a command that turns fencing on leaves absent nodes alone"))

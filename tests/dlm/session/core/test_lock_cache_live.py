@@ -10,16 +10,14 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from importlib.metadata import entry_points
 
 import pytest
 
 import dlm
 from dlm import Mode
+from tests.dlm.client.live_settings import INSTALLED, LONG_S
 from tests.timers import LiveCluster
 
-INSTALLED = any(point.value == "dlm.plugin:service" for point in entry_points(group="vsync.services"))
-LONG_S = 30.0
 #: Uses a lock until it is cached, and waits for the end of its input.
 KEEPER = """
 import dlm, sys
