@@ -20,7 +20,7 @@ from vsync.testing.violation import Violation
 
 SHORT = scaled(0.2).lease
 LONG = 5 * SHORT
-SHORT_S, LONG_S = SHORT / 1e6, LONG / 1e6
+LONG_S = LONG / 1e6
 
 
 @contextmanager

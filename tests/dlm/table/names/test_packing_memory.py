@@ -19,7 +19,7 @@ WARM, NAMES = 200, 1000
 TOGETHER = 100  #: names of one request
 BIG = 100  #: entries: a dict with more is an index of names or locks ..
 ENTRY = 52  #: .. of which an entry takes so many bytes, with the room it keeps: at 10^5, 10^6 and 10^7 entries
-ALIGNED, HEADER = 16, 16  #: what the allocator rounds to; getsizeof knows of the collector's header
+ALIGNED = 16  #: what the allocator rounds to; getsizeof knows of the collector's header
 PIN = b"pin"  #: all nodes know it: what is locked together with it becomes shared
 
 _NO_DATA = (type, ModuleType, FunctionType, BuiltinFunctionType, CodeType, FakeHost)
