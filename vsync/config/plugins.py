@@ -53,10 +53,12 @@ def load_services(config: ClusterConfig) -> list[Service]:
 
 
 def check_services(services: Sequence[Service]) -> None:
-    """Raise ``ConfigError`` if two services have one name or tag, or a tag is not in 1..255."""
+    """Raise ``ConfigError`` for an object that is no ``Service``, a name or tag used twice, or a bad tag."""
     names: dict[str, Service] = {}
     tags: dict[int, Service] = {}
     for service in services:
+        if not isinstance(service, Service):
+            raise ConfigError(f"the service class {type(service).__name__} must inherit from vsync.service.Service")
         if not 1 <= service.tag <= 255:
             raise ConfigError(f"service {service.name!r} has tag {service.tag}; tags are 1..255")
         other = names.setdefault(service.name, service)

@@ -7,12 +7,13 @@ from typing import Any
 
 import pytest
 
+import vsync.service
 from tests.vsync.support import ALONE
 from vsync.config import plugins
 from vsync.errors import ConfigError
 
 
-class Service:
+class Service(vsync.service.Service):
     def __init__(self, name: str, tag: int) -> None:
         self.name = name
         self.tag = tag
@@ -65,3 +66,8 @@ def test_what_one_says_of_its_section_is_said(monkeypatch: pytest.MonkeyPatch) -
 def test_names_and_tags_are_unique(services: list[tuple[str, int]], says: str) -> None:
     with pytest.raises(ConfigError, match=says):
         plugins.check_services([Service(*s) for s in services])  # type: ignore[misc]
+
+
+def test_a_service_must_inherit_its_defaults() -> None:
+    with pytest.raises(ConfigError, match="object must inherit"):
+        plugins.check_services([object()])

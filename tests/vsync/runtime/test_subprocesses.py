@@ -22,7 +22,7 @@ from tests.waiting import until
 from vsync.core.core import Core
 from vsync.runtime.recordings import Recordings
 from vsync.runtime.subprocesses import OUTPUT_LIMIT, Subprocesses
-from vsync.service import Kill, Spawn
+from vsync.service import Kill, Service, Spawn
 from vsync.types import ClusterConfig
 
 SECOND = 1_000_000
@@ -230,7 +230,7 @@ def test_a_password_does_not_show() -> None:
     assert "hunter2" not in repr(Spawn("dlm", 1, ("fence_x",), b"passwd=hunter2\n", 1))
 
 
-class Runner:
+class Runner(Service):
     """A service that asks for a program and notes its end."""
 
     name, tag = "runner", 77
@@ -246,11 +246,6 @@ class Runner:
         self.host = host
         host.spawn("runner", 3, ["fence_x", "-v"], b"in", 40)
         host.kill("runner", 4)
-
-    def __getattr__(self, name: str) -> Any:
-        if name in ("asides", "lease", "rule_version"):
-            raise AttributeError(name)
-        return {"announce": lambda views: b"", "next_deadline": lambda: None}.get(name, lambda *_: None)
 
 
 def test_the_core_passes_both_ways() -> None:
