@@ -13,6 +13,7 @@ import pytest
 
 import dlm
 import vsync
+import vsync.cli
 from dlm.testing.clusters import ClusterError, DaemonCluster, MemoryCluster
 
 long = pytest.mark.long
@@ -307,3 +308,8 @@ def test_the_restart_of_a_killed_single_node_lets_the_keep_time_pass():
         cluster.advance(3)
         assert cluster.connect().try_lock("job")
         assert not held.valid
+
+
+def test_the_status_command_works_at_a_node_in_memory(memory, capsys):
+    assert vsync.cli.run(["status", "--url", memory.url("a")]) == 0
+    assert "127.0.0.1" in capsys.readouterr().out

@@ -29,13 +29,15 @@ def status(answer: Mapping[str, Any], verbose: bool = False) -> None:
         say(line)
     _complaints(answer)
     say("")
-    render_facts.nodes(answer)
-    if lines := matrix(answer):
-        for line in ("", *lines):
-            say(line)
-    _history(answer["history"], verbose)
-    if verbose:
+    if has_facts := "facts" in answer:  # a node of a ``MemoryCluster`` has none
+        render_facts.nodes(answer)
+        if lines := matrix(answer):
+            for line in ("", *lines):
+                say(line)
+        _history(answer["history"], verbose)
+    if verbose or not has_facts:
         _addresses(answer)
+    if verbose:
         _counters(answer)
 
 

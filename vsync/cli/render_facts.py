@@ -38,7 +38,7 @@ def _cells(row: Row) -> tuple[object, ...]:
 
 def matrix(status: Row) -> list[str]:
     """Return who hears whom, in lines of at most 80 columns; nothing for a single node."""
-    rows: Sequence[Row] = status["facts"]
+    rows: Sequence[Row] = status.get("facts", ())
     if len(rows) < 2:
         return []
     by_id = all(row["id"] < 100 for row in rows)  # larger ids would not fit: the rows are numbered then

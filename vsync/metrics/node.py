@@ -21,7 +21,8 @@ def _own(status: Status) -> NodeFacts:
 
 
 def _info(status: Status) -> dict[tuple[str, ...], int]:
-    return {(status["cluster"], status["node"]["name"], _own(status)["version"]): 1}
+    version = _own(status)["version"] if "facts" in status else "unknown"  # as in a ``MemoryCluster``
+    return {(status["cluster"], status["node"]["name"], version): 1}
 
 
 def _counted(*names: str) -> Callable[[Status], int]:

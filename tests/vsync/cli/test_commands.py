@@ -106,7 +106,7 @@ def test_status_shows_what_is_refused(capsys: pytest.CaptureFixture[str]) -> Non
     why = "node 2 at 127.0.0.1:7002 comes from another cluster of this name"
     render.status({
         "cluster": "prod", "node": {"name": "alpha", "id": 1}, "view": view, "votes": 2, "expected_votes": 3,
-        "since_us": 0, "quorum": {"why": "2 of 3 votes"}, "nodes": [], "facts": [], "history": [], "services": {},
+        "since_us": 0, "quorum": {"why": "2 of 3 votes"}, "nodes": [], "services": {},
         "ring": ring | {"refused": [{"node": 2, "why": why}]},
     })  # fmt: skip
     assert f"Refused node 2: {why}" in capsys.readouterr().out.splitlines()
@@ -116,7 +116,6 @@ def test_status_shows_what_a_service_waits_for(capsys: pytest.CaptureFixture[str
     waiting = [{"text": "waiting for STONITH of node 3 since 41 s", "remedy": "dlm fence-ack c"}]
     render.status({
         "cluster": "prod", "node": {"name": "alpha", "id": 1}, "view": None, "nodes": [],
-        "facts": [], "history": [],
         "services": {"dlm": {"state": "running", "fences": [1], "waiting": waiting}},
         "ring": {"state": "operational", "delivered": 0, "queue": 0, "refused": [], "counters": {}},
     }, verbose=True)  # fmt: skip
