@@ -215,6 +215,12 @@ def test_a_node_that_is_older_than_the_last_release_is_critical(status, version)
     assert found.cause.startswith(f"b runs {version}")
 
 
+def test_no_host_is_blamed_for_a_node_that_is_too_old(status):
+    make_sick(status, 3, [3], "apart")
+    status["facts"][2]["version"] = "0.5.0"
+    assert [each.code for each in findings(status)] == ["version_too_old"]
+
+
 @pytest.mark.parametrize(("reason", "codes"), [(Reason.NODES, []), (Reason.TOKEN_LOST, ["ring_unstable"])])
 def test_views_that_commands_cause_are_no_breaks_even_if_another_node_began_them(status, reason, codes):
     history, config = ViewHistory(), ClusterConfig("c", 1, (Peer(1, "a", ("127.0.0.1:1",)),))

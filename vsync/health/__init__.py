@@ -41,6 +41,8 @@ _OWN_FAULTS = (
     "address_taken",
 )
 _EFFECTS = ("address_unusable", "join_port_unusable", "next_start_fails", "key_change_unfinished", *_OWN_FAULTS)
+#: A node that is too old refuses each ring with a current one, which looks like a sick host.
+_EFFECTS_OF_OLD_NODE = ("absent_apart", "kept_out", "on_probation", "ring_unstable")
 
 
 def findings(status: Status, site: Site | None = None, local: Sequence[Diagnosis] = ()) -> list[Finding]:
@@ -65,6 +67,8 @@ def _explained_by_loss(found: Diagnosis, status: Status) -> Diagnosis:
 
 def _without_effects(found: list[Diagnosis]) -> list[Diagnosis]:
     """If this host is at fault, nobody must be sent to repair the others, or to override the quorum."""
+    if any(each.code == "version_too_old" for each in found):
+        found = [each for each in found if each.code not in _EFFECTS_OF_OLD_NODE]
     faults = [each for each in found if each.code in _OWN_FAULTS and each.level is Level.CRITICAL]
     if not faults:
         return found

@@ -69,6 +69,8 @@ class _WithVariables(click.Command):
             variable = "VSYNC_" + option.opts[-1].removeprefix("--").replace("-", "_").upper()
             if option.name and option.expose_value and (text := os.environ.get(variable, "").strip()):
                 if "--seeds" not in given or option.name in ("voters", "timers", "no_vote"):
+                    if text[0] in "'\"":  # a path would be valid with them, but lead to a different directory
+                        raise click.UsageError(f"{variable} is {text}, with literal quotes; remove them", ctx)
                     defaults[option.name] = split_seeds([text]) if option.multiple else text
                 elif option.opts[-1] not in given:
                     tell(f"{variable} is ignored beside --seeds. Use {option.opts[-1]}, or VSYNC_SEEDS.")

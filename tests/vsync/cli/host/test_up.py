@@ -51,6 +51,16 @@ def test_a_variable_in_quotes_is_refused(up, folder, name, value):
     assert Wishes.read(folder / "state") is None
 
 
+@pytest.mark.parametrize("quote", "'\"")
+def test_a_directory_in_quotes_founds_no_second_cluster(folder, monkeypatch, quote):
+    """It would be a relative path, below which the node's state is not found."""
+    monkeypatch.setattr("vsync.setup.up.become_daemon", lambda place: exit(0))
+    monkeypatch.chdir(folder)
+    variables = {"VSYNC_SECRET": SECRET, "VSYNC_SEEDS": "a", "VSYNC_DIR": f"{quote}{folder}/data{quote}"}
+    done = CliRunner().invoke(cli, ["up", "--foreground"], env=variables)
+    assert (done.exit_code, "VSYNC_DIR" in done.output, list(folder.iterdir())) == (2, True, [])
+
+
 def test_options_come_from_variables_as_env_files_deliver_them(up, folder):
     variables = {"SEEDS": "a, b\r", "EXPECT": "3", "VOTERS": "5\r", "REMOVE_AFTER": "10m ", "NAME": "n\r"}
     variables |= {"LEAVE_ON_STOP": "false", "TIMERS": "calm\r", "ADDRESS": "", "TRANSPORT": "udp"}
