@@ -106,7 +106,7 @@ class MemoryCluster(Cluster):
     def _check(self, *nodes: str) -> None:
         super()._check(*nodes)
         if self._failure is not None:
-            raise ClusterError(f"the in-memory cluster has failed: {self._failure}") from self._failure
+            raise ClusterError(f"the in-memory cluster has failed: {self._failure!r}") from self._failure
 
     # -- running the simulator
 

@@ -75,7 +75,7 @@ def test_a_cached_lock_gets_its_ticket_with_the_token_of_its_current_use():
     holder = stage.program(1)
 
     async def use_repeatedly():
-        while not (held := await holder.client.acquire("r", cache=True)).entry.uses:
+        while not (held := await holder.client.acquire("r", cache=True))._record.entry.uses:
             await held.release()
         return held
 

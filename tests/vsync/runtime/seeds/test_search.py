@@ -44,7 +44,7 @@ def test_a_retired_node_joins_again_although_its_seeds_are_too_slow_for_a_restar
             return {"stored": new.encode()}
         verdict = Verdict.LISTED if args["was"] == Identity(2, 9) else Verdict.MAY_ENTER
         terms = terms_of("c", site.transport.kind, site.transport.mtu)
-        return encode(Running(terms, old.store.cluster, (1, 0), verdict))
+        return encode(Running(terms, old.store.cluster, (1, 0), verdict, replace(node_list, version=8)))
 
     monkeypatch.setattr("vsync.management.autopilot.runtime.call", slow_member)
     monkeypatch.setattr(search, "RESTART_ROUND_S", 0)
