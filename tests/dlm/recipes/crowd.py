@@ -27,17 +27,19 @@ class Traffic:
         self.verbs, self.reply_sizes, self.group_events = [], [], []
         request, add, on_push = Session.request, Window.add, Membership.on_push
 
-        def count(session, verb, reply):
-            if session.connection not in self.ignored:
-                self.verbs.append(verb)
-                reply.then(lambda: self.reply_sizes.append(len(msgpack.packb(reply.result))))
+        def count(session, verb, send):
+            if session.connection in self.ignored:
+                return send()
+            self.verbs.append(verb)  # first, because a test may see the request at the node before ``send`` returns
+            reply = send()
+            reply.then(lambda: self.reply_sizes.append(len(msgpack.packb(reply.result))))
             return reply
 
         def counted_request(session, verb, args, *more):
-            return count(session, verb, request(session, verb, args, *more))
+            return count(session, verb, lambda: request(session, verb, args, *more))
 
         def counted_add(window, unsent):
-            return count(unsent.records[0].session, unsent.verb, add(window, unsent))
+            return count(unsent.records[0].session, unsent.verb, lambda: add(window, unsent))
 
         def counted_push(membership, kind, data):
             self.group_events.append(kind)

@@ -131,10 +131,10 @@ def test_the_suggested_preset_can_be_combined_with_a_value(capsys, monkeypatch) 
         ("timing.lease_ms=00:00:03", 1, "must be a number"),
         ("timing.lease_ms=99999999999999999999999", 1, "timing.lease_ms must be"),
         ("timing.lease_ms=-1", 1, "must be between"),
-        ("timing.lease_ms=inf", 1, "must be between"),
-        ("timing.lease_ms=nan", 1, "must be between"),
+        ("timing.lease_ms=inf", 1, "must be a number"),
+        ("timing.lease_ms=nan", 1, "must be a number"),
         ("timing.lease_ms=5000", 1, "token"),
-        ("quorum.unsafe=yes", 1, "true or false"),
+        ("quorum.unsafe=perhaps", 1, "true or false"),
         ("quorum.policy=most", 1, "is not a quorum policy"),
     ],
 )
