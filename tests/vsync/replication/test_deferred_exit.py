@@ -6,8 +6,11 @@ import sys
 
 import pytest
 
+from tests.lab.ring.mutants import FIRST
+from tests.mutation import fails_with, reverted
 from tests.vsync.memory_nodes import WAIT, Nodes
 from vsync import AsyncReplicatedDict, ReplicatedDict
+from vsync.replication.deferred_exit import defer_exit_on_sigterm
 
 
 @pytest.fixture
@@ -47,6 +50,7 @@ def terminate_in(node, method, signals=1):
 
 
 @pytest.mark.parametrize("method", ["on_push", "step"])
+@fails_with(reverted(defer_exit_on_sigterm, FIRST, "return"))
 def test_the_state_is_handed_over(node, method):
     assert terminate_in(node, method) == (True, {"k": 1})
 

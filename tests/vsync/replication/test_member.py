@@ -832,6 +832,7 @@ def test_a_write_that_is_abandoned_while_its_batch_is_made_is_sent_whole(group):
 
 
 @pytest.mark.parametrize("write", [entries.CLEAR, *entries.changes({"a": 1, "b": 2}, 100)], ids=["clear", "update"])
+@fails_with(reverted(applier.Applier._execute, "self._last_bulk = self._length", "pass"))
 def test_a_bulk_write_is_not_confirmed_while_an_older_library_could_continue_without_it(group, write):
     new, state = group.join("new", run=False), entries.Entries()
     new.member = Member(new.session, Machine(state.apply, state.save, state.load), b"new", entries.BULK_VERSION)

@@ -3,7 +3,7 @@
 import pytest
 
 import dlm
-from dlm.node.failures.goodbye_wait import KEEP_TIMES
+from dlm.node.failures.goodbye_wait import KEEP_TIMES, GoodbyeWait
 from dlm.node.restarts.saving import Saving
 from dlm.replication import saved_goodbyes
 from dlm.table.failures import Failures
@@ -104,6 +104,7 @@ def test_a_node_that_stays_away_needs_recovery_after_the_wait():
     assert told.ended_at - began == pytest.approx(WAIT_S, abs=LEASE_S)
 
 
+@fails_with(reverted(GoodbyeWait.covers, " and failure.node not in wait.returned", ""))
 def test_a_node_that_returns_without_a_goodbye_needs_recovery_without_the_wait():
     stage, *_ = with_recovery()
     stop(stage, 1, 2)

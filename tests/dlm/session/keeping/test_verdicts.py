@@ -358,6 +358,7 @@ def test_a_program_that_saw_the_suspension_can_request_the_name_again(fault):
 
 
 @pytest.mark.parametrize("next_step", ["request", "drop"])
+@fails_with(reverted(LockHandle._wait_valid, "joined and not is_valid", "False"))
 def test_a_program_whose_wait_has_timed_out_has_seen_the_suspension(next_step):
     stage = KeepStage(stable=True)
     program, timed_out = stage.program(1), []

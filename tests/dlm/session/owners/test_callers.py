@@ -12,7 +12,7 @@ import pytest
 
 import dlm
 from dlm.recipes.lock_object import LockObject
-from dlm.recipes.reentrant import _Hold
+from dlm.recipes.reentrant import ReentrantBase, _Hold
 from dlm.session import blocks
 from dlm.session.owners.callers import Caller
 from tests.dlm.session.owners.ways import BRIEF_S, LONG_S, by_acquire, by_exit_stack, by_with, in_own_thread, use
@@ -163,6 +163,7 @@ def test_a_job_of_a_plain_pool_with_a_timeout_waits_for_an_earlier_job(client, n
     assert waiting.result(LONG_S).fence > held.fence
 
 
+@fails_with(reverted(ReentrantBase._use_to_release, "lambda use: use.serial", "lambda use: 0"))
 def test_a_generator_with_two_grants_releases_the_inner_one_first(client, name, one, two):
     lock = client.lock(name, "PR", reentrant=True)
 
@@ -524,6 +525,7 @@ def test_a_failed_plain_job_does_not_keep_another_request_from_releasing(client,
     assert held.released
 
 
+@fails_with(reverted(LockObject._due, "continued or ", ""), raises=FAILURES)
 def test_a_thread_releases_what_its_generator_acquired_and_not_a_lost_lock(three, client, name, one):
     lock = client.lock(name, timeout=LONG_S)
     broken = one.job(lock.acquire)

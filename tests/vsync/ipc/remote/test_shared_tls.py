@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.dlm.session.scenarios.steps import Stepper, strike
+from tests.mutation import fails_with, reverted
 from tests.vsync.ipc.interrupts import JobTimeout, asynchronous, on_arrival
 from tests.waiting import until
 from vsync.ipc.remote import shared_tls
@@ -88,6 +89,7 @@ def test_the_tunnel_and_a_handler_send_while_a_caller_is_interrupted_at_any_step
     assert seen == {b"callerHT.", b"HT." if raises else b"HTcaller."}
 
 
+@fails_with(reverted(_Turn.revoke, "self.view.release()", "pass"))
 def test_a_revoked_turn_never_reaches_openssl(link):
     link.tls._has_room = lambda: link.tunnel_sends(b"lease") or True
     assert not link.tls.try_write(b"caller")
@@ -127,6 +129,7 @@ def test_callers_queue_their_frames_on_an_untested_python(tls_pair, monkeypatch)
 
 
 @pytest.mark.parametrize("is_wrapped", [False, True])
+@fails_with(reverted(_Turn.revoke, "(None, self.code)", "()"))
 def test_a_turn_is_not_revoked_while_its_thread_is_in_the_builtin(link, monkeypatch, is_wrapped):
     if is_wrapped:  # as by a tool that traces functions
         write = SharedTls._write

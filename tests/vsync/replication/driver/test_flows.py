@@ -38,6 +38,7 @@ def stayer(node):
 
 
 @pytest.mark.parametrize("kind", ["threads", "asyncio"])
+@fails_with(reverted(Driver._writes_timeout, "None if self._close_timeout is None", "FINISH_S if True"))
 def test_close_without_a_timeout_waits_for_all_submitted_writes(node, stayer, monkeypatch, kind):
     monkeypatch.setattr(flows, "FINISH_S", 0)
 
@@ -74,6 +75,7 @@ def test_close_hands_over_even_if_the_submitted_writes_time_out(node, stayer, mo
 
 
 @pytest.mark.parametrize("closes", [True, False], ids=["async with", "never closed"])
+@fails_with(reverted(Driver.run, "if self._was_cancelled:", "if True:"))
 def test_a_shutdown_that_cancels_all_tasks_finishes_the_writes_and_hands_over(node, stayer, closes):
     shared = AsyncReplicatedDict(node, "d")
 
