@@ -333,12 +333,14 @@ def test_memory_is_bounded_and_the_newest_is_kept() -> None:
 
 def test_the_digest_tells_outputs_apart(recordings: list[Recording]) -> None:
     from vsync.ring.outputs import LogEvent, Persist, Send, Stopped
+    from vsync.ring.state_record import StateRecord
 
+    one, other = (Persist(StateRecord(seq).encode()) for seq in (1, 2))
     lists: list[list[Any]] = [
         [], [Send((1,), b"a")], [Send((2,), b"a")], [Send((1,), b"b")], [Send((1,), b"a" * 300)],
-        [Persist(b"a")], [LogEvent("a")], [LogEvent("a", {"x": 1})], [Stopped("a")],
-        [Send((1,), b"a"), Persist(b"a")],
-        [Persist(b"a"), Send((1,), b"a")],
+        [one], [other], [LogEvent("a")], [LogEvent("a", {"x": 1})], [Stopped("a")],
+        [Send((1,), b"a"), one],
+        [one, Send((1,), b"a")],
     ]  # fmt: skip
     assert len({digest(outputs) for outputs in lists}) == len(lists)
 
