@@ -14,6 +14,7 @@ import vsync
 from dlm.cli.record import STOP, _follow
 from tests.timers import LiveCluster
 from tests.waiting import until
+from vsync.helpers.cpython import running_code
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -31,7 +32,7 @@ def is_handled_during(call, waits_in, unblock):
     def send():
         try:
             main = threading.main_thread().ident
-            until(lambda: sys._current_frames()[main].f_code.co_qualname == waits_in, "the wait")
+            until(lambda: running_code(main).co_qualname == waits_in, "the wait")
             signal.pthread_kill(threading.get_ident(), signal.SIGUSR1)
             in_time.append(handled.wait(30))
         finally:
