@@ -12,7 +12,6 @@ from dlm.recipes import once
 from dlm.recipes.barrier import Barrier
 from dlm.recipes.counter import Counter
 from dlm.recipes.election import Election
-from dlm.recipes.lock_object import check_plain_number
 from dlm.recipes.semaphore import Semaphore
 from dlm.recipes.synchronized import synchronized
 from dlm.session import inspection
@@ -42,7 +41,7 @@ class Recipes:
         Args:
             name: The name of the semaphore, up to 255 bytes.
             permits: The number of permits, from 1 to 1024.
-            timeout: How many seconds a ``with`` statement waits. ``None`` waits forever, and 0 does not wait.
+            timeout: How many seconds ``with`` and ``acquire()`` wait. ``None`` waits forever, and 0 does not wait.
             keep: See :meth:`dlm.Client.acquire`.
             resizable: Whether other programs may use a different number of permits, as in a rolling deploy that
                 changes it. There are never more holders than the largest number in use. By default, a different
@@ -109,7 +108,6 @@ class Recipes:
         held_as: str, max_hold: Timeout = ...,
     ) -> Callable[[Callable[..., R]], Callable[..., R]]: ...  # fmt: skip
 
-    @check_plain_number
     def synchronized(
         self: Any,
         template: str,
@@ -122,9 +120,9 @@ class Recipes:
     ) -> Callable[[Callable[P, R]], Callable[P, R]]:
         """Return a decorator that holds a lock during each call of a function.
 
-        The name of the lock is built from the arguments of the call. If a name contains the memory address of an
-        object, a warning is logged once for the function. A call raises the same exceptions as a ``with`` block of
-        :meth:`dlm.Client.lock`, including :exc:`~dlm.LockLost` when it finishes.
+        The name of the lock is built from the arguments of the call. The call raises ``TypeError`` if a field has
+        no stable text, because it is a set or shows a memory address. It also raises the same exceptions as a
+        ``with`` block of :meth:`dlm.Client.lock`, including :exc:`~dlm.LockLost` when it finishes.
 
         Args:
             template: A ``str.format`` template whose fields refer to the function's parameters, such as
@@ -139,10 +137,11 @@ class Recipes:
 
         Raises:
             ConfigError: A template field or ``held_as`` is not a parameter of the decorated function.
-            TypeError: The function is a generator, whose body would run after the release, or does not match the
-                client. Use :class:`~dlm.AsyncClient` for coroutine functions and for wrappers that return an
-                awaitable, and :class:`~dlm.Client` for plain functions. If another decorator hides the mismatch,
-                the call raises this error instead, or logs a warning if it cannot be certain.
+            TypeError: ``mode`` is a number. Or the function is a class or a generator, whose code would run after
+                the release, or does not match the client. Use :class:`~dlm.AsyncClient` for coroutine functions and
+                for wrappers that return an awaitable, and :class:`~dlm.Client` for plain functions. If another
+                decorator hides the mismatch, the call raises this error instead, or logs a warning if it cannot be
+                certain.
         """
         return synchronized(self, template, mode, timeout, reentrant=reentrant, held_as=held_as, max_hold=max_hold)
 

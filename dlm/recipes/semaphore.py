@@ -28,7 +28,7 @@ from dlm.errors import InvalidRequest, LockCancelled, LockLost, LockTimeout, Not
 from dlm.recipes.copying import Portable
 from dlm.recipes.gate_watch import GateWatch
 from dlm.recipes.lock_object import none_if_taken
-from dlm.recipes.mistakes import ExplainsMissing, NoDecorator, needs_client, warn
+from dlm.recipes.mistakes import ExplainsMissing, NoDecorator, needs_client
 from dlm.session import inspection
 from dlm.session.any_handle import AnyHandle
 from dlm.session.blocks import Block
@@ -107,12 +107,12 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
         resizable: bool = False,
         max_hold: Timeout = None,
     ) -> None:
-        """``timeout`` is how long ``with`` waits, in seconds. Raises ``InvalidRequest``, ``ValueError``."""
+        """``timeout`` is how long to wait for a permit, in seconds. Raises ``InvalidRequest``, ``ValueError``."""
         self.name: bytes = recipe_name(name)  #: The name of the semaphore, as bytes.
         if not 1 <= permits <= MAX_PERMITS:
             raise InvalidRequest(f"a semaphore must have 1..{MAX_PERMITS} permits, not {permits!r}")
         self.permits = permits  #: The total number of permits in the cluster.
-        #: How many seconds a ``with`` statement waits for a permit. ``None`` waits forever.
+        #: How many seconds ``with`` and ``acquire()`` wait for a permit. ``None`` waits forever.
         self.timeout: float | None = checked_timeout(timeout)
         self._client = client
         self._keep = checked_keep(keep)
@@ -128,27 +128,22 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
         Waiters are served in FIFO order across the whole cluster. If the call fails, its requests are withdrawn.
 
         Args:
-            timeout: How many seconds to wait. ``None`` waits forever, and so does a call without this argument:
-                the semaphore's own ``timeout`` applies only to ``with``, so the call warns if there is one. With 0,
-                the call does not wait for other holders, and may take a permit ahead of waiting clients.
+            timeout: How many seconds to wait. The default is the semaphore's ``timeout``. ``None`` waits forever.
+                With 0, the call does not wait for other holders, and may take a permit ahead of waiting clients.
 
         Raises:
             LockTimeout: No permit became available in time.
             InvalidRequest: The semaphore is in use with a different number of permits, and is not ``resizable``.
             NoQuorum: ``timeout`` is 0, and the node has no quorum.
             NotConnected: The daemon is unavailable.
+            TypeError: ``timeout`` is a boolean.
         """
-        if isinstance(timeout, bool):
-            warn(
-                f"the first argument is the timeout, so {timeout} means {timeout:d} s: "
-                "write acquire() to wait, try_acquire() not to wait, or timeout=…"
+        if isinstance(timeout, bool):  # the first argument of ``threading.Semaphore.acquire`` is ``blocking``
+            raise TypeError(
+                f"the first argument is the timeout, not {timeout}: write acquire() to wait, try_acquire() not to "
+                "wait, or timeout=…"
             )
-        if timeout is ... and self.timeout is not None:
-            warn(
-                "acquire() waits forever, because a semaphore's own timeout applies only to `with`: "
-                f"write acquire(timeout={self.timeout!r}), or acquire(timeout=None)"
-            )
-        deadline = Deadline(None if timeout is ... else timeout)
+        deadline = Deadline(self.timeout if timeout is ... else timeout)
         return await self._client.attempt(lambda s: self._take(claims, s, deadline), claims, deadline, self.name)
 
     async def _try_acquire(self, claims: Claims) -> T | None:
@@ -375,7 +370,7 @@ class Semaphore(SemaphoreBase[Permit], Block[Permit]):
 
         import dlm
 
-        locks = dlm.Client(patience=None)
+        locks = dlm.Client()
         with locks.semaphore("downloads", permits=3, timeout=10) as permit:
             print("downloading with permit", permit.number)
     """

@@ -21,7 +21,6 @@ from dlm.recipes.deferred_bodies import (
     may_run_later,
     wrapped_code,
 )
-from dlm.recipes.mistakes import warn
 from dlm.session.deadline import Timeout, checked_max_hold, checked_timeout
 from dlm.types.locks import Mode
 
@@ -29,10 +28,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 _ADDRESS = re.compile(r" at 0x[0-9a-fA-F]{6,}[>;,]")  #: as in ``<shop.Order object at 0x7f3a5c1d2e90>``
-_ADDRESS_WARNING = (
-    "the lock name %r contains a memory address, so calls with another copy of the object use a different lock; "
-    "in the template %r, use an attribute that identifies the object, as in {order.id}"
-)
+_FORMATTER = string.Formatter()
 _LATER_WARNING = (
     "%s has returned %r, which runs after the lock has been released. If that work needs the lock, finish it "
     "before returning, or acquire the lock inside it"
@@ -57,14 +53,15 @@ def synchronized(
     The fields of ``template`` are names of parameters, with attributes and items as in ``str.format``:
     ``{vol.id}``, ``{self.name}``, ``{0}``. ``mode``, ``timeout``, ``reentrant`` and ``max_hold`` are those of
     ``Client.lock``. ``held_as`` is the name of a keyword parameter that gets the ``Held``, for its fencing token.
-    If a name contains the memory address of an object, a warning is logged once for the function.
+    A call raises ``TypeError`` if a field has no stable text.
 
-    The decorator raises ``ConfigError`` if a field is not a parameter. It raises ``TypeError`` for generators,
-    because their bodies run after the call. ``AsyncClient`` decorates coroutine functions and wrappers that return
-    awaitables, ``Client`` all others. If another decorator hides such a mismatch, the call raises ``TypeError``
-    where that is certain, and otherwise logs a warning. A call also raises what ``with client.lock(...)`` raises,
-    including ``LockLost`` at its end.
+    The decorator raises ``ConfigError`` if a field is not a parameter. It raises ``TypeError`` for classes and
+    generators, because their code runs after the call. ``AsyncClient`` decorates coroutine functions and wrappers
+    that return awaitables, ``Client`` all others. If another decorator hides such a mismatch, the call raises
+    ``TypeError`` where that is certain, and otherwise logs a warning. A call also raises what
+    ``with client.lock(...)`` raises, including ``LockLost`` at its end.
     """
+    mode = Mode.of(mode)
     checked_timeout(timeout)
     checked_max_hold(max_hold)
     for_tasks = hasattr(client, "__aenter__")
@@ -74,16 +71,12 @@ def synchronized(
         codes, inner = wrapped_code(function), inner_code(function)
         _check_kind(function, codes, for_tasks)
         _check_names(function, template, held_as)
-        warned = warned_of_result = False
+        warned_of_result = False
 
         def lock(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-            nonlocal warned
             bound = signature.bind(*args, **given(kwargs, None))
             bound.apply_defaults()
-            name = template.format(*args, **bound.arguments)
-            if not warned and _ADDRESS.search(name):
-                warned = True
-                _log.warning(_ADDRESS_WARNING, name, template)
+            name = _name_of(template, args, bound.arguments)
             return client.lock(name, mode=mode, timeout=timeout, reentrant=reentrant, max_hold=max_hold)
 
         def given(kwargs: dict[str, Any], held: object) -> dict[str, Any]:
@@ -118,6 +111,25 @@ def synchronized(
     return decorate
 
 
+def _name_of(template: str, args: tuple[Any, ...], named: dict[str, Any]) -> str:
+    """Fill in the template. Refuse a field whose text differs between equal objects: each would get its own lock.
+
+    A string that only looks like a memory address is data. The order of a set differs between processes.
+    """
+    name = template.format(*args, **named)
+    for _, field, _, conversion in _FORMATTER.parse(template):
+        if field is None or isinstance(value := _FORMATTER.get_field(field, args, named)[0], str | bytes):
+            continue
+        if isinstance(value, set | frozenset):
+            remedy = "pass a sorted list instead of a set"
+        elif _ADDRESS.search(name) and _ADDRESS.search(format(_FORMATTER.convert_field(value, conversion))):
+            remedy = f"use an attribute that identifies the object, as in {{{field}.id}}"
+        else:
+            continue
+        raise TypeError(f"{{{field}}} has no stable text in the lock name {name!r}: {remedy}")
+    return name
+
+
 def _may_hide_body(result: Any, inner: list[CodeType]) -> bool:
     """True if a decorator may have left the work of an ``inner`` function in the result."""
     if not inner:
@@ -133,8 +145,8 @@ def _check_kind(function: Callable[..., object], codes: list[CodeType], for_task
     if is_coroutine and not for_tasks:
         raise TypeError(f"{function!r} would run after its lock has been released: it needs a dlm.AsyncClient")
     if issubclass(type(function), type):
-        warn(f"synchronized locks only the constructor of {function!r}: decorate its methods instead")
-    elif for_tasks and not is_coroutine and len(codes) == 1 and not is_lazy(codes[0]):
+        raise TypeError(f"synchronized locks only the constructor of {function!r}: decorate its methods instead")
+    if for_tasks and not is_coroutine and len(codes) == 1 and not is_lazy(codes[0]):
         _log.warning("%r needs a dlm.Client. If it returns an awaitable, declare it with async def", function)
 
 
@@ -143,7 +155,7 @@ def _check_names(function: Callable[..., object], template: str, held_as: str | 
     names = set(inspect.signature(function).parameters)
     if held_as is not None and held_as not in names:
         raise ConfigError(f"{function!r} has no parameter {held_as!r}")
-    for _, field, _, _ in string.Formatter().parse(template):
+    for _, field, _, _ in _FORMATTER.parse(template):
         if field is not None and not ((first := _first(field)) in names or first.isdigit()):
             raise ConfigError(f"{{{field}}} in {template!r} is not a parameter of {function!r}")
 

@@ -26,13 +26,21 @@ class Mode(IntEnum):
     EX = 5  #: Exclusive. No other holder reads or writes.
 
     @classmethod
-    def of(cls, mode: int | str) -> Mode:
-        """Return the mode that has the given number or name.
+    def of(cls, mode: Mode | str) -> Mode:
+        """Return ``mode`` itself, or the mode that has this name.
 
         Raises:
+            TypeError: ``mode`` is neither a mode nor a string. Use ``dlm.Mode(number)`` to convert a number.
             ValueError: There is no such mode.
         """
-        return mode if type(mode) is cls else cls.parse(mode) if isinstance(mode, str) else cls(mode)
+        if isinstance(mode, cls):
+            return mode
+        if isinstance(mode, str):
+            return cls.parse(mode)
+        # Other libraries take a timeout after the name. As a mode, 3 would be PR, which lets other holders in.
+        raise TypeError(
+            f'{mode!r} is not a lock mode: pass a dlm.Mode or a name such as "PR", or write timeout={mode!r}'
+        )
 
     @classmethod
     def parse(cls, text: str) -> Mode:

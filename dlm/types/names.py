@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from types import MappingProxyType
 
+MAX_TOGETHER = 128  #: names in one multi-lock
 HIDDEN = "in a lockspace you may not see"  #: stands in the place of a name
 NO_NAMES: Mapping[int, str] = MappingProxyType({})  #: of nodes, by their ids: a text then has the ids
 

@@ -16,8 +16,9 @@ from dlm.table.effects import Effects
 from dlm.table.grants.lock import Lock
 from dlm.table.messages import Kind
 from dlm.table.multilock import Part
+from dlm.types.names import MAX_TOGETHER
 
-MAX_BATCH = 128  #: names in one multi-lock
+MAX_BATCH = MAX_TOGETHER  #: locks in one request
 UNIT = 128  #: bytes of names that weigh as much as one lock
 
 Released = tuple[Handle, int, bytes | None]  #: a handle that ends, with flags and value block

@@ -262,10 +262,9 @@ def test_a_job_that_returns_a_failed_future_is_reported(locks, caplog, outcome, 
     assert len(warnings_in(caplog)) == warnings
 
 
-def test_synchronized_on_a_class_warns(locks):
-    with pytest.warns(FutureWarning, match="only the constructor"):
-        create = locks.synchronized("x")(GeneratorObject)
-    assert isinstance(create(), GeneratorObject)
+def test_synchronized_on_a_class_is_refused(locks):
+    with pytest.raises(TypeError, match="only the constructor"):
+        locks.synchronized("x")(GeneratorObject)
 
 
 @each_of(GENERATORS)

@@ -1,8 +1,10 @@
-"""Forms that programmers know from other lock libraries: each error or warning names the right form."""
+"""Forms that programmers know from other lock libraries: each error names the right form."""
 
 import asyncio
 import contextlib
 import warnings
+from datetime import timedelta
+from functools import partial
 
 import pytest
 
@@ -114,13 +116,10 @@ def test_a_failed_try_in_a_with_statement_raises_a_type_error(three, client, nam
         asyncio.run(with_asyncio())
 
 
-def test_a_boolean_timeout_of_a_semaphore_warns_and_still_works(client, name):
-    with (
-        pytest.warns(FutureWarning, match="try_acquire") as caught,
-        client.semaphore(name, 1).acquire(True) as permit,
-    ):
-        assert permit.valid
-    assert caught[0].filename == __file__
+@pytest.mark.parametrize("blocking", [True, False])
+def test_a_boolean_timeout_of_a_semaphore_is_refused(client, name, blocking):
+    with pytest.raises(TypeError, match="try_acquire"):
+        client.semaphore(name, 1).acquire(blocking)
 
 
 def test_comparing_a_leader_with_a_string_warns():
@@ -133,36 +132,63 @@ def test_comparing_a_leader_with_a_string_warns():
         assert {leader} == {dlm.Leader("me", 1, 2, 3)}
 
 
-def test_a_number_that_is_not_the_exclusive_mode_warns_of_other_holders():
-    with pytest.warns(FutureWarning, match="timeout=1.*lets other holders in"):
-        assert dlm.Client().lock("x", 1).mode is dlm.Mode.CR
+def calls_with_a_mode(locks, held, name, mode):
+    """Return every call that takes a mode. Those of an ``AsyncClient`` may return an awaitable."""
+    single = locks.lock, locks.acquire, locks.try_lock, locks.synchronized, partial(locks.lock, reentrant=True)
+    several = locks.all, locks.acquire_all, locks.try_all
+    return [
+        *(partial(method, name, mode) for method in single),
+        *(partial(method, name, mode=mode) for method in (*single, *several)),
+        *(partial(method, (name, mode)) for method in several),
+        *(partial(method, (name, "EX"), mode=mode) for method in several),
+        partial(held.convert, mode),
+    ]
 
 
-def test_acquire_warns_that_the_timeout_of_its_semaphore_does_not_apply(three, client, name):
+@pytest.mark.parametrize("number", [3, 5, 0, 30, -1, 3.0, True, None, timedelta(seconds=3)], ids=repr)
+def test_a_number_is_refused_as_a_mode_in_every_call(three, client, name, number):
+    async def main():
+        async with dlm.AsyncClient(three.nodes["a"]) as locks, locks.lock(f"{name}/held") as held:
+            for call in calls_with_a_mode(locks, held, name, number):
+                with pytest.raises(TypeError, match=r"pass a dlm\.Mode"):
+                    await call()
+
+    with client.lock(f"{name}/held") as held:
+        for call in calls_with_a_mode(client, held, name, number):
+            with pytest.raises(TypeError, match=r"pass a dlm\.Mode"):
+                call()
+        assert held.mode is dlm.Mode.EX
+    asyncio.run(main())
+    assert client.show(name) is None
+
+
+def test_a_timeout_in_place_of_the_mode_names_the_keyword():
+    with pytest.raises(TypeError, match="timeout=3"):
+        dlm.Client().lock("x", 3)
+
+
+def test_the_timeout_of_a_semaphore_applies_to_acquire(three, client, name):
     async def main():
         async with dlm.AsyncClient(three.nodes["a"]) as locks:
-            with pytest.warns(FutureWarning, match="waits forever"):
-                await (await locks.semaphore(name, 1, timeout=30).acquire()).release()
+            with pytest.raises(dlm.LockTimeout):
+                await locks.semaphore(name, 1, timeout=0.01).acquire()
 
-    asyncio.run(main())
-    semaphore = client.semaphore(name, 1, timeout=30)
-    with pytest.warns(FutureWarning, match=r"acquire\(timeout=30\)") as caught:
-        semaphore.acquire().release()
-    assert caught[0].filename == __file__
-    for acquire in (lambda: semaphore.acquire(None), lambda: semaphore, client.semaphore(name, 1).acquire):
-        with acquire() as permit:  # a warning would be an error
-            assert permit.valid
+    semaphore = client.semaphore(name, 1, timeout=0.01)
+    with three.client("b").semaphore(name, 1):
+        with pytest.raises(dlm.LockTimeout):
+            semaphore.acquire()
+        with pytest.raises(dlm.LockTimeout) as late:
+            semaphore.acquire(0.02)
+        assert late.value.timeout == 0.02
+        asyncio.run(main())
 
 
-def test_a_number_as_the_mode_of_one_of_several_names_warns(client, name):
-    forms = client.all, dlm.AsyncClient().all, client.acquire_all, client.try_all
-    for form in forms:
-        with pytest.warns(FutureWarning, match="mode CR, which lets other holders in") as caught:
-            made = form((name, 1))
-        assert caught[0].filename == __file__
-        if isinstance(made, dlm.HeldAll):
-            made.release()
-    assert set(client.all(("a", dlm.Mode.CR), ("b", "CR")).names.values()) == {dlm.Mode.CR}
+def test_too_many_names_are_refused_briefly(client, name):
+    names = [f"{name}/{number}" for number in range(5000)]
+    for method in (client.all, client.acquire_all, client.try_all, dlm.AsyncClient().all):
+        with pytest.raises(dlm.InvalidRequest, match=r"^at most 128 names can be locked together, not 5000$"):
+            method(*names)
+    client.acquire_all(*names[:128], names[0]).release()
 
 
 def test_a_term_outlives_campaign_but_not_its_loop(client, name):

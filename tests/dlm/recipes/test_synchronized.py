@@ -14,18 +14,34 @@ class Order:
     id = 7
 
 
-@pytest.mark.parametrize(
-    ("field", "argument", "warnings"),
-    [("{order}", Order(), 1), ("{0!r}", [Order()], 1), ("{order.id}", Order(), 0), ("{order}", "0x7f3a5c1d", 0)],
-)
-def test_a_memory_address_in_the_name_is_reported_once(three, name, caplog, field, argument, warnings):
-    @three.client("a").synchronized(f"{name}/{field}", held_as="held")
-    def ship(order, held=None):
-        return held.valid
+class Formatted:
+    def __format__(self, spec):
+        return "7"
 
-    assert ship(argument)
-    assert ship(argument)
-    assert len([text for text in caplog.messages if "memory address" in text and field in text]) == warnings
+
+@pytest.mark.parametrize(
+    ("field", "argument"),
+    [("{order}", Order()), ("{0!r}", [Order()]), ("{order!r}", Formatted()), ("{order}", {"a", "b"})],
+    ids=["object", "list", "repr", "set"],
+)
+def test_a_field_without_a_stable_text_is_refused(field, argument):
+    async def ship_later(order):
+        pytest.fail("it has run")
+
+    ship = dlm.Client().synchronized(f"order/{field}")(lambda order: pytest.fail("it has run"))
+    with pytest.raises(TypeError, match="no stable text"):
+        ship(argument)
+    with pytest.raises(TypeError, match="no stable text"):
+        asyncio.run(dlm.AsyncClient().synchronized(f"order/{field}")(ship_later)(argument))
+
+
+def test_a_string_that_looks_like_an_address_is_a_valid_field(three, name):
+    @three.client("a").synchronized(name + "/{order.id}/{formatted}/{text}", held_as="held")
+    def ship(order, formatted, text, held=None):
+        return held.name.decode()
+
+    text = repr(Order())
+    assert ship(Order(), Formatted(), text) == f"{name}/7/7/{text}"
 
 
 class Volume:

@@ -1,10 +1,9 @@
-"""A callback may have no parameters, and one that cannot work is reported before it is needed."""
+"""A callback may have no parameters, and one that cannot work is refused before it is needed."""
 
 import asyncio
 import functools
 import queue
 import threading
-import warnings
 from collections import deque
 from unittest import mock
 
@@ -76,8 +75,7 @@ def test_builtins_and_decorated_functions_get_the_arguments_that_they_take(clien
 
     mutex.acquire()
     callbacks = mutex.release, items.clear, calls.setdefault, decorated(lambda: events.put(0)), injecting
-    with warnings.catch_warnings(action="error"):
-        handles = [client.acquire(f"x{number}", on_lost=each) for number, each in enumerate(callbacks)]
+    handles = [client.acquire(f"x{number}", on_lost=each) for number, each in enumerate(callbacks)]
     client.close()
     assert {events.get(timeout=30), events.get(timeout=30)} == {0, 2}
     until(lambda: not mutex.locked() and not items and calls == {handles[2]: "session_closed"}, "the builtins")
@@ -110,8 +108,7 @@ def test_a_wrapper_that_names_the_arguments_gets_them(client):
 @pytest.mark.parametrize("make", [mock.Mock, mock.MagicMock, mock.create_autospec])
 def test_a_callback_may_be_a_mock(client, make):
     callback = make(spec=lambda held, reason: None)
-    with warnings.catch_warnings(action="error"):
-        held = client.acquire("x", on_lost=callback)
+    held = client.acquire("x", on_lost=callback)
     client.close()
     until(lambda: callback.call_args == mock.call(held, "session_closed"), "on_lost")
 
@@ -126,8 +123,7 @@ def test_a_callback_may_be_a_proxy_that_has_every_attribute(client):
         def __call__(self, *args):
             called.set()
 
-    with warnings.catch_warnings(action="error"):
-        client.acquire("x", on_lost=Proxy())
+    client.acquire("x", on_lost=Proxy())
     client.close()
     until(called.is_set, "on_lost")
 
@@ -161,13 +157,11 @@ def test_the_callbacks_of_a_lockspace_may_have_no_parameters(channel, locks):
         (generator, "generator function"),
     ],
 )
-def test_a_callback_that_cannot_work_is_reported_when_the_lock_is_requested(client, callback, cause):
+def test_a_callback_that_cannot_work_is_refused_when_the_lock_is_requested(client, callback, cause):
     for way in WAYS.values():
-        with pytest.warns(FutureWarning, match=f"on_lost.*{cause}") as caught:
-            held = way(client, callback)
-        assert held.valid
-        assert [each.filename for each in caught] == [__file__]
-        held.release()
+        with pytest.raises(TypeError, match=f"on_lost.*{cause}"):
+            way(client, callback)
+        assert client.show("x") is None
 
 
 def test_every_kind_of_callback_is_checked(locks):
@@ -183,7 +177,7 @@ def test_every_kind_of_callback_is_checked(locks):
             "ast": lambda: space.lock(Mode.EX, "y", ast=wrong),
             "bast": lambda: space.convert(lkid, Mode.NL, bast=wrong),
         }.items():
-            with warnings.catch_warnings(action="error"), pytest.raises(FutureWarning, match=f"as {name}"):
+            with pytest.raises(TypeError, match=f"as {name}"):
                 call()
 
 
@@ -195,8 +189,7 @@ def test_an_async_client_accepts_a_coroutine_function_without_parameters(dlm_clu
             stop.set()
 
         async with dlm.AsyncClient() as locks:
-            with warnings.catch_warnings(action="error"):
-                await locks.acquire("x", on_lost=on_lost)
+            await locks.acquire("x", on_lost=on_lost)
         assert await asyncio.wait_for(stop.wait(), 30)
 
     asyncio.run(main())

@@ -180,7 +180,7 @@ def test_a_client_that_ends_leaves_nothing(
 
 
 def test_too_many_and_none(one: dlm.Client) -> None:
-    with pytest.raises(dlm.InvalidRequest, match=r"1\.\.128"):
+    with pytest.raises(dlm.InvalidRequest, match="at most 128"):
         one.acquire_all(*[b"n%d" % i for i in range(129)])
     with pytest.raises(dlm.InvalidRequest, match="at least one"):
         one.all()

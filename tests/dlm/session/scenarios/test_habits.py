@@ -80,26 +80,6 @@ def test_the_finally_of_a_failed_acquire_does_not_release_for_another_thread(hos
         assert held.valid
 
 
-@pytest.mark.parametrize("number", [6, 30, -1, 2.5, 3.0, True, timedelta(seconds=3)])
-def test_a_number_after_the_name_that_is_no_mode_is_refused(number):
-    locks = dlm.Client()
-    for method in (locks.lock, locks.acquire, locks.try_lock, locks.synchronized, dlm.AsyncClient().lock):
-        with pytest.raises(TypeError, match="timeout="):
-            method("job", number)
-    assert locks.lock("job", mode=3).mode is dlm.Mode.PR
-
-
-@pytest.mark.parametrize("method", ["lock", "acquire", "try_lock"])
-def test_the_number_of_a_mode_after_the_name_works_with_a_warning(host, method):
-    locks = host.client()
-    warned = pytest.warns(FutureWarning, match="timeout=3, or mode=dlm.Mode.PR")
-    with warned as seen, getattr(locks, method)("job", 3) as held:
-        assert held.mode is dlm.Mode.PR
-    assert [warning.filename for warning in seen] == [__file__]
-    with pytest.warns(FutureWarning, match="timeout=5, or mode=dlm.Mode.EX"):
-        assert dlm.AsyncClient().lock("job", 5).mode is dlm.Mode.EX
-
-
 @pytest.mark.parametrize("timeout", [timedelta(seconds=30), Decimal("30.5"), float("inf")])
 def test_arguments_whose_meaning_is_clear(host, timeout):
     with host.client().lock("x", mode="ex", timeout=timeout) as held:
