@@ -38,9 +38,7 @@ class Mode(IntEnum):
         if isinstance(mode, str):
             return cls.parse(mode)
         # Other libraries take a timeout after the name. As a mode, 3 would be PR, which lets other holders in.
-        raise TypeError(
-            f'{mode!r} is not a lock mode: pass a dlm.Mode or a name such as "PR", or write timeout={mode!r}'
-        )
+        raise TypeError(f"{mode!r} is not a lock mode: write timeout={mode!r}, or pass a dlm.Mode or its name")
 
     @classmethod
     def parse(cls, text: str) -> Mode:

@@ -1,5 +1,6 @@
 """``synchronized``: calls under locks that are named after their arguments."""
 
+import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any
 
