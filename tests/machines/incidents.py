@@ -16,7 +16,7 @@ def open_firewall(machine):
 
 
 def stop(machine):
-    machine.must("vsync stop --dir DIR")
+    machine.must("vsync stop --force --dir DIR")
 
 
 def wait_for_members(machine, names):

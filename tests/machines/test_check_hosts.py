@@ -127,7 +127,8 @@ def test_a_vote_that_an_interrupted_leave_has_given_up(hosts):
     a, b, c = hosts
     c.must("vsync nodes set c --votes 0")  # the first step of vsync leave
     found = diagnosed(c, "quorum_at_risk", "warning", "if a or b failed")
-    assert json.loads(b.must("vsync stop --json --dir DIR").out)["quorum_lost"]
+    assert b.run("vsync stop --dir DIR").code == 1
+    assert json.loads(b.must("vsync stop --force --json --dir DIR").out)["quorum_lost"]
     assert eventually(lambda: not a.is_primary(), 60)
     b.must("vsync start --dir DIR")
     c.rig.together(hosts)
@@ -233,7 +234,9 @@ def test_clock_ahead(hosts):
     stop(c)
     python(c, CLOCK_AHEAD, "--config DIR/vsyncd.toml")
     found = diagnosed(a, "clock_differs", "warning", "the clock of c is 2 h ahead")
-    follow(a, found, hands={"set_clock": lambda at: at.must("vsync stop --dir DIR && vsync start --dir DIR")})
+    follow(
+        a, found, hands={"set_clock": lambda at: at.must("vsync stop --force --dir DIR && vsync start --dir DIR")}
+    )
     healthy(hosts)
 
 

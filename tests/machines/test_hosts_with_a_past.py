@@ -86,7 +86,7 @@ def test_init_and_join_say_whether_they_have_changed_anything(rig):
     assert [changes(a, init), changes(a, init)] == [True, False]
     join = a.must(f"{init} --dir DIR").out.splitlines()[0]
     assert [changes(b, join), changes(b, join), changes(a, init)] == [True, False, False]
-    b.must("vsync stop --dir DIR")
+    b.must("vsync stop --force --dir DIR")
     assert changes(b, join) is True
     rows = json.loads(a.must("vsync invite --list --json").out)["invitations"]
     a.must(f"vsync invite --revoke {next(row['id'] for row in rows if row['state'] == 'open')}")
@@ -181,7 +181,7 @@ def test_start_gives_back_the_vote_that_an_interrupted_leave_has_taken(rig):
 
 def test_start_gives_back_no_vote_after_a_leave_that_was_refused(rig):
     a, b, c = rig.cluster()
-    c.must("vsync stop --dir DIR")
+    c.must("vsync stop --force --dir DIR")
     rig.together([a, b])
     assert b.run("vsync leave --yes --dir DIR").code != 0
     c.must("vsync start --wait 60 --dir DIR")
@@ -193,7 +193,7 @@ def test_start_gives_back_no_vote_after_a_leave_that_was_refused(rig):
 
 def test_the_only_voter_leaves_its_vote_to_the_other_node_once_it_runs(rig):
     a, b = rig.cluster("ab")
-    a.must("vsync stop --dir DIR")
+    a.must("vsync stop --force --dir DIR")
     assert f"vsync start --dir {a.dir}" in a.run("vsync leave --yes --dir DIR").said
     assert not a.has_daemon()
     a.must("vsync start --dir DIR")
@@ -210,7 +210,7 @@ def test_leave_changes_nothing_if_it_is_declined_or_would_cost_the_quorum(rig):
     advice = "vsync config set quorum.auto_tie_breaker=false"
     assert advice in b.run("vsync leave --yes --dir DIR").said
     a.must(advice)
-    c.must("vsync stop --dir DIR")
+    c.must("vsync stop --force --dir DIR")
     rig.together([a, b])
     assert "first start c" in b.run("vsync leave --yes --dir DIR").said
     assert a.votes() == {"a": 1, "b": 1, "c": 1}
@@ -220,7 +220,9 @@ def test_leave_changes_nothing_if_it_is_declined_or_would_cost_the_quorum(rig):
 def test_stop_signals_no_process_that_has_the_number_of_a_former_daemon(rig):
     (a,) = rig.cluster("a")
     a.kill_daemon()
-    done = a.must("sleep 600 & echo $! > DIR/state/lock; vsync stop --dir DIR; kill -KILL $!; wait $!; echo $?")
+    done = a.must(
+        "sleep 600 & echo $! > DIR/state/lock; vsync stop --force --dir DIR; kill -KILL $!; wait $!; echo $?"
+    )
     assert "Nothing to do" in done.err
     assert done.out == "137\n"
 
@@ -253,7 +255,7 @@ def test_no_command_follows_a_copied_configuration_to_the_original(rig):
 
 def test_start_leaves_a_daemon_with_another_state_directory_alone(rig):
     (a,) = rig.cluster("a")
-    a.must("vsync stop --dir DIR && cp -a DIR/state real")
+    a.must("vsync stop --force --dir DIR && cp -a DIR/state real")
     daemon = a.spawn("exec vsyncd --state-dir real --config DIR/vsyncd.toml")
     rig.together([a])
     assert "a different state directory" in a.run("vsync start --dir DIR").said
@@ -262,7 +264,7 @@ def test_start_leaves_a_daemon_with_another_state_directory_alone(rig):
 
 def test_leave_deletes_no_keys_unasked_and_no_files_of_others(rig):
     (a,) = rig.cluster("a")
-    a.must("vsync stop --dir DIR; mv DIR/state DIR/state.old; mkdir -p app/state; touch app/state/record")
+    a.must("vsync stop --force --dir DIR; mv DIR/state DIR/state.old; mkdir -p app/state; touch app/state/record")
     assert "state.old" in a.run("vsync leave --dir DIR", typed="n\n").said
     a.must("vsync leave --force --yes --dir app")
     assert (a.dir / "state.old/key_store/present").exists()
@@ -273,7 +275,7 @@ def test_a_removal_can_be_undone_before_the_node_has_heard_of_it(rig):
     a, b, c = rig.cluster()
     assert eventually(lambda: b.votes() == {"a": 1, "b": 1, "c": 1}, 60)
     node = b.status()["node"]["id"]
-    b.must("vsync stop --dir DIR")
+    b.must("vsync stop --force --dir DIR")
     a.must(f"vsync nodes remove b --yes && vsync nodes add b {b.address}:7410 --id {node}")
     b.must("vsync start --dir DIR")
     rig.together([a, b, c])
@@ -291,7 +293,7 @@ def test_a_replaced_disk_neither_moves_nor_removes_its_stopped_successor(rig, pa
         rig.together([a, b])
         a.must(f"vsync nodes add c {c.address}:7410 --id {node}")
     else:
-        a.must("vsync stop --dir DIR")
+        a.must("vsync stop --force --dir DIR")
         for _ in range(8):
             b.invite()
         b.power_off()
@@ -300,7 +302,7 @@ def test_a_replaced_disk_neither_moves_nor_removes_its_stopped_successor(rig, pa
         override_without(a)
         a.must("vsync nodes remove b --yes")
     d = rig.add("d")
-    d.must(f"{a.invite('--replace c')} --dir DIR && vsync stop --dir DIR")
+    d.must(f"{a.invite('--replace c')} --dir DIR && vsync stop --force --dir DIR")
     c.power_on()
     assert c.run(f"vsync move --address {c.address} --dir DIR").code == 1
     c.run("vsync leave --yes --dir DIR")

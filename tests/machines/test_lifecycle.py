@@ -76,7 +76,7 @@ class Stage:
         self.members = [self.first]
         if state not in ON_A_NEW_HOST:
             self.host.must(f"{self.own_line} --dir DIR")
-            self.host.must("vsync stop --dir DIR")
+            self.host.must("vsync stop --force --dir DIR")
         self._arrange(self.host)
         for machine in rig.machines:
             machine.power_off()
@@ -135,7 +135,7 @@ class Stage:
             Command.INIT: "vsync init --cluster vsync",
             Command.RESTORE: f"vsync restore {self.rig.folder}/backup --yes",
             Command.START: "vsync start",
-            Command.STOP: "vsync stop",
+            Command.STOP: "vsync stop --force",
             Command.MOVE: f"vsync move --address {self.host.address}:7500",
             Command.LEAVE: "vsync leave --yes",
         }
@@ -188,7 +188,7 @@ def expect_enter(stage, command):
     knows_its_invitation = command is Command.JOIN_AGAIN and stage.state in (S.WIPED, S.JOINING)
     if stage.host.name in stage.listed() and not knows_its_invitation:
         assert "vsync invite --replace b" in stage.host.run(stage.line(command)).said
-        stage.host.must("vsync stop --dir DIR")
+        stage.host.must("vsync stop --force --dir DIR")
         stage.rig.together([stage.first])
         stage.host.must(f"{stage.first.invite('--replace b')} --dir DIR")
     else:
@@ -216,7 +216,7 @@ def expect_seek(stage, command):
     """The host waits until the cluster has autopilot. Then it joins, unless an operator has removed it."""
     host, before = stage.host, (stage.stored(), stage.listed())
     if stage.state is S.WAITING:
-        host.must("vsync stop --dir DIR")
+        host.must("vsync stop --force --dir DIR")
     if command is Command.DAEMON:
         assert not host.boot()
     else:
@@ -226,7 +226,7 @@ def expect_seek(stage, command):
     assert (stage.stored(), stage.listed()) == before
     stage.first.must(f"vsync autopilot set --expect 1 --secret-file {stage.rig.secret}")
     if is_out:
-        host.must("vsync stop --dir DIR")
+        host.must("vsync stop --force --dir DIR")
         assert host.run(stage.line(command).replace("--wait 0", "--wait 3s")).code == 3
         assert (stage.stored(), stage.listed()) == before
     else:

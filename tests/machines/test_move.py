@@ -189,7 +189,7 @@ def test_a_node_starts_without_its_first_address_and_moves_on_two_links(rig):
         machine.must(f"ip address add 10.1.0.{machine.number}/24 dev e0")
     a.must("vsync nodes add-link a=10.1.0.1:7410 b=10.1.0.2:7410")
     key = client_key(a)
-    b.must("vsync stop --dir DIR && ip address del 10.0.0.2/24 dev e0")
+    b.must("vsync stop --force --dir DIR && ip address del 10.0.0.2/24 dev e0")
     assert b.boot()
     assert eventually(b.is_primary, 60)
     b.must("ip address add 10.0.0.2/24 dev e0")
@@ -210,10 +210,10 @@ def test_neither_a_clone_nor_a_replaced_machine_can_move(rig):
     assert "runs on another host" in clone.run("vsync move --address 10.0.0.9 --dir DIR").said
     assert "a member of the view cannot be moved" in clone.must(f"{sys.executable} -", ASK_MEMBER).out
 
-    b.must("vsync stop --dir DIR")
+    b.must("vsync stop --force --dir DIR")
     rig.together([a])
     successor = rig.add("b")
-    successor.must(f"{a.invite('--replace b')} --dir DIR && vsync stop --dir DIR")
+    successor.must(f"{a.invite('--replace b')} --dir DIR && vsync stop --force --dir DIR")
     assert "was replaced" in clone.run("vsync move --address 10.0.0.9 --dir DIR").said
     assert "removed or replaced" in clone.must(f"{sys.executable} -", ASK_MEMBER).out
     assert addresses(a)["b"] == f"{successor.address}:7410"
@@ -311,7 +311,7 @@ def test_a_member_that_the_quorum_needs_while_a_voter_is_absent_moves_only_with_
         for machine in a, c:
             move(machine, "a=10.0.0.1:7500 b=10.0.0.2:7500 c=10.0.0.3:7500")
         rig.together([a, c])
-        c.must("vsync stop --dir DIR")
+        c.must("vsync stop --force --dir DIR")
         assert eventually(lambda: a.members() == ["a"], 60)
         a.must(f"{move(c, '--address 10.0.0.3:7600')['command']} --dir DIR")
         rig.together([a, c])

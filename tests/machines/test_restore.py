@@ -60,7 +60,7 @@ def test_a_restore_withdraws_if_another_host_has_restored_meanwhile(rig, course)
 def test_a_finished_restore_is_neither_restarted_nor_deleted_beside_a_second_one(rig):
     a, b = back_up_and_lose(rig.cluster("ab"))
     a.must(RESTORE)
-    a.must("vsync stop --dir DIR")
+    a.must("vsync stop --force --dir DIR")
     b.must(RESTORE)
     assert "responds at 10.0.0.2:7410" in a.run(RESTORE).said
     assert not a.has_daemon()

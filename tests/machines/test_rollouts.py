@@ -34,7 +34,9 @@ class Rollout:
         for host in hosts:
             self.hosts.remove(host)
             assert not self._programs.pop(host).losses()
-        at_once(lambda host: host.kill_daemon() if how == "kill" else host.must("vsync stop --dir DIR"), hosts)
+        at_once(
+            lambda host: host.kill_daemon() if how == "kill" else host.must("vsync stop --force --dir DIR"), hosts
+        )
         at_once(lambda host: host.power_off(), hosts)
 
     def voters(self):

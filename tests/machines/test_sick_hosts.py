@@ -89,7 +89,7 @@ def flap_until_probation(sick, member, longer_than=0):
 
 def use_fuse_disk(machine):
     """Serve the state directory by FUSE. Writes block while the process in ``disk.pid`` is stopped."""
-    machine.must("vsync stop --dir DIR")
+    machine.must("vsync stop --force --dir DIR")
     # The shell stays in between, because nsenter would stop together with its child.
     server = machine.spawn("bindfs -f DIR/state DIR/state & echo $! > disk.pid; wait")
     assert eventually(lambda: server.poll() is not None or not machine.run("mountpoint DIR/state").code, PATIENCE_S)
@@ -194,7 +194,7 @@ def test_a_probation_is_shown_and_the_printed_command_ends_it(rig):
 def test_planned_restarts_never_lead_to_probation(rig):
     """Four crashes in the same time would."""
     *_, c = machines = rig.cluster()
-    stop = "vsync stop --dir DIR"
+    stop = "vsync stop --force --dir DIR"
     for lines in 2 * ([stop], ["kill -TERM $(cat DIR/state/lock)"], ["vsync drain", stop]):
         for line in lines:
             c.must(line)

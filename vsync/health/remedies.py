@@ -394,7 +394,7 @@ def _quorum_at_risk(found: Diagnosis, site: Site) -> list[Step]:
 def _second_primary(found: Diagnosis, site: Site) -> list[Step]:
     """``nodes`` are the side that has to yield."""
     return [
-        *(site.daemon("stop", name) for name in found.nodes),
+        *(site.daemon("stop", name, force=True) for name in found.nodes),
         Step("repair_network", "repair the network between both sides, and check the data that the locks protect"),
         *(site.daemon("start", name) for name in found.nodes),
     ]
@@ -440,7 +440,7 @@ def _add_by_hand(found: Diagnosis, site: Site, host: str) -> list[Step]:
     arguments = found.details.get("as_node")
     if not arguments or found.code == "replaced":
         return _as_reported(found, site)
-    unwanted = only_if("unwanted", "if it should stay out of the cluster", [site.daemon("stop", host)])
+    unwanted = only_if("unwanted", "if it should stay out of the cluster", [site.daemon("stop", host, force=True)])
     return [site.at_daemon(site.member, f"vsync nodes add {arguments}"), *unwanted]
 
 

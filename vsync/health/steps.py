@@ -106,16 +106,17 @@ class Site:
         variable = f"VSYNC_URL={self._directory(host)}/vsyncd.sock " if self.needs_url else ""
         return Step("run", text, host, variable + command)
 
-    def daemon(self, verb: str, host: str) -> Step:
-        """Return how to ``start`` or ``stop`` the daemon of a host."""
+    def daemon(self, verb: str, host: str, force: bool = False) -> Step:
+        """Return how to ``start`` or ``stop`` the daemon of a host. ``force``: even if that costs a quorum."""
+        command = f"vsync {verb}" + " --force" * force
         if self.container:
             return Step(verb, f"{verb} the container of {host or 'this node'}", host)
         if self.directory or (self.systemd and self.managed):
-            return self.on_host(host, f"vsync {verb}")
+            return self.on_host(host, command)
         if self.systemd:
             return Step("run", "", host, f"systemctl {verb} vsyncd")
         if self.uses_directory:
-            return self.on_host(host, f"vsync {verb}", f"{verb} {_PROGRAM}, or if there is none")
+            return self.on_host(host, command, f"{verb} {_PROGRAM}, or if there is none")
         return Step(verb, f"{verb} vsyncd on {host or 'this host'}, or {_PROGRAM}", host)
 
     def up(self, host: str) -> Step:

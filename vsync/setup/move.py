@@ -117,7 +117,7 @@ def _not_ordered(host: Host) -> ConfigError:
     return ConfigError(
         f"node {host.names.node} keeps its address, because no other node with a quorum responds on its join port; "
         "move one node at a time, or run vsync move with NODE=ADDRESS for all nodes on every host; "
-        f"to move anyway, run vsync stop{host.names.option} and repeat the command"
+        f"to move anyway, run vsync stop --force{host.names.option} and repeat the command"
     )
 
 
@@ -245,7 +245,7 @@ def _check_quorum_stays(place: Place, status: Status, wanted: tuple[str, ...]) -
         absent = ", ".join(row["name"] for row in others if row["votes"] and not row["member"])
         raise ConfigError(
             f"the other members have no majority without this node, so locks may be lost; first start {absent}; "
-            f"to move anyway, run vsync stop{place.option} and repeat the command"
+            f"to move anyway, run vsync stop --force{place.option} and repeat the command"
         )
 
 

@@ -129,7 +129,7 @@ def replace_at_other_address(site):
 def stop_and_start(site):
     machine = site.pick(site.nodes)
     site.involve(machine)
-    machine.must("vsync stop --dir DIR")
+    machine.must("vsync stop --force --dir DIR")
     lines = [f"{line} --dir DIR" for line in ("vsync start", site.lines.get(machine, "vsync init"))]
     machine.must(site.pick([*lines, site.up_line()]))
 
@@ -248,7 +248,7 @@ def daemon_ends(site):
     if site.chance():
         machine.kill_daemon()
     else:
-        machine.must("vsync stop --dir DIR")
+        machine.must("vsync stop --force --dir DIR")
 
 
 @operation(_is_running)
@@ -385,7 +385,7 @@ def _type_any_command(site, machine):
     line = {
         "up": site.up_line("--wait 5s"),
         "start": "vsync start --dir DIR",
-        "stop": "vsync stop --dir DIR",
+        "stop": "vsync stop --force --dir DIR",
         "move": f"vsync move --address {machine.address} --dir DIR",
         "init": f"vsync init {BRIEFLY}",
         "restore": f"vsync restore {site.backup} --yes {BRIEFLY}",
@@ -429,7 +429,7 @@ def _join(site, machine, line):
 
 def _take_out(site, machine):
     if site.chance():
-        machine.must("vsync stop --dir DIR")
+        machine.must("vsync stop --force --dir DIR")
     site.retire(machine)
     _await_absence(site, machine)
 

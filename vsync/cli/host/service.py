@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import sys
-import time
 from typing import TYPE_CHECKING
 
 import click
 
 from vsync.cli.host.common import directory_option, json_option, tell, wait_option
 from vsync.cli.options import EXIT_NOT_PRIMARY, print_json, seconds
-from vsync.errors import VsyncError
+from vsync.errors import ConfigError, VsyncError
 from vsync.status.lifecycle import Command
 
 if TYPE_CHECKING:
@@ -19,8 +17,7 @@ if TYPE_CHECKING:
 
 START_S = 60.0  #: until the daemon answers
 QUORUM_S = 3.0  #: without ``--wait``; the other hosts may be started only after this one
-STATUS_S = 2.0  #: a daemon that hangs is stopped without a warning
-CANCEL_S = 5.0  #: for a person to react to the warning; a question would make scripts hang
+STATUS_S = 2.0  #: a daemon that hangs is stopped without --force
 
 _READY = "This host is ready for vsync join."
 _OUTCOMES = {
@@ -76,12 +73,13 @@ def start(folder: str | None, wait: float | None, as_json: bool) -> int:
 
 @click.command()
 @directory_option
+@click.option("--force", is_flag=True, help="Stop the node even if the other members then lose their quorum.")
 @json_option
-def stop(folder: str | None, as_json: bool) -> int:
+def stop(folder: str | None, force: bool, as_json: bool) -> int:
     """Stop this host's node, and wait until its daemon has exited.
 
     The node still belongs to the cluster, and keeps its vote. If the other members need it for their quorum, the
-    command prints a warning and continues. On a terminal, it first waits five seconds for Ctrl-C.
+    command refuses. To stop all nodes, pass --force.
     """
     from vsync.setup.place import Displaced, Place
     from vsync.setup.service import Daemon
@@ -93,14 +91,12 @@ def stop(folder: str | None, as_json: bool) -> int:
         raise
     except VsyncError:
         pass  # a mistake in the configuration must not keep a daemon running
-    stranded, keep_s = _members_that_need_this_node(place)
-    if stranded:
-        tell(f"Warning: without this node, {', '.join(stranded)} will have no quorum and grant no locks.")
-        if keep_s:
-            tell(f"Locks that can be kept stay valid if the quorum returns within {keep_s:g} s.")
-        if _is_watched():
-            tell(f"Stopping in {CANCEL_S:g} s. Press Ctrl-C to cancel.")
-            time.sleep(CANCEL_S)
+    stranded = _members_that_need_this_node(place)
+    if stranded and not force:
+        raise ConfigError(
+            f"without this node, {', '.join(stranded)} would have no quorum, and programs could lose their locks; "
+            f"start any absent nodes first, or run vsync stop --force{place.option}"
+        )
     was_running = Daemon(place).stop()
     if as_json:
         print_json({"needed": was_running, "quorum_lost": bool(stranded)})
@@ -109,8 +105,8 @@ def stop(folder: str | None, as_json: bool) -> int:
     return 0
 
 
-def _members_that_need_this_node(place: Place) -> tuple[list[str], float]:
-    """Return the other members if they lose the quorum when this node stops, and the keep time in seconds."""
+def _members_that_need_this_node(place: Place) -> list[str]:
+    """Return the other members if they lose the quorum when this node stops."""
     from vsync.client.probe import probe
     from vsync.health.finding import is_primary
     from vsync.health.margin import needed_members
@@ -118,15 +114,10 @@ def _members_that_need_this_node(place: Place) -> tuple[list[str], float]:
     try:
         status = probe(place.socket, timeout=STATUS_S).status
     except (VsyncError, OSError):
-        return [], 0
+        return []
     if status is None or not is_primary(status) or status["node"]["name"] not in needed_members(status):
-        return [], 0
-    others = [row["name"] for row in status["nodes"] if row["member"] and not row["local"]]
-    return others, status["services"].get("dlm", {}).get("keep_ms", 0) / 1000
-
-
-def _is_watched() -> bool:
-    return all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))
+        return []
+    return [row["name"] for row in status["nodes"] if row["member"] and not row["local"]]
 
 
 @click.command()

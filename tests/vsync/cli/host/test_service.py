@@ -1,4 +1,4 @@
-"""``vsync stop`` warns before it takes the quorum away, but asks nothing and keeps its exit code."""
+"""``vsync stop`` does not take the quorum from the other members, unless it is forced."""
 
 import json
 
@@ -8,51 +8,45 @@ from tests.vsync.some_statuses import cluster
 from vsync.cli import run
 from vsync.client.probe import Probe
 
+NEEDED = [cluster(absent="c"), cluster((1, 0)), cluster((1, 1), tie_breaker=True), cluster(policy="manual")]
+NOT_NEEDED = [
+    cluster(),
+    cluster((0, 1)),
+    cluster((1,)),
+    cluster(absent="bc", primary=False),
+    cluster((1, 1), policy="two_node"),
+    cluster([1] * 5, absent="de", policy="last_man_standing"),
+    None,
+]
+
 
 @pytest.fixture
 def stop(tmp_path, monkeypatch):
-    """Runs the command on a node with this status. Returns the exit code, and what it did in order."""
+    """Runs the command on a node with this status. Returns the exit code, and whether it stopped the daemon."""
 
-    def run_with(status, is_watched=False, cancels=False):
-        def sleep(seconds):
-            events.append("wait")
-            if cancels:
-                raise KeyboardInterrupt
-
-        events = []
+    def run_with(status, *options):
+        stopped = []
         monkeypatch.setattr("vsync.client.probe.probe", lambda *args, **options: Probe(status))
-        monkeypatch.setattr("vsync.setup.service.Daemon.stop", lambda daemon: events.append("stop") or True)
-        monkeypatch.setattr("vsync.cli.host.service._is_watched", lambda: is_watched)
-        monkeypatch.setattr("vsync.cli.host.service.time", type("Time", (), {"sleep": sleep}))
-        return run(["stop", "--json", "--dir", str(tmp_path)]), events
+        monkeypatch.setattr("vsync.setup.service.Daemon.stop", lambda daemon: stopped.append(daemon) or True)
+        return run(["stop", "--json", "--dir", str(tmp_path), *options]), bool(stopped)
 
     return run_with
 
 
-@pytest.mark.parametrize(
-    ("status", "warns"),
-    [
-        (cluster(), False),
-        (cluster(absent="c"), True),
-        (cluster((1, 0)), True),
-        (cluster((0, 1)), False),
-        (cluster((1,)), False),
-        (cluster(absent="bc", primary=False), False),
-        (cluster((1, 1), policy="two_node"), False),
-        (cluster((1, 1), tie_breaker=True), True),
-        (cluster([1] * 5, absent="de", policy="last_man_standing"), False),
-        (cluster(policy="manual"), True),
-        (None, False),
-    ],
-)
-def test_a_script_is_warned_and_continues(stop, capsys, status, warns):
-    assert stop(status) == (0, ["stop"])
+@pytest.mark.parametrize("status", NEEDED)
+def test_a_stop_that_would_cost_the_quorum_is_refused(stop, capsys, status):
+    assert stop(status) == (1, False)
+    assert "--force" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("status", NEEDED)
+def test_a_forced_stop_reports_the_loss_of_the_quorum(stop, capsys, status):
+    assert stop(status, "--force") == (0, True)
+    assert json.loads(capsys.readouterr().out)["quorum_lost"]
+
+
+@pytest.mark.parametrize("status", NOT_NEEDED)
+def test_any_other_stop_needs_no_force(stop, capsys, status):
+    assert stop(status) == (0, True)
     out, err = capsys.readouterr()
-    assert (json.loads(out)["quorum_lost"], bool(err)) == (warns, warns)
-
-
-def test_a_person_has_time_to_cancel(stop):
-    assert stop(cluster(), is_watched=True) == (0, ["stop"])
-    assert stop(cluster(absent="c"), is_watched=True) == (0, ["wait", "stop"])
-    code, events = stop(cluster(absent="c"), is_watched=True, cancels=True)
-    assert (code != 0, events) == (True, ["wait"])
+    assert (json.loads(out)["quorum_lost"], err) == (False, "")
