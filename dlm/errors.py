@@ -86,6 +86,8 @@ class LockError(DLMError):
 class LockTimeout(LockError, TimeoutError):
     """The lock was not granted within the timeout. The request has been withdrawn.
 
+    If the timeout expires while the client cannot connect, the exception is also a :exc:`~dlm.NotConnected`.
+
     Attributes:
         timeout (float | None): The timeout in seconds. 0 means that the call did not wait and the lock was not
             free.
@@ -188,6 +190,10 @@ class NotConnected(DLMError, ConnectionError):
     def __init__(self, message: str = "", *, url: str | None = None) -> None:
         super().__init__(message)
         self.url = url
+
+
+class NoDaemon(LockTimeout, NotConnected):
+    """The timeout has expired while the client had no daemon. A handler for either exception catches it."""
 
 
 class NoQuorum(NotConnected):

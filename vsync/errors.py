@@ -41,6 +41,10 @@ class NotConnected(VsyncError, ConnectionError):
     """The daemon cannot be reached, or the session has closed. The message names the URL."""
 
 
+class NoRemoteNode(NotConnected):
+    """The client has a key, but no remote node has accepted a session."""
+
+
 class ForkedProcess(NotConnected):
     """A child process used a connection that was opened before ``fork``. Open a new connection in the child."""
 

@@ -2,7 +2,7 @@
 
 ::
 
-    locks = dlm.AsyncClient(patience=None)
+    locks = dlm.AsyncClient()
     async with locks.lock("reports/nightly", timeout=10, cancel_on_lost=True) as held:
         await publish(fence=held.fence)
 
@@ -23,10 +23,10 @@ from dlm.aio.recipes import AsyncBarrier, AsyncCounter, AsyncElection, AsyncSema
 from dlm.client import failures as node_failures
 from dlm.client import lockspaces, pickling
 from dlm.client.base import ClientBase
+from dlm.errors import NoQuorum, NotConnected
 from dlm.recipes import Recipes, once
-from dlm.recipes.lock_object import check_plain_number
 from dlm.session import breaking, inspection, replies
-from dlm.session.connection import USUAL_PATIENCE, Connection, Dropped
+from dlm.session.connection import Connection, Dropped
 from dlm.session.deadline import Keep, Timeout
 from dlm.session.flows import async_call
 from dlm.session.handle_group import NameAndMode, merged
@@ -55,9 +55,9 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
     of event loops and threads can share one client. Each loop gets its own session at its first call, and the
     session is closed with the loop. See :doc:`/docs/sessions`.
 
-    ``async with`` opens the session of the running loop. Leaving the loop's last such block closes the session and
-    releases the locks that it still holds, unless the blocks only borrow a shared client; see
-    :class:`~dlm.Client`.
+    ``async with`` opens the session of the running loop. During an outage it enters the block without a session, so
+    that a service can start, and the calls in the block wait for the daemon. Like ``with`` on a
+    :class:`~dlm.Client`, it releases the locks that were acquired in the block, and never closes the client.
 
     Handles and open counters belong to their loop. A lock that is still held when its loop closes is lost when a
     new loop uses the client. If a lock is released while its daemon restarts, ``asyncio.run`` waits for the
@@ -70,7 +70,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
         import dlm
 
         async def main():
-            locks = dlm.AsyncClient(patience=None)
+            locks = dlm.AsyncClient()
             async with locks.lock("reports/nightly", timeout=10, cancel_on_lost=True) as held:
                 await asyncio.sleep(0.1)  # cancelled if the lock is lost
                 print("published with fencing token", held.fence)
@@ -88,18 +88,18 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
         space: str = "default",
         create: bool = True,
         name: str | None = None,
-        patience: Timeout = USUAL_PATIENCE,
+        patience: Timeout = None,
         reconnect: bool = True,
         dropped: Dropped = "keep",
         keep: Keep = None,
     ) -> None:
         """Create a client that connects on first use, so it is safe to create at import time.
 
-        See :func:`dlm.connect` for ``space``, ``create``, ``name``, ``patience``, ``reconnect``, ``dropped`` and
+        See :class:`~dlm.Client` for ``space``, ``create``, ``name``, ``patience``, ``reconnect``, ``dropped`` and
         ``keep``.
 
         Args:
-            url: The URL of the daemon, as for :func:`dlm.connect`, or a :class:`vsync.Node` that is embedded in
+            url: The URL of the daemon, as for :class:`~dlm.Client`, or a :class:`vsync.Node` that is embedded in
                 this process.
 
         Raises:
@@ -127,7 +127,6 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
 
     # -- taking locks
 
-    @check_plain_number
     def lock(
         self,
         name: str | bytes,
@@ -164,34 +163,32 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
         return lock._cancelling(cancel_on_lost)
 
     def exclusive(
-        self,
-        name: str | bytes,
-        timeout: Timeout = None,
-        *,
-        cancel_on_lost: bool = False,
-        keep: Keep = None,
-        max_hold: Timeout = None,
-    ) -> AsyncLock:
+        self, name: str | bytes, timeout: Timeout = None, *, no_quorum: WhenNoQuorum = "wait",
+        on_lost: OnLost | None = None, cancel_on_lost: bool = False, xid: int | None = None,
+        reentrant: bool = False, cache: bool | None = None, keep: Keep = None, max_hold: Timeout = None,
+    ) -> AsyncLock:  # fmt: skip
         """Return a lock object for an exclusive lock, which excludes all other readers and writers.
 
         This is shorthand for :meth:`dlm.AsyncClient.lock` with ``mode=Mode.EX``.
         """
-        return self.lock(name, Mode.EX, timeout, cancel_on_lost=cancel_on_lost, keep=keep, max_hold=max_hold)
+        return self.lock(
+            name, Mode.EX, timeout, no_quorum=no_quorum, on_lost=on_lost, cancel_on_lost=cancel_on_lost, xid=xid,
+            reentrant=reentrant, cache=cache, keep=keep, max_hold=max_hold,
+        )  # fmt: skip
 
     def shared(
-        self,
-        name: str | bytes,
-        timeout: Timeout = None,
-        *,
-        cancel_on_lost: bool = False,
-        keep: Keep = None,
-        max_hold: Timeout = None,
-    ) -> AsyncLock:
+        self, name: str | bytes, timeout: Timeout = None, *, no_quorum: WhenNoQuorum = "wait",
+        on_lost: OnLost | None = None, cancel_on_lost: bool = False, xid: int | None = None,
+        reentrant: bool = False, cache: bool | None = None, keep: Keep = None, max_hold: Timeout = None,
+    ) -> AsyncLock:  # fmt: skip
         """Return a lock object for a shared lock, which several readers can hold simultaneously.
 
         This is shorthand for :meth:`dlm.AsyncClient.lock` with ``mode=Mode.PR``.
         """
-        return self.lock(name, Mode.PR, timeout, cancel_on_lost=cancel_on_lost, keep=keep, max_hold=max_hold)
+        return self.lock(
+            name, Mode.PR, timeout, no_quorum=no_quorum, on_lost=on_lost, cancel_on_lost=cancel_on_lost, xid=xid,
+            reentrant=reentrant, cache=cache, keep=keep, max_hold=max_hold,
+        )  # fmt: skip
 
     def all(
         self,
@@ -213,8 +210,8 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
         lock = AsyncLockAll(self, merged(names, mode), timeout, no_quorum, on_lost, xid, keep, max_hold)
         return lock._cancelling(cancel_on_lost)
 
-    acquire = async_call(check_plain_number(ClientBase[AsyncHeld, AsyncHeldAll]._acquire, 3))
-    try_lock = async_call(check_plain_number(ClientBase[AsyncHeld, AsyncHeldAll]._try_lock, 3))
+    acquire = async_call(ClientBase[AsyncHeld, AsyncHeldAll]._acquire)
+    try_lock = async_call(ClientBase[AsyncHeld, AsyncHeldAll]._try_lock)
     acquire_all = async_call(ClientBase[AsyncHeld, AsyncHeldAll]._acquire_all)
     try_all = async_call(ClientBase[AsyncHeld, AsyncHeldAll]._try_all)
 
@@ -325,7 +322,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
     async def open(self) -> Self:
         """Open a session for the running event loop, unless one is already open, and return the client.
 
-        This method also reopens a closed client. It raises the same exceptions as :func:`dlm.connect`.
+        This method also reopens a closed client. It raises the same exceptions as :meth:`dlm.Client.open`.
         """
         if self._root:
             self._connections.reopen()
@@ -337,15 +334,30 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
     async def __aenter__(self) -> Self:
         if self._root:
             self._connections.current().blocks += 1
-        self._client_blocks().enter(may_own=not self._is_copy)
+        self._client_blocks().enter()
         try:
-            return await self.open()
+            await self._open_for_block()
         except BaseException as error:
             await self.__aexit__(None, error, None)
             raise
+        return self
+
+    async def _open_for_block(self) -> None:
+        """An outage neither delays nor prevents the start of a service."""
+        if self._root:
+            self._connections.reopen()
+        connection = self.connection
+        if connection.patience is not None:
+            await self._open()
+            return
+        try:
+            await self._open("fail")
+        except NotConnected as error:
+            if not (isinstance(error, NoQuorum) or (self._may_pass(error) and connection.may_get_daemon())):
+                raise
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         if self._root:
-            await self._connections.leave_block(error)
-        elif self._client_blocks().leave():
-            await self._close()
+            self._connections.leave_block(error)
+        else:
+            self._client_blocks().leave()

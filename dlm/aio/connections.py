@@ -33,7 +33,7 @@ class LoopConnection(Connection):
     table: Connections
     loop: asyncio.AbstractEventLoop | None = None
     thread: threading.Thread  #: in which the loop first used the client
-    blocks = 0  #: how many ``async with`` blocks use it; the last one to end closes it
+    blocks = 0  #: how many ``async with`` blocks use it
 
     def _reset(self) -> None:
         super()._reset()
@@ -169,7 +169,7 @@ class Connections:
         return self._lost.copy()
 
     def reopen(self) -> None:
-        """Undo ``close`` for all loops, and the end of ``async with`` for the running one."""
+        """Undo ``close`` for all loops."""
         own, was_closed, self.closed = self.current(), self.closed, False
         for loop, connection in self._by_loop.copy().items():
             if was_closed and connection is not own:
@@ -177,8 +177,8 @@ class Connections:
                     loop.call_soon_threadsafe(_reopen, connection)
         _reopen(own)
 
-    async def leave_block(self, error: BaseException | None) -> None:
-        """Close the connection of the running loop at the end of its last ``async with``, if a block owns it."""
+    def leave_block(self, error: BaseException | None) -> None:
+        """End an ``async with`` block of the running loop."""
         if isinstance(error, GeneratorExit):
             with contextlib.suppress(IndexError):
                 self.stranded_blocks.pop()
@@ -187,8 +187,7 @@ class Connections:
         if not connection.blocks:  # the block began in another loop
             self.end_leftovers()
         connection.blocks = max(0, connection.blocks - 1)
-        if connection.client_blocks(None).leave(releases=False) and not connection.blocks:
-            await connection.close()
+        connection.client_blocks(None).leave()
 
     async def close(self) -> None:
         """Close all connections. A loop that is blocked closes its own when it continues."""

@@ -32,12 +32,6 @@ class ClientBase(LockClient[H], Copyable, Generic[H, G]):
     def __getstate__(self) -> dict[str, Any]:
         return pickling.state_of(self, self._origin)
 
-    def __copy__(self) -> Self:
-        """A copy uses the original's session, so its blocks only borrow it."""
-        twin = super().__copy__()
-        twin._is_copy = True
-        return twin
-
     def __deepcopy__(self, memo: object) -> Self:
         """A copy of a structure that contains a client, such as a configuration, still uses that client."""
         return self
@@ -68,7 +62,7 @@ class ClientBase(LockClient[H], Copyable, Generic[H, G]):
 
             import dlm
 
-            locks = dlm.Client(patience=None)
+            locks = dlm.Client()
             held = locks.try_lock("cleanup")
             if held is None:
                 print("another process is cleaning up")

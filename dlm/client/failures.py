@@ -6,7 +6,7 @@ import contextlib
 import os
 from typing import Any
 
-from dlm.errors import InvalidRequest
+from dlm.errors import InvalidRequest, LockTimeout
 from dlm.session.deadline import Deadline, Timeout
 from dlm.session.lock_client import LockClient
 from dlm.session.session import Session
@@ -38,6 +38,9 @@ async def next_recovery(self: LockClient[Any], timeout: Timeout = None) -> Recov
 
     Returns:
         The failure, or ``None`` if the timeout expired.
+
+    Raises:
+        ~dlm.NotConnected: The timeout expired while the daemon was unavailable.
     """
     deadline = Deadline(timeout)
 
@@ -50,7 +53,12 @@ async def next_recovery(self: LockClient[Any], timeout: Timeout = None) -> Recov
             session.check_open()
         return None
 
-    return await self.attempt(watch)
+    try:
+        return await self.attempt(watch, deadline=deadline, waits=True)
+    except LockTimeout as late:  # the lockspace could not be opened in time
+        if late.reason == "no_daemon":
+            raise
+        return None
 
 
 async def recovered(self: LockClient[Any], what: Recovery | int) -> None:

@@ -32,9 +32,10 @@ async def space(self: C, name: str, *, create: bool = True, no_quorum: WhenNoQuo
         ~dlm.NoQuorum: The node is not in the primary view and ``no_quorum`` is ``"fail"``.
     """
     view = copy.copy(self)
-    view._session = await self.attempt(lambda session: session.open_space(name, create, no_quorum))
+    view._session = await self.attempt(
+        lambda session: session.open_space(name, create, no_quorum), waits=no_quorum == "wait"
+    )
     view._space, view._create, view._root = name, create, False
-    view._is_copy = False
     return view
 
 

@@ -15,7 +15,7 @@ from dlm.session.lock_client import LockClient
 from vsync.ipc.socket_channel import url_of
 
 #: The attributes of ``Client`` and ``AsyncClient`` that belong to the connection. All others are pickled.
-_OF_CONNECTION = ("connection", "_connections", "_users", "_session", "_is_copy")
+_OF_CONNECTION = ("connection", "_connections", "_users", "_session")
 
 _first_copies: dict[tuple[object, ...], LockClient[Any]] = {}  #: each lends its connection to the later ones
 
@@ -33,9 +33,7 @@ def state_of(client: LockClient[Any], origin: dict[str, Any] | None) -> dict[str
             f"cannot pickle a {kind} with on_state callbacks, because they would not be called for the other "
             "process: pass a second client without callbacks"
         )
-    arguments = origin | {"reconnect": connection.reconnect, "dropped": connection.dropped, "keep": connection.keep}
-    if not connection.waits_for_restart:  # omitting the argument differs from every value
-        arguments["patience"] = connection.patience
+    arguments = origin | {name: getattr(connection, name) for name in ("patience", "reconnect", "dropped", "keep")}
     own = {name: value for name, value in vars(client).items() if name not in _OF_CONNECTION}
     return own | {"_arguments": arguments}
 
@@ -53,7 +51,6 @@ def _first_copy(kind: Callable[..., LockClient[Any]], arguments: dict[str, Any])
     if not new.connection.reconnect:  # it has only one session, whose end would affect all later tasks
         return new
     key = kind, os.getpid(), url_of(arguments["url"]), repr(arguments)  # ``keep=True`` equals ``keep=1``
-    new.connection.is_lent = True
     first = _first_copies.setdefault(key, new)
     if first.connection.closed:
         first = _first_copies[key] = new

@@ -17,6 +17,7 @@ from typing import Any, Self
 from dlm.errors import DLMError, InvalidRequest, LockLost, NotConnected, NotHeld
 from dlm.recipes.copying import ProcessBound
 from dlm.recipes.mistakes import needs_client
+from dlm.recipes.queries import granted_to_query
 from dlm.session.any_handle import POLL_S
 from dlm.session.blocks import Block
 from dlm.session.core.states import RESUMABLE_REASONS
@@ -123,9 +124,10 @@ class CounterBase(ProcessBound):
     async def _read(self, claims: Claims) -> int:
         """The current value, read from the cluster.
 
-        Reading has no timeout. Otherwise, it raises the same exceptions as :meth:`~dlm.Counter.add`.
+        Reading is a query, so it raises :exc:`~dlm.NotConnected` or :exc:`~dlm.NoQuorum` instead of waiting out an
+        outage. Otherwise, it raises the same exceptions as :meth:`~dlm.Counter.add`.
         """
-        held, number = await self._number(claims, Mode.NL, FOREVER)
+        held, number = await self._number(claims, Mode.NL, FOREVER, is_query=True)
         held.abandon()
         return number
 
@@ -158,19 +160,24 @@ class CounterBase(ProcessBound):
             raise OutcomeUnknown(text, name=self.name, reason=getattr(error, "reason", "daemon_gone")) from error
         return number + amount
 
-    async def _number(self, claims: Claims, mode: Mode, deadline: Deadline) -> tuple[LockHandle, int]:
+    async def _number(
+        self, claims: Claims, mode: Mode, deadline: Deadline, is_query: bool = False
+    ) -> tuple[LockHandle, int]:
         """Lock the counter, and return that lock and the number. Open it again if its NL lock was lost."""
         if not self._anchors:
             raise NotHeld(f"counter {name_text(self.name)!r} is not open", name=self.name)
 
         async def step(session: Session) -> tuple[LockHandle, bytes]:
-            await self._renew(claims, session, deadline)
-            held = await self._request(claims, session, mode, deadline)
+            if not is_query:  # that may wait for a quorum; the second call below replaces lost locks, too
+                await self._renew(claims, session, deadline)
+            held = await self._request(claims, session, mode, deadline, is_query=is_query)
             await self._renew(claims, session, deadline.patient())
             known = self._life and held.value and self._lost is None
             return held, self._life if known else await self._life_of(claims, held, deadline.patient())
 
-        held, life = await self._client.attempt(step, claims, deadline, self._key)
+        held, life = await self._client.attempt(
+            step, claims, deadline, self._key, no_quorum="fail" if is_query else "wait", waits=not is_query
+        )
         lost, self._lost, before, self._life = self._lost, None, self._life, life
         if lost is not None and lost.reason != "forked" and (not held.value or before not in (b"", life)):
             begins = "may have restarted" if held.value else "restarts"
@@ -197,11 +204,18 @@ class CounterBase(ProcessBound):
             raise InvalidRequest(text, code="mismatch") from None
 
     async def _request(
-        self, claims: Claims, session: Session, mode: Mode, deadline: Deadline, key: bytes = b""
+        self,
+        claims: Claims,
+        session: Session,
+        mode: Mode,
+        deadline: Deadline,
+        key: bytes = b"",
+        is_query: bool = False,
     ) -> LockHandle:
         flags, held = Flag.EXPEDITE if mode is Mode.NL else NO_FLAGS, LockHandle(session, key or self._key, mode)
         try:
-            return await LockRequest(claims, held, deadline, flags, xid=0).granted()
+            asked = LockRequest(claims, held, deadline, flags, no_quorum="fail" if is_query else "wait", xid=0)
+            return await (granted_to_query(asked) if is_query else asked.granted())
         except LockLost as lost:
             if session.closed:  # just after the grant: nothing has been added
                 raise NotConnected(str(lost)) from lost

@@ -20,10 +20,19 @@ from dataclasses import astuple, dataclass
 from types import MappingProxyType
 from typing import Any, Generic, TypeVar
 
-from dlm.errors import InvalidRequest, LockBusy, LockCancelled, LockLost, LockTimeout, NotHeld
+from dlm.errors import (
+    InvalidRequest,
+    LockBusy,
+    LockCancelled,
+    LockLost,
+    LockTimeout,
+    NotConnected,
+    NotHeld,
+)
 from dlm.recipes.copying import ProcessBound
-from dlm.recipes.mistakes import ExplainsMissing, needs_client, warn
+from dlm.recipes.mistakes import ExplainsMissing, needs_client
 from dlm.recipes.notifier import Notifier
+from dlm.recipes.queries import granted_to_query
 from dlm.recipes.summary import summary_of
 from dlm.recipes.term import LEADER_HEAD, Term, TermBase, TermEnd, TermEndBase
 from dlm.session import inspection
@@ -32,6 +41,7 @@ from dlm.session.deadline import FOREVER, Deadline, Keep, Timeout, checked_keep
 from dlm.session.flows import Cancellation, Claims, Flow, blocking, blocking_call, run
 from dlm.session.handle import LockHandle
 from dlm.session.lock_client import LockClient
+from dlm.session.owners.surroundings import server_is_exiting
 from dlm.session.replies import recipe_name, with_holders
 from dlm.session.requests import LockRequest
 from dlm.session.session import Session
@@ -70,7 +80,7 @@ class Leader:
 
     def __eq__(self, other: object) -> bool:
         if isinstance(other, str):
-            warn("a Leader never equals a string: compare leader.identity instead", RuntimeWarning)
+            raise TypeError("a Leader is not a string: compare leader.identity instead")
         if not isinstance(other, Leader) or type(other) is not type(self):
             return NotImplemented
         return astuple(self) == astuple(other)
@@ -220,15 +230,16 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
     async def _leader(self, claims: Claims) -> Leader | None:
         """Ask the cluster who the current leader is.
 
-        The query costs one or two messages. It waits while the node is not in the primary view.
+        The query costs one or two messages. It waits for a quorum only during a planned restart.
 
         Returns:
             The leader, or ``None`` if there is no leader or a new leader has not published its identity yet.
 
         Raises:
+            NoQuorum: The node is not in the primary view.
             NotConnected: The daemon is unavailable.
         """
-        leader = leader_in(await self._client.attempt(lambda session: self._look(claims, session)))
+        leader = leader_in(await self._ask(claims))
         claims.abandon()
         return leader
 
@@ -239,14 +250,28 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
         it becomes the leader.
 
         Raises:
+            NoQuorum: The node is not in the primary view.
             NotConnected: The daemon is unavailable.
         """
-        await self._client.attempt(lambda session: self._look(claims, session))  # now all nodes know the queue
+        await self._ask(claims)  # now all nodes know the queue
         found = await inspection.contenders(self._client, self._key)
         claims.abandon()
         return found or ()
 
-    async def _look(self, claims: Claims, session: Session, stop: Callable[[], bool] = bool) -> LockHandle | None:
+    async def _ask(self, claims: Claims) -> LockHandle:
+        """Return an NL lock that has read the value block, for a query."""
+
+        async def look(session: Session) -> LockHandle:
+            while True:
+                claims.abandon()
+                held = LockHandle(session, self._key, Mode.NL)
+                asked = LockRequest(claims, held, FOREVER, Flag.EXPEDITE, no_quorum="fail")
+                with suppress(LockLost):  # then read again
+                    return await granted_to_query(asked)
+
+        return await self._client.attempt(look, no_quorum="fail")
+
+    async def _look(self, claims: Claims, session: Session, stop: Callable[[], bool]) -> LockHandle | None:
         """Return an NL lock that has read the value block; ``None`` as soon as ``stop()``."""
         while not stop():
             asked = LockRequest(claims, LockHandle(session, self._key, Mode.NL), FOREVER, Flag.EXPEDITE)
@@ -282,8 +307,15 @@ class Loop:
         """Return the next term; ``None`` after ``resign()`` or ``stop()``. The last term must have ended."""
         await self._pause_after_short_terms()
         while not self._is_over():
-            with suppress(LockCancelled, LockLost):
+            try:
                 term = await self._election._until_won(claims, FOREVER, self._resigned)
+            except (LockCancelled, LockLost):
+                pass
+            except NotConnected:
+                if not server_is_exiting():
+                    raise
+                self._election.stop()  # the application is about to do the same
+            else:
                 self._pause = Deadline(SHORT_TERM_S)
                 return term
             claims.abandon()
@@ -316,7 +348,7 @@ class Observer:
     async def next(self) -> Leader | None:
         """Return the leader: the first time at once, then when it is another one. A move is no change."""
         while True:
-            leader = await self._election._client.attempt(self._observe)
+            leader = await self._election._client.attempt(self._observe, waits=True)
             if [leader and leader.term] != [known and known.term for known in self._known]:
                 self._known = [leader]
                 return leader
@@ -385,14 +417,13 @@ class Election(ElectionBase[Term]):
 
     :meth:`~dlm.Election.resign`, ``break``, ``return`` or an exception gives up both the term and the candidacy.
     For a term that outlives the statement, call :meth:`~dlm.Election.campaign`.
-    :meth:`~dlm.Election.stop` lets the body finish first. The loop raises :exc:`~dlm.NotConnected` if the daemon is
-    unavailable for longer than the client's ``patience``.
+    :meth:`~dlm.Election.stop` lets the body finish first. The loop waits out an outage of the daemon.
 
     Example::
 
         import dlm
 
-        locks = dlm.Client(patience=None)
+        locks = dlm.Client()
         election = locks.election("scheduler", identity="host-a")
         for term in election:
             while not term.ending.wait(0.1):

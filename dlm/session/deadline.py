@@ -12,7 +12,7 @@ from typing import SupportsFloat
 from vsync.helpers.timeouts import MAX_SECONDS
 
 Timeout = SupportsFloat | timedelta | None  #: seconds; ``None``: no limit
-Keep = bool | float | timedelta | None  #: see ``dlm.connect``
+Keep = bool | float | timedelta | None  #: see ``dlm.Client``
 
 TRY_PATIENCE_S = 5.0  #: how long a request with a time-out of 0 waits for a daemon that runs
 GRACE_S = 1.0  #: how long a reply may take that waits for no other holder

@@ -15,7 +15,6 @@ from sphinx.util.typing import stringify_annotation
 
 import dlm
 from dlm.recipes.lock_object import LockObject
-from dlm.session.connection import USUAL_PATIENCE
 from docs.tools.api import INTERNAL, PUBLIC, own_bases
 
 _PUBLIC_NAMES = {f"{it.__module__}.{it.__name__}": name for name, it in PUBLIC.items() if isinstance(it, type)}
@@ -98,6 +97,6 @@ def _default(parameter: inspect.Parameter) -> object:
         return value.value
     if parameter.name == "permissions" and isinstance(value, int):
         return _Source(oct(value))
-    if value is ... or value is USUAL_PATIENCE or (value is not parameter.empty and repr(value).startswith("<")):
+    if value is ... or (value is not parameter.empty and repr(value).startswith("<")):
         return _Source("...")
     return dict(value) if isinstance(value, Mapping) else value

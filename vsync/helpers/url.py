@@ -10,10 +10,11 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from vsync.errors import NotConnected
+from vsync.errors import ConfigError, NotConnected
 from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
 
 DEFAULT_PORT = 7412
+_CLIENT_ARGUMENTS = ("space", "create", "name", "patience", "reconnect", "dropped", "keep")
 _FORMS = "use unix:///run/vsync/vsyncd.sock or a path, or vsync://HOST:PORT,HOST:PORT"
 
 
@@ -22,7 +23,7 @@ class Url(NamedTuple):
 
     path: str
     hosts: tuple[tuple[str, int], ...]
-    options: dict[str, str]  #: what follows ``?``. A client reads ``key`` and ``order``, and passes over the others
+    options: dict[str, str]  #: what follows ``?``. Only the tooz driver accepts others than ``key`` and ``order``
 
 
 def parse(url: str) -> Url:
@@ -30,6 +31,8 @@ def parse(url: str) -> Url:
     if is_pasted_key(url):
         raise NotConnected(f"the address of vsyncd {PASTED_KEY}, or put a client key's text in VSYNC_CLIENT_KEY")
     url = stripped(url)
+    if url != url.strip().strip("\"'"):  # as from a .env file; its reader would look for a daemon that is running
+        raise NotConnected(f"{url!r} is not an address of vsyncd; remove the white space or the quotes around it")
     scheme, separator, rest = url.partition("://")
     if not separator:
         return Url(url, (), {})
@@ -43,8 +46,21 @@ def parse(url: str) -> Url:
         raise NotConnected(f"{url} is not an address of vsyncd: {e}; {_FORMS}") from None
 
 
+def check_options(url: str) -> None:
+    """Raise ``ConfigError`` for an option that a client would ignore, or ``NotConnected`` as ``parse`` does.
+
+    That includes ``space``. Release 0.6.0 ignores it, so obeying it would split a deploy over two lockspaces.
+    """
+    for name in parse(url).options:
+        if name in _CLIENT_ARGUMENTS:
+            flag = ", or --space to a command" if name == "space" else ""
+            raise ConfigError(f"a URL cannot have the option {name!r}; pass {name}= to dlm.Client instead{flag}")
+        if name not in ("key", "order"):
+            raise ConfigError(f"the URL has the unknown option {name!r}; its only options are 'key' and 'order'")
+
+
 def stripped(url: str) -> str:
-    """Remove the white space that a YAML block leaves around ``vsync://…``. In a path it is significant."""
+    """Remove the white space that a YAML block leaves around ``vsync://…``."""
     return url.strip() if url.lstrip().startswith("vsync://") else url
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
+import stat
 import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable
@@ -20,7 +21,7 @@ from dlm.session import replies
 from dlm.session.core.base_session import STOPPING, BaseSession
 from dlm.session.deadline import GRACE_S, Deadline
 from dlm.session.flows import Driver, Flow
-from vsync.errors import VsyncError
+from vsync.errors import DaemonTooOld, NoRemoteNode, VsyncError
 from vsync.helpers.clock import boot_us
 from vsync.helpers.url import parse
 from vsync.ipc import restart_note
@@ -51,7 +52,7 @@ class Dialer(ABC, Generic[S]):
         self.moves = reconnect
         #: True while the node is embedded, and joins its cluster again by itself after a removal.
         self.node_rejoins: Callable[[], bool] = lambda: False
-        self.is_lent = False  #: unpickled clients share it, so none of their blocks may close it
+        self._node_runs: Callable[[], bool] | None = None  #: only for an embedded node
         self.confirms_breaks = True  #: else a broken lock stays until its release, or for the rest of the lease
         self.jitter: Callable[[], float] = _random_fraction
         self.clock_us: Callable[[], int] = boot_us
@@ -114,6 +115,7 @@ class Dialer(ABC, Generic[S]):
         else:
             self.moves = False
             self.node_rejoins = getattr(node, "rejoins", self.node_rejoins)
+            self._node_runs = getattr(node, "is_running", bool)
 
     def state(self) -> tuple[str, str]:
         """Return ``offline``, ``open``, ``suspended`` or ``closed``, and the reason."""
@@ -132,8 +134,7 @@ class Dialer(ABC, Generic[S]):
             return session
         if self.closed:
             raise NotConnected(
-                "the session was closed by this program, with close() or at the end of the client's block; "
-                "connect again, or call open() on an AsyncClient"
+                "the session was closed by this program; create a new client, or call open() on an AsyncClient"
             )
         if session is not None and session.foreign and (session.channel.local or not self.reconnect):
             raise ForkedProcess("this client belongs to the parent process; connect again in the child")
@@ -182,6 +183,27 @@ class Dialer(ABC, Generic[S]):
         return url is not None and (
             self.clock_us() < self._noted_until or restart_note.is_expected(parse(url).path)
         )
+
+    def follows_restart(self) -> bool:
+        """True within the keep time after a graceful stop, when the next daemon may not have a quorum yet."""
+        return self.expects_daemon() or self.clock_us() < self._noted_until
+
+    def may_get_daemon(self) -> bool:
+        """False if waiting is futile, because the daemon was never set up, or the embedded node has stopped.
+
+        It is not enough that this client has never had a session: a service may start during an outage.
+        """
+        if self._node_runs is not None:
+            return self._node_runs()
+        if self.session is not None:
+            return self.reconnect
+        url = getattr(self._failure, "url", None)
+        if url is None or self._failure is None:  # something has accepted the connection, but is silent
+            return True
+        address, cause = parse(url), self._failure.__cause__
+        if address.hosts:  # a missing key stays missing, but a node that refuses the key may only be behind
+            return isinstance(cause, NoRemoteNode)
+        return not isinstance(cause and cause.__cause__, DaemonTooOld) and _is_set_up(address.path)
 
     def pause_s(self) -> float:
         """Return how long to wait before the next attempt."""
@@ -324,6 +346,16 @@ class Dialer(ABC, Generic[S]):
             self._noted_until = 0  # that restart was before this session
         if session.phase == STOPPING:
             self._back_by = self.clock_us() + session.keep_us
+
+
+def _is_set_up(socket: str) -> bool:
+    """True if a daemon may listen at this path. Its directory outlasts it, and is created when the host boots."""
+    try:
+        return stat.S_ISSOCK(os.stat(socket).st_mode)
+    except FileNotFoundError:  # the root and the working directory always exist, so they prove nothing
+        return os.path.dirname(socket) not in ("", "/") and os.path.isdir(os.path.dirname(socket))
+    except (OSError, ValueError):
+        return False
 
 
 def _random_fraction() -> float:

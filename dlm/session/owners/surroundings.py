@@ -6,6 +6,7 @@ running under them, and importing them is slow.
 
 from __future__ import annotations
 
+import signal
 import sys
 import threading
 import warnings
@@ -82,6 +83,16 @@ def is_of_asgiref(job: FrameType | None) -> bool:
     return job is not None and _module_of(job) == "asgiref.sync"
 
 
+def server_is_exiting() -> bool:
+    """True if uvicorn has received SIGTERM or SIGINT.
+
+    Its handler only sets a flag. The server then waits for the application's start-up and for all requests, so a
+    call that waits for a daemon would keep the process alive for the whole outage.
+    """
+    server = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
+    return getattr(server, "should_exit", False) is True
+
+
 def is_of_dlm(frame: FrameType | None) -> bool:
     """True if the frame runs code of this library."""
     return frame is not None and (frame.f_globals.get("__name__") or "").startswith("dlm.")
@@ -154,7 +165,6 @@ class ClientBlock:
     def __init__(self, key: object) -> None:
         self.key = key  #: of its ``ClientBlocks``, or ``None`` after its end
         self.generator = id(running_generator())  #: only an id, so that a context keeps no frame alive
-        self.ended_while_owned = False  #: then the close of the client is to release the locks that it has left
 
 
 #: The blocks around the running code, the innermost last. Each lock notes them when it is requested.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -11,7 +12,6 @@ from dlm.client.base import ClientBase
 from dlm.errors import NotConnected
 from dlm.keep_secrets import SECRET_BYTES
 from dlm.session.any_handle import AnyHandle
-from dlm.session.connection import USUAL_PATIENCE
 from dlm.session.handle import LockHandle
 from tests.lab.locks.programs.beliefs import Belief
 from tests.lab.locks.programs.channels import LocalChannel, RemoteChannel, Seat, SimChannel
@@ -60,11 +60,8 @@ class Program:
         self._ahead = rng.choice([HOUR, rng.randint(-timing.lease, timing.lease)]) if other_clock or remote else 0
         drift = world.cluster.options.drift_ppm
         self._ppm = rng.choice([-drift, drift]) if remote else rng.choice([0, -1_000, 1_000]) if other_clock else 0
-        patience = rng.choice([0, None, timing.token / MILLION])
-        usual = timing.keep and not patience and patience is not None
-        connection = LoopConnection(
-            lambda: self.process, self._connect, USUAL_PATIENCE if usual else patience, True, "keep"
-        )
+        patience = rng.choice([None if timing.keep else 0, math.inf, timing.token / MILLION])
+        connection = LoopConnection(lambda: self.process, self._connect, patience, True, "keep")
         connection.clock_us, connection.jitter = self.clock, Random(self.pid).random
         connection.random_bytes = Random(f"secrets/{self.pid}").randbytes
         connection.keeper.seed = connection.random_bytes(SECRET_BYTES)

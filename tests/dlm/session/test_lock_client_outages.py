@@ -1,0 +1,192 @@
+"""What the calls of a client without arguments do while its daemon, or the quorum, is away."""
+
+import asyncio
+import math
+import pickle
+import socket
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import dlm
+from dlm.testing import MemoryCluster
+from tests.dlm.client.embedded import single_node
+from tests.waiting import until
+from vsync.ipc import restart_note
+
+
+def entered(block):
+    with block:
+        return True
+
+
+WAITERS = {
+    "acquire": lambda locks: locks.acquire("x").release() or True,
+    "acquire with a timeout": lambda locks: entered(locks.lock("x", timeout=600)),
+    "all": lambda locks: entered(locks.all("y", "z")),
+    "semaphore": lambda locks: entered(locks.semaphore("s", 2)),
+    "barrier": lambda locks: entered(locks.barrier("b", 1)),
+    "counter": lambda locks: entered(locks.counter("c")),
+    "candidate": lambda locks: next(iter(locks.election("e"))),
+    "observer": lambda locks: next(locks.election("none").changes()) is None,
+    "once_per": lambda locks: locks.once_per("job", 86400, id),
+    "space": lambda locks: locks.space("other"),
+}
+QUERIES = {
+    "open": lambda locks: locks.open(),
+    "try_lock": lambda locks: locks.try_lock("x"),
+    "try_all": lambda locks: locks.try_all("y", "z"),
+    "ls": lambda locks: locks.ls(),
+    "leader": lambda locks: locks.election("e").leader(),
+    "candidates": lambda locks: locks.election("e").candidates(),
+}
+
+
+@pytest.fixture
+def cluster():
+    with MemoryCluster() as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def start():
+    """Call a function with a new client in a thread. Return its future when the client has tried several times."""
+    clients = []
+
+    def start(url, call):
+        clients.append(locks := dlm.Client(url))
+        future = pool.submit(call, locks)
+        until(lambda: future.done() or locks.connection.failed_dials >= 3, "several attempts")
+        return future
+
+    with ThreadPoolExecutor(len(WAITERS)) as pool:
+        yield start
+        for locks in clients:
+            locks.close()
+
+
+def test_calls_that_wait_for_others_wait_out_a_crash(cluster, start):
+    cluster.kill("a")
+    calls = {name: start(cluster.url("a"), call) for name, call in WAITERS.items()}
+    assert [name for name, call in calls.items() if call.done()] == []
+    cluster.restart("a")
+    for name, call in calls.items():
+        assert cluster.wait_until(call.done) and call.result(), name
+
+
+def test_a_standby_and_a_recovery_watcher_outlive_their_session(cluster):
+    held, locks = cluster.connect("b").acquire("x"), cluster.connect("a")
+    with ThreadPoolExecutor() as pool:
+        standby, watcher = pool.submit(entered, locks.lock("x")), pool.submit(locks.next_recovery)
+        try:
+            cluster.wait_for_waiters("x")
+            cluster.kill("a")
+            until(lambda: locks.connection.failed_dials >= 3, "several attempts")
+            cluster.restart("a")
+            held.release()
+            assert cluster.wait_until(standby.done) and standby.result()
+            assert not watcher.done()
+        finally:
+            locks.close()
+
+
+def test_tries_and_queries_fail_after_a_crash(cluster):
+    known = cluster.connect("a")
+    with known.counter("c") as counter:
+        cluster.kill("a")
+        for locks in known, dlm.Client(cluster.url("a")):
+            for query in QUERIES.values():
+                pytest.raises(dlm.NotConnected, query, locks)
+        pytest.raises(dlm.NotConnected, lambda: counter.value)
+
+
+@pytest.mark.parametrize("query", QUERIES)
+def test_tries_and_queries_wait_for_a_planned_restart(tmp_path, start, query):
+    restart_note.write(tmp_path / "socket", 600_000_000)
+    assert not start(tmp_path / "socket", QUERIES[query]).done()
+
+
+@pytest.mark.parametrize("patience", [None, 1, math.inf])
+def test_queries_of_recipes_fail_without_a_quorum(cluster, patience):
+    locks = cluster.connect("a", patience=patience)
+    with locks.counter("c") as counter:
+        cluster.partition("a")
+        cluster.settle()
+        for query in locks.election("e").leader, locks.election("e").candidates, lambda: counter.value:
+            pytest.raises(dlm.NoQuorum, query)
+
+
+def test_the_leader_is_asked_again_until_a_restarted_node_has_its_quorum(cluster):
+    locks = cluster.connect("a")
+    with cluster.connect("b").election("e", "b").campaign(), ThreadPoolExecutor() as pool:
+        cluster.stop("a")
+        asked = pool.submit(locks.election("e").leader)
+        until(lambda: asked.done() or locks.connection.failed_dials, "an attempt")
+        cluster.restart("a")
+        assert cluster.wait_until(asked.done) and asked.result().identity == "b"
+
+
+@pytest.mark.parametrize(
+    "call", [lambda locks: locks.acquire("x", timeout=0.1), lambda locks: locks.next_recovery(0.1)]
+)
+def test_a_timeout_in_an_outage_is_both_exceptions(tmp_path, call):
+    with pytest.raises(dlm.LockTimeout) as caught:
+        call(dlm.Client(tmp_path / "socket"))
+    for error in caught.value, pickle.loads(pickle.dumps(caught.value)):
+        assert isinstance(error, dlm.NotConnected) and isinstance(error, dlm.LockTimeout)
+        assert (error.reason, error.url) == ("no_daemon", str(tmp_path / "socket"))
+
+
+@pytest.mark.parametrize(
+    "url",
+    ["{}/not-installed/socket", "{}", "localhost:7412", "vsync://127.0.0.1:1", "vsync://127.0.0.1:1?key={}/none"],
+)
+def test_nothing_waits_for_a_daemon_that_was_never_set_up(tmp_path, monkeypatch, url):
+    monkeypatch.delenv("VSYNC_CLIENT_KEY", raising=False)
+    url = url.format(tmp_path)
+    for call in WAITERS.values():
+        pytest.raises(dlm.NotConnected, call, dlm.Client(url))
+    pytest.raises(dlm.NotConnected, asyncio.run, dlm.AsyncClient(url).__aenter__())
+
+
+def test_the_address_counts_that_the_environment_has_at_the_call(tmp_path, monkeypatch):
+    monkeypatch.setenv("VSYNC_URL", f"{tmp_path}/not-installed/socket")
+    locks = dlm.Client()
+    monkeypatch.setenv("VSYNC_URL", f"{tmp_path}/socket")
+    pytest.raises(dlm.LockTimeout, locks.acquire, "x", timeout=0.1)
+
+
+def test_a_remote_client_with_a_key_waits(tmp_path):
+    new_key(tmp_path / "web.key")
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        locks = dlm.Client(f"vsync://127.0.0.1:{refusing.getsockname()[1]}?key={tmp_path}/web.key")
+        pytest.raises(dlm.LockTimeout, locks.acquire, "x", timeout=0.3)
+        assert not isinstance(pytest.raises(dlm.NotConnected, locks.try_lock, "x").value, dlm.LockTimeout)
+
+
+def test_nothing_waits_for_an_embedded_node_that_has_stopped(tmp_path):
+    with single_node(tmp_path) as node:
+        locks = dlm.Client(node)
+    for call in WAITERS.values():
+        pytest.raises(dlm.NotConnected, call, locks)
+
+
+def test_a_number_replaces_the_rule(tmp_path):
+    restart_note.write(tmp_path / "socket", 600_000_000)
+    for patience in 0, 0.1:
+        pytest.raises(dlm.NotConnected, dlm.Client(tmp_path / "socket", patience=patience).acquire, "x")
+    patient = pickle.loads(pickle.dumps(dlm.Client(tmp_path / "not-installed/socket", patience=math.inf)))
+    pytest.raises(dlm.LockTimeout, patient.acquire, "x", timeout=0.1)
+
+
+async def test_async_with_begins_during_an_outage_and_its_calls_wait(cluster):
+    cluster.kill("a")
+    async with cluster.async_client("a") as locks:
+        with pytest.raises(dlm.NotConnected):
+            await locks.ls()
+        waiter = asyncio.create_task(locks.acquire("x"))
+        while locks.connection.failed_dials < 5 and not waiter.done():
+            await asyncio.sleep(0.01)
+        await asyncio.to_thread(cluster.restart, "a")
+        assert (await waiter).valid
