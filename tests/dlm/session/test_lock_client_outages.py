@@ -9,10 +9,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import dlm
-from dlm.testing import MemoryCluster
+from dlm.testing.clusters.memory import MemoryCluster
 from tests.dlm.client.embedded import single_node
 from tests.waiting import until
 from vsync.ipc import restart_note
+from vsync.ipc.remote.key_changes import add_key
 
 
 def entered(block):
@@ -65,6 +66,7 @@ def start():
             locks.close()
 
 
+@pytest.mark.long
 def test_calls_that_wait_for_others_wait_out_a_crash(cluster, start):
     cluster.kill("a")
     calls = {name: start(cluster.url("a"), call) for name, call in WAITERS.items()}
@@ -74,6 +76,7 @@ def test_calls_that_wait_for_others_wait_out_a_crash(cluster, start):
         assert cluster.wait_until(call.done) and call.result(), name
 
 
+@pytest.mark.long
 def test_a_standby_and_a_recovery_watcher_outlive_their_session(cluster):
     held, locks = cluster.connect("b").acquire("x"), cluster.connect("a")
     with ThreadPoolExecutor() as pool:
@@ -157,7 +160,7 @@ def test_the_address_counts_that_the_environment_has_at_the_call(tmp_path, monke
 
 
 def test_a_remote_client_with_a_key_waits(tmp_path):
-    new_key(tmp_path / "web.key")
+    add_key(tmp_path / "clients.keys", "web", 1000, 1000, tmp_path / "web.key")
     with socket.socket() as refusing:
         refusing.bind(("127.0.0.1", 0))
         locks = dlm.Client(f"vsync://127.0.0.1:{refusing.getsockname()[1]}?key={tmp_path}/web.key")
@@ -165,8 +168,8 @@ def test_a_remote_client_with_a_key_waits(tmp_path):
         assert not isinstance(pytest.raises(dlm.NotConnected, locks.try_lock, "x").value, dlm.LockTimeout)
 
 
-def test_nothing_waits_for_an_embedded_node_that_has_stopped(tmp_path):
-    with single_node(tmp_path) as node:
+def test_nothing_waits_for_an_embedded_node_that_has_stopped():
+    with single_node() as node:
         locks = dlm.Client(node)
     for call in WAITERS.values():
         pytest.raises(dlm.NotConnected, call, locks)
@@ -180,13 +183,17 @@ def test_a_number_replaces_the_rule(tmp_path):
     pytest.raises(dlm.LockTimeout, patient.acquire, "x", timeout=0.1)
 
 
-async def test_async_with_begins_during_an_outage_and_its_calls_wait(cluster):
+def test_async_with_begins_during_an_outage_and_its_calls_wait(cluster):
     cluster.kill("a")
-    async with cluster.async_client("a") as locks:
-        with pytest.raises(dlm.NotConnected):
-            await locks.ls()
-        waiter = asyncio.create_task(locks.acquire("x"))
-        while locks.connection.failed_dials < 5 and not waiter.done():
-            await asyncio.sleep(0.01)
-        await asyncio.to_thread(cluster.restart, "a")
-        assert (await waiter).valid
+
+    async def main():
+        async with cluster.async_client("a") as locks:
+            with pytest.raises(dlm.NotConnected):
+                await locks.ls()
+            waiter = asyncio.create_task(locks.acquire("x"))
+            while locks.connection.failed_dials < 5 and not waiter.done():
+                await asyncio.sleep(0.01)
+            await asyncio.to_thread(cluster.restart, "a")
+            assert (await waiter).valid
+
+    asyncio.run(main())
