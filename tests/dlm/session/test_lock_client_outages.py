@@ -87,7 +87,8 @@ def test_a_standby_and_a_recovery_watcher_outlive_their_session(cluster):
             until(lambda: locks.connection.failed_dials >= 3, "several attempts")
             cluster.restart("a")
             held.release()
-            assert cluster.wait_until(standby.done) and standby.result()
+            assert cluster.wait_until(standby.done)
+            assert standby.result()
             assert not watcher.done()
         finally:
             locks.close()
@@ -99,8 +100,10 @@ def test_tries_and_queries_fail_after_a_crash(cluster):
         cluster.kill("a")
         for locks in known, dlm.Client(cluster.url("a")):
             for query in QUERIES.values():
-                pytest.raises(dlm.NotConnected, query, locks)
-        pytest.raises(dlm.NotConnected, lambda: counter.value)
+                with pytest.raises(dlm.NotConnected):
+                    query(locks)
+        with pytest.raises(dlm.NotConnected):
+            (lambda: counter.value)()
 
 
 @pytest.mark.parametrize("query", QUERIES)
@@ -116,7 +119,8 @@ def test_queries_of_recipes_fail_without_a_quorum(cluster, patience):
         cluster.partition("a")
         cluster.settle()
         for query in locks.election("e").leader, locks.election("e").candidates, lambda: counter.value:
-            pytest.raises(dlm.NoQuorum, query)
+            with pytest.raises(dlm.NoQuorum):
+                query()
 
 
 def test_the_leader_is_asked_again_until_a_restarted_node_has_its_quorum(cluster):
@@ -126,7 +130,8 @@ def test_the_leader_is_asked_again_until_a_restarted_node_has_its_quorum(cluster
         asked = pool.submit(locks.election("e").leader)
         until(lambda: asked.done() or locks.connection.failed_dials, "an attempt")
         cluster.restart("a")
-        assert cluster.wait_until(asked.done) and asked.result().identity == "b"
+        assert cluster.wait_until(asked.done)
+        assert asked.result().identity == "b"
 
 
 @pytest.mark.parametrize(
@@ -136,7 +141,8 @@ def test_a_timeout_in_an_outage_is_both_exceptions(tmp_path, call):
     with pytest.raises(dlm.LockTimeout) as caught:
         call(dlm.Client(tmp_path / "socket"))
     for error in caught.value, pickle.loads(pickle.dumps(caught.value)):
-        assert isinstance(error, dlm.NotConnected) and isinstance(error, dlm.LockTimeout)
+        assert isinstance(error, dlm.NotConnected)
+        assert isinstance(error, dlm.LockTimeout)
         assert (error.reason, error.url) == ("no_daemon", str(tmp_path / "socket"))
 
 
@@ -148,15 +154,18 @@ def test_nothing_waits_for_a_daemon_that_was_never_set_up(tmp_path, monkeypatch,
     monkeypatch.delenv("VSYNC_CLIENT_KEY", raising=False)
     url = url.format(tmp_path)
     for call in WAITERS.values():
-        pytest.raises(dlm.NotConnected, call, dlm.Client(url))
-    pytest.raises(dlm.NotConnected, asyncio.run, dlm.AsyncClient(url).__aenter__())
+        with pytest.raises(dlm.NotConnected):
+            call(dlm.Client(url))
+    with pytest.raises(dlm.NotConnected):
+        asyncio.run(dlm.AsyncClient(url).__aenter__())
 
 
 def test_the_address_counts_that_the_environment_has_at_the_call(tmp_path, monkeypatch):
     monkeypatch.setenv("VSYNC_URL", f"{tmp_path}/not-installed/socket")
     locks = dlm.Client()
     monkeypatch.setenv("VSYNC_URL", f"{tmp_path}/socket")
-    pytest.raises(dlm.LockTimeout, locks.acquire, "x", timeout=0.1)
+    with pytest.raises(dlm.LockTimeout):
+        locks.acquire("x", timeout=0.1)
 
 
 def test_a_remote_client_with_a_key_waits(tmp_path):
@@ -164,7 +173,8 @@ def test_a_remote_client_with_a_key_waits(tmp_path):
     with socket.socket() as refusing:
         refusing.bind(("127.0.0.1", 0))
         locks = dlm.Client(f"vsync://127.0.0.1:{refusing.getsockname()[1]}?key={tmp_path}/web.key")
-        pytest.raises(dlm.LockTimeout, locks.acquire, "x", timeout=0.3)
+        with pytest.raises(dlm.LockTimeout):
+            locks.acquire("x", timeout=0.3)
         assert not isinstance(pytest.raises(dlm.NotConnected, locks.try_lock, "x").value, dlm.LockTimeout)
 
 
@@ -172,15 +182,18 @@ def test_nothing_waits_for_an_embedded_node_that_has_stopped():
     with single_node() as node:
         locks = dlm.Client(node)
     for call in WAITERS.values():
-        pytest.raises(dlm.NotConnected, call, locks)
+        with pytest.raises(dlm.NotConnected):
+            call(locks)
 
 
 def test_a_number_replaces_the_rule(tmp_path):
     restart_note.write(tmp_path / "socket", 600_000_000)
     for patience in 0, 0.1:
-        pytest.raises(dlm.NotConnected, dlm.Client(tmp_path / "socket", patience=patience).acquire, "x")
+        with pytest.raises(dlm.NotConnected):
+            dlm.Client(tmp_path / "socket", patience=patience).acquire("x")
     patient = pickle.loads(pickle.dumps(dlm.Client(tmp_path / "not-installed/socket", patience=math.inf)))
-    pytest.raises(dlm.LockTimeout, patient.acquire, "x", timeout=0.1)
+    with pytest.raises(dlm.LockTimeout):
+        patient.acquire("x", timeout=0.1)
 
 
 def test_async_with_begins_during_an_outage_and_its_calls_wait(cluster):
