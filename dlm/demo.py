@@ -187,7 +187,9 @@ class _Client:
         away = False
         while not self._over.is_set():
             try:
-                with dlm.connect(self._url, name=f"printer-{self._node}") as self._locks:
+                # Without patience, the program can report that its daemon is away.
+                self._locks = dlm.connect(self._url, name=f"printer-{self._node}", patience=0)
+                with contextlib.closing(self._locks):
                     away = False
                     while not self._over.is_set():
                         self._take_a_turn(self._locks)

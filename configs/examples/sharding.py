@@ -2,7 +2,7 @@
 
 A process group tells them which workers are running, so each can compute which shards it should own. A lock on
 each shard ensures that two workers never own it simultaneously, even while they disagree about the assignment.
-The client has no ``patience``, so that a worker continues to serve its shards while its daemon is down.
+The client has ``patience=0``, so that a worker continues to serve its shards while its daemon is down.
 """
 
 import hashlib
@@ -65,5 +65,5 @@ class Worker:
 
 worker = Worker()
 signal.signal(signal.SIGTERM, worker.stop)
-locks = dlm.Client()  # runs until Ctrl-C
+locks = dlm.Client(patience=0)  # runs until Ctrl-C
 worker.run(locks)

@@ -1,4 +1,4 @@
-"""``dlm.connect`` and ``dlm.Client``: locks for programs with threads."""
+"""``dlm.Client``: locks for programs with threads."""
 
 from dlm.client.client import Client, Lock, connect
 

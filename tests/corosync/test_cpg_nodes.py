@@ -1,6 +1,7 @@
 """Whole nodes with locks, on fake libraries that do what corosync does rarely."""
 
 import itertools
+from contextlib import closing
 
 import pytest
 
@@ -36,7 +37,7 @@ def nodes(hosts):
 def test_holes_and_wrong_leavers_leave_the_tables_equal(hosts, nodes):
     count = itertools.count()
     hosts.corosync.loses = lambda sender, receiver: receiver == B and next(count) % 23 == 0
-    clients = [hosts.stack.enter_context(dlm.Client(node)) for node in nodes]
+    clients = [hosts.stack.enter_context(closing(dlm.Client(node))) for node in nodes]
     held = []
     for number in range(6):
         held += [client.acquire(f"x{number}", dlm.Mode.PR, timeout=30) for client in clients]

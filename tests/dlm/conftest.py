@@ -6,6 +6,7 @@ import itertools
 import signal
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -140,11 +141,11 @@ def node() -> Iterator[vsync.Node]:
 
 @pytest.fixture
 def one(node: vsync.Node) -> Iterator[dlm.Client]:
-    with dlm.Client(node) as client:
+    with closing(dlm.Client(node)) as client:
         yield client
 
 
 @pytest.fixture
 def two(node: vsync.Node) -> Iterator[dlm.Client]:
-    with dlm.Client(node) as client:
+    with closing(dlm.Client(node)) as client:
         yield client

@@ -25,7 +25,7 @@ def cluster():
 @pytest.fixture
 def locks(cluster):
     """The test's own client, at a node that grants locks."""
-    with dlm.connect(cluster.nodes[-1].url, patience=PATIENCE_S) as client:
+    with contextlib.closing(dlm.connect(cluster.nodes[-1].url, patience=PATIENCE_S)) as client:
         with contextlib.suppress(dlm.LockSuspended):
             client.acquire("ready", timeout=PATIENCE_S).release()
         yield client

@@ -21,8 +21,8 @@ WORKERS = 4  #: in a team
 LINE = b"%5d\n"
 FORK_EVERY = 200
 
-locks = dlm.Client(patience=None)
-task_locks = dlm.AsyncClient(patience=None)
+locks = dlm.Client()
+task_locks = dlm.AsyncClient()
 losers = set()  #: has this process from a loss until it holds the lock again
 
 

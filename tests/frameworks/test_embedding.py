@@ -2,6 +2,7 @@
 
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 
@@ -48,7 +49,7 @@ def test_two_workers_share_the_node_of_their_parent(server, programs, monkeypatc
 
     # While the lock is taken, each worker gets a request, and waits for the lock at this node.
     socket = tmp_path / "node.sock"
-    with ThreadPoolExecutor(64) as pool, dlm.connect(socket) as locks, locks.lock("invoices"):
+    with ThreadPoolExecutor(64) as pool, closing(dlm.connect(socket)) as locks, locks.lock("invoices"):
 
         def both_workers_wait():
             pool.submit(post, port)

@@ -60,7 +60,7 @@ class Scene:
 
     def __init__(self, cluster, directory, stack):
         self.cluster, self._directory, self._stack = cluster, directory, stack
-        self.locks = stack.enter_context(dlm.connect(cluster["b"].url, patience=PATIENCE_S))
+        self.locks = stack.enter_context(contextlib.closing(dlm.connect(cluster["b"].url, patience=PATIENCE_S)))
         self.command = shlex.split(os.environ.get("LOCK_HOLDER", "")) or ["node", HOLDERS / "example.mjs"]
 
     def start(self, *names, key=None):

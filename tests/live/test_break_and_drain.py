@@ -7,6 +7,7 @@ import json
 import os
 import signal
 import subprocess
+from contextlib import closing
 
 import pytest
 
@@ -42,13 +43,13 @@ def cluster():
 
 @pytest.fixture
 def locks(cluster):
-    with dlm.connect(cluster["b"].url, name="rival") as client:
+    with closing(dlm.connect(cluster["b"].url, name="rival")) as client:
         yield client
 
 
 @pytest.fixture
 def holder(cluster):
-    with dlm.connect(cluster["a"].url, name="holder", patience=0) as client:
+    with closing(dlm.connect(cluster["a"].url, name="holder", patience=0)) as client:
         yield client
 
 

@@ -362,7 +362,7 @@ def test_a_full_disk_does_not_matter() -> None:
         with contextlib.suppress(OSError), open(state / "filler", "wb", buffering=0) as filler:
             while True:
                 filler.write(bytes(4096))
-        locks = stack.enter_context(dlm.connect(cluster["c"].url))
+        locks = stack.enter_context(contextlib.closing(dlm.connect(cluster["c"].url)))
         held = locks.acquire("n")
         assert cluster.leave("b") == 0
         cluster.wait_view(["a", "c"])
@@ -382,7 +382,7 @@ def test_a_node_whose_state_directory_is_removed_stops() -> None:
     with contextlib.ExitStack() as stack:
         stack.callback(cluster.close)
         cluster.start()
-        locks = stack.enter_context(dlm.connect(cluster["c"].url))
+        locks = stack.enter_context(contextlib.closing(dlm.connect(cluster["c"].url)))
         held = locks.acquire("n")
         shutil.rmtree(state)
         assert held.valid  # nothing has to be written now

@@ -4,7 +4,7 @@ import itertools
 import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 
 import pytest
 
@@ -54,7 +54,9 @@ def under_load(net):
 
     with ExitStack() as opened:
         # The locks are not kept, because the keep time would hide an eviction.
-        clients = {node.name: opened.enter_context(dlm.connect(node.url, keep=False)) for node in net.nodes}
+        clients = {
+            node.name: opened.enter_context(closing(dlm.connect(node.url, keep=False))) for node in net.nodes
+        }
         held, views = [client.acquire(name, timeout=20) for name, client in clients.items()], view_ids(net)
         pool = opened.enter_context(ThreadPoolExecutor(len(clients)))
         opened.callback(done.set)

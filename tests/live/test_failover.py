@@ -144,7 +144,9 @@ def test_nobody_waits_for_a_newcomer_that_does_not_hear_anybody_yet(transport: s
         all_grant(cluster)
         cluster.leave("c")
         cluster.wait_view(["a", "b"])
-        keepers = {name: stack.enter_context(dlm.connect(cluster[name].url)) for name in ("a", "b")}
+        keepers = {
+            name: stack.enter_context(contextlib.closing(dlm.connect(cluster[name].url))) for name in ("a", "b")
+        }
         kept = [keepers[x].acquire(shared_name(y), dlm.Mode.NL, timeout=20) for x, y in ("ab", "ba")]
         lockers = [stack.enter_context(Locker(cluster[name])) for name in ("a", "b")]
         before = {name: joins_heard(cluster, name) for name in ("a", "b")}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 import pytest
 
@@ -31,7 +31,7 @@ def told(cluster: LiveCluster, **options: object) -> LiveCluster:
 def waiter(node: LocalNode, name: str, space: str = "default") -> Iterator[list[dlm.Held]]:
     """A request for the lock through this node; gives a list that the grant will be in."""
     found: list[dlm.Held] = []
-    with dlm.connect(node.url, space=space) as locks:
+    with closing(dlm.connect(node.url, space=space)) as locks:
         thread = threading.Thread(target=lambda: found.append(locks.acquire(name, timeout=60)))
         thread.start()
         yield found

@@ -7,7 +7,7 @@ import signal
 import subprocess
 import sys
 import threading
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 
 import pytest
 
@@ -107,7 +107,7 @@ def test_a_lost_state_names_the_node_that_may_have_it(cluster, stack, command):
 
 def test_with_a_paused_daemon_two_views_are_primary_but_only_one_lock_is_valid(cluster, stack):
     groups = [stack.enter_context(vsync.connect(cluster[name].url)).join("g") for name in "ab"]
-    first, second = (stack.enter_context(dlm.Client(cluster[name].url)) for name in "ab")
+    first, second = (stack.enter_context(closing(dlm.Client(cluster[name].url))) for name in "ab")
     groups[0].receive(60)
     former = first.acquire("leader", timeout=60)
     cluster.stop("a")

@@ -49,7 +49,10 @@ def wait_until_all_know_the_keys(cluster):
 def test_the_key_is_changed_without_a_view_change_or_a_lost_lock(kind, capsys):
     with LiveCluster(3, settings={"transport": kind}) as cluster, contextlib.ExitStack() as opened:
         new, a = create_key_file(cluster.folder / "new.key"), cluster["a"]
-        held = [opened.enter_context(dlm.connect(node.url)).acquire(node.name) for node in cluster.nodes]
+        held = [
+            opened.enter_context(contextlib.closing(dlm.connect(node.url))).acquire(node.name)
+            for node in cluster.nodes
+        ]
         wait_until_all_know_the_keys(cluster)
         views, shown = view_ids(cluster), []
         write(a, 2)

@@ -27,7 +27,10 @@ LONG = "reports/磁/" + "quarterly-" * 5  #: the name of a lockspace, a lock, a 
 def cluster():
     """Node a holds two names in lockspace LONG. A client of c waits for ``z``, then eight of b for LONG."""
     with LiveCluster() as cluster, contextlib.ExitStack() as stack:
-        a, b, c = (stack.enter_context(dlm.connect(node.url, space=LONG, name=LONG)) for node in cluster.nodes)
+        a, b, c = (
+            stack.enter_context(contextlib.closing(dlm.connect(node.url, space=LONG, name=LONG)))
+            for node in cluster.nodes
+        )
         a.set_space(LONG, recovery=True, lock_delay=3600)
         kept = [a.acquire(name, timeout=60) for name in (LONG, "z")]
         for count, (locks, name) in enumerate([(c, "z")] + [(b, LONG)] * 8, 1):

@@ -7,7 +7,7 @@ the daemons also work when they are idle, and that weighs more at a low rate, so
 import shutil
 import signal
 import subprocess
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 import pytest
@@ -53,8 +53,10 @@ def tracing(pids, summary):
 @pytest.mark.parametrize("node", ["a", "b"], ids=["at the representative", "at another node"])
 def test_a_lock_needs_few_wakeups_system_calls_and_token_hops(node, tmp_path):
     with LiveCluster(3) as cluster, ExitStack() as stack:
-        daemons = Daemons(cluster.nodes, [stack.enter_context(dlm.connect(each.url)) for each in cluster.nodes])
-        pair = WAYS[ENTITY](stack.enter_context(dlm.connect(cluster[node].url)), "caller")
+        daemons = Daemons(
+            cluster.nodes, [stack.enter_context(closing(dlm.connect(each.url))) for each in cluster.nodes]
+        )
+        pair = WAYS[ENTITY](stack.enter_context(closing(dlm.connect(cluster[node].url))), "caller")
         repeat(pair, WARM_UP_LOCKS)
 
         before = daemons.spent()

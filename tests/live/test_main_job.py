@@ -1,6 +1,7 @@
 """The main job on three real daemons with the settings of ``vsync init``. This is part of the quick selection."""
 
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 
@@ -17,9 +18,9 @@ def test_a_lock_excludes_and_passes_on_when_its_node_crashes():
     with (
         LiveCluster(3) as cluster,
         ThreadPoolExecutor(1) as pool,
-        dlm.connect(cluster["a"].url) as at_a,
-        dlm.connect(cluster["b"].url) as at_b,
-        dlm.connect(cluster["c"].url) as at_c,
+        closing(dlm.connect(cluster["a"].url)) as at_a,
+        closing(dlm.connect(cluster["b"].url)) as at_b,
+        closing(dlm.connect(cluster["c"].url)) as at_c,
     ):
         with at_c.lock("report", timeout=PATIENCE_S) as first:
             assert at_a.try_lock("report") is None

@@ -52,7 +52,7 @@ def frames_until_the_end(connection: socket.socket) -> list[Any]:
 @pytest.fixture
 def others(unharmed: LiveCluster) -> Iterator[LiveCluster]:
     """The cluster, with a client at the same node that holds a lock all the time and must not notice."""
-    with dlm.connect(unharmed["a"].url) as locks, locks.lock("bystander") as held:
+    with contextlib.closing(dlm.connect(unharmed["a"].url)) as locks, locks.lock("bystander") as held:
         yield unharmed
         held.check()
         with locks.lock("another", timeout=60):
@@ -269,7 +269,7 @@ def test_a_client_that_does_not_read_its_answers_has_to_wait(others: LiveCluster
 def test_requests_that_take_long_do_not_keep_the_token(others: LiveCluster) -> None:
     """A client that asks for long lists as fast as it can must not cost the node its place in the ring."""
     listing = encode([1, "dlm", "ls", {"prefix": b"long", "limit": 5000}])
-    with dlm.connect(others["a"].url) as locks, raw(others, hello=HELLO) as connection:
+    with contextlib.closing(dlm.connect(others["a"].url)) as locks, raw(others, hello=HELLO) as connection:
         held = [locks.acquire(f"long{number}") for number in range(2200)]
         before = status(others, "a")["ring"]["counters"]["orf_token_rx"]
         sender = threading.Thread(target=ignore, args=(connection.sendall, listing * 200), daemon=True)

@@ -184,7 +184,9 @@ def arrived(locks: dlm.Client, name: str) -> bool:
 
 def test_a_killed_party_does_not_count(unharmed: LiveCluster) -> None:
     with contextlib.ExitStack() as stack:
-        first, second, third = (stack.enter_context(dlm.connect(unharmed[name].url)) for name in "abc")
+        first, second, third = (
+            stack.enter_context(contextlib.closing(dlm.connect(unharmed[name].url))) for name in "abc"
+        )
         with program(ARRIVES, unharmed["a"], "meet") as (process, begins):
             begins()
             until(lambda: arrived(first, "meet"), "the party has arrived")
@@ -208,7 +210,9 @@ def test_leaving_together_does_not_wait_for_the_killed(unharmed: LiveCluster) ->
 def test_parties_whose_node_is_killed(cluster: LiveCluster) -> None:
     """One that waits there hears of it; those that live elsewhere meet without it."""
     with contextlib.ExitStack() as stack:
-        here, second, third = (stack.enter_context(dlm.connect(cluster[name].url)) for name in "abc")
+        here, second, third = (
+            stack.enter_context(contextlib.closing(dlm.connect(cluster[name].url))) for name in "abc"
+        )
 
         def doomed() -> BaseException | None:
             try:

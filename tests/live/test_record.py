@@ -55,7 +55,7 @@ def test_record_and_replay(tmp_path: Path) -> None:
     file = tmp_path / "a.dlmrec"
     with LiveCluster(3) as cluster:
         url_a, url_b = cluster["a"].url, cluster["b"].url
-        with dlm.connect(url_a) as at_a, dlm.connect(url_b) as at_b:
+        with contextlib.closing(dlm.connect(url_a)) as at_a, contextlib.closing(dlm.connect(url_b)) as at_b:
             held = at_a.acquire("nightly", keep=False)  # a ticket would make the name shared before the recording
             with recording(url_a, file):
                 waiter = threading.Thread(target=lambda: at_b.acquire("nightly", timeout=LONG_S).release(wait=True))

@@ -1,7 +1,7 @@
 """Two of three real daemons are stopped with SIGSTOP, and then continue."""
 
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 
 import pytest
 
@@ -19,7 +19,7 @@ STALL_S = 5
 @pytest.mark.parametrize("transport", TRANSPORTS)
 def test_the_node_that_did_not_stall_keeps_its_lock(transport):
     with LiveCluster(settings={"transport": transport}) as cluster, ExitStack() as opened:
-        clients = {node.name: opened.enter_context(dlm.connect(node.url)) for node in cluster.nodes}
+        clients = {node.name: opened.enter_context(closing(dlm.connect(node.url))) for node in cluster.nodes}
         held = {name: client.acquire(name, timeout=90) for name, client in clients.items()}
         fences = {name: lock.fence for name, lock in held.items()}
         earlier = {view["id"] for name in cluster.names for view in status(cluster, name)["history"]}

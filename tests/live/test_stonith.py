@@ -76,7 +76,7 @@ def _keys(table: Mapping[str, Any]) -> str:
 def waiter(cluster: Range, name: str) -> Iterator[list[dlm.Held]]:
     """A request for the lock through this node; gives a list that the grant will be in."""
     found: list[dlm.Held] = []
-    with dlm.connect(cluster[name].url) as locks:
+    with contextlib.closing(dlm.connect(cluster[name].url)) as locks:
         thread = threading.Thread(target=lambda: found.append(locks.acquire(NAME, timeout=60)))
         thread.start()
         yield found

@@ -1,7 +1,7 @@
 """Faults of the whole network that evict no node: a short outage, and the loss of all IP fragments."""
 
 import shutil
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 
 import pytest
 
@@ -23,7 +23,9 @@ def cluster(transport):
 def test_all_nodes_keep_their_locks_through_an_outage(transport):
     """The locks are not kept: the keep time would hide an eviction."""
     with cluster(transport) as net, ExitStack() as opened:
-        clients = {node.name: opened.enter_context(dlm.connect(node.url, keep=False)) for node in net.nodes}
+        clients = {
+            node.name: opened.enter_context(closing(dlm.connect(node.url, keep=False))) for node in net.nodes
+        }
         held = [client.acquire(name, timeout=20) for name, client in clients.items()]
         earlier = {view["id"] for name in net.names for view in status(net, name)["history"]}
         for seconds in (0.7, 1.2, 1.5):

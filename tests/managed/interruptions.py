@@ -140,7 +140,7 @@ class Locks(contextlib.ExitStack):
         """The lock is not kept: the keep time would hide a lost quorum."""
         lost = []
         with (
-            dlm.connect(self._cluster.url(name), keep=False) as client,
+            contextlib.closing(dlm.connect(self._cluster.url(name), keep=False)) as client,
             client.lock(name, timeout=60, on_lost=lambda _, why: lost.append(why)) as held,
         ):
             yield

@@ -81,7 +81,11 @@ def test_a_long_wait_that_becomes_a_deadlock(scene, prometheus):
             locks.acquire(second, timeout=90).release()
 
     both_hold, url = threading.Barrier(2), scene.cluster["a"].url
-    with dlm.connect(url) as one, dlm.connect(url) as other, ThreadPoolExecutor() as pool:
+    with (
+        contextlib.closing(dlm.connect(url)) as one,
+        contextlib.closing(dlm.connect(url)) as other,
+        ThreadPoolExecutor() as pool,
+    ):
         waiter = pool.submit(take, one, "x", "y", lambda: None)
         take(other, "y", "x", lambda: prometheus.fires("VsyncLongWait"))
         waiter.result()

@@ -7,6 +7,7 @@ All containers share the machine's monotonic clock, so the times of different wi
 
 import contextlib
 import json
+import math
 import os
 import signal
 import sys
@@ -56,7 +57,7 @@ if __name__ == "__main__":
     url = os.environ["VSYNC_URL"]
     if sys.argv[3:]:
         url = url.replace("//", f"//{sys.argv[3]},") + "?order=listed"
-    client = dlm.Client(url, patience=None)
+    client = dlm.Client(url, patience=math.inf)
     for each in (take_turns, hold):
         threading.Thread(target=watch, args=(each, client)).start()
     signal.pause()

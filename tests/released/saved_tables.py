@@ -1,6 +1,6 @@
 """Checks of the lock tables and replicas that releases have saved."""
 
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 import dlm
 import vsync
@@ -16,7 +16,7 @@ def continued(url, records):
     with vsync.connect(url) as client:
         origin = until(lambda: client.status()["services"]["dlm"]["table_origin"], "a lock table")
     assert origin["code"] == "saved", origin
-    with dlm.connect(url) as locks:
+    with closing(dlm.connect(url)) as locks:
         locks.acquire("sample/new", timeout=LIMIT_S).release(wait=True)
         for name, record in records.items():
             info = locks.show(name, fresh=True)

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
+import math
 import re
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
@@ -107,7 +108,7 @@ def check_turns(turns: list[Any]) -> None:
 
 def leave_an_orphan(cluster: Cluster, node: str) -> None:
     """A persistent lock whose client has gone. It is in the way of others, and by that known to all nodes."""
-    with dlm.connect(cluster.url(node)) as locks:
+    with closing(dlm.connect(cluster.url(node))) as locks:
         locks.acquire(f"orphan/{node}", flags=Flag.PERSISTENT)
     other = NAMES[NAMES.index(node) - 1]
     with dlm.connect(cluster.url(other)) as locks:
@@ -405,7 +406,7 @@ def test_autopilot_keeps_its_votes_and_admits_hosts_of_both_releases(old: Packag
         hosts.found("--voters", "3")
         hosts("a", "config", "set", f"timing.keep_ms={KEEP_MS}")
         hosts.together("abc")
-        with dlm.connect(hosts.url("a"), patience=None) as locks, locks.lock("x", timeout=LIMIT_S) as held:
+        with dlm.connect(hosts.url("a"), patience=math.inf) as locks, locks.lock("x", timeout=LIMIT_S) as held:
             use(today)
             restart_all("a", "abc")
             hosts.new_secret()

@@ -8,6 +8,7 @@ Calls arrive whether or not earlier ones have returned, and the excess times out
 import asyncio
 import gc
 import json
+import math
 import os
 import random
 import sys
@@ -82,11 +83,11 @@ async def main(directory, name, is_old, user):
     assert Path(dlm.__file__).is_relative_to(directory) == is_old, f"the wrong library: {dlm.__file__}"
     record = Recorder(Path(directory), name)
     if user is not None:
-        async with dlm.AsyncClient(patience=None) as first, first.lock(name):
+        async with dlm.AsyncClient(patience=math.inf) as first, first.lock(name):
             pass  # loads the modules, which the user may be unable to read
         os.setuid(user)
     gc.set_threshold(100_000)  # collections among thousands of waiting calls would limit the rate
-    async with dlm.AsyncClient(name=name, patience=None) as locks:
+    async with dlm.AsyncClient(name=name, patience=math.inf) as locks:
         async with locks.lock(name):
             pass  # connecting must not count towards a timeout
         await Greedy(record, locks, is_old).run()

@@ -49,7 +49,7 @@ class Programs(contextlib.ExitStack):
         self._held = []
 
     def start(self, url, program, holds=(), wants=None, mode="EX", space="default", one_thread=False):
-        locks = self.enter_context(dlm.connect(url, name=program, space=space))
+        locks = self.enter_context(contextlib.closing(dlm.connect(url, name=program, space=space)))
 
         def hold():
             self._held += [locks.acquire(name, dlm.Mode[mode], timeout=60) for name in holds]

@@ -6,7 +6,7 @@ from dlm import arguments
 from dlm.replication.replica import Replica
 
 _WORDS = {
-    "no_space": "there is no lockspace {!r}: create it with dlm.connect(space=...) or `dlm space create`",
+    "no_space": "there is no lockspace {!r}: create it with dlm.Client(space=...) or `dlm space create`",
     "space_exists": "lockspace {!r} already exists",
     "space_busy": "there are locks in lockspace {!r}",
     "space_waits": "lockspace {!r} is waiting for STONITH or recovery of a failed node: see `vsync status`",
@@ -16,7 +16,7 @@ _WORDS = {
     "permission": "no permission for lockspace {!r}",
     "lost": "this node dropped out of the cluster, so the result of the request for lockspace {!r} is unknown",
     "no_quorum": "this node is not in a primary view, so it cannot handle the request for lockspace {!r}",
-    "not_open": "lockspace {!r} is not open in this session: open it with dlm.connect(space=...) or space_open",
+    "not_open": "lockspace {!r} is not open in this session: open it with dlm.Client(space=...) or space_open",
 }
 _RULES = {"no_space": "E11", "closing": "E11", "not_open": "E11"}
 #: What clients get instead.

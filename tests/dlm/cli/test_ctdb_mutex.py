@@ -3,6 +3,7 @@
 import select
 import subprocess
 import sys
+from contextlib import closing
 
 import pytest
 
@@ -28,7 +29,7 @@ def cluster():
 @pytest.fixture
 def locks(cluster):
     cluster.wait_view(cluster.names)
-    with dlm.connect(cluster["c"].url, patience=PATIENCE_S) as locks:
+    with closing(dlm.connect(cluster["c"].url, patience=PATIENCE_S)) as locks:
         locks.acquire("ready", timeout=PATIENCE_S).release()
         yield locks
 

@@ -1,7 +1,7 @@
 """The commands name the holders of permits and the leaders, and do not mistake a waiter for one."""
 
 import json
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 
 import pytest
 
@@ -15,7 +15,7 @@ from vsync.metrics.locks import LOCKS
 @pytest.fixture
 def program(three):
     with ExitStack() as stack:
-        yield lambda name, node="a": stack.enter_context(dlm.Client(three.nodes[node], name=name))
+        yield lambda name, node="a": stack.enter_context(closing(dlm.Client(three.nodes[node], name=name)))
 
 
 @pytest.fixture

@@ -7,6 +7,7 @@ import os
 import pickle
 import subprocess
 import sys
+from contextlib import closing
 from datetime import timedelta
 
 import pytest
@@ -36,7 +37,7 @@ def first_copies(monkeypatch):
 
 @pytest.fixture
 def client(dlm_cluster):
-    with dlm.connect() as locks:
+    with closing(dlm.connect()) as locks:
         yield locks
 
 
@@ -48,7 +49,7 @@ def client(dlm_cluster):
 def test_a_client_keeps_its_arguments(kind, options, tmp_path):
     def arguments(client):
         own = client.connection
-        return repr((type(client), own.patience, own.waits_for_restart, own.keep, own.dropped, own._socket))
+        return repr((type(client), own.patience, own.keep, own.dropped, own._socket))
 
     travelled(kind(tmp_path / "socket", keep=1.0))
     original = kind(tmp_path / "socket", **options)

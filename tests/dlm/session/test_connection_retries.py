@@ -1,6 +1,7 @@
 """Many callers that wait for an absent daemon leave it the CPU time to start."""
 
 import asyncio
+import math
 import selectors
 
 import pytest
@@ -24,7 +25,7 @@ class VirtualTime(selectors.DefaultSelector):
 
 @pytest.mark.parametrize(("callers", "least", "most"), [(1, 19, 21), (100, 100, 500)])
 def test_the_attempts_per_second_are_limited(tmp_path, monkeypatch, callers, least, most):
-    locks, clock = dlm.AsyncClient(tmp_path / "absent", patience=None), VirtualTime()
+    locks, clock = dlm.AsyncClient(tmp_path / "absent", patience=math.inf), VirtualTime()
     attempts, open_session = [], Connection.open
 
     def counted(connection, deadline):
@@ -41,7 +42,7 @@ def test_the_attempts_per_second_are_limited(tmp_path, monkeypatch, callers, lea
 
 
 def test_the_first_success_wakes_all_callers(tmp_path, channel):
-    locks = dlm.AsyncClient(tmp_path / "absent", patience=None)
+    locks = dlm.AsyncClient(tmp_path / "absent", patience=math.inf)
 
     async def returned():
         return channel
@@ -62,7 +63,7 @@ def logged(caplog):
 
 @pytest.mark.parametrize("timeout", [None, 0])
 def test_tasks_that_wait_for_a_local_daemon_log_why_once(tmp_path, caplog, timeout):
-    locks, clock = dlm.AsyncClient(tmp_path / "absent", patience=None), VirtualTime()
+    locks, clock = dlm.AsyncClient(tmp_path / "absent", patience=math.inf), VirtualTime()
     locks.connection.clock_us = lambda: int(clock.now * 1e6)
 
     async def main():
@@ -88,7 +89,7 @@ def test_a_try_logs_why_it_waits_and_obeys_its_patience(tmp_path, caplog, monkey
 
 
 def test_a_planned_restart_gets_a_warning_only_when_it_is_overdue(tmp_path, caplog):
-    locks, clock = dlm.AsyncClient(tmp_path / "absent", patience=None), VirtualTime()
+    locks, clock = dlm.AsyncClient(tmp_path / "absent", patience=math.inf), VirtualTime()
     locks.connection.clock_us = lambda: int(clock.now * 1e6)
     locks.connection.expects_daemon = lambda url=None: clock.now < 4
     caplog.set_level("INFO", "dlm")

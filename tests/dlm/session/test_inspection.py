@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from contextlib import closing
 from typing import Any
 
 import pytest
@@ -25,7 +26,10 @@ def name(request: pytest.FixtureRequest) -> str:
 
 
 def test_every_node_shows_identity_value_and_waiters(three: Three, name: str, in_thread: Any) -> None:
-    with dlm.Client(three.nodes["a"], name=IDENTITY) as mine, dlm.Client(three.nodes["b"], name="next") as theirs:
+    with (
+        closing(dlm.Client(three.nodes["a"], name=IDENTITY)) as mine,
+        closing(dlm.Client(three.nodes["b"], name="next")) as theirs,
+    ):
         held = mine.acquire(name)
         held.convert("EX", value=b"page 7")
         other = three.client("c")

@@ -73,7 +73,8 @@ def test_calls_that_wait_for_others_wait_out_a_crash(cluster, start):
     assert [name for name, call in calls.items() if call.done()] == []
     cluster.restart("a")
     for name, call in calls.items():
-        assert cluster.wait_until(call.done) and call.result(), name
+        cluster.wait_until(call.done)
+        assert call.result(), name
 
 
 @pytest.mark.long
@@ -103,7 +104,7 @@ def test_tries_and_queries_fail_after_a_crash(cluster):
                 with pytest.raises(dlm.NotConnected):
                     query(locks)
         with pytest.raises(dlm.NotConnected):
-            (lambda: counter.value)()
+            _ = counter.value
 
 
 @pytest.mark.parametrize("query", QUERIES)
@@ -175,7 +176,9 @@ def test_a_remote_client_with_a_key_waits(tmp_path):
         locks = dlm.Client(f"vsync://127.0.0.1:{refusing.getsockname()[1]}?key={tmp_path}/web.key")
         with pytest.raises(dlm.LockTimeout):
             locks.acquire("x", timeout=0.3)
-        assert not isinstance(pytest.raises(dlm.NotConnected, locks.try_lock, "x").value, dlm.LockTimeout)
+        with pytest.raises(dlm.NotConnected) as caught:
+            locks.try_lock("x")
+        assert not isinstance(caught.value, dlm.LockTimeout)
 
 
 def test_nothing_waits_for_an_embedded_node_that_has_stopped():

@@ -97,7 +97,9 @@ def _waiters(index: int, system: str, addresses: list[Any], tls: Tls | None = No
 
     def connect() -> Acquire:
         if system == OURS:
-            return with_timeout(stack.enter_context(dlm.connect(addresses[index], name="bench")))
+            return with_timeout(
+                stack.enter_context(contextlib.closing(dlm.connect(addresses[index], name="bench")))
+            )
         first = index if system != "redlock" else 0  # its clients agree sooner if they ask in the same order
         return client_of(system, addresses[first:] + addresses[:first], tls)
 

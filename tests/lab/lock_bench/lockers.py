@@ -45,7 +45,8 @@ def connect_all(stack: contextlib.ExitStack, cluster: LocalCluster) -> dict[str,
     Their locks are not kept, because the benchmarks measure how soon a lock passes to the next client.
     """
     clients = {
-        node.name: stack.enter_context(dlm.connect(node.url, name="bench", keep=False)) for node in cluster.nodes
+        node.name: stack.enter_context(contextlib.closing(dlm.connect(node.url, name="bench", keep=False)))
+        for node in cluster.nodes
     }
     for client in clients.values():
         client.acquire("bench/ready", timeout=WAIT_S).release(wait=True)
@@ -209,7 +210,7 @@ def _lock_all_the_time(url: str, node: str) -> Iterator[Handler]:
         times = sorted(last - first for first, last in done[kind].copy() if last >= start and first <= end)
         return (times[-1], times[len(times) * 99 // 100]) if times else None
 
-    with dlm.connect(url, name="locker") as locks:
+    with contextlib.closing(dlm.connect(url, name="locker")) as locks:
         for name in names.values():
             locks.acquire(name, timeout=WAIT_S, cache=False).release(wait=True)
         threading.Thread(target=work, args=(locks,), daemon=True).start()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import resource
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -129,7 +129,9 @@ class Bench:
     def cluster(self, stack: ExitStack, nodes: int = 3, answer: str = INIT_SETTINGS.answer) -> Daemons:
         """Start a cluster and connect to each node; ``stack`` ends both."""
         cluster = stack.enter_context(LocalCluster(nodes, settings={"transport": self.transport}, answer=answer))
-        return Daemons(cluster.nodes, [stack.enter_context(dlm.connect(node.url)) for node in cluster.nodes])
+        return Daemons(
+            cluster.nodes, [stack.enter_context(closing(dlm.connect(node.url))) for node in cluster.nodes]
+        )
 
     def contest(
         self, title: str, entrants: Mapping[str, Measure], most_rounds: int | None = None

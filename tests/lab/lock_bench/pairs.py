@@ -229,7 +229,7 @@ def sent_by(status: Mapping[str, Any]) -> int:
 @contextlib.contextmanager
 def at_daemon(url: str, name: str) -> Iterator[Caller]:
     """A client of ``vsyncd``."""
-    with dlm.connect(url, name="bench") as client:
+    with contextlib.closing(dlm.connect(url, name="bench")) as client:
         yield Caller(lambda way: WAYS[way](client, name))
 
 
@@ -239,7 +239,10 @@ def embedded(
 ) -> Iterator[Caller]:
     """A program with a node in it or in a child process. ``ports`` are those of all nodes."""
     config = configs(ports)[index]
-    with joined(config, TransportConfig(transport), process=process) as node, dlm.Client(node) as client:
+    with (
+        joined(config, TransportConfig(transport), process=process) as node,
+        contextlib.closing(dlm.Client(node)) as client,
+    ):
         yield Caller(lambda way: WAYS[way](client, name), lambda: sent_by(node.status()))
 
 

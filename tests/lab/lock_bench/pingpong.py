@@ -111,5 +111,8 @@ def _play(client: dlm.Client, case: str, seconds: float) -> list[int]:
 @contextlib.contextmanager
 def _player(url: str) -> Iterator[Handler]:
     """The body of a process."""
-    with dlm.connect(url, name="bench") as client, client.acquire(NAME, dlm.Mode.NL):  # shared from the start
+    with (
+        contextlib.closing(dlm.connect(url, name="bench")) as client,
+        client.acquire(NAME, dlm.Mode.NL),
+    ):  # shared from the start
         yield partial(_play, client)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from functools import partial
 
 import dlm
@@ -52,7 +52,7 @@ def _remote_cluster(bench: Bench, stack: ExitStack) -> Daemons:
     cluster = LocalCluster(settings={"transport": bench.transport})
     access = RemoteAccess(cluster)
     stack.enter_context(cluster)
-    observers = [stack.enter_context(dlm.connect(node.url)) for node in cluster.nodes]
+    observers = [stack.enter_context(closing(dlm.connect(node.url))) for node in cluster.nodes]
     return Daemons(cluster.nodes, observers, [access.url(name) for name in cluster.names])
 
 

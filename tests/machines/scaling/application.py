@@ -7,6 +7,7 @@ import argparse
 import contextlib
 import json
 import logging
+import math
 import signal
 import socket
 import threading
@@ -105,7 +106,7 @@ def main():
     signal.signal(signal.SIGTERM, lambda *_: stopping.set())
     with (
         own_node(options) as node,
-        dlm.connect(node, patience=None) as locks,
+        dlm.connect(node, patience=math.inf) as locks,
         vsync.connect(node) as client,
         vsync.ReplicatedDict(client, DICTIONARY) as shared,
     ):

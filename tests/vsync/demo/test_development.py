@@ -62,7 +62,7 @@ def test_an_env_file_stays_valid_across_runs_and_no_lock_has_two_holders(
         assert ready["VSYNC_URL"] == f"unix://{tmp_path}/d/vsyncd.sock"
         assert ready["remote"] == {"VSYNC_URL": f"vsync://127.0.0.1:{port}", "VSYNC_CLIENT_KEY": str(key)}
         monkeypatch.setenv("VSYNC_CLIENT_KEY", key.read_text())
-        remote = clients.enter_context(dlm.connect(ready["remote"]["VSYNC_URL"]))
+        remote = clients.enter_context(contextlib.closing(dlm.connect(ready["remote"]["VSYNC_URL"])))
         old = remote.acquire("x", keep=True, timeout=60)
         old_fence = old.fence
         first.send_signal(number)

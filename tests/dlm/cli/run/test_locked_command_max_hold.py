@@ -3,7 +3,7 @@
 import os
 import signal
 import subprocess
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 
 import pytest
 
@@ -31,7 +31,7 @@ def cluster():
 
 @pytest.fixture
 def rival(cluster):
-    with dlm.connect(cluster["a"].url) as locks:
+    with closing(dlm.connect(cluster["a"].url)) as locks:
         yield locks
 
 

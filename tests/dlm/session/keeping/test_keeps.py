@@ -1,6 +1,7 @@
 """Which locks are kept, and for how long."""
 
 import gc
+import math
 
 import pytest
 
@@ -137,7 +138,7 @@ def test_a_counter_of_a_client_with_keep_true_survives_a_crash():
 def test_a_counter_that_reopens_during_a_graceful_stop_leaves_no_lock_behind():
     stage = KeepStage()
     program = stage.program(1)
-    program.client.connection.patience = None
+    program.client.connection.patience = math.inf
     counter = stage.call(program, lambda: program.client.counter("jobs")._open(Claims()))
     stage.crash(1)
     stage.cluster.restart(1)

@@ -218,7 +218,7 @@ def test_a_waiter_that_reaches_no_node_is_told_so():
     stage = KeepStage()
     stage.holder(node=2)
     program, call = waiter(stage)
-    program.client.connection.patience, program.client.connection.waits_for_restart = 0, False
+    program.client.connection.patience = 0
     stage.cluster.advance(LEASE_S)
     program.cut_off()
     stage.until(call.ended, KEEP_S + 2 * LEASE_S)

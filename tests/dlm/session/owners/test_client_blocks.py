@@ -1,10 +1,14 @@
 """Leaving ``with locks:`` takes no lock away from other callers."""
 
 import asyncio
-import contextvars
 import copy
+import gc
+import os
 import pickle
+import threading
+import weakref
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 
@@ -18,17 +22,13 @@ def unpickled(client):
     return pickle.loads(pickle.dumps(client))
 
 
-def warned_of(caplog):
-    return [record.args for record in caplog.records if "`with locks:`" in record.msg]
-
-
 sharing = pytest.mark.parametrize("share", [lambda client: client, copy.copy, copy.deepcopy, unpickled])
 
 
 @pytest.fixture
 def rival(dlm_cluster, monkeypatch):
     monkeypatch.setattr(pickling, "_first_copies", copies := {})
-    with dlm.connect() as locks:
+    with closing(dlm.connect()) as locks:
         yield locks
     for client in copies.values():
         if isinstance(client, dlm.Client):
@@ -53,7 +53,7 @@ def test_leaving_a_block_keeps_the_locks_of_another_block(rival, elsewhere, shar
     assert rival.try_lock("theirs") is None
     elsewhere(theirs.__exit__, None, None, None)
     assert held.lost_reason == "session_closed"
-    assert mine.closed is (mine is original)
+    assert not mine.closed
     rival.acquire("theirs", timeout=30).release()
     original.close()
 
@@ -85,32 +85,17 @@ def test_a_block_on_a_busy_client_releases_only_what_it_has_left(rival, elsewher
     locks.close()
 
 
-def test_the_block_that_owns_a_client_closes_it_for_all_threads(rival, elsewhere):
-    locks = dlm.connect()
-    earlier = locks.acquire("earlier")
-    with locks:
+def test_a_block_never_closes_the_client_under_its_caller_or_another_thread(rival, elsewhere):
+    with dlm.Client() as locks:
+        theirs = elsewhere(locks.acquire, "theirs")
+    with locks.lock("outer") as outer:
         with locks:
-            pass
-        held = elsewhere(locks.acquire, "x")
-        assert earlier.valid
-    assert locks.closed
-    assert held.lost_reason == earlier.lost_reason == "session_closed"
-
-
-def test_a_block_closes_a_client_that_another_thread_has_created(rival, elsewhere):
-    with elsewhere(dlm.connect) as locks:
-        pass
-    assert locks.closed
-
-
-@pytest.mark.parametrize("is_still_held", [False, True])
-def test_a_block_warns_if_it_closes_the_client_under_another_holder(rival, elsewhere, caplog, is_still_held):
-    with dlm.connect() as locks:
-        mine, theirs = locks.acquire("mine"), elsewhere(locks.acquire, "theirs")
-        if not is_still_held:
-            theirs.release()
-    assert not mine.valid
-    assert warned_of(caplog) == [("theirs",)] * is_still_held
+            left = locks.acquire("left")
+        assert rival.try_lock("outer") is None
+        assert (outer.valid, theirs.valid, left.lost_reason) == (True, True, "session_closed")
+    rival.acquire("left", timeout=30).release()
+    locks.close()
+    assert theirs.lost_reason == "session_closed"
 
 
 def test_a_thousand_borrowing_blocks_leave_the_locks_of_other_threads_alone(rival):
@@ -169,17 +154,15 @@ def test_leaving_an_async_block_keeps_the_locks_of_a_task_without_one(rival, sha
     asyncio.run(main())
 
 
-def test_the_async_block_that_owns_a_client_closes_it_for_all_tasks(rival):
+def test_an_async_block_releases_the_locks_of_its_tasks_and_leaves_the_client_open(rival):
     async def main():
         async with dlm.AsyncClient() as locks:
-            async with locks:
-                held = await asyncio.create_task(locks.acquire("x"))
-            assert held.valid
-        assert locks.closed
+            held = await asyncio.create_task(locks.acquire("x"))
         assert held.lost_reason == "session_closed"
+        assert (await locks.acquire("x", timeout=30)).valid
+        await locks.close()
 
     asyncio.run(main())
-    until(lambda: rival.try_lock("x"), "the release")
 
 
 @pytest.mark.parametrize("reentrant", [False, True])
@@ -284,37 +267,22 @@ def test_a_task_with_its_own_block_keeps_its_locks_after_the_block_that_started_
     asyncio.run(main())
 
 
-def test_a_block_warns_if_a_task_that_it_has_started_is_still_within_a_lock(rival, caplog):
+def test_a_task_that_is_within_a_lock_keeps_it_after_the_block_that_started_it(rival):
     async def main():
         async def work():
-            async with locks.lock("theirs"):
+            async with locks.lock("theirs") as held:
                 has_lock.set()
-                await asyncio.Future()
+                await may_finish.wait()
+                return held.valid
 
-        has_lock = asyncio.Event()
+        has_lock, may_finish = asyncio.Event(), asyncio.Event()
         async with dlm.AsyncClient() as locks:
             task = asyncio.create_task(work())
             await has_lock.wait()
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
+        may_finish.set()
+        assert await task
 
     asyncio.run(main())
-    assert warned_of(caplog) == [("theirs",)]
-
-
-def test_the_last_block_does_not_warn_of_locks_that_overlapping_blocks_have_left(rival, caplog):
-    async def main():
-        async def work():
-            async with locks:
-                return await locks.acquire("left")
-
-        locks = dlm.AsyncClient()
-        async with locks:
-            left = await contextvars.Context().run(asyncio.create_task, work())
-        assert left.lost_reason == "session_closed"
-
-    asyncio.run(main())
-    assert warned_of(caplog) == []
 
 
 def test_interleaved_generators_end_their_own_blocks(rival):
@@ -338,16 +306,48 @@ def test_blocks_that_end_in_another_thread_do_not_pile_up(rival, elsewhere):
     assert len(elsewhere(ENCLOSING.get)) == 1
 
 
-@pytest.mark.parametrize(
-    "take", [lambda locks: locks.acquire("mine"), lambda locks: locks.election("mine").campaign()]
-)
-def test_an_inner_block_warns_if_it_takes_its_callers_lock_away(rival, caplog, take):
-    def helper():
-        with locks:
-            locks.acquire("left by the helper")
+def resources():
+    """Return the threads and descriptors of this process, which include both ends of each session."""
+    return threading.active_count(), len(os.listdir("/proc/self/fd"))
 
-    locks = dlm.Client()
-    mine = take(locks)
-    helper()
-    assert not mine.valid
-    assert warned_of(caplog) == [(mine._parts[0].name.decode(),)]
+
+def is_at_most(before):
+    return all(now <= then for now, then in zip(resources(), before, strict=True))
+
+
+counts = pytest.mark.parametrize("count", [100, pytest.param(10_000, marks=pytest.mark.long)])
+
+
+@counts
+def test_blocks_with_new_clients_leave_nothing_behind(rival, count):
+    def use(number):
+        with dlm.Client() as locks, locks.lock("x", timeout=30):
+            if number % 2:
+                locks.acquire("left", timeout=30)
+            return weakref.ref(locks.connection)
+
+    rival.acquire("x").release()  # starts the threads that a process has once
+    before = resources()
+    connections = [use(number) for number in range(count)]
+    until(lambda: is_at_most(before), "the end of all sessions")
+    until(lambda: gc.collect() + 1 and not any(each() for each in connections), "the release of the memory")
+
+
+@counts
+def test_async_blocks_with_new_clients_leave_nothing_behind(rival, count):
+    async def use(number):
+        async with dlm.AsyncClient() as locks, locks.lock("x", timeout=30):
+            if number % 2:
+                await locks.acquire("left", timeout=30)
+            return weakref.ref(locks.connection)
+
+    async def main():
+        await asyncio.to_thread(int)
+        before = resources()
+        connections = [await use(number) for number in range(count)]
+        await asyncio.to_thread(until, lambda: is_at_most(before), "the end of all sessions")
+        await asyncio.to_thread(
+            until, lambda: gc.collect() + 1 and not any(each() for each in connections), "the memory"
+        )
+
+    asyncio.run(main())

@@ -1,6 +1,7 @@
 """Default locks of threads in a fault that outlasts their time, on daemons with the settings of ``vsync init``."""
 
 import contextlib
+import math
 import os
 import threading
 
@@ -83,7 +84,7 @@ def test_only_the_lock_that_a_rival_has_requested_is_lost(site, fault):
 
 
 def test_an_outage_beyond_the_keep_time_costs_no_lock_and_repeats_no_job(site):
-    local, remote = site.local("a", patience=None), site.remote(patience=None)
+    local, remote = site.local("a", patience=math.inf), site.remote(patience=math.inf)
     works = [Work(locks, name, dlm.Held.wait_valid) for locks, name in ((local, "local"), (remote, "remote"))]
     runs, has_stopped = [], threading.Event()
 
@@ -105,7 +106,7 @@ def test_an_outage_beyond_the_keep_time_costs_no_lock_and_repeats_no_job(site):
 
 
 def test_a_program_that_took_a_suspension_for_a_loss_can_start_over(site):
-    locks = site.local("a", patience=None)
+    locks = site.local("a", patience=math.inf)
     first = locks.acquire("again")
     until(first._record.may_resume_late)
     end = crash(site)
@@ -120,7 +121,7 @@ def test_a_program_that_took_a_suspension_for_a_loss_can_start_over(site):
 
 @pytest.mark.parametrize("fault", [stall, crash])
 def test_a_counter_continues_and_a_lock_of_libdlm_ends_with_its_session(site, fault):
-    locks, rival, reasons = site.local("a", patience=None), site.local("c"), []
+    locks, rival, reasons = site.local("a", patience=math.inf), site.local("c"), []
     space = site.stack.enter_context(dlm.Lockspace(locks, on_lost=lambda _, reason: reasons.append(reason)))
     space.lock_wait(dlm.Mode.EX, name := f"libdlm/{fault.__name__}")
     with locks.counter(fault.__name__) as counter, locks.lock("younger") as held:
@@ -138,7 +139,7 @@ def test_a_counter_continues_and_a_lock_of_libdlm_ends_with_its_session(site, fa
 
 
 def test_a_worker_that_starts_over_gives_its_lock_up_only_in_the_same_process_and_cluster(site):
-    first = site.local("a", patience=None).acquire("worker")
+    first = site.local("a", patience=math.inf).acquire("worker")
     until(first._record.may_resume_late)
     end = crash(site)
     assert first.lost.wait(LONG_S)

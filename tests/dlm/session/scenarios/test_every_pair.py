@@ -46,7 +46,7 @@ USUAL = [
 def stages(tmp_path_factory):
     with contextlib.closing(Embedded(1, tmp_path_factory.mktemp("pairs"))) as host:
         host.heal()
-        with dlm.Client(host.address()) as other:
+        with contextlib.closing(dlm.Client(host.address())) as other:
             yield lambda: Stage(host, other)
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import math
 import queue
 import threading
 import time
@@ -120,7 +121,7 @@ def test_07_with_patience_it_lines_up_again_at_the_end(hosts, in_thread):
 
 
 def test_07_its_time_out_counts_from_the_call(host, in_thread, monkeypatch):
-    locks, limits, real = host.client(patience=None).open(), [], dlm.session.session.Session.request
+    locks, limits, real = host.client(patience=math.inf).open(), [], dlm.session.session.Session.request
 
     def request(session, verb, args, *reply):
         if verb == "lock" and session.connection is locks.connection:

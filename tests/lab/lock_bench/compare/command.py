@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from statistics import median
 
@@ -83,7 +83,7 @@ def _start_site(stack: ExitStack, tree: Path, transport: str, remote: bool) -> S
     cluster = CheckoutCluster(tree, transport)
     remote_url = RemoteAccess(cluster).url(cluster.names[0]) if remote else ""
     stack.enter_context(cluster)
-    clients = [stack.enter_context(dlm.connect(node.url)) for node in cluster.nodes]
+    clients = [stack.enter_context(closing(dlm.connect(node.url))) for node in cluster.nodes]
     return Site(cluster, Daemons(cluster.nodes, clients), remote_url)
 
 

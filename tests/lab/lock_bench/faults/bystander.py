@@ -84,7 +84,7 @@ def _stand_by(beside: int | None) -> Iterator[Handler]:
 
 def _connect(stack: contextlib.ExitStack, target: Target) -> Acquire:
     if isinstance(target, str):
-        locks = stack.enter_context(dlm.connect(target, name="bystander"))
+        locks = stack.enter_context(contextlib.closing(dlm.connect(target, name="bystander")))
         return lambda name: locks.acquire(name, timeout=WAIT_S)
     return stack.enter_context(contextlib.closing(Etcd(target, ETCD_TIMEOUT_S))).acquire
 

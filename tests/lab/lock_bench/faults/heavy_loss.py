@@ -53,7 +53,10 @@ def _run(cluster: NetnsCluster, bystander: Bystander) -> tuple[bool, bool]:
             reports.extend([_check(cluster[name].url) for name in healthy])
 
     with contextlib.ExitStack() as stack:
-        clients = {name: stack.enter_context(dlm.connect(cluster[name].url, name="bench")) for name in healthy}
+        clients = {
+            name: stack.enter_context(contextlib.closing(dlm.connect(cluster[name].url, name="bench")))
+            for name in healthy
+        }
         locks = [client.acquire(f"held/{name}", timeout=WAIT_S) for name, client in clients.items()]
         bystander.watch(cluster[HEALTHY].url, lose)
         lost = any(held.lost.is_set() for held in locks)

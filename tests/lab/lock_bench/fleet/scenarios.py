@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -60,7 +60,7 @@ def _idle(tree: Path, size: int, are_waiting: bool) -> Result:
     """The cost is the CPU time that one program adds to that of all daemons."""
     with _fleet(CheckoutCluster(tree), ANY_NODE, size) as (cluster, programs), ExitStack() as stack:
         if are_waiting:
-            holder = stack.enter_context(dlm.connect(cluster["a"].url))
+            holder = stack.enter_context(closing(dlm.connect(cluster["a"].url)))
             for number in range(size):
                 stack.enter_context(holder.acquire(lock_name(number), timeout=WAIT_S, cache=False))
             stack.callback(programs.__exit__)  # first, so that the locks are not granted to the waiters

@@ -6,7 +6,7 @@ One client of node a has the locks, in a lockspace of its own. The bystander is 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from typing import Any
 
 import dlm
@@ -26,7 +26,10 @@ def many_locks(bench: Bench) -> Iterator[LoadRow]:
     """Yield the rows. Raises ``VsyncError``."""
     for count in LOCKS if bench.options.full else LOCKS[:1]:
         for story in (_session, _purge, _release):
-            with watched(bench.transport) as scene, dlm.connect(scene.cluster["a"].url, space=SPACE) as client:
+            with (
+                watched(bench.transport) as scene,
+                closing(dlm.connect(scene.cluster["a"].url, space=SPACE)) as client,
+            ):
                 yield from story(scene, client, count)
 
 
@@ -34,7 +37,7 @@ def many_permits(bench: Bench) -> Iterator[LoadRow]:
     """Yield the rows. Each permit is taken by a new semaphore object, at the three nodes in turn."""
     for count in PERMITS if bench.options.full else PERMITS[:1]:
         with watched(bench.transport) as scene, ExitStack() as stack:
-            clients = [stack.enter_context(dlm.connect(node.url)) for node in scene.cluster.nodes]
+            clients = [stack.enter_context(closing(dlm.connect(node.url))) for node in scene.cluster.nodes]
             with scene.measure("semaphore: take all permits", count) as row:
                 for number in range(count):
                     stack.enter_context(clients[number % 3].semaphore("many", count).acquire(WAIT_S))

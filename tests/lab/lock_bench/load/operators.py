@@ -143,7 +143,7 @@ def _fill(cluster: LocalCluster, size: Size, stack: ExitStack) -> None:
             if count % size.clients == 0 or number + step >= size.names:
                 for crowd in crowds:
                     crowd.settle()
-    stuck = stack.enter_context(dlm.connect(cluster["c"].url, name="stuck"))
+    stuck = stack.enter_context(closing(dlm.connect(cluster["c"].url, name="stuck")))
     held = [stuck.acquire(f"queue/{number}", timeout=WAIT_S, cache=False) for number in range(QUEUES)]
     stack.callback(held.clear)
     for number in range(size.clients):

@@ -31,7 +31,7 @@ def restart(bench: Bench) -> Iterator[LoadRow]:
         with watched(cluster) as scene, contextlib.ExitStack() as stack:
             holder, _ = (stack.enter_context(Holder(cluster[name].url)) for name in "ab")
             holder.fill("", count)
-            locks = stack.enter_context(dlm.connect(cluster["c"].url))
+            locks = stack.enter_context(contextlib.closing(dlm.connect(cluster["c"].url)))
             handles = [locks.acquire(f"kept/{number}") for number in range(KEPT)]
             with scene.measure("locks: a node restarts", count, ring=False) as row:
                 _restart(cluster, handles)

@@ -89,7 +89,7 @@ def many_waiters(bench: Bench) -> Iterator[LoadRow]:
         for event in EVENTS:
             with (
                 watched(bench.transport, event.nodes, sender=True) as scene,
-                dlm.connect(scene.cluster["c"].url, space=SPACE),  # creates the lockspace
+                closing(dlm.connect(scene.cluster["c"].url, space=SPACE)),  # creates the lockspace
                 Holder(scene.cluster["c"].url, SPACE) as holder,
                 closing(_Requests(scene.cluster["a"].url)) as requests,
             ):

@@ -168,7 +168,7 @@ class _Bystander:
 @contextlib.contextmanager
 def _stand_by(url: str, node: str) -> Iterator[Handler]:
     """The body of a bystander's process."""
-    with dlm.connect(url, name="bystander") as locks:
+    with contextlib.closing(dlm.connect(url, name="bystander")) as locks:
         bystander = _Bystander(locks, node)
         try:
             yield lambda verb, *arguments: getattr(bystander, verb)(*arguments)

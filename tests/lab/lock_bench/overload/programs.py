@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import itertools
+import math
 import os
 import random
 import time
@@ -99,7 +100,7 @@ def greedy(url: str) -> Iterator[Handler]:
         async with dlm.AsyncClient(url) as first, first.lock(f"first/{os.getpid()}"):
             pass
         _become(GREEDY_USER, url)
-        locks = await dlm.AsyncClient(url, name="greedy", patience=None).open()
+        locks = await dlm.AsyncClient(url, name="greedy", patience=math.inf).open()
 
         async def lock(name: str, on_grant: Callable[[], None]) -> None:
             async with locks.lock(name, timeout=TIMEOUT_S):
@@ -140,7 +141,7 @@ def holders(urls: Sequence[str]) -> Iterator[Handler]:
     """The body of a process with a holder and a leader at each URL. It replies how many were interrupted."""
     with dlm.connect(urls[0]) as first, first.election(f"first/{os.getpid()}").campaign():
         _become(OTHER_USER, urls[0])
-    connect = partial(dlm.connect, name="holder", patience=None)
+    connect = partial(dlm.connect, name="holder", patience=math.inf)
     held = [connect(url).acquire(f"held/{os.getpid()}/{n}") for n, url in enumerate(urls)]
     terms = [connect(url).election(f"leader/{os.getpid()}/{n}").campaign() for n, url in enumerate(urls)]
     yield _count_returns([partial(each.wait_lost, None) for each in held] + [term.ending.wait for term in terms])
