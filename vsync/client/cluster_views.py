@@ -9,10 +9,12 @@ from queue import Empty, SimpleQueue
 from typing import Any
 
 from vsync.client.events import ClusterView
-from vsync.errors import ForkedProcess, NotConnected
+from vsync.errors import ForkedProcess, NotConnected, RequestFailed, VsyncError
 from vsync.helpers.forked import close_in_child
 from vsync.ipc.channel import Channel
 from vsync.ipc.reply import longest_block_s
+
+MAX_UNREAD_VIEWS = 10_000  #: of one iterator, which then ends with an error
 
 
 class ClusterViews:
@@ -24,7 +26,7 @@ class ClusterViews:
         self._lock = threading.RLock()  # a signal handler may close the session
         self._watching = False
         self._last_view: ClusterView | None = None
-        self._watchers: list[SimpleQueue[ClusterView | NotConnected]] = []
+        self._watchers: list[SimpleQueue[ClusterView | VsyncError]] = []
         self._over: str | None = None  #: why the session was closed
         channel.on_push("node", self._on_node)
         close_in_child(self._on_fork)
@@ -32,7 +34,7 @@ class ClusterViews:
 
     def follow(self, timeout: float) -> Iterator[ClusterView]:
         """Return an iterator that starts with the current view. ``timeout`` applies to the subscription."""
-        queue: SimpleQueue[ClusterView | NotConnected] = SimpleQueue()
+        queue: SimpleQueue[ClusterView | VsyncError] = SimpleQueue()
         self._check_fork()
         with self._lock:
             if self._over is not None:
@@ -46,7 +48,7 @@ class ClusterViews:
             self._channel.call("node", "watch", {}, timeout)
         return self._iterate(queue)
 
-    def _iterate(self, queue: SimpleQueue[ClusterView | NotConnected]) -> Iterator[ClusterView]:
+    def _iterate(self, queue: SimpleQueue[ClusterView | VsyncError]) -> Iterator[ClusterView]:
         try:
             while True:
                 self._check_fork()
@@ -54,7 +56,7 @@ class ClusterViews:
                     item = queue.get(timeout=longest_block_s())
                 except Empty:
                     continue
-                if isinstance(item, NotConnected):
+                if isinstance(item, VsyncError):
                     raise item
                 yield item
         finally:
@@ -67,8 +69,13 @@ class ClusterViews:
             view = ClusterView.from_dict(data)
             with self._lock:
                 self._last_view = view
-                for queue in self._watchers:
-                    queue.put(view)
+                for queue in self._watchers.copy():
+                    if queue.qsize() < MAX_UNREAD_VIEWS:
+                        queue.put(view)
+                    else:
+                        self._watchers.remove(queue)
+                        text = f"this program has left {MAX_UNREAD_VIEWS} views unread; call views() again"
+                        queue.put(RequestFailed("slow", text))
 
     def _on_close(self, reason: str) -> None:
         with self._lock:

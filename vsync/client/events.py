@@ -192,14 +192,20 @@ class Claim(NamedTuple):
         return cls(*verdict, last_write, *nodes, began_with, last_change, data.get("cluster", ""), last_claim)
 
 
-def messages_of(data: Mapping[str, Any]) -> Iterator[Message]:
-    """Return the messages that were sent together. Each is made when it is asked for. Raises ``ProtocolError``."""
-    group, sender, seq = data["group"], Process.from_dict(data["sender"]), data["seq"]
+def batch_of(data: Mapping[str, Any]) -> list[bytes]:
+    """Return the contents of the messages that were sent together. Raises ``ProtocolError``."""
     try:
         batch = msgpack.unpackb(data["batch"])
     except ValueError:
         batch = None
     if type(batch) is not list or not set(map(type, batch)) <= {bytes}:  # only the sender's node has looked into it
-        raise ProtocolError(f"a batch of messages in group {group!r} cannot be read")
+        raise ProtocolError(f"a batch of messages in group {data['group']!r} cannot be read")
+    return batch
+
+
+def messages_of(data: Mapping[str, Any], batch: list[bytes] | None = None) -> Iterator[Message]:
+    """Return those messages. Each is made when it is asked for. ``batch``: the result of ``batch_of``, if known."""
+    group, sender, seq = data["group"], Process.from_dict(data["sender"]), data["seq"]
+    batch = batch_of(data) if batch is None else batch
     make = tuple.__new__  # the constructor of a named tuple takes twice as long
     return (make(Message, (group, sender, f"{seq}.{number}", each)) for number, each in enumerate(batch))

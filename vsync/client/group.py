@@ -21,11 +21,12 @@ class Group(Membership):
     :meth:`vsync.Client.join` returns this object. Exiting its ``with`` block leaves the group.
 
     ``for event in group`` yields :class:`~vsync.View` and :class:`~vsync.Message` objects. Read the events from one
-    thread only. Unread events are buffered without limit.
+    thread only. A program that only sends must join with ``receive=False``.
 
     The loop finishes after :meth:`~vsync.Group.leave`. It raises :exc:`~vsync.NotConnected` if the session closes,
     and :exc:`~vsync.RequestFailed` with the code ``denied`` if the group acquires permissions that exclude this
-    user.
+    user. A member that leaves 64 MiB of events unread is removed from the group. It can still read those events,
+    and then gets :exc:`~vsync.RequestFailed` with the code ``slow``. Call ``leave()`` before you join again.
     """
 
     def send(
@@ -80,7 +81,8 @@ class Group(Membership):
             TimeoutError: No event arrived in time. A timeout never loses an event.
             NotMember: This member has left the group, and all remaining events have been read.
             NotConnected: The session is closed.
-            RequestFailed: The group's permissions now exclude this user (code ``denied``).
+            RequestFailed: The group's permissions now exclude this user (code ``denied``), too many events were
+                unread (``slow``), or the member has joined with ``receive=False`` (``invalid``).
         """
         return self._receive(timeout)
 

@@ -15,13 +15,16 @@ from vsync.ipc.reply import Signal, wait_until
 
 Queued = ViewChange | Message | Claim | Iterator[Message] | VsyncError | None
 
+MAX_UNREAD = 64 << 20  #: bytes of unread events, beyond which their stream ends with an error
+EVENT_BYTES = 500  #: counted for the Python objects of each push, and of each process that a view names
+
 
 class Ended(NotMember):
     """The program itself has ended the stream, and has read all of it. A loop over the stream ends quietly."""
 
 
 class Inbox:
-    """Keeps events without a limit. One thread or task reads them."""
+    """Keeps up to ``MAX_UNREAD`` bytes of events. One thread or task reads them."""
 
     def __init__(self, name: str) -> None:
         self.name = name  #: The name of the group.
@@ -29,18 +32,23 @@ class Inbox:
         self.arrived = Signal()
         #: For replicas: replaces each event before it is queued, or drops it by returning ``None``.
         self.admit: Callable[[Queued], Queued] | None = None
-        self._events: SimpleQueue[Queued] = SimpleQueue()
+        self._events: SimpleQueue[tuple[Queued, int]] = SimpleQueue()  #: each with ``_added`` as of its arrival
+        self._added = self._taken = 0  #: bytes. The session's reader writes the first, and the program the second
+        self._has_overflowed = False
         self._batch: Iterator[Message] = iter(())  #: messages that came together and have not been read yet
         self._last: ViewChange | None = None
         self._over: VsyncError | None = None
 
     def on_push(self, kind: str, data: Mapping[str, Any]) -> None:
         """For the session: a view, or the end of the permission."""
+        if self._has_overflowed:
+            return
         if kind == "denied":
             self._put(RequestFailed("denied", data["message"]))
         elif kind in ("view", "watched"):
             self._last = ViewChange(data, self._last)
-            self._put(self._last)
+            processes = len(data.get("members", ())) + len(data["joined"]) + len(data["left"])
+            self._put(self._last, EVENT_BYTES * (1 + processes))
 
     def on_close(self, reason: str) -> None:
         """For the session: it is over."""
@@ -69,7 +77,7 @@ class Inbox:
         if timeout != 0 and self._events.empty():
             wait_until(self.has_events, timeout, self.arrived)
         try:
-            event = self._events.get_nowait()
+            event, self._taken = self._events.get_nowait()
         except Empty:
             return None
         if event is None or isinstance(event, Message | Claim):
@@ -79,7 +87,7 @@ class Inbox:
             return self.view
         if isinstance(event, VsyncError):
             self._over = event
-            self._events.put(event)  # another thread may wait, too
+            self._events.put((event, self._taken))  # another thread may wait, too
             self.arrived.notify()
             self._end_was_read()
             raise event
@@ -99,12 +107,26 @@ class Inbox:
     def _timed_out(self, timeout: float | None) -> TimeoutError:
         return TimeoutError(f"no event arrived in group {self.name!r} within {timeout} s")
 
-    def _put(self, event: Queued) -> None:
+    def _put(self, event: Queued, size: int = 0) -> None:
         if event is not None and self.admit is not None and (event := self.admit(event)) is None:
             return
-        self._events.put(event)
+        if size:
+            if self._added - self._taken + size > MAX_UNREAD:
+                event = self._overflow()
+            else:
+                self._added += size
+        self._events.put((event, self._added))
         if self.arrived.listeners:
             self.arrived.notify()
+
+    def _overflow(self) -> RequestFailed:
+        """Accept no further event, because the stream must have no gap. Return the error that ends it."""
+        self._has_overflowed = True
+        text = f"this program has left {MAX_UNREAD >> 20} MiB of events of group {self.name!r} unread"
+        return RequestFailed("slow", f"{text}; {self._remedy()}")
+
+    def _remedy(self) -> str:
+        return "read them faster, or close the watch"
 
     def _end_was_read(self) -> None:
         """The program is about to get the error that has ended the stream."""

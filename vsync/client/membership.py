@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal
 
-from vsync.client.events import Claim, Message, Process, messages_of
-from vsync.client.inbox import Ended, Inbox
+from vsync.client.events import Claim, Message, Process, batch_of, messages_of
+from vsync.client.inbox import EVENT_BYTES, Ended, Inbox
 from vsync.client.send_buffer import KINDS, SendBuffer, Way
+from vsync.client.view_changes import ViewChange
 from vsync.errors import ForkedProcess, NotConnected, NotMember, RequestFailed, VsyncError
 from vsync.ipc.channel import Channel, OnReply
 from vsync.ipc.reply import Reply
 
 Order = Literal["agreed", "safe"]
+
+MESSAGE_BYTES = 50  #: counted for each unread message besides its contents
 
 
 class Membership(Inbox):
@@ -25,6 +28,7 @@ class Membership(Inbox):
     me: Process  #: This member, as it appears in :attr:`vsync.View.members` and :attr:`vsync.Message.sender`.
     confirms = False  #: a replica tells of each write itself, so the end of the session need not
     _reconnects = False
+    _receives = True
 
     def __init__(self, channel: Channel, name: str, left: Callable[[Membership], None]) -> None:
         """For the session, which joins it and is told when it was ``left``."""
@@ -33,8 +37,14 @@ class Membership(Inbox):
         self._channel = channel
         self._left = left
         self.reporter: Callable[[], bytes] | None = None  #: describes a replica for ``vsync groups``
+        self.size_of: Callable[[Sequence[bytes]], int] = _size_of  #: what the messages of one push count as
         self._is_left = False  #: the session may have joined the same name again
         self._data: dict[tuple[int, int], bytes] = {}  #: of the members by node and session; only views bring it
+
+    def stop_receiving(self) -> None:
+        """Before the join: keep no events. The node still sends them, as it does to every member."""
+        self._receives = False
+        self._over = RequestFailed("invalid", f"{self.name!r} was joined with receive=False, so it has no events")
 
     def has_lost_session(self) -> bool:
         """For replicas: true once the session has ended, even if events are still unread."""
@@ -58,16 +68,23 @@ class Membership(Inbox):
 
     def on_push(self, kind: str, data: Mapping[str, Any]) -> None:
         """For the session: an event of this group."""
+        if self._has_overflowed or not (self._receives or kind in ("view", "denied")):
+            return
         if self._data and (sender := data.get("sender")) and "data" not in sender:
             data = {**data, "sender": {**sender, "data": self._data.get((sender["node"], sender["session"]))}}
         if kind == "messages":
-            self._put(messages_of(data))
+            batch = batch_of(data)
+            self._put(messages_of(data, batch), self.size_of(batch))
         elif kind == "message":
-            self._put(Message.from_dict(data))
+            self._put(Message.from_dict(data), self.size_of((data["data"],)))
         elif kind == "claim":
-            self._put(Claim.from_dict(data))
+            self._put(Claim.from_dict(data), EVENT_BYTES + len(data["data"]))
         elif kind == "survey":
             self.report()
+        elif kind == "view" and not self._receives:
+            self._note_members(data)
+            self._last = ViewChange(data, self._last)
+            self.view = self._last.view()  # a safe send needs to know whether it is primary
         else:
             if kind == "view":
                 self._note_members(data)
@@ -168,8 +185,29 @@ class Membership(Inbox):
         self._put(Ended(f"this session has left {self.name!r}"))
         self._left(self)
 
+    def _overflow(self) -> RequestFailed:
+        """The others must not take a member for present that misses their messages."""
+        error = super()._overflow()
+        self.send_buffer.end(NotMember(error.message))
+        self._ask_to_leave()
+        return error
+
+    def _ask_to_leave(self) -> None:
+        def answered(_: object, error: Exception | None) -> None:
+            if getattr(error, "code", "") == "backpressure":
+                self._ask_to_leave()
+
+        self._channel.request("group", "leave", {"group": self.name}, answered)
+
+    def _remedy(self) -> str:
+        return "it is no longer a member. Read the events faster, or join with receive=False if you only send"
+
     def _end_was_read(self) -> None:
         self.send_buffer.dropped = False
+
+
+def _size_of(messages: Sequence[bytes]) -> int:
+    return EVENT_BYTES + MESSAGE_BYTES * len(messages) + sum(map(len, messages))
 
 
 def checked_message(data: bytes, order: str) -> bytes:

@@ -31,7 +31,7 @@ class GroupWatch(Watching):
 
     The loop finishes after :meth:`~vsync.GroupWatch.close`. It raises :exc:`~vsync.NotConnected` if the session
     closes, and :exc:`~vsync.RequestFailed` with the code ``denied`` if the group acquires permissions that exclude
-    this user.
+    this user, or with the code ``slow`` after 64 MiB of views were unread.
     """
 
     def receive(self, timeout: float | None = None) -> View:
@@ -44,7 +44,8 @@ class GroupWatch(Watching):
             TimeoutError: No view arrived in time.
             NotMember: The watch is closed, and all remaining views have been read.
             NotConnected: The session is closed.
-            RequestFailed: The group's permissions now exclude this user (code ``denied``).
+            RequestFailed: The group's permissions now exclude this user (code ``denied``), or too many views were
+                unread (``slow``).
         """
         return cast(View, self._receive(timeout))
 

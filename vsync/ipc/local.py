@@ -5,8 +5,8 @@ a wake-up. Everything else goes to the channel's reader thread, so the node's th
 Frames are handled in their order either way. What is passed are Python objects, not copies: treat them as
 read-only.
 
-Frames that wait for a blocked reader are limited as those of a socket are, but only in a session that its replicas
-can replace. It is then closed as slow. Any other session would lose messages, so its frames wait without a limit.
+Frames that wait for a blocked reader are limited as those of a socket are: the session is closed as slow. The
+limit is higher for a session that its replicas cannot replace, because that one loses messages.
 """
 
 from __future__ import annotations
@@ -18,13 +18,14 @@ from queue import Empty, SimpleQueue
 from typing import Any
 
 from vsync.errors import NotConnected
-from vsync.ipc.channel import Channel, ThreadChannel
+from vsync.ipc.channel import Channel, ThreadChannel, check_client_name
 from vsync.ipc.sessions import MAX_UNSENT, LocalHost, Session
 from vsync.service import Credentials, SharedMemory
 
 __all__ = ["LocalBase", "LocalChannel", "LocalHost", "LocalSession"]
 
 FRAME_BYTES = 128  #: counted for each push of a group besides its messages; about what it takes in a socket
+IRREPLACEABLE_UNSENT = 64 << 20  #: bytes; as much as a group may leave unread
 
 
 class LocalSession(Session):
@@ -54,10 +55,10 @@ class LocalSession(Session):
         self.flush()
         self._hand_over(["error", code, text])
 
-    def cut_off(self) -> None:
+    def cut_off(self, limit: int) -> None:
         """Send a last frame and nothing else. The lease ends first, because the node will release the locks."""
         self.end_code, self.deadline = "slow", (0, 0)
-        self._hand_over(["error", "slow", f"this client is too slow: it has left over {MAX_UNSENT} bytes unread"])
+        self._hand_over(["error", "slow", f"this client is too slow: it has left over {limit} bytes unread"])
 
 
 class LocalBase(Channel):
@@ -73,6 +74,7 @@ class LocalBase(Channel):
 
         Raises ``NotConnected`` if the node is not running.
         """
+        check_client_name(name)
         self._loop = loop
         session = self._session = LocalSession(loop.new_session(), put)
         self.shared = SharedMemory()
@@ -89,11 +91,12 @@ class LocalBase(Channel):
         """Count a frame that is about to wait for the reader, or close the session. For the node's thread."""
         if not (size := _size(frame)):
             return True
-        if self._queued - self._read_bytes <= MAX_UNSENT or not self.is_replaceable:
+        limit = MAX_UNSENT if self.is_replaceable else IRREPLACEABLE_UNSENT
+        if self._queued - self._read_bytes <= limit:
             self._queued += size
             return True
         loop, number = self._loop, self._session.number
-        self._session.cut_off()
+        self._session.cut_off(limit)
         with contextlib.suppress(NotConnected):  # the node is stopping
             loop.post(lambda: loop.session_closed(number, "slow"))
         return False
