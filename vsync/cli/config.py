@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 from argparse import ArgumentTypeError
 from collections.abc import Mapping
 from typing import Any, cast
@@ -16,7 +17,7 @@ from vsync.health.declared import short_wait
 from vsync.helpers.option_types import MAX_COUNT, duration
 from vsync.helpers.text import setting
 from vsync.helpers.text_table import say, show
-from vsync.presets import Preset, lease_advice
+from vsync.presets import Preset
 from vsync.settings import INIT_SETTINGS
 from vsync.status.node import Status
 
@@ -96,8 +97,6 @@ def set_(url: str | None, as_json: bool, timers: Preset | None, settings: tuple[
             for found in short_wait(cast(Status, client.status())):
                 say(f"vsync: warning: {found.cause}; {found.details['hint']}", err=True)
     _show(answer, as_json)
-    if timers is not None and (advice := lease_advice(answer["settings"])):
-        say(f"vsync: {advice}", err=True)
     return 0
 
 
@@ -109,6 +108,9 @@ def _pair(text: str) -> tuple[str, Any]:
     key, equals, value = (part.strip() for part in text.partition("="))
     if not equals or not key or not value:
         raise click.UsageError(f"{text!r} is not KEY=VALUE, as in timing.lease_ms=3000")
+    if key.endswith("_ms") and re.fullmatch(r"[1-9]\d{0,2}\.\d{3}", value):  # in many countries, thousands
+        meanings = f"{value.replace('.', '')} or {value}ms"
+        raise click.UsageError(f"{text!r} is ambiguous; write {meanings}")
     with contextlib.suppress(ArgumentTypeError, click.BadParameter):  # given text, the node says what it wants
         if key.endswith("_ms"):
             ms = round(duration(-MAX_COUNT, high=MAX_COUNT, unit="ms")(value), 6)

@@ -106,7 +106,7 @@ def has_gil() -> bool:
     """False if threads run in parallel.
 
     Why: handles rely on statements that the GIL makes atomic (``docs/design/handles.md``).
-    If it breaks: a program without the GIL gets no warning.
+    If it breaks: a program without the GIL is not refused.
     """
     return getattr(sys, "_is_gil_enabled", lambda: True)()
 

@@ -20,10 +20,10 @@ from vsync.helpers.cpython import loop_or_none
 from vsync.helpers.late_import import check_release
 from vsync.helpers.url import parse
 from vsync.ipc import socket_channel as ipc
-from vsync.ipc.channel import Channel
+from vsync.ipc.channel import Channel, check_client_name
 from vsync.ipc.framing import encode
 from vsync.ipc.local import LocalBase
-from vsync.ipc.portability import NO_SIGPIPE, refuse_windows
+from vsync.ipc.portability import NO_SIGPIPE, refuse_windows, require_gil
 from vsync.ipc.sessions import LocalHost
 from vsync.ipc.socket_writer import hang_up
 
@@ -45,6 +45,8 @@ async def connect(url: str | os.PathLike[str] | None = None, name: str | None = 
     ``vsync.ipc.socket_channel.connect``.
     """
     refuse_windows()
+    require_gil()
+    check_client_name(name)
     running_loop()  # fails before the channel opens its socket
     kind = SocketLoopChannel
     if parse(ipc.url_of(url)).hosts:

@@ -20,10 +20,14 @@ _LONG = 1 << 12  # bytes; fewer are copied more quickly than looked at through a
 _idle_packers: list[msgpack.Packer] = []
 
 
+class FrameTooLong(ProtocolError):
+    """A frame cannot be sent. The connection is not affected."""
+
+
 def encode(frame: Any) -> bytes:
     """Return the bytes of one frame.
 
-    Raises ``ProtocolError`` if it would be too long, ``TypeError`` or ``ValueError`` if msgpack cannot express it.
+    Raises ``FrameTooLong``, and ``TypeError`` or ``ValueError`` if msgpack cannot express it.
     """
     try:
         packer = _idle_packers.pop()
@@ -35,7 +39,7 @@ def encode(frame: Any) -> bytes:
     if len(body) < _LONG:  # otherwise its buffer may have grown
         _idle_packers.append(packer)
     elif len(body) > MAX_IPC_FRAME:
-        raise ProtocolError(f"a frame of {len(body)} bytes; at most {MAX_IPC_FRAME} are allowed")
+        raise FrameTooLong(f"a frame of {len(body)} bytes; at most {MAX_IPC_FRAME} are allowed")
     return len(body).to_bytes(_HEAD, "big") + body
 
 

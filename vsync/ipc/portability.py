@@ -1,4 +1,4 @@
-"""What depends on the operating system. Nodes need Linux; remote clients and the cluster in memory do not."""
+"""What depends on the platform. Nodes need Linux; remote clients and the cluster in memory do not."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import TypeVar, TypeVarTuple
 
 from vsync.errors import ConfigError
+from vsync.helpers.cpython import has_gil
 from vsync.helpers.cpython import plain_signal as signal
 
 A = TypeVarTuple("A")
@@ -78,6 +79,12 @@ def refuse_windows() -> None:
     """Raise ``ConfigError`` on Windows, where a program can import the clients, but cannot connect."""
     if sys.platform == "win32":
         raise ConfigError(f"connecting to vsyncd needs Linux or macOS; {_USE_WSL}")
+
+
+def require_gil() -> None:
+    """Raise ``ConfigError`` if threads run in parallel: they share the state of a session without a mutex."""
+    if not has_gil():
+        raise ConfigError("vsync and dlm need Python's global interpreter lock, which is off; set PYTHON_GIL=1")
 
 
 def require_linux(what: str) -> None:

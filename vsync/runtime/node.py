@@ -18,7 +18,7 @@ from vsync.config.file import load
 from vsync.errors import ConfigError, ForkedProcess, NotConnected, RequestFailed, StateDirectoryError, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.channel import Channel
-from vsync.ipc.portability import require_linux
+from vsync.ipc.portability import require_gil, require_linux
 from vsync.ipc.socket_channel import program_name
 from vsync.runtime.process import NodeProcess, check_settings
 from vsync.runtime.state_directory import DirectoryInUse
@@ -63,7 +63,8 @@ class Node:
         config: A :class:`~vsync.ClusterConfig`, or the path of a configuration file. It is required unless you
             pass ``seeds``. With ``seeds``, it can only be a file without ``[[nodes]]``.
         transport: A :class:`~vsync.TransportConfig`, or an open transport, which the node will close. The default
-            comes from the configuration file. With a ``ClusterConfig``, the default is ZeroMQ without a key.
+            comes from the configuration file. With a ``ClusterConfig``, the default is ZeroMQ without a key,
+            which is accepted only for a single node.
         state_dir: The directory in which ring IDs and incarnation numbers are stored. A node of a managed cluster
             defaults to the state directory of its configuration file. Any other node stores nothing by default,
             which is suitable only for tests and for nodes that hold nothing.
@@ -117,6 +118,7 @@ class Node:
         join_timeout: float | None = JOIN_S,
     ) -> None:
         require_linux("a node")
+        require_gil()
         self._seeded: Seeded | None = None
         if seeds is not None:
             from vsync.runtime.seeds.embedded import Seeded, wishes_of
