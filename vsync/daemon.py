@@ -48,7 +48,7 @@ from vsync.config_check import is_waiting, print_check, print_waiting_check
 from vsync.errors import ConfigError, VsyncError
 from vsync.helpers.logs import configure, get_logger, print_error
 from vsync.helpers.text import one_line
-from vsync.ipc.portability import require_linux
+from vsync.ipc.portability import require_gil, require_linux
 from vsync.keystore.folder import Folder, StoredNode
 from vsync.keystore.wishes import FILE as WISHES_FILE
 from vsync.keystore.wishes import Wishes
@@ -83,24 +83,35 @@ def main(argv: Sequence[str] | None = None) -> int:
     if args.user is not None and not args.check_config:
         parser.error("--user requires --check-config; to run the daemon as a different user, start it as that user")
     systemd = Systemd()
+    caller: int | None = None  # the first standard error, while the log has its place and no node has started
     try:
         require_linux("the daemon")
+        require_gil()
         _refuse_new_host(args.config)
         if args.check_config and (seeded := _seeded_daemon(args)) and is_waiting(seeded):
             return print_waiting_check(args.config, seeded)
         if args.check_config:
             return print_check(args.config, _settings(args), args.user)
         host = _Host(args)
+        if host.daemon.log_file is not None:
+            with contextlib.suppress(OSError):  # it is closed
+                caller = os.dup(STDERR)
         _open_log(host.daemon.log_file)
         configure(args.log_level or host.daemon.log_level, host.daemon.log_format)
-        state_dir = host.daemon.state_dir
-        if state_dir == host.daemon.relative_state_dir and not os.path.exists(state_dir / "record"):
-            # An earlier release may have been started in a directory that nothing points to any more.
-            remedy = "if this node has run before, stop it, and set state_dir to the absolute path of its state"
-            _log.warning("state_dir_is_new", state_dir=str(state_dir), remedy=remedy)
-        return _serve(host, systemd)
+        set_up_process()
+        faulthandler.enable(STDERR)  # the watchdog sends SIGABRT: the log then shows where each thread stood
+        events = _Events()
+        node = host.start(systemd)
+        if caller is not None:
+            os.close(caller)  # whoever reads that pipe may wait for its end
+            caller = None
+        return _serve(host, node, events, systemd)
     except VsyncError as e:
         print_error(f"vsyncd: {e}")
+        with contextlib.suppress(OSError):
+            if caller is not None and not os.path.sameopenfile(caller, STDERR):
+                os.dup2(caller, STDERR)
+                print_error(f"vsyncd: {e}")
         if not args.check_config:
             systemd.notify(one_line(f"STATUS={e}"))
         return 1
@@ -292,11 +303,7 @@ def _seeded_daemon(args: argparse.Namespace) -> DaemonConfig | None:
     return None
 
 
-def _serve(host: _Host, systemd: Systemd) -> int:
-    set_up_process()
-    faulthandler.enable(STDERR)  # the watchdog sends SIGABRT: the log then shows where each thread stood
-    events = _Events()
-    node = host.start(systemd)
+def _serve(host: _Host, node: NodeThread | Supervisor, events: _Events, systemd: Systemd) -> int:
     systemd.feed_watchdog(node.post)
     _on_end(node, events)
     reloads = not _has_terminal()

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 from dlm.arguments import MAX_DELAY_MS, MAX_SPACE_NAME, MAX_VALUE_LIMIT, PERMISSIONS, VALUE_LIMIT, BadArgument
+from dlm.table.protocol import MAX_SPACES
 from vsync.config.table import Section
 from vsync.settings import ANSWERS
 from vsync.types import ClusterConfig
@@ -121,6 +122,8 @@ class Configured:
             self._by_name[name] = _read(table)
             if "answer" in table.values:
                 self.with_answer.add(name)
+        if len(self.names) > MAX_SPACES:
+            section.fail("lockspace", f"a cluster can have {MAX_SPACES} lockspaces, including default; remove some")
         section.know("fencing")  # dlm.node.failures.node_fencing reads it
         section.end()
 

@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+import sys
 
 import pytest
 
@@ -36,30 +37,20 @@ def up(hosts):
 
 def test_up_in_the_directory_and_other_commands_from_elsewhere(hosts):
     up(hosts)
-    log = hosts.folder / "a/log"
-    assert log.read_text().count("state_dir_is_new") == 1
     hosts("a", "stop")
     hosts("a", "start")
     assert hosts.answer("a")["state_dir"] == str(hosts.folder / "a/state")
     assert json.loads(vsync(hosts, "/", "check", "--json", "--dir", str(hosts.folder / "a")))["level"] == "ok"
-    assert log.read_text().count("state_dir_is_new") == 1
     hosts("a", "leave", "--yes")
     assert hosts.stored("a") is None
 
 
-def test_an_absolute_state_directory_causes_no_warning(hosts):
-    (hosts.folder / "a/vsyncd.toml").write_text(DECLARED.replace("./state", str(hosts.folder / "a/state")))
-    up(hosts)
-    assert hosts.answer("a")["state_dir"] == str(hosts.folder / "a/state")
-    assert "state_dir_is_new" not in (hosts.folder / "a/log").read_text()
-
-
-def test_start_continues_with_the_state_that_0_5_0_left_in_the_working_directory(hosts):
+def test_a_daemon_refuses_to_start_while_its_state_is_only_in_the_working_directory(hosts):
     up(hosts)
     hosts("a", "stop")
     (etc := hosts.folder / "etc").mkdir()
-    (hosts.folder / "a/vsyncd.toml").rename(etc / "vsyncd.toml")
-    vsync(hosts, hosts.folder / "a", "start", "--dir", str(etc))
-    assert hosts.answer("a")["state_dir"] == str(hosts.folder / "a/state")
-    vsync(hosts, hosts.folder / "a", "stop", "--dir", str(etc))
+    file = (hosts.folder / "a/vsyncd.toml").rename(etc / "vsyncd.toml")
+    command = [sys.executable, "-m", "vsync.daemon", "--config", file]
+    done = subprocess.run(command, cwd=hosts.folder / "a", capture_output=True, text=True, timeout=90)
+    assert (done.returncode, str(hosts.folder / "a/state") in done.stderr) == (1, True)
     assert not (etc / "state").exists()

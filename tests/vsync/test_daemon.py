@@ -164,3 +164,22 @@ def test_usage(args: list[str], code: int, capsys: pytest.CaptureFixture[str]) -
     assert caught.value.code == code
     if args == ["--version"]:
         assert capsys.readouterr().out == f"vsyncd {vsync.__version__}\n"
+
+
+def test_more_lockspaces_than_a_cluster_can_have_are_refused(daemons: Daemons) -> None:
+    def check(count: int) -> int:
+        daemons.file.write_text(head + "".join(f"\n[dlm.lockspace.s{number}]" for number in range(count)))
+        return daemon.main(["--check-config", "-c", str(daemons.file), "--node", "b"])
+
+    head = daemons.file.read_text()
+    assert (check(999), check(1000)) == (0, 1)  # ``default`` counts, too
+
+
+@pytest.mark.live
+def test_a_failed_start_is_reported_to_the_caller_and_in_the_log_file(daemons: Daemons) -> None:
+    log, state = daemons.folder / "log", daemons.folder / "no directory"
+    state.touch()
+    daemons.file.write_text(daemons.file.read_text().replace("[daemon]", f'[daemon]\nlog_file = "{log}"'))
+    result = run("-c", str(daemons.file), "--node", "a", "--state-dir", str(state))
+    assert (result.returncode, str(state) in result.stderr) == (1, True)
+    assert result.stderr in log.read_text()

@@ -1,9 +1,4 @@
-"""Where the relative paths of ``[daemon]`` begin: in the directory of the configuration file, like a key's.
-
-Earlier releases began them in the working directory, which is ``/`` under systemd and ``vsync start``. A node
-that has left files there keeps that base, because an empty state directory would lack its rings and leases.
-So does every file with ``[[nodes]]``, because scripts start new nodes from it in directories of their choice.
-"""
+"""Relative paths of ``[daemon]`` begin in the directory of the configuration file, like that of a key."""
 
 from __future__ import annotations
 
@@ -16,12 +11,12 @@ from pathlib import Path
 from vsync.config.table import Section
 
 _DESCRIPTOR = re.compile(r"/dev/stdin|/(dev|proc/[^/]+)/fd/\d+")
-#: What a host leaves behind, as endings of its paths. The marker of ``vsync up`` outlasts a lost disk.
-_TRACES = {"state_dir": ("/record", "/pledge", "/key_store", ".used"), "socket": (".lock",)}
+#: What a node leaves behind, as endings of ``state_dir``. The marker of ``vsync up`` outlasts a lost disk.
+_TRACES = ("/record", "/pledge", "/key_store", ".used")
 
 
 def possible_bases(file: str) -> list[Path]:
-    """Return the usual base, and then those under which a state may be stored. A pipe has no directory."""
+    """Return the base, and then those under which earlier releases stored a state. A pipe has no directory."""
     has_directory = os.path.isfile(file) and not _DESCRIPTOR.fullmatch(file)
     directory = Path(file).parent
     absolute = os.path.realpath if ".." in directory.parts else os.path.abspath  # ``..`` may follow a link
@@ -32,47 +27,33 @@ def possible_bases(file: str) -> list[Path]:
 
 
 def base_of(table: Section, paths: Mapping[str, Path], lists_nodes: bool) -> Path | None:
-    """Return the base of these paths, or ``None`` if all are absolute. Raises ``ConfigError`` if it is in doubt."""
-    relative = {key: path for key, path in paths.items() if not path.is_absolute()}
-    if not relative:
+    """Return the base of these paths, or ``None`` if all are absolute.
+
+    Raises ``ConfigError`` if the state is elsewhere: with an empty directory, the node would forget its rings and
+    leases. A file that lists its nodes used to begin at the working directory even if both places had a state.
+    """
+    if all(path.is_absolute() for path in paths.values()):
         return None
-    if lists_nodes:
-        with contextlib.suppress(FileNotFoundError):  # it was deleted
-            return Path.cwd()
-        return None
-    traces = [f"{path}{ending}" for key, path in relative.items() for ending in _TRACES.get(key, ())]
-    if not traces and "log_file" in relative:  # otherwise it proves nothing, because a shell may have created it
-        traces = [str(relative["log_file"])]
-    usual, *former = possible_bases(table.file)
-    seen: set[str] = set()
-    used = []
-    for base in usual, *former:
-        found = {os.path.realpath(base / trace) for trace in traces if os.path.exists(base / trace)}
-        if found - seen:
-            used.append(base)
-        seen |= found
-    if used in ([], [usual]):
-        return usual
-    # Files beside a configuration of the same name may be those of another node.
-    namesake = used[-1] / Path(table.file).name
-    has_own_file = os.path.isfile(namesake) and not _leads_to(Path(table.file), namesake)
-    if len(used) == 1 and not has_own_file:
-        return used[0]
-    is_other_node = has_own_file and not _leads_to(namesake, Path(table.file))
-    if used[:-1] == [usual] and is_other_node and os.path.isdir(usual / paths["state_dir"]):
-        return usual
-    key, path = next(iter(relative.items()))
-    choices = " or ".join(str(anchored(base, path)) for base in dict.fromkeys((usual, *used)))
-    table.fail(key, f"could mean {choices}; write the absolute path that you mean")
+    base, *former = possible_bases(table.file)
+    state_dir = anchored(base, paths["state_dir"])
+    is_new = not _has_state(state_dir)
+    for other in (anchored(each, paths["state_dir"]) for each in former):
+        if (is_new or lists_nodes) and _has_state(other) and other.resolve() != state_dir.resolve():
+            remedy = "write the absolute path that you mean, or move the state"
+            table.fail("state_dir", f"{_meaning(state_dir)}, but {other} has a state; {remedy}")
+    if is_new and former and not former[0].is_relative_to(base):
+        for key, path in paths.items():  # "n1/state" in n1/vsyncd.toml was written for the working directory
+            if not path.is_absolute() and ".." not in path.parts and (former[0] / path).is_relative_to(base):
+                table.fail(key, f'{_meaning(base / path)}; write "{(former[0] / path).relative_to(base)}"')
+    return base
 
 
-def _leads_to(link: Path, file: Path) -> bool:
-    """True if a chain of links ends at the file or passes through it. Two links to a third file do not count."""
-    while link.is_symlink():  # the chain has an end, because both callers have found a file through it
-        link = link.parent / link.readlink()
-        if link.name == file.name and os.path.realpath(link.parent) == os.path.realpath(file.parent):
-            return True
-    return False
+def _meaning(path: Path) -> str:
+    return f"is relative to this file, so it means {path}"
+
+
+def _has_state(state_dir: Path) -> bool:
+    return any(os.path.exists(f"{state_dir}{ending}") for ending in _TRACES)
 
 
 def anchored(base: Path | None, path: Path) -> Path:
