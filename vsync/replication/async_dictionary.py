@@ -165,7 +165,7 @@ class AsyncReplicatedDict:
     async def update(
         self, other: Source | AsyncReplicatedDict | None = None, /, *, timeout: float | None = None, **entries: Any
     ) -> None:
-        """Set several keys, atomically if they have up to 1 MiB, like :meth:`vsync.ReplicatedDict.update`."""
+        """Atomically set several keys, like :meth:`vsync.ReplicatedDict.update`."""
         rest = countdown(timeout)
         source = await other.copy(timeout=rest()) if isinstance(other, AsyncReplicatedDict) else other
         for write in changes(update_arguments(source, entries, timeout), MAX_WRITE):

@@ -196,21 +196,17 @@ class ReplicatedDict:
     def update(
         self, other: Source | ReplicatedDict | None = None, /, *, timeout: float | None = None, **entries: Any
     ) -> None:
-        """Set several keys, like ``dict.update``, and wait until the writes are confirmed.
-
-        All keys and values are validated before anything is sent. Entries of up to 1 MiB in total are set
-        atomically. A larger update is split into parts of that size, which are applied one after another. Other
-        calls can then see it half done, and after an exception its first parts may have been applied.
+        """Atomically set several keys, like ``dict.update``, and wait until the write is confirmed.
 
         Args:
             other: A mapping, or an iterable of ``(key, value)`` pairs. The value :data:`~vsync.MISSING` deletes a
                 key.
-            timeout: How many seconds to wait for the whole update. ``None`` sets no limit.
+            timeout: How many seconds to wait. ``None`` sets no limit.
             **entries: Further keys and their values.
 
         Raises:
             OutdatedMember: Another member has not reported its version.
-            MessageTooLarge: A single entry exceeds 1 MiB.
+            MessageTooLarge: The entries together exceed 1 MiB. Nothing was written.
             TypeError: A key or value cannot be stored. Or ``timeout`` could be mistaken for a key, because the call
                 has keyword entries or lacks ``other``.
         """

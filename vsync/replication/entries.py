@@ -159,22 +159,19 @@ def change_if(key: Key, expected: Any, value: Any) -> bytes:
 
 
 def changes(entries: Mapping[Key, Any], limit: int) -> list[bytes]:
-    """Return as few writes of at most ``limit`` bytes as do ``change`` for all entries, in their order.
+    """Return the one write that does ``change`` for all entries, in their order, or none if there is no entry.
 
-    Raises ``TypeError`` and ``MessageTooLarge``.
+    Raises ``TypeError``, and ``MessageTooLarge`` if it would have more than ``limit`` bytes.
     """
-    parts: list[list[bytes]] = []
-    room = 0
-    for key, value in entries.items():
-        write = change(key, value)
-        if len(write) > limit:
-            raise MessageTooLarge(f"the entry {key!r:.80} has {len(write)} bytes; the limit is {limit}")
-        if len(write) > room:
-            parts.append([])
-            room = limit - len(_UPDATE)
-        parts[-1].append(write)
-        room -= len(write)
-    return [part[0] if len(part) == 1 else b"".join([_UPDATE, *part]) for part in parts]
+    writes = [change(key, value) for key, value in entries.items()]
+    if len(writes) > 1:
+        writes = [b"".join([_UPDATE, *writes])]
+    if writes and len(writes[0]) > limit:
+        raise MessageTooLarge(
+            f"this update has {len(writes[0])} bytes, and only {limit} can be written atomically; "
+            "split it into several calls if other members may see it half done"
+        )
+    return writes
 
 
 def update_arguments(source: Any, keywords: dict[str, Any], timeout: object) -> dict[Key, Any]:

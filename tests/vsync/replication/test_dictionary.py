@@ -163,7 +163,7 @@ def test_tasks_update_and_clear(nodes, name):
 def test_an_invalid_entry_is_refused_before_any_part_of_an_update_is_sent(nodes, name, last, error):
     with ReplicatedDict(nodes[1], name) as shared:
         with pytest.raises(error):
-            shared.update([*((key, bytes(600_000)) for key in range(3)), last])
+            shared.update([*((key, bytes(1000)) for key in range(3)), last])
         assert shared.copy() == {}
 
 
@@ -186,14 +186,21 @@ def test_a_callback_sees_a_whole_update_or_clear(nodes, name):
     assert seen == [(1, 2), (1, 2), (None, 3), (None, 3), (4, 3), (None, None), (None, None)]
 
 
-def test_a_large_update_takes_one_write_for_each_mebibyte(nodes, name):
-    many = {f"key {number}": f"value {number:014}" for number in range(50_000)}
+def test_an_update_that_cannot_be_atomic_is_refused(nodes, name):
+    halves = {"a": bytes(600_000), "b": bytes(600_000)}
     largest = {"largest": bytes(MAX_WRITE - len(entries.change("largest", bytes(70_000))) + 70_000)}
-    assert [len(write) <= MAX_WRITE for write in entries.changes(many | largest, MAX_WRITE)] == [True] * 3
-    with ReplicatedDict(nodes[1], name) as one, ReplicatedDict(nodes[2], name) as two:
-        two.copy()
-        one.update(many | largest)
-        assert list(two.items()) == list((many | largest).items())
+
+    async def update():
+        async with vsync.AsyncReplicatedDict(nodes[2], name) as other:
+            await other.update(halves)
+
+    with ReplicatedDict(nodes[1], name) as shared:
+        with pytest.raises(vsync.MessageTooLarge):
+            shared.update(halves)
+        with pytest.raises(vsync.MessageTooLarge):
+            asyncio.run(update())
+        shared.update(largest)
+        assert shared.copy() == largest
 
 
 def test_a_state_of_many_messages_reaches_a_joiner(nodes, name):
