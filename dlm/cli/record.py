@@ -25,7 +25,7 @@ from dlm.table.names.history import Event, plain
 from dlm.types.history import LockEvent
 from dlm.types.names import NO_NAMES, name_text
 from vsync.errors import RecordingError
-from vsync.helpers.files import MAX_RECORDING_MIB, read_file
+from vsync.helpers.files import MAX_RECORDING_MIB, open_private, read_file
 from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import MAX_COUNT, time_type
 from vsync.helpers.text_table import say
@@ -54,7 +54,7 @@ def record(url: str | None, file: Path, seconds: float | None) -> None:
         channel.on_push("dlm", lambda kind, data: rows.put(data))
         channel.on_close(lambda reason: rows.put(None))
         try:
-            with os.fdopen(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as out:
+            with open_private(file) as out:
                 done = _record(channel, rows, out, seconds)
         except OSError as error:
             raise dlm.DLMError(f"{file}: {error.strerror}") from error

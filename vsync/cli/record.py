@@ -10,6 +10,7 @@ import click
 from vsync.cli.options import daemon_options, print_json
 from vsync.client.client import connect
 from vsync.errors import VsyncError
+from vsync.helpers.files import open_private
 from vsync.helpers.option_types import MAX_COUNT
 from vsync.helpers.text_table import say
 
@@ -33,7 +34,10 @@ def dump(url: str | None, as_json: bool, file: Path | None) -> int:
         written = client.record()
     if file is not None:
         try:
-            shutil.copyfile(written["path"], file)
+            with open(written["path"], "rb") as source:
+                if not (file.exists() and file.samefile(written["path"])):  # opening it would empty the original
+                    with open_private(file) as copy:
+                        shutil.copyfileobj(source, copy)
         except OSError as e:
             raise VsyncError(f"the recording is in {written['path']}, but was not copied: {e}") from e
         written["path"] = str(file)

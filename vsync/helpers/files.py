@@ -1,4 +1,4 @@
-"""Reads a file that a user has named. It may be huge, a device without an end, or a pipe that nothing writes to."""
+"""Files that a user has named. One may be huge, a device without an end, or a pipe that nothing writes to."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import select
 import stat
 import sys
 from pathlib import Path
+from typing import BinaryIO
 
 from vsync.helpers.polling import new_poll
 
@@ -84,6 +85,19 @@ def replace_file(path: Path, data: bytes, mode: int) -> None:
         os.fsync(folder)
     finally:
         os.close(folder)
+
+
+def open_private(path: Path) -> BinaryIO:
+    """Open a file for writing, empty and with the permissions 0600 even if it exists. Raises ``OSError``."""
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_NOCTTY, 0o600)
+    try:
+        if stat.S_ISREG(os.fstat(descriptor).st_mode):  # a pipe or /dev/null stays as it is
+            os.fchmod(descriptor, 0o600)  # first, so that a file that cannot be protected keeps its contents
+            os.ftruncate(descriptor, 0)
+    except BaseException:
+        os.close(descriptor)
+        raise
+    return open(descriptor, "wb")
 
 
 def _too_large(limit_mib: int) -> OSError:
