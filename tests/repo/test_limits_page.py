@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
+from pkgutil import resolve_name
 
 from dlm.node.locks.handles import LOCKS_PER_NAME
 from dlm.node.requests.pin_requests import PINS_PER_USER
@@ -45,6 +46,48 @@ def test_the_table_has_every_limit():
         "Seconds with unread bytes or an incomplete request": (limits.SLOW_S, 0, 0, 0),
     }
     assert not shares
+
+
+#: By the beginning of a row of the first table: the numbers in it, each as a constant and the unit of the page.
+SIZES = {
+    "Lock name": ["dlm.arguments:MAX_NAME", "dlm.arguments:MAX_RECIPE_NAME", "dlm.libdlm.lockspace:RESNAME_MAXLEN"],
+    "Lockspace name": ["dlm.arguments:MAX_SPACE_NAME"],
+    "Name of a group": ["vsync.services.groups.service:NAME_LIMIT"],
+    "The `name` of a client": ["vsync.ipc.channel:MAX_CLIENT_NAME"],
+    "[Value block]": ["dlm.arguments:VALUE_LIMIT/1024", "dlm.arguments:MAX_VALUE_LIMIT/1024"],
+    "Lock delay": ["dlm.arguments:MAX_DELAY_MS/1000"],
+    "Locks in one call": ["dlm.node.locks.multilocks:MAX_BATCH"],
+    "Permits": ["dlm.recipes.semaphore:MAX_PERMITS"],
+    "Parties": ["dlm.recipes.barrier:MAX_PARTIES"],
+    "Identity": ["dlm.recipes.election:MAX_IDENTITY"],
+    "Period": ["dlm.types.periods:LONGEST_S/86400"],
+    "Message": ["vsync.types:MAX_MESSAGE/1048576"],
+    "`data`": ["vsync.services.groups.service:DATA_LIMIT", "vsync.services.groups.service:GROUP_DATA_LIMIT/1024"],
+    "Unread events": ["vsync.client.inbox:MAX_UNREAD/1048576"],
+    "Unread views": ["vsync.client.cluster_views:MAX_UNREAD_VIEWS"],
+    "Replicated write": ["vsync.replication.driver.calls:MAX_WRITE"],
+    "Backlog": ["vsync.replication.messages:BACKLOG_BYTES/1000000"],
+    "[Snapshot]": ["vsync.services.groups.restarts:MAX_FILES"],
+    "Nodes": ["vsync.demo:MAX_NODES", "vsync.node_list:MAX_BYTES/1024"],
+    "Links and votes": ["vsync.node_list:MAX_LINKS", "vsync.node_list:MAX_VOTES"],
+    "Seeds": ["vsync.keystore.wishes:MAX_SEEDS"],
+    "`--expect`": ["vsync.keystore.autopilot:MOST_EXPECTED"],
+    "Open inv": ["vsync.management.commands:MAX_INVITATIONS", "vsync.keystore.invitation:MAX_VALID_S/86400"],
+    "Client keys": ["vsync.ipc.remote.key_changes:MAX_KEYS"],
+    "Configuration file": ["vsync.config.toml:MAX_MIB", "vsync.config.toml:MAX_DEPTH"],
+    "Path of a socket": ["vsync.config.file:MAX_SOCKET_PATH"],
+    "Backup file": ["vsync.keystore.backup:_MAX_MIB"],
+    "Recordings": ["vsync.helpers.files:MAX_RECORDING_MIB", "dlm.node.inspection.recording:MOST"],
+}
+
+
+def test_the_first_table_has_the_sizes_of_the_code():
+    rows = [line.split("|") for line in PAGE.split("\n## ")[0].splitlines() if line.startswith("| ")]
+    for beginning, constants in SIZES.items():
+        (cell,) = (row[2] for row in rows if row[1].strip().startswith(beginning))
+        stated = [int(text.replace(",", "")) for text in re.findall(r"\d[\d,]*", cell)]
+        parts = [constant.partition("/") for constant in constants]
+        assert stated[: len(parts)] == [resolve_name(name) / int(unit or 1) for name, _, unit in parts], beginning
 
 
 def test_the_page_has_the_thresholds_of_a_memory_limit():

@@ -16,6 +16,7 @@ from vsync.keystore.autopilot import MOST_EXPECTED, REMOVE_AFTER_MS, VOTERS, is_
 from vsync.transport.cluster_key import ClusterKey
 
 FILE = "seeds"
+MAX_SEEDS = 256  #: a host resolves and asks each of them in every round
 _MAGIC = b"vsync-seeds-3\n"
 _SHAPE = ([str], is_key, COUNT, COUNT, bool, str, [str], COUNT, either(is_key, None), bool)
 #: A host or an IPv6 address in brackets, perhaps with a port. What JSON, YAML and quotes add does not match.
@@ -29,7 +30,9 @@ def split_seeds(texts: Iterable[str]) -> tuple[str, ...]:
         if not _SEED.fullmatch(seed):
             remedy = "write hosts like a,b:7410,[fd00::1], without quotes or the marks of a list"
             raise ConfigError(f"{seed!r} is not HOST[:PORT]; {remedy}")
-    return tuple(dict.fromkeys(seeds))
+    if len(distinct := tuple(dict.fromkeys(seeds))) > MAX_SEEDS:  # not in ``Wishes``: a stored list must open
+        raise ConfigError(f"{len(distinct)} seeds are given, and the limit is {MAX_SEEDS}; list only the nodes")
+    return distinct
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,7 +6,7 @@ import pytest
 
 from tests.vsync.key_stores import KEY
 from vsync.errors import ConfigError
-from vsync.keystore.wishes import Wishes, split_seeds
+from vsync.keystore.wishes import MAX_SEEDS, Wishes, split_seeds
 
 
 @pytest.mark.parametrize("text", ["a,b", "a, b\r", "a b", "a,b,a,"])
@@ -31,3 +31,12 @@ def test_the_newest_version_is_written(tmp_path, changes):
     wishes.write(tmp_path)
     assert Wishes.read(tmp_path) == wishes
     assert (tmp_path / "seeds").read_bytes().startswith(b"vsync-seeds-3")
+
+
+def test_too_many_seeds_are_refused_but_a_stored_list_still_opens(tmp_path):
+    seeds = tuple(f"host{number}:7410" for number in range(MAX_SEEDS + 1))
+    assert split_seeds(seeds[1:]) == seeds[1:]
+    with pytest.raises(ConfigError):
+        split_seeds(seeds)
+    Wishes(seeds, KEY).write(tmp_path)
+    assert Wishes.read(tmp_path).seeds == seeds

@@ -55,25 +55,18 @@ def _cluster_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 class _WithVariables(click.Command):
-    """Takes the default of an option from the environment, where a value may have a line end.
-
-    Beside ``--seeds``, only some count, because a script that passes it may use the other names for itself.
-    """
+    """Takes the default of an option from the environment, where a value may have a line end."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         from vsync.keystore.wishes import split_seeds
 
         defaults: dict[str, Any] = {}
-        given = {word.partition("=")[0] for word in args}
         for option in self.params:
             variable = "VSYNC_" + option.opts[-1].removeprefix("--").replace("-", "_").upper()
             if option.name and option.expose_value and (text := os.environ.get(variable, "").strip()):
-                if "--seeds" not in given or option.name in ("voters", "timers", "no_vote"):
-                    if text[0] in "'\"":  # a path would be valid with them, but lead to a different directory
-                        raise click.UsageError(f"{variable} is {text}, with literal quotes; remove them", ctx)
-                    defaults[option.name] = split_seeds([text]) if option.multiple else text
-                elif option.opts[-1] not in given:
-                    tell(f"{variable} is ignored beside --seeds. Use {option.opts[-1]}, or VSYNC_SEEDS.")
+                if text[0] in "'\"":  # a path would be valid with them, but lead to a different directory
+                    raise click.UsageError(f"{variable} is {text}, with literal quotes; remove them", ctx)
+                defaults[option.name] = split_seeds([text]) if option.multiple else text
         ctx.default_map = defaults
         return super().parse_args(ctx, args)
 
@@ -105,7 +98,7 @@ def up(folder: str | None, foreground: bool, wait: float, as_json: bool, **optio
 
     All hosts need the same join secret, from --secret-file or $VSYNC_SECRET. Create it with "openssl rand -hex 32".
 
-    With $VSYNC_SEEDS instead of --seeds, each option can be a variable, such as $VSYNC_REMOVE_AFTER.
+    Each option can be a variable, such as $VSYNC_SEEDS or $VSYNC_REMOVE_AFTER.
 
     If the node is not ready after --wait, the exit code is 3, and the daemon keeps trying. With --wait 0, the
     command returns at once with exit code 0.

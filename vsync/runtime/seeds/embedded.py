@@ -11,7 +11,6 @@ from pathlib import Path
 from vsync.config import addresses
 from vsync.config.file import DEFAULT_CLUSTER, Site, load, load_site, load_without_file, refuse_client_keys
 from vsync.errors import ConfigError, NotConnected
-from vsync.helpers.logs import get_logger
 from vsync.keystore import ports
 from vsync.keystore.autopilot import MOST_EXPECTED
 from vsync.keystore.folder import Folder
@@ -24,8 +23,6 @@ from vsync.runtime.seeds.supervisor import Supervisor
 from vsync.runtime.thread import LaunchSettings, NodeThread
 from vsync.transport.config import TRANSPORTS, TransportConfig
 from vsync.types import ClusterConfig, Peer
-
-_log = get_logger("vsync.seeds")
 
 
 def wishes_of(
@@ -104,6 +101,8 @@ class Seeded:
         self._wishes, self._timeout = wishes, timeout
         self._file = None if config is None else os.path.abspath(config)
         self._site = _site(self._file, transport)
+        if self._file and wishes.expect and not Folder(self.state_dir).exists():
+            refuse_client_keys(self._file)
 
     @property
     def provisional(self) -> ClusterConfig:
@@ -115,12 +114,6 @@ class Seeded:
         self, settings: LaunchSettings, launch: Callable[[LaunchSettings], NodeThread | NodeProcess]
     ) -> Supervisor:
         """Begin to look for the cluster. ``launch`` gets the ``settings``, completed with the node on the disk."""
-
-        if self._file and self._wishes.expect and not Folder(self.state_dir).exists():
-            try:
-                refuse_client_keys(self._file)
-            except ConfigError as e:
-                _log.warning("client_keys_ignored", why=str(e))
 
         def launch_stored() -> NodeThread | NodeProcess:
             file, state_dir = self._file, self.state_dir

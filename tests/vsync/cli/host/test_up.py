@@ -72,15 +72,11 @@ def test_options_come_from_variables_as_env_files_deliver_them(up, folder):
     assert Wishes.read(folder / "state").leave_on_stop
 
 
-def test_a_command_line_with_seeds_means_the_same_beside_the_variables_of_its_script(up, folder):
-    """Such a script may omit ``--expect`` on purpose, so that the host founds no second cluster."""
-    variables = {"EXPECT": "3", "NAME": "/app/vsync", "ADDRESS": "vsync://lb", "LEAVE_ON_STOP": "1", "VOTERS": "3"}
-    done = up("--seeds", "b", **{f"VSYNC_{name}": value for name, value in variables.items()})
+def test_variables_count_beside_the_option_for_seeds(up, folder):
+    done = up("--seeds", "b", VSYNC_EXPECT="3", VSYNC_NAME="n", VSYNC_VOTERS="3")
     assert done.exit_code == 0, done.output
     stored = Wishes.read(folder / "state")
-    assert stored == Wishes(("b:7410",), stored.secret, voters=3)
-    assert "VSYNC_EXPECT is ignored" in done.output
-    assert "VSYNC_SEEDS is" not in done.output
+    assert stored == Wishes(("b:7410",), stored.secret, expect=3, name="n", voters=3)
 
 
 # -- a declared configuration

@@ -91,9 +91,9 @@ def test_a_join_secret_that_is_not_the_clusters_is_reported_until_the_cluster_ha
         until(lambda: not found(node), "the end of the finding")
 
 
-def test_client_keys_in_the_file_are_not_ignored_silently(tmp_path, caplog):
-    with seeded(tmp_path / "a", config=declare(tmp_path, '[remote]\nkeys = "clients.keys"\n')):
-        assert "client_keys_ignored" in caplog.text
+def test_client_keys_in_the_file_are_refused(tmp_path):
+    with pytest.raises(vsync.ConfigError, match=r"remote\.keys"):
+        seeded(tmp_path / "a", config=declare(tmp_path, '[remote]\nkeys = "clients.keys"\n'))
 
 
 @pytest.fixture
