@@ -83,7 +83,7 @@ services:
     environment:
       VSYNC_URL: vsync://node1,node2,node3
       VSYNC_CLIENT_KEY: /mnt/key/app.key
-    command: [dlm, run, --wait, forever, worker, --, sh, -c, 'echo "working with fence $$DLM_FENCE"; exec sleep infinity']
+    command: [dlm, run, worker, --, sh, -c, 'echo "working with fence $$DLM_FENCE"; exec sleep infinity']
     volumes: ["client-key:/mnt/key:ro"]
 
 volumes:

@@ -21,8 +21,7 @@ spec:
       containers:
         - name: worker
           image: vsync:0.7.0.dev0
-          # Without --wait, the container would exit while no node is reachable, and the kubelet would delay its restarts.
-          command: [dlm, run, --wait, forever, worker, --, sh, -c, 'echo "working with fence $DLM_FENCE"; exec sleep infinity']
+          command: [dlm, run, worker, --, sh, -c, 'echo "working with fence $DLM_FENCE"; exec sleep infinity']
           env:
             - {name: VSYNC_URL, value: "vsync://vsync"}  # the service, whose name has the addresses of all nodes
             - {name: VSYNC_CLIENT_KEY, value: /etc/vsync/worker.key}

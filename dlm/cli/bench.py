@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 
 import dlm
 from dlm.cli.connection import connection
@@ -54,10 +54,12 @@ def measure_cluster(url: str, other_url: str | None, seconds: float) -> list[Row
     """
     name = benchmark.unique_name("dlm")
     with ExitStack() as stack:
-        caller = stack.enter_context(dlm.connect(url, name=PROGRAM, create=False, reconnect=False, keep=False))
+        caller = stack.enter_context(
+            closing(dlm.connect(url, name=PROGRAM, create=False, reconnect=False, keep=False))
+        )
         nodes = _count_members(url)
         rows = [_row(caller, name, "on the master", "private", seconds)]
-        other = stack.enter_context(dlm.connect(other_url or url, name=PROGRAM, create=False, patience=0))
+        other = stack.enter_context(closing(dlm.connect(other_url or url, name=PROGRAM, create=False, patience=0)))
         keep = False if other_url else KEEP_S
         stack.callback(_make_private, other, name)
         with other.lock(name, dlm.Mode.NL, timeout=benchmark.PATIENCE_S, no_quorum="fail", keep=keep) as anchor:

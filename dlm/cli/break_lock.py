@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from contextlib import closing
 
 import click
 
@@ -44,7 +45,7 @@ def break_lock(url: str | None, name: str, space_name: str, fence: int | None, a
     Users can break their own locks and any lock in a lockspace that they own. Root can break any lock. The log and
     "dlm history" record who broke the lock. The exit code is 1 if no lock was broken.
     """
-    with dlm.connect(url, space=space_name, create=False, name="dlm") as locks:
+    with closing(dlm.connect(url, space=space_name, create=False, name="dlm")) as locks:
         nodes = node_names(locks.session.channel)
         parked = _parked(locks, name, fence)
         for one in parked:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import signal
 import sys
 from collections.abc import Sequence
+from contextlib import closing
 
 import click
 
@@ -93,7 +94,7 @@ def show(url: str | None, name: str, space_name: str, explain: bool, fresh: bool
     If NAME is a semaphore or an election, show who holds its permits or leads it, and who waits. The exit code is 1
     if no lock with this name has a holder or a waiting request. A suspended lock is named, but is not a holder.
     """
-    with dlm.connect(url, space=space_name, create=False) as locks:
+    with closing(dlm.connect(url, space=space_name, create=False)) as locks:
         info = locks.show(name, fresh=fresh)
         why = locks.why(name) if explain else None
         nodes = {} if as_json else node_names(locks.session.channel)

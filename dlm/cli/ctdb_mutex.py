@@ -68,7 +68,7 @@ def ctdb_mutex(url: str | None, name: str, space: str) -> int:
         try:
             # CTDB waits for the answer, so a try does not wait for a daemon that restarts. The lock is kept only
             # across a planned restart: that spares an election, and a dead leader's lock is free after one lease.
-            locks = stack.enter_context(dlm.Client(url, space=space, name="ctdb", patience=0))
+            locks = stack.enter_context(contextlib.closing(dlm.Client(url, space=space, name="ctdb", patience=0)))
             locks.connection.confirms_breaks = False  # this process ends before the next holder begins
             held = locks.acquire(os.fsencode(name), timeout=0)
             held._end_at_suspension()

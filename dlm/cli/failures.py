@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
+from contextlib import closing
 from typing import Any
 
 import click
@@ -39,7 +40,7 @@ def failures(url: str | None, as_json: bool) -> None:
 
     --fencing is the lockspace option that requires a failed node to be powered off (STONITH).
     """
-    with dlm.connect(url) as locks:
+    with closing(dlm.connect(url)) as locks:
         found = locks.failures()
         nodes = {} if as_json else node_names(locks.session.channel)
     if as_json:
@@ -59,7 +60,7 @@ def recovered(url: str | None, space: str, node: str) -> None:
     """
     # An id is not looked up: the failed node may have been taken out of the cluster since.
     node_id = for_click(whole(1, MAX_NODE, "the id of a node"), "id")(node) if node.isdecimal() else 0
-    with dlm.connect(url, space=space, create=False) as locks:
+    with closing(dlm.connect(url, space=space, create=False)) as locks:
         locks.recovered(node_id or find_node(locks.session.channel, node)[0])
 
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from contextlib import closing
 
 import click
 
 import dlm
 from dlm.cli.node_names import node_names
 from dlm.cli.output import in_space, json_option, print_json, print_table, where_queues_are
+from dlm.session import inspection
 from dlm.session.flows import blocking
 from dlm.types.names import name_bytes
 from vsync.helpers.habits import url_option
@@ -33,14 +34,15 @@ WORDS = {"shared": "replicated"}  #: for people, who take "shared" for the lock 
 @click.option(
     "--limit",
     "-n",
-    type=click.IntRange(1, 1000),
-    default=100,
-    show_default=True,
-    help="The maximum number of events to show.",
+    type=click.IntRange(1, MAX_COUNT),
+    metavar="N",
+    help="Show only the last N events. Default: all.",
 )
 @json_option
 @url_option
-def history(url: str | None, name: str, space_name: str, position: int | None, limit: int, as_json: bool) -> int:
+def history(
+    url: str | None, name: str, space_name: str, position: int | None, limit: int | None, as_json: bool
+) -> int:
     """Show the history of the lock NAME, oldest event first.
 
     The history contains only the events that this host's node still remembers. The exit code is 1 if it has none.
@@ -54,11 +56,12 @@ def history(url: str | None, name: str, space_name: str, position: int | None, l
     The event suspended means that the lock was resumed later, or can still be. Otherwise the event reads lost, or
     released if only the session ended. --json always uses these two words.
     """
-    with dlm.connect(url, space=space_name, create=False) as locks:
+    with closing(dlm.connect(url, space=space_name, create=False)) as locks:
         nodes = {} if as_json else node_names(locks.session.channel)
         if position is not None:
             return _print_held(locks.held_at(name, position), as_json, nodes)
-        answer = _events(locks, name_bytes(name), limit)
+        # The reply itself, because a ``LockEvent`` does not tell a suspension from a loss.
+        answer = blocking(inspection.events)(locks, name_bytes(name), None, limit)
     found = dlm.NameHistory.from_answer(answer)
     if as_json:
         print_json(history=found.to_json())
@@ -71,12 +74,6 @@ def history(url: str | None, name: str, space_name: str, position: int | None, l
     else:
         say(f"dlm: no events are recorded for {name!r} since position {found.since}", err=True)
     return 0 if found.events else 1
-
-
-@blocking
-async def _events(locks: dlm.Client, key: bytes, limit: int) -> Any:
-    """Return the node's reply, because a ``LockEvent`` does not tell a suspension from a loss."""
-    return await locks.call("history", {"name": key, "limit": limit}, key)
 
 
 def _print_held(past: dlm.HeldAt, as_json: bool, nodes: Mapping[int, str]) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Mapping
+from contextlib import closing
 from typing import Any
 
 import click
@@ -60,7 +61,7 @@ def ls(
         gc.disable()  # it would look at all rows again and again
         context.call_on_close(gc.enable)
     everywhere = waiting and context.get_parameter_source("space_name") is ParameterSource.DEFAULT
-    with dlm.connect(url, space=space_name, create=False) as locks:
+    with closing(dlm.connect(url, space=space_name, create=False)) as locks:
         node_id = 0 if node is None else find_node(locks.session.channel, node)[0]
         whose = {"node": node_id, "pid": pid or 0} if node_id or pid else {}
         if waiting:

@@ -11,8 +11,6 @@ from dlm.types.names import name_text
 from vsync.helpers.text import as_word
 from vsync.status.recipes import ELECTION, gate_of, recipe_of
 
-MAX_WAITERS = 20  #: that are listed one by one
-
 
 @dataclass(frozen=True, slots=True)
 class RecipeState:
@@ -34,9 +32,7 @@ class RecipeState:
         yield f"{self.kind} {as_word(self.name)}:"
         yield from (f"  {self.holding(lock, holder, nodes)}" for lock, holder in self.holders)
         waits = "is a standby candidate" if self.kind == ELECTION else "waits for a permit"
-        yield from (f"  {waiter.who_with(nodes)} {waits}" for waiter in self.waiters[:MAX_WAITERS])
-        if others := len(self.waiters[MAX_WAITERS:]):
-            yield f"  and {others} more waiting"
+        yield from (f"  {waiter.who_with(nodes)} {waits}" for waiter in self.waiters)
 
     def to_json(self) -> dict[str, Any]:
         """Return it for ``--json``."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import dlm
 
 SPACES = 50
@@ -10,7 +12,7 @@ NAMES = 1000  #: of each lockspace
 
 def locks_without_values(url: str) -> dict[str, object]:
     """Return lockspaces, unfinished failures and locks. Of a value block only the length is given."""
-    with dlm.connect(url, name="vsync report", create=False) as locks:
+    with closing(dlm.connect(url, name="vsync report", create=False)) as locks:
         spaces, failures = locks.spaces(), locks.failures()
     return {
         "spaces": [{**space.to_json(), **_locks(url, space.name)} for space in spaces[:SPACES]],
@@ -21,7 +23,7 @@ def locks_without_values(url: str) -> dict[str, object]:
 
 def _locks(url: str, space: str) -> dict[str, object]:
     try:
-        with dlm.connect(url, name="vsync report", space=space, create=False) as locks:
+        with closing(dlm.connect(url, name="vsync report", space=space, create=False)) as locks:
             found = locks.ls(limit=NAMES + 1)
     except dlm.DLMError as error:
         return {"error": str(error)}

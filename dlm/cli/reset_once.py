@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import click
 
 import dlm
@@ -23,7 +25,7 @@ def reset_once(url: str | None, name: str, space_name: str) -> int:
 
     The exit code is 1 if there was no record, or if the job is running.
     """
-    with dlm.connect(url, space=space_name, create=False, name="dlm") as locks:
+    with closing(dlm.connect(url, space=space_name, create=False, name="dlm")) as locks:
         if not locks.reset_once(name, WAIT_S):
             say(f"dlm: no run of {name!r} is recorded", err=True)
             return 1

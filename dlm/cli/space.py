@@ -56,7 +56,7 @@ def ls(url: str | None, as_json: bool) -> None:
 
     The VALUE column shows the maximum size of a value block, and NAMES shows how many lock names are in use.
     """
-    with dlm.connect(url) as locks:
+    with contextlib.closing(dlm.connect(url)) as locks:
         found = locks.spaces()
     if as_json:
         print_json(spaces=[one.to_json() for one in found])
@@ -93,7 +93,7 @@ def create(
     Opening a lockspace requires both read and write permission. Options that you omit are taken from the daemon's
     configuration.
     """
-    with dlm.connect(url) as locks:
+    with contextlib.closing(dlm.connect(url)) as locks:
         made = locks.create_space(
             name, permissions=_octal(permissions), value_limit=value_limit, exclusive=not exist_ok, **options
         )
@@ -113,7 +113,7 @@ def set_options(url: str | None, name: str, as_json: bool, **options: Any) -> No
     """
     if all(value is None for value in options.values()):
         raise click.UsageError("nothing to change: specify --answer, --lock-delay, --fencing or --recovery")
-    with dlm.connect(url) as locks:
+    with contextlib.closing(dlm.connect(url)) as locks:
         found = locks.set_space(name, **options)
     if as_json:
         print_json(space=found.to_json())
@@ -134,7 +134,7 @@ def release(url: str | None, name: str, force: int) -> None:
 
     Only its owner and root may release a lockspace. Without --force, it must contain no locks.
     """
-    with dlm.connect(url) as locks:
+    with contextlib.closing(dlm.connect(url)) as locks:
         locks.release_space(name, min(force, 2))
 
 

@@ -1,4 +1,4 @@
-"""Errors and warnings that name the right form when a program uses one from another lock library.
+"""Errors that name the right form when a program uses one from another lock library.
 
 Type checkers do not see the methods that exist only to fail.
 """
@@ -9,9 +9,7 @@ import functools
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast
 
-from dlm.session.owners.surroundings import warn
-
-__all__ = ["ExplainsMissing", "NoDecorator", "needs_client", "no_client", "warn"]
+__all__ = ["ExplainsMissing", "NoDecorator", "needs_client", "no_client"]
 
 F = TypeVar("F", bound=Callable[..., None])
 

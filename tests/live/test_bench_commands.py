@@ -51,7 +51,7 @@ def results(capsys, program, *options):
     shown = capsys.readouterr()
     assert code == 0, shown.err
     answer = json.loads(shown.out)
-    assert (answer["v"], answer["temporary_nodes"]) == (1, "--url" not in options)
+    assert (answer["v"], answer["temporary_nodes"]) == (2, "--url" not in options)
     assert all(row["operations"] > 0 and row["per_second"] > 0 for row in answer["results"])
     return answer["results"]
 

@@ -85,7 +85,7 @@ def test_no_command_is_left_out():
 def test_json_has_the_exact_text(line):
     text = run(f"{line} --json")
     check(text)
-    assert json.loads(text)["v"] == 1
+    assert json.loads(text)["v"] == 2
     assert json.dumps(ODD) in text
 
 

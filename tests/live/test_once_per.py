@@ -99,7 +99,7 @@ def test_only_exit_code_0_completes_a_period(hosts):
     assert a.run(0, "fails", "-c", "exit 3") == (3, "")
     assert a.run(0, "fails", "-c", "kill -9 $$") == (137, "")
     assert b.run(0, "fails", "/no/such/program")[0] == 127
-    assert c.run(0, "--keep", "--kill-after", "1s", "fails", "echo", "ran") == (0, "ran\n")
+    assert c.run(0, "--kill-after", "1s", "fails", "echo", "ran") == (0, "ran\n")
     assert a.run(0, "-E", "9", "fails", "echo", "ran") == (0, "")
     assert (
         "skipped: 'fails' already ran 2030-01-01T00:00:00.000000Z at node c" in a.run(0, "-v", "fails", "true")[1]

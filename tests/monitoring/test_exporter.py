@@ -15,6 +15,7 @@ import pytest
 
 import dlm
 import vsync
+from dlm.arguments import MAX_NAME
 from tests.live.helpers import start
 from tests.monitoring.stage import becomes, exporter, get, samples
 from tests.timers import LiveCluster
@@ -177,6 +178,14 @@ def test_no_other_command_loads_the_exporter():
     program = "import sys, vsync.cli, vsync.daemon, dlm.cli; print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
     assert not {"prometheus_client", "vsync.metrics"} & set(loaded)
+
+
+@pytest.mark.parametrize(
+    "job", ["", "x" * (MAX_NAME + 1), "ä" * MAX_NAME, "a\udcff"], ids=["empty", "long", "wide", "no text"]
+)
+def test_a_name_that_no_job_can_have_is_refused(job, capsys):
+    assert cli.run(["metrics", "--listen", "0", "--job", job]) == 2
+    assert f"1..{MAX_NAME} bytes" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("listen", ["", ":1", "65536", "-1", "::1:80", "127.0.0.1", "9" * 30])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import sys
 from importlib.util import find_spec
@@ -13,6 +14,7 @@ from vsync.errors import VsyncError
 from vsync.helpers.text_table import say
 from vsync.helpers.url import parse
 from vsync.ipc.socket_channel import url_of
+from vsync.status.jobs import MAX_NAME
 
 
 @click.command()
@@ -43,6 +45,9 @@ def metrics(url: str | None, listen: str, jobs: tuple[str, ...], space: str) -> 
     The exporter runs alongside the daemon until it is interrupted. /livez fails if the daemon has exited or hangs.
     /readyz also fails if the node is not granting locks, for example without quorum or after "vsync drain".
     """
+    for job in jobs:  # the node would refuse it in each scrape, which would hide the other jobs too
+        if not 0 < len(job.encode(errors="ignore")) == len(os.fsencode(job)) <= MAX_NAME:
+            raise click.BadParameter(f"the name of a job is 1..{MAX_NAME} bytes of UTF-8", param_hint="--job")
     host, port = listen_address(listen)
     path = parse(url_of(url)).path or url_of(url)
     if find_spec("prometheus_client") is None:

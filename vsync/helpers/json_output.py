@@ -6,14 +6,14 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-SCHEMA = 1  #: the "v" of every JSON object
+SCHEMA = 2  #: the "v" of every JSON object
 #: Fields with numbers of 63 bits: fencing tokens and ids of transactions. jq and JavaScript round above 2**53.
 LARGE = frozenset({"fence", "xid"})
 _NESTED = (dict, list, tuple)
 
 
 def json_text(content: Mapping[str, Any], indent: int | None = None) -> str:
-    """Return one object, with the version of its schema first. ``NAME_text`` follows each field of ``LARGE``."""
+    """Return one object, with the version of its schema first. The fields of ``LARGE`` are strings."""
     return json.dumps(_with_texts({"v": SCHEMA, **content}), indent=indent, default=_plain, check_circular=False)
 
 
@@ -22,9 +22,10 @@ def _with_texts(value: Any) -> Any:
         return [_with_texts(each) if isinstance(each, _NESTED) else each for each in value]
     found = {}
     for key, each in value.items():
-        found[key] = _with_texts(each) if isinstance(each, _NESTED) else each
-        if key in LARGE and (each is None or type(each) is int):  # a group may have such a name, too
-            found[f"{key}_text"] = None if each is None else str(each)
+        if key in LARGE and type(each) is int:  # a group may have such a name, too
+            found[key] = str(each)
+        else:
+            found[key] = _with_texts(each) if isinstance(each, _NESTED) else each
     return found
 
 

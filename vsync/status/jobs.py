@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from vsync.status.rows import NameRow
 
+MAX_NAME = 300  #: bytes, as for any lock
 _RECORD = re.compile(rb"ran ([-\d]{10}T[:.\d]{15}Z)( \(unfinished\))?")
 
 

@@ -11,7 +11,6 @@ from functools import partial
 import dlm
 from dlm.cli.run.locked_command import LOCK_LOST, NOT_ACQUIRED, LockedCommand, Options
 from dlm.modes import NAMES
-from dlm.session.connection import USUAL_PATIENCE
 from dlm.types.names import name_bytes, name_text
 from dlm.types.periods import Periods
 from vsync.errors import NotConnected
@@ -79,9 +78,10 @@ def main(arguments: Sequence[str], url: str | None = None) -> int:
             raise dlm.ConfigError(
                 "--no-fork needs a daemon on this host, because a remote node cannot hold the lock for the command"
             )
-        name = name_text(name_bytes(os.path.basename(options.command[0])))
-        patience = USUAL_PATIENCE if options.wait_s is None else options.wait_s
-        keep = False if options.no_fork else options.keep
+        name = name_text(name_bytes(os.path.basename(options.command[0])))[:64]
+        patience = math.inf if options.wait_s == math.inf else None
+        # A command cannot pause in a suspension, so it would be killed. That costs more than the slower failover.
+        keep = options.keep and not options.no_fork  # with --no-fork, nobody would resume the lock
         return dlm.Client(own_url or url, space=options.space, name=name, patience=patience, keep=keep)
 
     return LockedCommand(options, connect).run()
@@ -102,6 +102,8 @@ def parse(arguments: Sequence[str]) -> tuple[Options, str | None]:
     if command and command[0].startswith("-") and command[1:2] == ["--"]:  # dlm run -- -NAME -- CMD
         name, command, before = command[0], command[2:], [*before, "NAME"]
     known, unknown = parser.parse_known_args(before)
+    if "--keep" in unknown:
+        parser.error("the lock is kept by default: leave out --keep")
     if unknown:
         parser.error(f"unrecognized arguments: {one_line(' '.join(unknown))}")
     found = vars(known)
@@ -122,8 +124,8 @@ def parse(arguments: Sequence[str]) -> tuple[Options, str | None]:
         command = [os.environ.get("SHELL") or "/bin/sh", "-c", script]
     if not command:
         parser.error("no command: dlm run NAME -- CMD [ARGUMENT ...]")
-    if found["keep"] and found["no_fork"]:
-        parser.error("--keep needs dlm run to keep running, so that it can resume the lock: leave out --no-fork")
+    if found["no_fork"] and os.getpid() == 1:
+        parser.error("process 1 cannot be killed if its lock is lost: leave out --no-fork")
     found["periods"] = _periods(parser, found.pop("once_per"), found.pop("period_offset"))
     if found["at_most_once"] and not found["periods"]:
         parser.error("--at-most-once needs --once-per")
@@ -213,9 +215,9 @@ def command_line() -> argparse.ArgumentParser:
     )
     wait = partial(parser.add_mutually_exclusive_group().add_argument, dest="wait_s")
     limit = (
-        "Give up if the lock is not granted within TIME, such as 5s or 2m. Also wait this long for a daemon that "
-        "is unavailable. With 'forever', wait for both without a limit. Default: wait for the lock without a "
-        "limit, but exit with code 4 if no daemon is available, except during a planned restart."
+        "Give up if the lock is not granted within TIME, such as 5s or 2m. That includes the wait for a daemon "
+        "that is down. Default: no limit. If no daemon was ever set up, exit with code 4 at once, unless TIME is "
+        "'forever'."
     )
     wait("--wait", "--timeout", "-w", type=_time_or_forever, metavar="TIME", help=limit)
     wait(
@@ -225,7 +227,7 @@ def command_line() -> argparse.ArgumentParser:
         "-n",
         action="store_const",
         const=0,
-        help="Fail if the lock cannot be granted immediately.",
+        help="Fail if the lock cannot be granted immediately. Wait for the daemon only during a planned restart.",
     )
     fork = partial(parser.add_mutually_exclusive_group().add_argument, action="store_true")
     fork(
@@ -262,10 +264,10 @@ def command_line() -> argparse.ArgumentParser:
     kill = "If the lock is lost or --max-hold is reached, how long to wait between SIGTERM and SIGKILL. Default: 0."
     add("--kill-after", dest="kill_after_s", type=duration(), default=0.0, metavar="TIME", help=kill)
     keep = (
-        "With --keep, the lock survives even a daemon crash. With --no-keep, it survives no daemon restart. By "
-        "default, it survives a planned restart. Keeping a lock requires [timing] keep_ms."
+        "Do not keep the lock while the daemon stalls, crashes or restarts. The command is then killed, but the "
+        "next holder need not wait for the keep time if this host fails."
     )
-    add("--keep", action=argparse.BooleanOptionalAction, help=keep)
+    add("--no-keep", dest="keep", action="store_false", help=keep)
     time = partial(add, type=duration(), metavar="TIME")
     time(
         "--once-per",

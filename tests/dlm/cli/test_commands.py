@@ -78,11 +78,11 @@ def test_ls_is_a_table_sorted_by_name(daemon: Any, capsys: pytest.CaptureFixture
 def test_ls_in_json_has_all_of_the_table(daemon: Any, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--url", "unix:///there", "ls", "--json", "jo"]) == 0
     data = json.loads(capsys.readouterr().out)
-    assert data["v"] == 1
+    assert data["v"] == 2
     assert [row["name"] for row in data["locks"]] == ["cache/\\xff\x1b", "job/1"]
     assert data["locks"][0]["holders"] is None
     job = data["locks"][1]
-    assert [one["fence"] for one in job["holders"]] == [81, 82]
+    assert [one["fence"] for one in job["holders"]] == ["81", "82"]
     assert [(one["mode"], one["asked"]) for one in job["converting"] + job["waiters"]] == [
         ("PR", "EX"),
         (None, "EX"),
@@ -243,7 +243,7 @@ def test_an_error_is_one_line_whatever_the_names_in_it(
 def test_run_imports_neither_click_nor_rich(tmp_path: Path) -> None:
     script = (
         "import sys; from dlm.cli import main\n"
-        f"code = main(['--url', '{tmp_path}/none', 'run', 'x', '--', 'true'])\n"
+        f"code = main(['--url', '{tmp_path}/none/socket', 'run', 'x', '--', 'true'])\n"
         "print(code, sorted({'click', 'rich', 'zmq', 'structlog', 'asyncio'} & set(sys.modules)))\n"
     )
     done = subprocess.run(

@@ -60,7 +60,7 @@ def test_fences_is_a_table(daemon: Any, capsys: pytest.CaptureFixture[str]) -> N
 
 def test_fences_in_json(daemon: Any, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["fences", "--json"]) == 0
-    assert json.loads(capsys.readouterr().out) == {"v": 1, "fences": ROWS}
+    assert json.loads(capsys.readouterr().out) == {"v": 2, "fences": ROWS}
 
 
 @pytest.mark.parametrize("node", ["c", "3"])

@@ -52,7 +52,7 @@ def test_ls_is_a_table(daemon: Any, capsys: pytest.CaptureFixture[str]) -> None:
 def test_ls_in_json(daemon: Any, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--url", "unix:///there", "space", "ls", "--json"]) == 0
     data = json.loads(capsys.readouterr().out)
-    assert data["v"] == 1
+    assert data["v"] == 2
     assert data["spaces"] == [
         {**ROWS[0], **PLAIN, "permissions": "0666"},
         {**ROWS[1], "permissions": "0060"},

@@ -62,7 +62,7 @@ def test_show_forgets_a_suspended_lock_when_it_is_lost(cluster, held, run):
 
 def test_the_json_of_show_has_no_suspended_lock(held, run):
     code, text, said = run("show", "job", "--json")
-    assert (code, json.loads(text), said) == (1, {"v": 1, "lock": None}, "")
+    assert (code, json.loads(text), said) == (1, {"v": 2, "lock": None}, "")
 
 
 def test_history_says_suspended_of_a_lock_that_continues(cluster, held, run):

@@ -24,15 +24,23 @@ def test_a_permit_costs_few_requests_however_many_there_are(three: Any, monkeypa
         assert locks.semaphore("crowd", 200).try_acquire() is None
 
 
-def test_a_list_says_what_it_leaves_out(three: Any, monkeypatch: Any, caplog: Any, capsys: Any) -> None:
+@pytest.mark.long
+def test_a_list_of_more_than_ten_thousand_names_is_complete(three: Any) -> None:
+    locks = three.client("a")
+    with ExitStack() as stack:
+        for group in range(101):
+            stack.enter_context(locks.all(*(f"all/{group}/{number}" for number in range(100))))
+        assert len(locks.ls("all/")) == 10_100
+
+
+def test_a_list_says_what_it_leaves_out(three: Any, monkeypatch: Any, capsys: Any) -> None:
     locks, *others = (three.client("a") for _ in range(3))
     monkeypatch.setattr(dlm, "connect", lambda *_, **__: others.pop())
+    monkeypatch.setattr("dlm.session.inspection.LS_PAGE", 2)
     with locks.lock("cut/1"), locks.lock("cut/2"), locks.lock("cut/3"):
+        assert len(locks.ls("cut/")) == 3
         for limit, more in (3, False), (2, True):
-            monkeypatch.setattr("dlm.session.inspection.LS_LIMIT", limit)
             assert len(locks.ls("cut/", limit)) == limit
-            assert ("returned only" in caplog.text) == more
-            assert len(locks.ls("cut/", None)) == 3
             assert main(["ls", "cut/", "--limit", str(limit), "--json"]) == 0
             shown = capsys.readouterr()
             assert len(json.loads(shown.out)["locks"]) == limit

@@ -133,7 +133,7 @@ class TestCommands:
     def test_failures_in_json(self, daemon: Any, capsys: pytest.CaptureFixture[str]) -> None:
         assert main(["failures", "--json"]) == 0
         data = json.loads(capsys.readouterr().out)
-        assert (data["v"], [row["space"] for row in data["failures"]]) == (1, ["default", "*"])
+        assert (data["v"], [row["space"] for row in data["failures"]]) == (2, ["default", "*"])
 
     @pytest.mark.parametrize(("word", "node"), [("3", 3), ("c", 3), ("9", 9)])  # 9 has been taken out
     def test_recovered(self, daemon: Any, word: str, node: int) -> None:

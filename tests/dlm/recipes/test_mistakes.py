@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import warnings
 from datetime import timedelta
 from functools import partial
 
@@ -122,14 +121,12 @@ def test_a_boolean_timeout_of_a_semaphore_is_refused(client, name, blocking):
         client.semaphore(name, 1).acquire(blocking)
 
 
-def test_comparing_a_leader_with_a_string_warns():
+def test_comparing_a_leader_with_a_string_is_refused():
     leader = dlm.Leader("me", 1, 2, 3)
-    with pytest.warns(RuntimeWarning, match=r"leader\.identity") as caught:
-        assert leader != "me"
-    assert caught[0].filename == __file__
-    with warnings.catch_warnings(action="error"):
-        assert leader not in (None, dlm.Leader("me", 2, 2, 3), ("me", 1, 2, 3))
-        assert {leader} == {dlm.Leader("me", 1, 2, 3)}
+    with pytest.raises(TypeError, match=r"leader\.identity"):
+        _ = leader == "me"
+    assert leader not in (None, dlm.Leader("me", 2, 2, 3), ("me", 1, 2, 3))
+    assert {leader} == {dlm.Leader("me", 1, 2, 3)}
 
 
 def calls_with_a_mode(locks, held, name, mode):

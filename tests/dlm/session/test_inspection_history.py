@@ -11,6 +11,7 @@ import pytest
 import dlm
 import vsync
 from dlm.cli import main
+from dlm.session.inspection import HISTORY_PAGE
 from tests.dlm.client.embedded import single_node
 
 
@@ -73,7 +74,7 @@ def test_history_on_the_command_line(locks: dlm.Client, capsys: pytest.CaptureFi
         assert str(held.fence) in granted
         assert main(["history", "c\x1b", "--json"]) == 0
         said = json.loads(capsys.readouterr().out)
-        assert said["v"] == 1
+        assert said["v"] == 2
         assert said["history"]["events"][1]["mode"] == "EX"
         position = said["history"]["position"]
         assert main(["history", "c\x1b", "--at", str(position)]) == 0
@@ -94,3 +95,28 @@ def test_why(locks: dlm.Client, capsys: pytest.CaptureFixture[str]) -> None:
         said = json.loads(capsys.readouterr().out)["why"]
         assert said["held"][0]["mode"] == "EX"
     assert main(["show", "--why", "never heard of"]) == 1
+
+
+def test_a_history_is_complete(locks: dlm.Client, capsys: Any) -> None:
+    tokens = []
+    for number in range(600):
+        with locks.lock("long", cache=False) as held:
+            tokens.append(held.fence)
+        if number % 70 == 0:
+            locks.create_space(f"moves-the-position-{number}")
+    found = locks.history("long")
+    assert [event.fence for event in found if event.what == "granted"] == tokens
+    assert len(found) > HISTORY_PAGE
+    last = locks.history("long", limit=1100)
+    assert [(event.what, event.fence) for event in last] == [(event.what, event.fence) for event in found][-1100:]
+    assert main(["history", "long", "--json"]) == 0
+    assert len(json.loads(capsys.readouterr().out)["history"]["events"]) == len(found)
+
+
+def test_a_history_says_where_it_begins_if_one_position_fills_a_page(locks: dlm.Client, monkeypatch: Any) -> None:
+    monkeypatch.setattr("dlm.session.inspection.HISTORY_PAGE", 4)
+    for _ in range(10):
+        locks.acquire("crowded", cache=False).release()
+    found = locks.history("crowded")
+    assert len(found) < 20
+    assert found.since == found.own_since == found.events[0].position

@@ -64,7 +64,7 @@ def test_status(url: str, capsys: pytest.CaptureFixture[str]) -> None:
 def test_status_as_json_has_everything(url: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["status", "--json", "-u", url]) == 0
     answer = json.loads(capsys.readouterr().out)
-    assert answer["v"] == 1
+    assert answer["v"] == 2
     assert answer["cluster"] == "prod"
     assert answer["view"]["primary"] is True
     assert [n["state"] for n in answer["nodes"]] == ["member", "absent"]
@@ -75,7 +75,7 @@ def test_bootstrap_is_not_needed_when_primary(url: str, capsys: pytest.CaptureFi
     assert run(["bootstrap", "--url", url]) == 0
     assert capsys.readouterr().out == "Nothing to do: the view is primary\n"
     assert run(["bootstrap", "--url", url, "--json"]) == 0
-    assert json.loads(capsys.readouterr().out) == {"v": 1, "needed": False}
+    assert json.loads(capsys.readouterr().out) == {"v": 2, "needed": False}
 
 
 def test_bootstrap_that_would_not_be_enough(minority: str, capsys: pytest.CaptureFixture[str]) -> None:
@@ -204,7 +204,7 @@ def test_members(url: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().out.split()[:6] == ["ID", "NAME", "ADDRESS", "VOTES", "STATE", "ROLE"]
     assert run(["members", "--url", url, "--json"]) == 0
     answer = json.loads(capsys.readouterr().out)
-    assert (answer["v"], answer["primary"]) == (1, True)
+    assert (answer["v"], answer["primary"]) == (2, True)
     assert [m["name"] for m in answer["members"]] == ["alpha", "beta"]
 
 
@@ -228,7 +228,7 @@ def test_watch(url: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert " alpha" in line
     assert run(["watch", "--url", url, "-n", "1", "--json"]) == 0
     answer = json.loads(capsys.readouterr().out)
-    assert answer["v"] == 1
+    assert answer["v"] == 2
     assert [m["name"] for m in answer["members"]] == ["alpha"]
 
 
@@ -237,7 +237,7 @@ def test_version(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["--version"]) == 0
     assert capsys.readouterr().out == f"vsync {vsync.__version__}\n" * 2
     assert run(["version", "--json"]) == 0
-    assert json.loads(capsys.readouterr().out) == {"v": 1, "version": vsync.__version__}
+    assert json.loads(capsys.readouterr().out) == {"v": 2, "version": vsync.__version__}
 
 
 def test_a_line_of_watch_names_who_came_and_went() -> None:

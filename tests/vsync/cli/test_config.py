@@ -58,7 +58,7 @@ def test_show(config: Command) -> None:
     assert "dlm space ls" in rows(out)[-1]
     answer = config.json("show")
     assert answer.pop("settings")["timing.lease_ms"] == 20_000
-    assert answer == {"v": 1, "agreed": True, "differ": [], "transport": "zmq", "links": 2}
+    assert answer == {"v": 2, "agreed": True, "differ": [], "transport": "zmq", "links": 2}
 
 
 def test_set_reaches_all_nodes_and_diff_names_their_files(config: Command) -> None:
@@ -75,7 +75,7 @@ def test_set_reaches_all_nodes_and_diff_names_their_files(config: Command) -> No
 
     config("set", "timing.lease_ms=20000")
     assert config("diff").out == "The configuration files of all members match the settings in effect\n"
-    assert config.json("diff") == {"v": 1, "agreed": True, "differ": []}
+    assert config.json("diff") == {"v": 2, "agreed": True, "differ": []}
 
 
 def test_set_takes_several_values_as_in_the_file(config: Command) -> None:

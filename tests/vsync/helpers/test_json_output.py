@@ -53,13 +53,12 @@ def maps(value):
             yield from maps(each)
 
 
-def test_no_large_number_lacks_its_text(printed):
+def test_tokens_are_strings_and_no_number_is_too_large_for_a_double(printed):
     for line, text in printed[0].items():
         answer, _ = json.JSONDecoder().raw_decode(text, text.index("{"))
-        large = [(row, key) for row in maps(answer) for key in row if type(row[key]) is int and row[key] > 1 << 53]
-        assert bool(large) == (line in WITH_TOKENS), line
-        assert all(row.get(f"{key}_text") == str(row[key]) for row, key in large), line
-    assert f'"xid_text": "{(1 << 63) - 1}"' in printed[0]["dlm show --why plan"]
+        assert not [each for row in maps(answer) for each in row.values() if type(each) is int and each > 1 << 53]
+        assert any(type(row.get("fence")) is str for row in maps(answer)) == (line in WITH_TOKENS), line
+    assert f'"xid": "{(1 << 63) - 1}"' in printed[0]["dlm show --why plan"]
 
 
 def with_json(command, words):
@@ -77,8 +76,8 @@ def test_every_command_is_in_a_list():
 @pytest.mark.parametrize(
     "reader",
     [
-        ["jq", "-r", ".lock.holders[0].fence_text"],
-        ["node", "-p", "JSON.parse(require('fs').readFileSync(0)).lock.holders[0].fence_text"],
+        ["jq", "-r", ".lock.holders[0].fence"],
+        ["node", "-p", "JSON.parse(require('fs').readFileSync(0)).lock.holders[0].fence"],
     ],
     ids=["jq", "node"],
 )
@@ -91,5 +90,5 @@ def test_other_programs_read_the_exact_token(printed, reader):
 
 def test_null_stays_null_and_a_name_is_no_field():
     content = {"rows": ({"fence": None}, {"fence": 0}), "groups": {"fence": []}}
-    rows = [{"fence": None, "fence_text": None}, {"fence": 0, "fence_text": "0"}]
-    assert json.loads(json_text(content)) == {"v": 1, "rows": rows, "groups": {"fence": []}}
+    rows = [{"fence": None}, {"fence": "0"}]
+    assert json.loads(json_text(content)) == {"v": 2, "rows": rows, "groups": {"fence": []}}

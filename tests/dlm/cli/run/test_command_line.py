@@ -7,6 +7,7 @@ import re
 import signal
 import subprocess
 import sys
+import time
 
 import pytest
 
@@ -111,23 +112,21 @@ def test_the_wait_covers_a_daemon_that_comes_late_or_restarts(unstarted, start):
     assert "is not running; start vsyncd" in early.stderr.readline()
     one.start()
     assert early.stdout.readline() == "held\n"
-    patient, other = start(one["a"], "--wait", "200", "job", "echo", "ran"), start(one["a"], "job", "true")
+    waiting = [start(one["a"], *words, "job", "echo", "ran") for words in (["--wait", "200"], [])]
     with dlm.connect(one["a"].url) as locks:
         until(lambda: waiters(locks, "job") == 2, "both requests", LONG_S)
     one.leave("a")
-    code, _, err = end(other)
-    assert code == 4
-    assert "lost" not in err
     one.restart("a")
-    code, out, err = end(patient)
-    assert (code, out) == (0, "ran\n")
-    assert "lost" not in err
+    end(early)
+    for code, out, err in map(end, waiting):
+        assert (code, out) == (0, "ran\n")
+        assert "lost" not in err
 
 
 @pytest.mark.timing
-def test_a_standby_that_waits_forever_outlasts_its_daemon_and_then_names_the_holder(unstarted, start):
+def test_a_standby_outlasts_its_daemon_and_then_names_the_holder(unstarted, start):
     one = unstarted(1)
-    standby = start(one["a"], "--wait", "forever", "job", "echo", "ran")
+    standby = start(one["a"], "job", "echo", "ran")
     assert "is not running" in standby.stderr.readline()
     standby.send_signal(signal.SIGSTOP)  # so that it does not get the lock first
     one.start()
@@ -141,6 +140,48 @@ def test_a_daemon_that_never_comes_is_no_conflict(unstarted, start):
     code, _, err = end(start(unstarted(1)["a"], "--wait", "0.2", "-E", "0", "job", "true"))
     assert code == 4
     assert "start vsyncd" in err
+
+
+def test_a_single_attempt_does_not_wait_for_the_daemon(unstarted, start):
+    assert end(start(unstarted(1)["a"], "-n", "job", "true"))[0] == 4
+
+
+@pytest.mark.parametrize("words", [[], ["--wait", "1h"], ["--once-per", "1d"]], ids=["plain", "wait", "once-per"])
+def test_nothing_waits_for_a_daemon_that_was_never_set_up(unstarted, start, tmp_path, words):
+    url = f"unix://{tmp_path}/missing/vsyncd.sock"
+    assert end(start(unstarted(1)["a"], "--url", url, *words, "job", "true"))[0] == 4
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM], ids=["SIGINT", "SIGTERM"])
+def test_a_signal_ends_the_wait_for_the_daemon(unstarted, start, number):
+    run = start(unstarted(1)["a"], "job", "echo", "ran")
+    assert "is not running" in run.stderr.readline()
+    run.send_signal(number)
+    assert end(run)[:2] == (128 + number, "")
+
+
+# -- stalls
+
+
+@pytest.mark.timing
+def test_a_stall_of_the_daemon_kills_only_a_command_whose_lock_is_not_kept(unstarted, start):
+    three = unstarted(3)
+    three.start()
+    node, script = three["a"], "echo held; read line; echo done"
+    plain, periodic = start(node, "plain", "-c", script), start(node, "--once-per", "1d", "daily", "-c", script)
+    unkept = start(node, "--no-keep", "unkept", "-c", script)
+    assert [run.stdout.readline() for run in (plain, periodic, unkept)] == ["held\n"] * 3
+    three.stop("a")
+    time.sleep(3)  # the length of the stall
+    assert unkept.wait(LONG_S) == 76
+    three.cont("a")
+    with dlm.connect(node.url) as locks:
+        locks.acquire("back", timeout=LONG_S).release()
+        assert locks.try_lock("plain") is None
+    for run in (plain, periodic):
+        go(run)
+        assert end(run) == (0, "done\n", "")
+    assert end(start(three["b"], "--once-per", "1d", "daily", "echo", "again")) == (0, "", "")
 
 
 # -- any bytes

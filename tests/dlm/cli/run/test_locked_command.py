@@ -191,6 +191,7 @@ def test_a_request_that_makes_no_sense_is_125(runs: Runs) -> None:
         ["--space", "\udcff", "job", "--", "true"],
         ["-s", "-x", "job", "true"],
         ["-F", "-o", "job", "true"],
+        ["--keep", "job", "true"],
         ["job", "-c"],
         ["job", "-c", "echo", "more"],
         ["-c", "true", "job", "true"],
@@ -201,6 +202,14 @@ def test_usage_errors_are_2(arguments: list[str], capsys: pytest.CaptureFixture[
         parse(arguments)
     assert end.value.code == 2
     assert "usage: dlm run" in capsys.readouterr().err
+
+
+def test_no_fork_is_refused_in_process_1(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "getpid", lambda: 1)
+    assert parse(["job", "true"])[0].command == ("true",)
+    with pytest.raises(SystemExit) as end:
+        parse(["--no-fork", "job", "true"])
+    assert end.value.code == 2
 
 
 # -- signals
