@@ -55,7 +55,7 @@ def test_one_beat_sends_through_a_restart_and_two_takeovers(cluster, locks, prog
     cluster.leave(first.name)
     cluster.restart(first.name)
     cluster.wait_view(cluster.names)
-    until(lambda: (found := holder(first, "beat")) and not found.kept, "the resumed lock")  # None while it joins
+    until(lambda: (found := holder(first, "beat")) and not found.parked, "the resumed lock")  # None while it joins
     sent = len(senders())
     assert set(until(lambda: senders()[sent:], "a task after the restart")) == {beats[0]}
 

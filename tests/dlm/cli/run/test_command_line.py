@@ -168,6 +168,7 @@ def test_a_stall_of_the_daemon_kills_only_a_command_whose_lock_is_not_kept(unsta
     three = unstarted(3)
     three.start()
     node, script = three["a"], "echo held; read line; echo done"
+    assert end(start(node, "ready", "true"))[0] == 0
     plain, periodic = start(node, "plain", "-c", script), start(node, "--once-per", "1d", "daily", "-c", script)
     unkept = start(node, "--no-keep", "unkept", "-c", script)
     assert [run.stdout.readline() for run in (plain, periodic, unkept)] == ["held\n"] * 3

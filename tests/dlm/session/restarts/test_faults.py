@@ -181,7 +181,7 @@ def test_a_job_goes_on_when_its_next_session_has_the_same_number(site):
     for _ in range(3):
         assert site.cluster.leave("a") == 0
         site.cluster.restart("a")
-        until(lambda: not site.locks("c")["kept"])  # nobody else connects to node a
+        until(lambda: not site.locks("c")["parked"])  # nobody else connects to node a
     site.heal()
     job.communicate("\n", LONG_S)
     assert job.returncode == 0
