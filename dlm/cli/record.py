@@ -33,6 +33,7 @@ from vsync.ipc import socket_channel as ipc
 from vsync.ipc.reply import SIGNAL_S
 
 STOP = "stop"  #: in the queue of rows: this program has to stop
+MAX_UNWRITTEN = 500_000  #: rows that wait for a slow file or pipe, beyond which the recording ends
 
 
 @click.command("record")
@@ -51,7 +52,7 @@ def record(url: str | None, file: Path, seconds: float | None) -> None:
     """
     rows: queue.SimpleQueue[Any] = queue.SimpleQueue()
     with connection(url, "dlm record") as channel:
-        channel.on_push("dlm", lambda kind, data: rows.put(data))
+        channel.on_push("dlm", lambda _, row: rows.put(row) if rows.qsize() < MAX_UNWRITTEN else channel.close())
         channel.on_close(lambda reason: rows.put(None))
         try:
             with open_private(file) as out:

@@ -77,7 +77,11 @@ SIZES = {
     "Configuration file": ["vsync.config.toml:MAX_MIB", "vsync.config.toml:MAX_DEPTH"],
     "Path of a socket": ["vsync.config.file:MAX_SOCKET_PATH"],
     "Backup file": ["vsync.keystore.backup:_MAX_MIB"],
-    "Recordings": ["vsync.helpers.files:MAX_RECORDING_MIB", "dlm.node.inspection.recording:MOST"],
+    "Recordings": [
+        "vsync.helpers.files:MAX_RECORDING_MIB",
+        "dlm.node.inspection.recording:MOST",
+        "dlm.cli.record:MAX_UNWRITTEN",
+    ],
 }
 
 
