@@ -20,10 +20,7 @@ _CLUSTER: pytest.StashKey[Cluster] = pytest.StashKey()
 
 def pytest_configure(config: pytest.Config) -> None:
     """Make the marker known."""
-    config.addinivalue_line(
-        "markers",
-        "dlm(nodes=3, config='', init_settings=False, resume_locks=False): options of dlm_cluster and dlm_daemons",
-    )
+    config.addinivalue_line("markers", "dlm(nodes=3, config=''): options of dlm_cluster and dlm_daemons")
 
 
 @pytest.fixture
@@ -65,8 +62,8 @@ def _options(item: pytest.Item) -> dict[str, Any]:
     """Return the arguments of the test's markers. Those of a function win over those of its class or module."""
     options: dict[str, Any] = {}
     for marker in item.iter_markers("dlm"):
-        if marker.args or marker.kwargs.keys() - {"nodes", "config", "init_settings", "resume_locks"}:
-            text = "pytest.mark.dlm takes only the keywords nodes=, config=, init_settings= and resume_locks="
+        if marker.args or marker.kwargs.keys() - {"nodes", "config"}:
+            text = "pytest.mark.dlm takes only the keywords nodes= and config=; remove all other arguments"
             pytest.fail(text, pytrace=False)
         options = {**marker.kwargs, **options}
     return options

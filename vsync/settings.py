@@ -13,15 +13,17 @@ from typing import Any
 
 import msgpack
 
-from vsync.timing import Timing, limits_ms
+from vsync.timing import Timing, default_keep, limits_ms
 
 __all__ = [
     "ANSWER",
     "ANSWERS",
+    "DEFAULT_ANSWER",
     "FILE_ANSWER",
     "FILE_KEEP",
     "FILE_SETTINGS",
     "INIT_SETTINGS",
+    "KEEP",
     "POLICIES",
     "QuorumConfig",
     "Settings",
@@ -33,6 +35,8 @@ FILE_KEEP = 0x303  #: the key of the keep time in its file
 FILE_ANSWER = 0x603  #: the key of ``locks.answer`` in its file
 ANSWER = "locks.answer"
 ANSWERS = ("delivery", "stable")
+DEFAULT_ANSWER = "stable"
+KEEP = "timing.keep_ms"
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,12 +68,15 @@ _RULES = tuple(each.name for each in fields(QuorumConfig))
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """What all nodes share. The configuration file has it in ``[timing]``, ``[quorum]`` and ``[locks]``."""
+    """What all nodes share. The configuration file has it in ``[timing]``, ``[quorum]`` and ``[locks]``.
 
-    timing: Timing
-    quorum: QuorumConfig
+    ``Settings()`` has the defaults of every kind of cluster.
+    """
+
+    timing: Timing = field(default_factory=Timing)
+    quorum: QuorumConfig = field(default_factory=QuorumConfig)
     #: Of lockspaces that name none. Flight recordings have digests of ``repr``.
-    answer: str = field(default="delivery", repr=False)
+    answer: str = field(default=DEFAULT_ANSWER, repr=False)
 
     def __post_init__(self) -> None:
         if self.answer not in ANSWERS:
@@ -109,7 +116,7 @@ class Settings:
 
     @property
     def row(self) -> tuple[Any, ...]:
-        """The settings as they are sent and stored. The keep time and the answer appear only if they are set."""
+        """The settings as they are sent and stored. A keep time of 0 and the answer ``delivery`` are omitted."""
         row = astuple(self.timing)[: None if self.timing.keep else -1], astuple(self.quorum)
         return (*row, self.answer) if self.is_stable else row
 
@@ -121,7 +128,8 @@ class Settings:
             raise ValueError(f"{timing!r} are no timers")
         if [type(value) for value in quorum] != [str, bool, bool, bool]:
             raise ValueError(f"{quorum!r} are no rules of a quorum")
-        return cls(Timing(*timing), QuorumConfig(*quorum), *answer)
+        timers = {"keep": 0} | dict(zip(_TIMERS, timing, strict=False))
+        return cls(Timing(**timers), QuorumConfig(*quorum), *(answer or ["delivery"]))
 
     def encode(self) -> bytes:
         """Return small bytes for the commit token."""
@@ -131,6 +139,10 @@ class Settings:
     def with_keep(self, keep: int) -> Settings:
         """Return the settings with another keep time, in µs."""
         return replace(self, timing=replace(self.timing, keep=keep))
+
+    def defaults(self) -> dict[str, Any]:
+        """Return, by key, the keep time and the answer that a configuration with this lease has by default."""
+        return {KEEP: _milliseconds(default_keep(self.timing.lease)), ANSWER: DEFAULT_ANSWER}
 
     def reports(self) -> dict[int, bytes]:
         """Return the announcements of a member whose file has these settings."""
@@ -159,5 +171,4 @@ def _kind(key: str, value: Any) -> tuple[tuple[type, ...], str]:
     return ((bool,), "true or false") if type(value) is bool else ((str,), "a string")
 
 
-#: What ``vsync init`` gives a new cluster. Test rigs, benchmarks and the demo use them too.
-INIT_SETTINGS = Settings(Timing(keep=10_000_000), QuorumConfig(), "stable")
+INIT_SETTINGS = Settings()

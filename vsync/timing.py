@@ -3,13 +3,23 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import Any
 
-__all__ = ["Timing", "limits_ms"]
+__all__ = ["KEEP_LEASES", "Timing", "default_keep", "limits_ms"]
+
+KEEP_LEASES = 5  #: the default keep time; ``vsync check`` warns below four
+_LONGEST_MS = 3_600_000
+_BY_LEASE: Any = None  #: stands for the default keep time, which depends on the lease
 
 
 def limits_ms(key: str) -> tuple[int, int]:
     """Return the lowest and the highest value that people may give a timer such as ``lease_ms``."""
-    return (0 if key in ("linger_ms", "keep_ms") else 1), 3_600_000
+    return (0 if key in ("linger_ms", "keep_ms") else 1), _LONGEST_MS
+
+
+def default_keep(lease: int) -> int:
+    """Return the keep time that goes with a lease. Both are in µs."""
+    return min(KEEP_LEASES * lease, 1000 * _LONGEST_MS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,11 +39,13 @@ class Timing:
     #: How long locks remain valid after the last proof that all members heard from this node.
     lease: int = 2_000_000
     linger: int = 4_000  #: How long a member holds the token when it is the only sender. 0 disables this.
-    #: The keep time, for which a kept lock remains valid beyond its lease. 0 disables kept locks. The field is
-    #: omitted from ``repr``, because flight recordings contain digests of that text.
-    keep: int = field(default=0, repr=False)
+    #: The keep time, for which a kept lock remains valid beyond its lease. The default is five leases, and 0
+    #: disables kept locks. The field is omitted from ``repr``, because flight recordings contain digests of that.
+    keep: int = field(default=_BY_LEASE, repr=False)
 
     def __post_init__(self) -> None:
+        if self.keep is _BY_LEASE:
+            object.__setattr__(self, "keep", default_keep(self.lease))
         rules = [
             (self.hold < self.token_retransmit, "hold must be smaller than token_retransmit"),
             (self.token_retransmit * 2 < self.token, "token_retransmit must be below half of token"),

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 from vsync.node_list import NodeList, Peer
-from vsync.settings import POLICIES, QuorumConfig, Settings
+from vsync.settings import DEFAULT_ANSWER, POLICIES, QuorumConfig, Settings
 from vsync.status.problem import Problem
 from vsync.timing import Timing
 
@@ -81,11 +81,13 @@ class ClusterConfig:
     former_keep: int = 0  #: µs: the longest keep time that a lock from before this start may have
     #: ``peers`` is from the key store, so it changes without an edit of ``sections``
     stored_peers: bool = field(default=False, repr=False)
-    answer: str = field(default="delivery", repr=False)  #: The value of the setting ``locks.answer``.
+    answer: str = field(default=DEFAULT_ANSWER, repr=False)  #: The value of the setting ``locks.answer``.
     #: How many waiting messages a node sends when the token arrives. At most ``1 << INDEX_BITS``.
     messages_per_visit: int = field(default=512, repr=False)
     #: ``NodeList.added_in`` of this node according to its key store. It is known before the first primary view.
     admitted_in: int = field(default=0, repr=False)
+    #: Those of ``timing.keep_ms`` and ``locks.answer`` that the configuration file omits; ``None`` without a file.
+    unset: frozenset[str] | None = field(default=None, repr=False)
 
     @property
     def settings(self) -> Settings:

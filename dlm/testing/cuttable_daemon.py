@@ -1,6 +1,7 @@
-"""``vsyncd`` with a network that a test can cut without root: ``python -m … CUTS ARGUMENT…``.
+"""``vsyncd`` with a network that a test can cut without root: ``python -m … CUTS RING ARGUMENT…``.
 
-The file CUTS has one byte for each node id. While it is not 0, all frames to that node vanish.
+The file CUTS has one byte for each node id. While it is not 0, all frames to that node vanish. Ring numbers begin
+above RING.
 """
 
 from __future__ import annotations
@@ -10,6 +11,8 @@ import sys
 from typing import Any
 
 from vsync import daemon
+from vsync.helpers.clock import first_ring_seq
+from vsync.runtime import thread
 from vsync.transport.direct.paths import DirectPaths
 from vsync.transport.zmq import ZmqTransport
 
@@ -29,7 +32,9 @@ def main() -> int:
 
     ZmqTransport._put = put_unless_cut  # type: ignore[method-assign]
     DirectPaths._put = put_datagram_unless_cut  # type: ignore[method-assign]
-    return daemon.main(sys.argv[2:])
+    start_seq = int(sys.argv[2])
+    thread.first_ring_seq = lambda: max(first_ring_seq(), start_seq)  # type: ignore[attr-defined]
+    return daemon.main(sys.argv[3:])
 
 
 if __name__ == "__main__":

@@ -178,7 +178,7 @@ def test_files_that_say_what_is_not_in_force(stage):
     stage.restart_with("c", f"{text}\n{more}\n")
     stage.wait_view("abc")
     for host in "ac":
-        named(host, "vsync check", "WARNING", "the configuration file of c sets quorum.policy = last_man_standing")
+        named(host, "vsync check", "WARNING", "the configuration file of c gives quorum.policy = last_man_standing")
         named(host, "vsync status", "quorum.policy = last_man_standing", "timing.token_ms = 1500")
     until(lambda: "quorum.policy" in stage.read("c.log"), "c is told", PATIENCE_S)
     assert "there is no agent for" in run("vsync.daemon", "--check-config", "-c", stage["c"].config).stdout

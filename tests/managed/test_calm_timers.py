@@ -16,7 +16,7 @@ from vsync.health.short_stalls import VIEW_CHANGE_US
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing]
 
-CALM = [3000, 5000, 25_000]
+CALM = [3000, 6000, 30_000]
 DEFAULTS = [1000, 2000, 10_000]
 
 

@@ -55,7 +55,7 @@ def test_the_test_clusters_have_the_settings_of_init(hosts):
             return session.settings()["settings"] | {"answer": space.answer}
 
     hosts.init()
-    with LocalCluster(1) as daemons, MemoryCluster(1, init_settings=True) as memory:
+    with LocalCluster(1) as daemons, MemoryCluster(1) as memory:
         assert settings(daemons["a"].url) == settings(hosts.url("a"))
         assert settings(memory.url()) == settings(hosts.url("a")) | {"timing.linger_ms": 0}
 

@@ -258,30 +258,53 @@ def test_a_long_temporary_folder_is_avoided(tmp_path, monkeypatch):
         assert cluster.connect().try_lock("x")
 
 
-@pytest.mark.parametrize("init_settings", [False, True])
 @pytest.mark.parametrize("kind", [MemoryCluster, DAEMONS])
-def test_a_lock_survives_a_graceful_restart_only_with_the_settings_of_init(kind, init_settings):
-    with kind(init_settings=init_settings) as cluster:
+def test_a_lock_survives_a_graceful_restart(kind):
+    with kind() as cluster:
         held = cluster.connect("a").acquire("job")
         cluster.stop("a")
         cluster.restart("a")
         cluster.settle()
         if kind is MemoryCluster:
             cluster.advance(30)
-        assert held.valid == init_settings
-        assert (cluster.connect("b").try_lock("job") is None) == init_settings
+        assert held.valid
+        assert cluster.connect("b").try_lock("job") is None
+
+
+@pytest.mark.parametrize("kind", [MemoryCluster, DAEMONS])
+def test_tokens_rise_from_one_cluster_to_the_next(kind):
+    tokens = []
+    for other in (MemoryCluster, kind, kind, MemoryCluster):
+        with other(1) as cluster:
+            for _ in range(2):
+                with cluster.connect().lock("job", timeout=30) as held:
+                    tokens.append(held.fence)
+                cluster.stop("a")
+                cluster.restart("a")
+    assert tokens == sorted(set(tokens))
+
+
+@pytest.mark.long
+def test_tokens_rise_from_one_process_to_the_next():
+    program = "from dlm.testing.clusters import *\nwith MemoryCluster() as c: print(c.connect().acquire('x').fence)"
+    with MemoryCluster() as cluster:
+        for _ in range(10):  # ring numbers get ahead of the clock
+            cluster.restart("b")
+            cluster.settle()
+        token = cluster.connect().acquire("x").fence
+    assert int(subprocess.check_output([sys.executable, "-c", program], timeout=30)) > token
 
 
 @pytest.mark.parametrize(
     ("config", "lease_ms", "keep_ms"),
     [
         ("history = 5", 2000, 10_000),
-        (" [ timing ]  # slow\r\nlease_ms = 2500\r\n[quorum]", 2500, 10_000),
+        (" [ timing ]  # slow\r\nlease_ms = 2500\r\n[quorum]", 2500, 12_500),
         ("[timing]\nkeep_ms = 0", 2000, 0),
     ],
 )
-def test_the_config_takes_precedence_over_the_settings_of_init(config, lease_ms, keep_ms):
-    with MemoryCluster(1, config=config, init_settings=True), vsync.connect() as session:
+def test_the_config_takes_precedence_over_the_defaults(config, lease_ms, keep_ms):
+    with MemoryCluster(1, config=config), vsync.connect() as session:
         settings = session.settings()["settings"]
         assert (settings["timing.lease_ms"], settings["timing.keep_ms"]) == (lease_ms, keep_ms)
 
@@ -289,7 +312,7 @@ def test_the_config_takes_precedence_over_the_settings_of_init(config, lease_ms,
 @pytest.mark.long
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_locks_survive_a_stop_of_all_nodes(nodes):
-    with MemoryCluster(nodes, init_settings=True) as cluster:
+    with MemoryCluster(nodes) as cluster:
         held = [cluster.connect(node).acquire(node) for node in cluster.nodes]
         for node in cluster.nodes:
             cluster.stop(node)
@@ -302,7 +325,7 @@ def test_locks_survive_a_stop_of_all_nodes(nodes):
 
 
 def test_the_restart_of_a_killed_single_node_lets_the_keep_time_pass():
-    with MemoryCluster(1, init_settings=True) as cluster, cluster.frozen():
+    with MemoryCluster(1) as cluster, cluster.frozen():
         held = cluster.connect().acquire("job", keep=True)
         cluster.restart("a")
         cluster.advance(3)

@@ -17,7 +17,7 @@ HOUR = 3600
 
 @pytest.fixture
 def cluster():
-    with MemoryCluster(init_settings=True) as started, started.frozen():
+    with MemoryCluster() as started, started.frozen():
         yield started
 
 
@@ -29,7 +29,7 @@ def view(cluster):
     ("nodes", "fault"), [(1, None), (3, None), (5, None), (3, "kill"), (3, "pause"), (3, "partition")]
 )
 def test_an_hour_takes_under_a_second_and_disturbs_nothing(nodes, fault):
-    with MemoryCluster(nodes, init_settings=True) as cluster, ThreadPoolExecutor(1) as thread:
+    with MemoryCluster(nodes) as cluster, ThreadPoolExecutor(1) as thread:
         if fault:
             getattr(cluster, fault)("c")
             cluster.settle()
@@ -101,7 +101,7 @@ def test_a_node_returns_after_an_hour(cluster, fault):
 
 
 def test_the_periods_move_with_the_cluster():
-    with MemoryCluster(init_settings=True) as cluster:
+    with MemoryCluster() as cluster:
         locks, offset = cluster.connect(), (time.time() - HOUR / 2) % HOUR  # far from the end of a period
 
         def runs_after(seconds):
@@ -115,7 +115,7 @@ def test_the_periods_move_with_the_cluster():
 @pytest.mark.long
 def test_the_periods_also_move_for_new_processes():
     command = [sys.executable, "-m", "dlm", "run", "--once-per", "1h", "job", "echo", "ran"]
-    with MemoryCluster(init_settings=True) as cluster:
+    with MemoryCluster() as cluster:
         for _ in range(2):
             assert subprocess.check_output(command, timeout=60) == b"ran\n"
             cluster.advance(HOUR)

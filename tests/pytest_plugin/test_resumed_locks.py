@@ -1,4 +1,4 @@
-"""With ``resume_locks``, a suspension ends in memory as it does on real daemons, but by the cluster's clock."""
+"""A suspension ends in memory as it does on real daemons, but by the cluster's clock."""
 
 import asyncio
 import subprocess
@@ -18,7 +18,7 @@ TICKET_S = 2  #: the guarantee covers a lock that has been held for so long
 
 @pytest.fixture
 def cluster():
-    with MemoryCluster(resume_locks=True) as started, started.frozen():
+    with MemoryCluster() as started, started.frozen():
         yield started
 
 
@@ -70,17 +70,8 @@ def expected(fault):
     [MemoryCluster, pytest.param(DaemonCluster, marks=[pytest.mark.long, pytest.mark.live, pytest.mark.timing])],
 )
 def test_both_kinds_of_cluster_have_the_same_outcomes(kind, fault):
-    with kind(resume_locks=True, config="[timing]\nkeep_ms = 30000") as cluster:
+    with kind(config="[timing]\nkeep_ms = 30000") as cluster:
         assert outcomes(cluster, fault) == expected(fault)
-
-
-def test_without_the_option_a_crash_loses_a_default_lock():
-    with MemoryCluster(init_settings=True) as cluster:
-        held = cluster.connect("a").acquire("job")
-        cluster.advance(TICKET_S)
-        assert not held._session.gives_tickets
-        cluster.kill("a")
-        assert state(held) == "lost"
 
 
 def test_the_age_of_a_lock_is_measured_by_the_clock_of_the_cluster(cluster):

@@ -19,7 +19,7 @@ LEASE_S, KEEP_S = 2, 10
 
 @pytest.fixture
 def cluster():
-    with MemoryCluster(init_settings=True) as started, started.frozen():
+    with MemoryCluster() as started, started.frozen():
         yield started
 
 
@@ -122,7 +122,7 @@ def test_a_kept_lock_is_valid_again_if_nobody_went_on(cluster):
 
 
 def test_a_kept_lock_expires_with_its_cluster():
-    with MemoryCluster(1, init_settings=True):
+    with MemoryCluster(1):
         locks = dlm.connect()
         held = locks.acquire("job", keep=True)
     with locks:
@@ -144,7 +144,7 @@ def test_the_pages_of_closed_sessions_are_closed(cluster):
 @pytest.mark.long
 def test_another_process_sees_the_keep_time_expire():
     command = [sys.executable, "-m", "dlm", "run", "job", "--", "sh", "-c", "echo; exec sleep 100"]
-    with MemoryCluster(init_settings=True) as cluster, subprocess.Popen(command, stdout=subprocess.PIPE) as child:
+    with MemoryCluster() as cluster, subprocess.Popen(command, stdout=subprocess.PIPE) as child:
         child.stdout.readline()
         cluster.stop("a")
         cluster.advance(60)
@@ -246,7 +246,7 @@ def test_no_mix_of_faults_shows_two_valid_exclusive_handles(kind, seed):
                 contenders.over.set()
         await asyncio.gather(*tasks, *(asyncio.to_thread(thread.join) for thread in threads))
 
-    with kind(config="[timing]\nkeep_ms = 3000", init_settings=True) as cluster:
+    with kind(config="[timing]\nkeep_ms = 3000") as cluster:
         asyncio.run(main(cluster))
     assert not contenders.overlaps
     assert min(map(len, contenders.granted.values())) > 1

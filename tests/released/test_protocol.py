@@ -49,6 +49,7 @@ OTHERS = {
     "vsync.types:INDEX_BITS": (16, "every member computes the position of a message with it"),
     "vsync.types:MAX_MESSAGE": (1 << 20, "every member must take the largest message of the others"),
     "vsync.wire.versions:CLAIMS_ASIDE": (0x402, TOKEN_KEY),
+    "vsync.quorum.default_settings:FILE_DEFAULTS": (0xB03, TOKEN_KEY),
     "vsync.wire.versions:RELEASE_ASIDE": (0xA03, TOKEN_KEY),
 }
 UPGRADE = (

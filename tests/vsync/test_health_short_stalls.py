@@ -76,4 +76,4 @@ def test_only_a_static_configuration_needs_its_files_edited():
     assert (command.host, command.command) == ("a", "vsync config set --timers calm")
     first, edit = with_remedy(found, Site(node="a")).steps
     assert (first, edit.action) == (command, "edit_file")
-    assert "token_ms = 3000, lease_ms = 5000, keep_ms = 25000" in edit.text
+    assert "token_ms = 3000, lease_ms = 6000, keep_ms = 30000" in edit.text

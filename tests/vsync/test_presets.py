@@ -14,14 +14,14 @@ def keyed(values):
 @pytest.mark.parametrize(
     ("before", "changes"),
     [
-        pytest.param({}, {"token": 3000, "lease": 5000, "keep": 25_000}, id="init"),
-        pytest.param({"keep": 0}, {"token": 3000, "lease": 5000}, id="no kept locks"),
-        pytest.param({"keep": 60_000}, {"token": 3000, "lease": 5000}, id="long keep time"),
+        pytest.param({}, {"token": 3000, "lease": 6000, "keep": 30_000}, id="init"),
+        pytest.param({"keep": 0}, {"token": 3000, "lease": 6000}, id="no kept locks"),
+        pytest.param({"keep": 60_000}, {"token": 3000, "lease": 6000}, id="long keep time"),
         pytest.param({"lease": 10_000, "keep": 40_000}, {"token": 3000}, id="long lease"),
-        pytest.param({"token": 9000, "lease": 12_000, "keep": 60_000}, {}, id="corosync"),
+        pytest.param({"token": 9000, "lease": 12_000, "keep": 90_000}, {"lease": 18_000}, id="corosync"),
         pytest.param(
             {"token": 250, "token_retransmit": 80, "hold": 60},
-            {"token": 3000, "lease": 5000, "keep": 25_000},
+            {"token": 3000, "lease": 6000, "keep": 30_000},
             id="fast",
         ),
         pytest.param(

@@ -117,7 +117,7 @@ def test_a_dead_daemon_leaves_the_last_view_and_says_so(browser, address, cluste
 
 
 def test_a_suspended_lock_is_neither_free_nor_lost(browser):
-    with MemoryCluster(resume_locks=True) as cluster, web(cluster.url("b")) as address:
+    with MemoryCluster() as cluster, web(cluster.url("b")) as address:
         held = cluster.connect("a", name="worker").acquire("job")
         cluster.advance(2)
         cluster.kill("a")

@@ -27,12 +27,12 @@ from vsync.config.toml import read_toml
 from vsync.errors import ConfigError
 from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
 from vsync.keystore.folder import Folder, StoredNode
-from vsync.settings import ANSWERS, INIT_SETTINGS
+from vsync.settings import ANSWER, ANSWERS, INIT_SETTINGS, KEEP
 from vsync.settings import Settings as SharedSettings
 from vsync.status.lifecycle import Command, HostState, Names, refusal
-from vsync.timing import Timing, limits_ms
+from vsync.timing import Timing, default_keep, limits_ms
 from vsync.transport.cluster_key import load_key
-from vsync.transport.config import NEEDS_KEY, TRANSPORTS, TransportConfig, check_addresses
+from vsync.transport.config import NEEDS_KEY, TRANSPORTS, TransportConfig, check_addresses, check_key
 from vsync.transport.key_change import Keys
 from vsync.types import POLICIES, ClusterConfig, Peer, QuorumConfig
 
@@ -129,7 +129,7 @@ def load_site(file: str, all_keys: bool = True) -> Site:
 def declared_settings(file: str) -> dict[str, Any]:
     """Return the cluster-wide settings that a file names, by key. Raises ``ConfigError``."""
     root = _root(file)
-    named = {f"{table}.{key}" for table in ("timing", "quorum", "locks") for key in root.table(table).values}
+    named = _named_settings(root)
     return {key: value for key, value in _shared(root, INIT_SETTINGS, True).by_key().items() if key in named}
 
 
@@ -261,8 +261,7 @@ def _settings(
     if joined and joined.node_list.is_managed:  # further links come from the record, so ``listen`` may lack them
         listen = listen[: len(me.addresses)]
         peers = tuple(replace(peer, addresses=peer.addresses[: len(listen) or 1]) for peer in peers)
-    usual = (joined and joined.node_list.files) or SharedSettings(Timing(), QuorumConfig())
-    shared = _shared(root, usual, stored is not None)
+    shared, unset = _shared_of_node(root, stored)
     timing, quorum, answer = shared.timing, shared.quorum, shared.answer
     groups = read_groups(root.table("group"))
     client_port = default_client_port((listen or me.addresses)[0], peers, transport.kind) if joined else ""
@@ -271,13 +270,36 @@ def _settings(
     root.end()
     config = ClusterConfig(name, me.node, peers, timing, history=daemon.history, quorum=quorum, sections=sections)
     admitted_in = (stored and stored.node_list.added_in(stored.node)) or 0
-    config = replace(config, stored_peers=joined is not None, answer=answer, admitted_in=admitted_in)
+    config = replace(config, stored_peers=joined is not None, answer=answer, admitted_in=admitted_in, unset=unset)
     transport = replace(transport, listen=listen)
+    try:
+        check_key(config, transport)
+    except ConfigError as e:
+        cluster.fail("key", str(e))
     try:
         check_addresses(config, transport)
     except ConfigError as e:
         root.fail("nodes", str(e))
     return Settings(config, daemon, transport, stored is not None)
+
+
+def _named_settings(root: Section) -> set[str]:
+    return {f"{table}.{key}" for table in ("timing", "quorum", "locks") for key in root.table(table).values}
+
+
+def _shared_of_node(root: Section, stored: StoredNode | None) -> tuple[SharedSettings, frozenset[str]]:
+    """Return the cluster-wide settings of a node, and ``ClusterConfig.unset``.
+
+    What the file of a managed node omits comes from its key store, because the file of another host, or a backup,
+    may have set it.
+    """
+    if stored and (usual := stored.node_list.files):
+        if root.tables("nodes"):  # it was adopted, and the file still has the timers and the quorum
+            usual = SharedSettings(Timing(keep=usual.timing.keep), answer=usual.answer)
+        return _shared(root, usual, True), frozenset()
+    shared = _shared(root, INIT_SETTINGS, stored is not None)
+    unset = frozenset({KEEP, ANSWER} - _named_settings(root))
+    return (shared.with_keep(default_keep(shared.timing.lease)) if KEEP in unset else shared), unset
 
 
 def _shared(root: Section, usual: SharedSettings, is_managed: bool) -> SharedSettings:

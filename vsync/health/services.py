@@ -92,7 +92,7 @@ def _files(status: Status, nodes: NodeListStatus) -> Iterator[Diagnosis]:
     for row in nodes.get("settings", ()):
         alike.setdefault((row["key"], setting(row["file"]), setting(row["in_force"])), []).append(row["id"])
     for (key, file, in_force), ids in alike.items():
-        cause = f"the configuration file of {names(status, ids)} sets {key} = {file}, but {in_force} is in effect"
+        cause = f"the configuration file of {names(status, ids)} gives {key} = {file}, but {in_force} is in effect"
         yield warning("configuration", "setting_differs", cause, names(status, ids[:1]), setting=f"{key}={file}")
 
 

@@ -15,7 +15,7 @@ the view is not primary, and the result says whose file differs in what.
 Settings (``vsync.settings``) go with the list. Each member reports those of its file, and a view in which no node
 is absent can take them from there: at first, and whenever all files have the same new value. Nobody can go on
 elsewhere with the former ones then, unless the policy lets a minority be primary: such a policy ends one view
-later. A file that differs alone changes nothing.
+later. A file that differs alone changes nothing. For what files omit, see ``vsync.quorum.default_settings``.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from vsync.node_list import NodeList, differences
+from vsync.quorum.default_settings import all_know_defaults, as_stored, common_defaults, defaults_of, with_defaults
 from vsync.quorum.manual_proposals import count_by_word
 from vsync.quorum.policy import PolicyFlags, eligible, policy_flags, possible_voter_sets, voter_set_of
 from vsync.settings import FILE_ANSWER, FILE_KEEP, FILE_SETTINGS, Settings
@@ -101,9 +102,15 @@ def _with_settings(node_list: NodeList, entries: Mapping[int, Entry]) -> NodeLis
     if any(node not in entries or entries[node].pending for node in node_list.nodes):
         return node_list
     reports = {node: file for node, file in file_settings(entries).items() if node in node_list.nodes}
-    files = [settings for _, settings in sorted(reports.items()) if settings is not None]
+    files = {node: settings for node, settings in sorted(reports.items()) if settings is not None}
     if len(files) < len(reports):
         return node_list
+    if all_know_defaults(entries):  # a member may have made its report from an older list
+        files = {node: as_stored(file, defaults_of(entries[node]), node_list) for node, file in files.items()}
+    return with_defaults(_with_edits(node_list, entries, list(files.values())), common_defaults(entries, files))
+
+
+def _with_edits(node_list: NodeList, entries: Mapping[int, Entry], files: list[Settings]) -> NodeList:
     alike = len(set(files)) == 1
     if node_list.settings is None or node_list.files is None:
         if len({settings.quorum for settings in files}) > 1:

@@ -34,7 +34,7 @@ from vsync.runtime.state_directory import MemoryStorage, StateDirectory, Storage
 from vsync.runtime.vitals import Vitals
 from vsync.service import Service
 from vsync.transport import Transport
-from vsync.transport.config import TransportConfig, check_addresses, open_transport
+from vsync.transport.config import TransportConfig, check_addresses, check_key, open_transport
 from vsync.transport.redundant import RedundantLinks
 from vsync.types import ClusterConfig
 
@@ -71,6 +71,7 @@ class LaunchSettings:
     recorder_bytes: int
     wishes: Wishes | None = None  #: of an embedded node with seeds
     watches_memory: bool = False  #: only a daemon does, as the memory of an embedded node is its program's
+    is_socket_private: bool = False  #: only the program that embeds the node knows it
 
 
 class NodeThread:
@@ -82,9 +83,10 @@ class NodeThread:
     """
 
     def __init__(self, settings: LaunchSettings) -> None:
-        self.config = settings.config
+        self.config = _with_unset(settings.config)
         self.pid = os.getpid()  #: of the process that the ring is in
         self._settings = settings
+        self._check_key: Callable[[ClusterConfig], None] = lambda config: None
         services = load_services(settings.config) if settings.services is None else list(settings.services)
         check_services(services)
         with ExitStack() as opened:
@@ -106,6 +108,7 @@ class NodeThread:
                 raise StateDirectoryError(
                     f"state directory {settings.state_dir}: the record cannot be used: {e}"
                 ) from e
+            self._check_key(core.engine.config)  # the stored node list may be longer than that of the file
             core.restore_replicas(storage.former_replicas())
             if isinstance(storage, StateDirectory):
                 core.restore_services(storage.saved.read())
@@ -215,16 +218,22 @@ class NodeThread:
         if not isinstance(options, TransportConfig):
             return options
         stored = folder.read() if folder else None
-        return open_transport(self.config, options.with_keys(stored.store.keys) if stored else options, incarnation)
+        options = options.with_keys(stored.store.keys) if stored else options
+        self._check_key = partial(check_key, options=options)
+        self._check_key(self.config)
+        return open_transport(self.config, options, incarnation)
 
     def _check(self, config: ClusterConfig) -> None:
+        self._check_key(config)
         if isinstance(self._settings.transport, TransportConfig):
             check_addresses(config, replace(self._settings.transport, listen=()))  # links may have been added
 
     def _former_keep(self, storage: Storage) -> int:
         stored = storage.former_keep()
         is_new, has_disk = take_declaration(os.environ, wall_us()), isinstance(storage, StateDirectory)
-        keep = keep_at_start(self.config, storage.record, stored, is_new, has_disk)
+        is_shared = self._settings.socket is not None and not self._settings.is_socket_private
+        has_clients = is_shared or "remote" in self.config.sections
+        keep = keep_at_start(self.config, storage.record, stored, is_new, has_disk, has_clients)
         if keep != stored:
             storage.store_keep(keep)
         return keep
@@ -237,6 +246,14 @@ class NodeThread:
         saving = [each.name for each in services if type(each).state_to_save is not Service.state_to_save]
         owner = self.config.cluster, self.config.node
         return StateDirectory(self._settings.state_dir, *owner, services=saving), first_ring_seq()
+
+
+def _with_unset(config: ClusterConfig) -> ClusterConfig:
+    """Only a file shows what it omits. In a program's configuration, a setting with its default counts as unset."""
+    if config.unset is not None:
+        return config
+    defaults = config.settings.defaults().items() & config.settings.by_key().items()
+    return replace(config, unset=frozenset(key for key, _ in defaults))
 
 
 def _reload_keys(options: Transport | TransportConfig, transport: Transport, force: bool) -> None:

@@ -11,7 +11,7 @@ from vsync.quorum.own_flags import OwnFlags
 from vsync.ring import Engine
 from vsync.service import Credentials, Host, Service
 from vsync.services.groups import GroupService
-from vsync.settings import Settings
+from vsync.types import ClusterConfig
 
 
 class NodeHost(Host, Protocol):
@@ -21,7 +21,7 @@ class NodeHost(Host, Protocol):
     groups: GroupService
     services: list[Service]  #: those that take part in the ordered stream
     sessions: dict[int, Credentials]
-    file_settings: Settings  #: what this node's configuration file says
+    file_config: ClusterConfig  #: what this node's configuration file says
     now: int  #: of the input that is being handled
     own_flags: OwnFlags  #: where an operator's bootstrap or override is noted
     bad_messages: int  #: ordered ones that a service could not read

@@ -7,6 +7,7 @@ from typing import Any
 
 from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import file_settings
+from vsync.quorum.default_settings import defaults_of
 from vsync.settings import Settings
 from vsync.types import View
 
@@ -23,12 +24,22 @@ def file_differences(
     files = {node: file for node, file in sorted(file_settings(view.entries).items()) if file is not None}
     if edited is not None:
         files = {node: edited(node) or file for node, file in files.items()}
+    files = {node: _as_meant(file, defaults_of(view.entries[node]), node_list) for node, file in files.items()}
     differ = {node: file.differences(agreed) for node, file in files.items()}
     if node_list.is_managed and node_list.files is not None:  # a command needs no edit there
         for node, file in files.items():
             edits = file.differences(node_list.files)
             differ[node] = {key: values for key, values in differ[node].items() if key in edits}
     return {node: keys for node, keys in differ.items() if keys}
+
+
+def _as_meant(file: Settings, defaults: dict[str, Any], node_list: NodeList) -> Settings:
+    """A key that a file leaves unset differs only from a value that a command has set."""
+    if not defaults or node_list.settings is None or node_list.files is None:
+        return file
+    said, stored, in_force = file.by_key(), node_list.files.by_key(), node_list.settings.by_key()
+    unset = [key for key in defaults if said[key] in (stored[key], defaults[key])]  # the others were edited since
+    return file.changed({key: stored[key] if stored[key] == in_force[key] else defaults[key] for key in unset})
 
 
 def settings_listing(

@@ -12,7 +12,7 @@ from vsync.errors import ConfigError
 from vsync.keystore.folder import StoredNode
 from vsync.management.adoption import first_store
 from vsync.node_list import NodeList, Peer, parse_address
-from vsync.presets import Preset, lease_advice
+from vsync.presets import Preset
 from vsync.settings import INIT_SETTINGS
 from vsync.setup import readiness
 from vsync.setup.callers import first_call
@@ -72,8 +72,6 @@ def init(
         if wishes.timers and wishes.timers.changes(settings):
             command = f"vsync config set --timers {wishes.timers.name}"
             tell(f"--timers is ignored: the cluster already exists. To change its timers, run {command}.")
-        elif wishes.timers and (advice := lease_advice(settings)):
-            tell(advice)
         client.channel.call("node", "adopt", {"anew": False}, _CALL_S)
         request = {"seconds": VALID_S, "replaces": None, "votes": 1, "up_to": NODES}
         invitations = client.channel.call("node", "invite", request, _CALL_S)["invitations"]

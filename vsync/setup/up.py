@@ -25,7 +25,7 @@ from vsync.errors import ConfigError
 from vsync.keystore.folder import StoredNode
 from vsync.keystore.join_secret import TAKEN_LITERALLY
 from vsync.keystore.wishes import Wishes
-from vsync.presets import Preset, lease_advice
+from vsync.presets import Preset
 from vsync.settings import INIT_SETTINGS
 from vsync.setup.former import check_unchanged, own_listen
 from vsync.setup.place import Place
@@ -105,10 +105,6 @@ def prepare(place: Place, wishes: Wishes, network: Network, foreground: bool, te
         transport = {"transport": network.transport}
         place.write_config(cluster, transport, listen, log_file=not foreground, timing=network.timing)
         changed = True
-    if network.timers and host.stored is None:
-        timing = {f"timing.{key}": ms for key, ms in timing_table(str(place.config)).items()}
-        if advice := lease_advice(timing, "write lease_ms = {ms} under [timing] on every host"):
-            tell(advice)
     if foreground and (log_file := load_daemon(str(place.config), None).log_file):
         tell(f"The daemon logs to {log_file}. To log to standard error, delete log_file from {place.config}.")
     return changed

@@ -26,8 +26,9 @@ from vsync.config.new_cluster import declaration
 from vsync.errors import NotConnected, RequestFailed
 from vsync.helpers.clock import wall_us
 from vsync.ipc.portability import require_linux
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import DEFAULT_ANSWER
 from vsync.testing.ports import ClusterError, free_ports
+from vsync.timing import KEEP_LEASES
 from vsync.transport.cluster_key import create_key_file
 
 __all__ = [
@@ -45,7 +46,6 @@ LEAVE_S = 60.0
 CLOSE_S = 2.0
 POLL_S = 0.02
 KEY_FILE = "cluster.key"
-KEEP_LEASES = INIT_SETTINGS.timing.keep // INIT_SETTINGS.timing.lease  #: the keep time of ``vsync init``
 _PR_SET_PDEATHSIG = 1
 
 
@@ -101,7 +101,6 @@ class LocalCluster:
     is false, and have ``links`` addresses each: 127.0.0.1, 127.0.0.2, …. ``ports`` are free ones by default.
     ``answer`` is the setting ``locks.answer``.
 
-    The settings are those of ``vsync init``. With another lease the keep time is scaled, unless it is given too.
     The first start of each node declares the cluster new, so the first locks do not wait for the keep time.
     """
 
@@ -116,7 +115,7 @@ class LocalCluster:
         key: bool = True,
         links: int = 1,
         ports: Sequence[int] = (),
-        answer: str = INIT_SETTINGS.answer,
+        answer: str = DEFAULT_ANSWER,
     ) -> None:
         self.name = name
         self._answer = answer
@@ -130,9 +129,6 @@ class LocalCluster:
             create_key_file(self.folder / KEY_FILE)
             self.settings.setdefault("key", KEY_FILE)
         self._timing = dict(timing or {})
-        lease_ms = self._timing.get("lease_ms", INIT_SETTINGS.timing.lease / 1000)
-        if not self._timing.setdefault("keep_ms", KEEP_LEASES * lease_ms):
-            del self._timing["keep_ms"]
         for node in self.nodes:
             self._configure(node)
 
@@ -294,7 +290,7 @@ class LocalCluster:
         for node in self.nodes:
             addresses = f"addresses = {json.dumps(node.addresses)}"
             lines += ["[[nodes]]", f"id = {node.id}", f'name = "{node.name}"', addresses, ""]
-        if self._answer != "delivery":
+        if self._answer != DEFAULT_ANSWER:
             lines += ["[locks]", f'answer = "{self._answer}"', ""]
         if self._timing:
             lines += ["[timing]", *(f"{key} = {value:g}" for key, value in sorted(self._timing.items())), ""]

@@ -123,5 +123,5 @@ def check_loopback(peers: Iterable[Peer]) -> None:
                 raise ConfigError(
                     f"node {peer.name!r}: address {address} is not a loopback address; without a key only "
                     "loopback addresses are accepted, because frames are not authenticated: make a key with "
-                    "vsync keygen and set [cluster] key, or use 127.0.0.1:PORT or [::1]:PORT"
+                    "vsync keygen and set [cluster] key"
                 )

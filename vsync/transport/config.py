@@ -25,7 +25,7 @@ class TransportConfig:
     """
 
     kind: str = "zmq"  #: The transport, one of ``"zmq"``, ``"udp"`` and ``"corosync"``.
-    key: ClusterKey | None = None  #: The cluster key. Without a key, only loopback addresses are accepted.
+    key: ClusterKey | None = None  #: The cluster key. Only a single node on the loopback needs none.
     listen: tuple[str, ...] = ()  #: Addresses to listen on instead of the node's own, one for each link.
     mtu: int = 0  #: The largest UDP packet to send, in bytes, even if the path allows more. 0 sets no such limit.
     #: A new key that is accepted in addition to ``key`` before the nodes start to use it.
@@ -60,6 +60,16 @@ def open_transport(config: ClusterConfig, options: TransportConfig, incarnation:
 
         return CorosyncTransport(config, options)
     raise ConfigError(f"transport {options.kind!r} is not one of {', '.join(TRANSPORTS)}")
+
+
+def check_key(config: ClusterConfig, options: TransportConfig) -> None:
+    """Raise ``ConfigError`` if several nodes have no key. Every user of a host can reach its loopback addresses."""
+    if options.key is None and len(config.peers) > 1:
+        raise ConfigError(
+            "several nodes need a cluster key, or any user could act as one of them: run vsync keygen -o "
+            'cluster.key, write key = "cluster.key" under [cluster] for all nodes (in a program, pass '
+            "TransportConfig(key=...)), and restart them together"
+        )
 
 
 def check_addresses(config: ClusterConfig, options: TransportConfig) -> None:

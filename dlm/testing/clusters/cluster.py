@@ -18,16 +18,14 @@ from dlm.cli.recipe_hints import recipes_in_use
 from dlm.cli.recipe_state import RecipeState
 from dlm.session.connection import Dropped
 from dlm.session.deadline import Keep, Timeout
-from dlm.testing.clusters.init_settings import with_init_settings
 from dlm.types.names import name_bytes
 from vsync.config.file import load
 from vsync.config.plugins import load_services
+from vsync.runtime.ring_note import RingNote
 from vsync.testing.local_cluster import ClusterError, LocalCluster
 
 MAX_NODES = 16
 LOG_LINES = 10  #: of each node in a report
-NO_TIMING = {"keep_ms": 0}  #: so that the files have no [timing] before ``config`` is added
-NO_ANSWER = "delivery"  #: the same for [locks]
 WAIT_S = 30.0
 SETTLE_S = 90.0  #: by the cluster's clock, and some leases more
 STEP_S = 0.05
@@ -57,35 +55,30 @@ class Cluster(ABC):
     fault do not wait for its consequences; call ``settle`` for that. Only one thread at a time may inject
     faults, but any thread may use the clients.
 
+    The cluster has the defaults of a real one. So a lock that has been held for two seconds continues after a
+    crash, a stall or a partition, unless somebody has requested it. Fencing tokens exceed those of the test
+    clusters that this user has run before on this host.
+
     A ``node`` argument is the name of a node, and an unknown name raises ``ValueError``. Using the cluster outside
     its ``with`` block raises ``ClusterError``.
 
     Args:
         nodes: The number of nodes, from 1 to 16. They are named ``a``, ``b``, ``c`` and so on.
         config: TOML text to append to the configuration file of each node.
-        init_settings: Use the settings of ``vsync init``, except where ``config`` overrides them. They include a
-            keep time, which lets locks survive a restart.
-        resume_locks: Behave like a real cluster, in which a default lock that has been held for two seconds
-            continues after a crash, a stall or a partition unless somebody has requested it. This implies
-            ``init_settings``, which has the same effect on real daemons. In memory, the seconds are those of the
-            cluster's clock, and the clock waits for the clients whenever a method moves it.
 
     Raises:
         ValueError: ``nodes`` is not an integer from 1 to 16.
         TypeError: ``config`` is not a string.
     """
 
-    def __init__(
-        self, nodes: int = 3, *, config: str = "", init_settings: bool = False, resume_locks: bool = False
-    ) -> None:
+    def __init__(self, nodes: int = 3, *, config: str = "") -> None:
         if type(nodes) is not int or not 1 <= nodes <= MAX_NODES:
             raise ValueError(f"nodes must be a number from 1 to {MAX_NODES}, not {nodes!r}")
         if not isinstance(config, str):
             raise TypeError(f"config must be a string of TOML tables, not {type(config).__name__}")
         #: The names of the nodes.
         self.nodes: tuple[str, ...] = tuple(chr(ord("a") + index) for index in range(nodes))
-        self._config = with_init_settings(config) if init_settings or resume_locks else config
-        self._resumes_locks = resume_locks
+        self._config = config
         self._sides = [set(self.nodes)]
         self._paused: set[str] = set()
         self._clients: list[tuple[str, dlm.Client]] = []
@@ -102,7 +95,10 @@ class Cluster(ABC):
             short = None if len(tempfile.gettempdirb()) <= _LONGEST_FOLDER else "/tmp"
             self._configure(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="dlm-", dir=short))))
             stack.enter_context(self.on("a"))
-            self._start(stack)
+            # Tokens begin with the ring number, and tests often share a database that remembers the highest token.
+            note = RingNote(self._configs["a"])
+            self._start(stack, note.start_seq())
+            stack.callback(lambda: note.write(self._last_ring()))
             stack.callback(self._close_clients)
             self.settle()
             self._stack = stack.pop_all()
@@ -409,8 +405,12 @@ class Cluster(ABC):
         """Write the usual configuration files, and start nothing."""
 
     @abstractmethod
-    def _start(self, stack: contextlib.ExitStack) -> None:
-        """Start all nodes, and put their end on the stack."""
+    def _start(self, stack: contextlib.ExitStack, start_seq: int) -> None:
+        """Start all nodes with ring numbers above ``start_seq``, and put their end on the stack."""
+
+    @abstractmethod
+    def _last_ring(self) -> int:
+        """Return the highest ring number that a node has stored."""
 
     @abstractmethod
     def _cut(self) -> None:

@@ -8,13 +8,15 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
-from dlm.testing.clusters.cluster import LOG_LINES, NO_ANSWER, NO_TIMING, Cluster
+from dlm.testing.clusters.cluster import LOG_LINES, Cluster
 from vsync.helpers.clock import boot_us
 from vsync.ipc import socket_channel
 from vsync.ipc.portability import require_linux
+from vsync.ring.state_record import StateRecord
 from vsync.runtime.loop.leases import STEP_US
+from vsync.runtime.state_directory import StateReader
 from vsync.testing.local_cluster import LocalCluster, LocalNode
 
 
@@ -30,9 +32,10 @@ class DaemonCluster(Cluster):
         return time.monotonic() - self._began
 
     def _files(self, folder: Path) -> LocalCluster:
-        return _Cuttable(len(self.nodes), folder=folder, name="test", timing=NO_TIMING, answer=NO_ANSWER)
+        return _Cuttable(len(self.nodes), folder=folder, name="test")
 
-    def _start(self, stack: contextlib.ExitStack) -> None:
+    def _start(self, stack: contextlib.ExitStack, start_seq: int) -> None:
+        cast(_Cuttable, self._local).start_seq = start_seq
         require_linux("a cluster of real daemons")
         self._began = time.monotonic()
         self._sessions: dict[str, socket_channel.SocketChannel] = {}  # they show the lease of a paused node, too
@@ -46,6 +49,11 @@ class DaemonCluster(Cluster):
             session.close()
         for node in self._local.running:
             self._local.kill(node)
+
+    def _last_ring(self) -> int:
+        local = self._local
+        records = [StateReader(local.folder / node.name, local.name, node.id).read_record() for node in local.nodes]
+        return max((StateRecord.decode(record).ring_seq for record in records if record), default=0)
 
     def _launch(self, *nodes: str) -> None:
         for node in nodes:
@@ -94,8 +102,10 @@ class DaemonCluster(Cluster):
 
 
 class _Cuttable(LocalCluster):
+    start_seq = 0
+
     def _command(self, node: LocalNode) -> list[str]:
-        arguments = str(_cuts(node)), "--config", str(node.config)
+        arguments = str(_cuts(node)), str(self.start_seq), "--config", str(node.config)
         return [sys.executable, "-P", "-m", "dlm.testing.cuttable_daemon", *arguments]
 
 

@@ -18,7 +18,7 @@ from typing import Any, cast
 
 from dlm.node.service import DlmService
 from dlm.recipes.once import CLOCK_SHIFT
-from dlm.testing.clusters.cluster import NO_ANSWER, NO_TIMING, STEP_S, Cluster, environment
+from dlm.testing.clusters.cluster import STEP_S, Cluster, environment
 from dlm.testing.clusters.idle_time import IdleTime
 from dlm.testing.clusters.served_node import ServedNode
 from dlm.testing.clusters.simulated_pages import SimulatedPages
@@ -38,7 +38,8 @@ ANSWER_S = 2.0  #: of real time, for which the clock waits for a client
 class MemoryCluster(Cluster):
     """A test cluster that runs the production code in this process, with a simulated network, disk and clock.
 
-    See :class:`~dlm.testing.clusters.Cluster` for the arguments.
+    The clock waits for the clients whenever a method moves it. See :class:`~dlm.testing.clusters.Cluster`
+    for the arguments.
     """
 
     _failure: Exception | None = None
@@ -66,16 +67,14 @@ class MemoryCluster(Cluster):
 
     def _files(self, folder: Path) -> LocalCluster:
         ports = range(1, len(self.nodes) + 1)  # never opened
-        return LocalCluster(
-            len(self.nodes), folder=folder, name="test", timing=NO_TIMING, answer=NO_ANSWER, ports=ports
-        )
+        return LocalCluster(len(self.nodes), folder=folder, name="test", ports=ports)
 
-    def _start(self, stack: contextlib.ExitStack) -> None:
+    def _start(self, stack: contextlib.ExitStack, start_seq: int) -> None:
         # Another cluster may have moved the clock, and its periodic jobs would fail if the clock went back.
         stack.enter_context(environment(CLOCK_SHIFT, os.environ.get(CLOCK_SHIFT, "0")))
-        pages = SimulatedPages(lambda: self._network.scheduler.now, self._resumes_locks)
-        self._sockets = _Sockets(self._local, pages, self._resumes_locks)
-        self._network = Network()
+        pages = SimulatedPages(lambda: self._network.scheduler.now)
+        self._sockets = _Sockets(self._local, pages)
+        self._network = Network(start_seq)
         self._hosts = {name: Host(self._network, self._host_config(name), self._sockets) for name in self.nodes}
         self._mutex = threading.Lock()  # guards the simulator and the sockets
         self._frozen, self._ending = 0, False
@@ -88,6 +87,10 @@ class MemoryCluster(Cluster):
         self._thread = threading.Thread(target=self._serve, name="dlm-cluster", daemon=True)
         self._thread.start()
         stack.callback(self._close)
+
+    def _last_ring(self) -> int:
+        with self._mutex:
+            return max(host.core.engine.record.ring_seq for host in self._hosts.values())
 
     def _host_config(self, name: str) -> ClusterConfig:
         timing = replace(self._configs[name].timing, linger=0)  # a token would linger until the clock thaws
@@ -182,12 +185,10 @@ class MemoryCluster(Cluster):
             self._wait_for_clients()  # they read the replies to what they have just sent
 
     def _wait_for_clients(self) -> None:
-        """With ``resume_locks``, let the clients do what is due now, such as asking for a ticket.
+        """Let the clients do what is due now, such as asking for a ticket.
 
         Their timers run in real time, so the outcome of a test would otherwise depend on how fast it runs.
         """
-        if not self._resumes_locks:
-            return
         limit = time.monotonic() + ANSWER_S
         asked = {served: served.announce_time() for served in self._sockets.awake()}
         self._sockets.flush()
@@ -210,7 +211,7 @@ class MemoryCluster(Cluster):
         """True if a client may be about to connect to a restarted node, and to resume a lock there."""
         locks = cast(DlmService, core.by_name["dlm"])
         is_joining = not locks.replica.open  # the others may not have parked its locks yet
-        return bool(locks.status()["kept"] or (self._resumes_locks and (is_joining or locks.table.waits.parked)))
+        return bool(locks.status()["kept"] or is_joining or locks.table.waits.parked)
 
     def _shift_periods(self, seconds: float) -> None:
         """Move the clock of ``once_per``, in this process and in those that it starts from now on."""
@@ -267,14 +268,13 @@ class MemoryCluster(Cluster):
 class _Sockets:
     """Gives each incarnation a socket."""
 
-    def __init__(self, files: LocalCluster, pages: SimulatedPages, gives_tickets: bool) -> None:
-        self._gives_tickets = gives_tickets
+    def __init__(self, files: LocalCluster, pages: SimulatedPages) -> None:
         self._pages = pages
         self.served: dict[int, ServedNode] = {}
         self._paths = {node.id: node.socket for node in files.nodes}
 
     def started(self, node: VirtualNode) -> None:
-        self.served[node.id] = ServedNode(node, self._paths[node.id], self._pages, self._gives_tickets)
+        self.served[node.id] = ServedNode(node, self._paths[node.id], self._pages)
 
     def stopped(self, node: VirtualNode) -> None:
         self._publish()

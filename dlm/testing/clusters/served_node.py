@@ -20,9 +20,8 @@ REQUEST_US = 5_000  #: may pass until a reply, also while the clock is frozen: s
 class ServedNode:
     """The ``SessionHost`` of one incarnation of a simulated node."""
 
-    def __init__(self, node: VirtualNode, socket: Path, pages: SimulatedPages, gives_tickets: bool) -> None:
+    def __init__(self, node: VirtualNode, socket: Path, pages: SimulatedPages) -> None:
         self.node = node
-        self._gives_tickets = gives_tickets
         self.behind: set[int] = set()  #: the sessions that have not yet answered ``announce_time``
         self._pages = pages
         self.releasing = frozenset((each.name, verb) for each in node.core.services for verb in each.releasing)
@@ -73,8 +72,6 @@ class ServedNode:
 
     def push(self, session: int, service: str, kind: str, data: Any) -> None:
         """Queue a push, if the client is still there."""
-        if (service, kind) == ("dlm", "keeping") and not self._gives_tickets:
-            data = {key: value for key, value in data.items() if key != "tickets"}
         if (target := self._sessions.get(session)) is not None:
             target.push(service, kind, data, {})
             self._unsent[session] = target

@@ -36,9 +36,8 @@ class _Page:
 class SimulatedPages:
     """The lease pages of all nodes. Times are µs of the simulator's clock, which ``now`` returns."""
 
-    def __init__(self, now: Callable[[], int], resumes_locks: bool) -> None:
+    def __init__(self, now: Callable[[], int]) -> None:
         self._now = now
-        self._resumes_locks = resumes_locks
         self._origin = boot_us() + 7 * FAR_US  #: what the pages show at the time 0
         self._longest_keep = 0
         self._pages: dict[Session, _Page] = {}
@@ -73,16 +72,9 @@ class SimulatedPages:
         return before is not None and (is_news or page.lease != before)
 
     def publish_closed(self) -> None:
-        """Update the pages of closed sessions, until all their kept locks have expired.
-
-        With ``resume_locks`` the updates continue, because a client gives up a suspended lock by this clock.
-        """
-        for session in self._closed.copy():
-            page = self._pages[session]
-            self._publish_times(page)
-            is_over = all(page.overdue.get(generation, 0) >= self._longest_keep for generation in page.deadlines)
-            if is_over and not self._resumes_locks:
-                self.forget(session)
+        """Update the pages of closed sessions, because a client gives up a suspended lock by this clock."""
+        for session in self._closed:
+            self._publish_times(self._pages[session])
 
     def forget(self, session: Session) -> None:
         """Stop updating the page of a session."""

@@ -33,7 +33,8 @@ class Clients(Protocol):
 class Network:
     """Loses no frame, except between the sides of a partition."""
 
-    def __init__(self) -> None:
+    def __init__(self, start_seq: int) -> None:
+        self.start_seq = start_seq  #: ring numbers begin above it
         self.scheduler = Scheduler()
         self.hosts: dict[int, Host] = {}
         self._sides: dict[int, int] = {}
@@ -63,6 +64,10 @@ class Host(VirtualNode):
         if not self.up:
             super().start()
             self._clients.started(self)
+
+    def wall_clock(self) -> int:
+        """No disk is ever lost, so ring numbers need not follow the clock, which a test may move by years."""
+        return self._network.start_seq + self.scheduler.skipped_rings
 
     def _new_core(self, config: ClusterConfig, start_seq: int) -> Core:
         return Core(config, self.incarnation, load_services(config), self.disk, start_seq, owner=os.getuid())

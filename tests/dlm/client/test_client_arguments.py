@@ -18,7 +18,6 @@ def test_client_takes_url_like_connect(tmp_path):
         dlm.Client(tmp_path, url=tmp_path)
 
 
-@pytest.mark.dlm(init_settings=True)
 @pytest.mark.parametrize("method", ["try_lock", "try_all", "shared", "exclusive"])
 def test_the_shortcuts_take_keep(dlm_cluster, method):
     locks = dlm_cluster.connect(keep=True)

@@ -18,7 +18,7 @@ STRIDE = effort(23, 1)  #: between the bytecodes that are tried
 
 @pytest.fixture
 def cluster():
-    with MemoryCluster(init_settings=True) as cluster:
+    with MemoryCluster() as cluster:
         yield cluster
 
 

@@ -17,7 +17,7 @@ YEAR = 366 * 86_400
 
 @pytest.fixture(scope="module")
 def cluster():
-    with MemoryCluster(2, init_settings=True) as cluster:
+    with MemoryCluster(2) as cluster:
         yield cluster
 
 

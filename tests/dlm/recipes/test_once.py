@@ -22,7 +22,7 @@ NOON = datetime(2030, 1, 1, 12, tzinfo=UTC).timestamp()
 
 @pytest.fixture(scope="module")
 def cluster():
-    with MemoryCluster(init_settings=True) as started:
+    with MemoryCluster() as started:
         yield started
 
 

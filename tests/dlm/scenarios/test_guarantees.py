@@ -40,7 +40,7 @@ def lease_of(desk: Desk, at: int) -> int:
 
 @pytest.mark.parametrize("fault", ["killed", "hangs", "cut off"])
 def test_others_get_the_locks_of_a_failed_node_after_its_lease_of_two_seconds(fault: str) -> None:
-    stage = Stage(timing=Timing())
+    stage = Stage(timing=Timing(keep=0))
     cluster = stage.cluster
     _, held = stage.holding(3)
     waiting = stage.locks.lock(stage.client(1), b"r")
@@ -55,7 +55,7 @@ def test_others_get_the_locks_of_a_failed_node_after_its_lease_of_two_seconds(fa
 
 
 def test_a_part_without_quorum_grants_nothing_until_it_is_connected_again() -> None:
-    stage = Stage(nodes=5, timing=Timing())
+    stage = Stage(nodes=5, timing=Timing(keep=0))
     _, held = stage.holding(5)
     stage.cluster.partition({1, 2, 3}, {4, 5})
     waiting = stage.locks.lock(stage.client(4), b"free")

@@ -84,7 +84,7 @@ def test_d2_a_token_that_lies_in_a_buffer_for_two_leases(late: float) -> None:
 def test_d2_clocks_that_drift() -> None:
     """The grace period outlasts the lease by what two clocks may drift apart; a busy ring leaves no slack."""
     for seed in range(16):
-        stage = Stage(seed, drift_ppm=10_000, timing=Timing())
+        stage = Stage(seed, drift_ppm=10_000, timing=Timing(keep=0))
         _, held = stage.holding(1)
         operation = stage.locks.lock(stage.client(2), b"r")
         for _ in range(60):

@@ -45,7 +45,7 @@ def add(node: int, **what: Any) -> Change:
     return Change("add", node, **{"name": f"n{node}", "addresses": (f"10.0.0.{node}:7410",), **what})
 
 
-DEFAULT = Settings(Timing(), QuorumConfig())
+DEFAULT = Settings(Timing(keep=0), QuorumConfig(), "delivery")
 AGREED = replace(node_list(1, 1), settings=DEFAULT, files=DEFAULT)
 LINKS = NodeList(1, tuple(peer(n, 1, f"a{n}:1", f"b{n}:1") for n in (1, 2)), (0, 0))
 LARGE = NodeList(1, tuple(peer(n) for n in range(1, 200)), (0,) * 199)

@@ -15,7 +15,7 @@ from vsync.ring.state_record import StateRecord
 from vsync.settings import QuorumConfig, Settings
 from vsync.timing import Timing
 
-DEFAULT = Settings(Timing(), QuorumConfig())
+DEFAULT = Settings(Timing(keep=0), QuorumConfig(), "delivery")
 SHORT, LONG = 2_000_000, 5_000_000
 
 

@@ -38,7 +38,6 @@ sys.exit(dlm.cli.main(["ls"]))
 USER_TESTS = """
 import dlm, pytest
 
-@pytest.mark.dlm(init_settings=True)
 def test_memory(dlm_cluster):
     with dlm.connect() as locks, locks.election("e").campaign(60) as term:
         dlm_cluster.stop("a")

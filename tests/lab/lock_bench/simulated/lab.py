@@ -37,10 +37,12 @@ class Lab:
         self.numbers = itertools.count(1)  #: for sessions and new names
         self._chance = Random(f"network/{seed}")
         self._last_arrival: dict[tuple[int, int], int] = {}
-        timing = timing or Timing()
+        timing = timing or Timing(keep=0)
         peers = tuple(Peer(node, f"n{node}", (f"127.0.0.1:{7000 + node}",), 1) for node in range(1, nodes + 1))
         sections = {"dlm": {"lockspace": {"default": {"answer": answer}}}}
-        configs = (ClusterConfig("lab", peer.node, peers, timing, sections=sections) for peer in peers)
+        configs = (
+            ClusterConfig("lab", peer.node, peers, timing, sections=sections, answer="delivery") for peer in peers
+        )
         self.hosts = [self._new_host(config) for config in configs]
         for host in self.hosts:
             host.start()

@@ -39,7 +39,7 @@ class SettingChanges(Plugin):
         if not agreed or options.lost_disk or options.foreign or options.nodes_interval:
             for node in list(cluster.nodes.values()):
                 node.config = replace(node.config, quorum=options.quorum)
-                if node.up and node.core.file_settings.quorum != options.quorum:
+                if node.up and node.core.file_config.quorum != options.quorum:
                     node.crash()
                     node.start()
 

@@ -49,7 +49,7 @@ def options(seed: int) -> Options:
         drawn = replace(_with_faults(seed), upgrade=0, nodes_interval=0, settings_interval=0)
         drawn = replace(drawn, sick_interval=0, stall_interval=0)
         return replace(drawn, fault_interval=NEVER) if seed % 3 else drawn
-    rng, timing = Random(f"groups/options/{seed}"), Timing()
+    rng, timing = Random(f"groups/options/{seed}"), Timing(keep=0)
     hop, chaos = timing.token // rng.choice((100, 200)), 8 * timing.token
     nodes = rng.choice((2, 3, 3, 3, 3, 3, 4, 5))
     links = LinkOptions(hop // 4, hop)

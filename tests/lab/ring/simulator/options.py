@@ -13,6 +13,7 @@ from vsync.timing import Timing
 from vsync.types import QuorumConfig
 
 SECOND = 1_000_000
+UNKEPT = Timing(keep=0)  #: a run that wants kept locks asks for a keep time
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +36,7 @@ class Options:
     seed: int = 0
     nodes: int = 5
     chaos: int = 4 * SECOND  #: µs of trouble before everything is healed
-    timing: Timing = field(default_factory=Timing)
+    timing: Timing = UNKEPT
     leases: tuple[int, ...] = ()  #: µs, of node 1, 2, ..; empty: all have that of ``timing``
     links: LinkOptions = field(default_factory=LinkOptions)
     drift_ppm: int = 0  #: each node's clock runs up to so much too fast or too slow
@@ -96,7 +97,7 @@ class Options:
 
 def scaled(factor: float) -> Timing:
     """The default timers, all multiplied by ``factor``: shorter ones give more view changes per second."""
-    base = Timing()
+    base = UNKEPT
     names = [name for name in Timing.__dataclass_fields__ if isinstance(getattr(base, name), int)]
     return Timing(**{name: int(getattr(base, name) * factor) for name in names})
 
@@ -108,7 +109,7 @@ def other_leases(timing: Timing) -> tuple[int, ...]:
 
 def quiet(seed: int = 0, nodes: int = 5, timing: Timing | None = None) -> Options:
     """No faults except those that a test asks for: what ``SimCluster`` uses when not told otherwise."""
-    return Options(seed=seed, nodes=nodes, timing=timing or Timing())
+    return Options(seed=seed, nodes=nodes, timing=timing or UNKEPT)
 
 
 def draw(seed: int, nodes: int, chaos: int | None = None, silence: int = 0) -> Options:

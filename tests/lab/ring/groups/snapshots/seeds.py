@@ -34,7 +34,7 @@ WORKERS = 10  #: in seeds with this remainder of 20, the programs share a direct
 
 def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
     """Run one seed. ``trace`` gets a line for each step of a program."""
-    rng, timing, is_planned = Random(f"snapshots/options/{seed}"), Timing(), seed % 2 == 0
+    rng, timing, is_planned = Random(f"snapshots/options/{seed}"), Timing(keep=0), seed % 2 == 0
     hop, chaos = timing.token // rng.choice((100, 200)), 14 * timing.token
     nodes, links = rng.choice((1, 2, 3, 3, 3, 3, 4, 5)), LinkOptions(hop // 4, hop)
     options = Options(seed, nodes, chaos, timing, links=links, fault_interval=NEVER, send_interval=chaos)
