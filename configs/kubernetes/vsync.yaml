@@ -11,13 +11,6 @@ data:
     # IPv4 and IPv6. The pod's name may still resolve to a previous address, so listen on all addresses.
     [node]
     listen = "[::]:7410"
-
-    # How long locks stay valid while their programs move to another node.
-    [timing]
-    keep_ms = 10000
-
-    [locks]
-    answer = "stable"
 ---
 apiVersion: v1
 kind: Service

@@ -111,12 +111,14 @@ def run(*words: str | os.PathLike[str], seconds: float = 30) -> subprocess.Compl
 
 
 @contextlib.contextmanager
-def vsyncd(config: Path, *options: str) -> Iterator[tuple[subprocess.Popen[bytes], Path]]:
+def vsyncd(
+    config: Path, *options: str, command: Sequence[str] = (sys.executable, "-m", "vsync.daemon")
+) -> Iterator[tuple[subprocess.Popen[bytes], Path]]:
     """One more daemon, ended with the block; gives it and its log."""
     log = config.with_suffix(f".{os.urandom(4).hex()}.log")
     with open(log, "wb") as sink:
         process = subprocess.Popen(
-            [sys.executable, "-m", "vsync.daemon", "--config", str(config), *options],
+            [*command, "--config", str(config), *options],
             stdin=subprocess.DEVNULL,
             stdout=sink,
             stderr=sink,
@@ -136,11 +138,14 @@ def configuration(
     cluster: str = "local",
     more: str = "",
 ) -> Path:
-    """Write a configuration file for node ``me`` of ``nodes`` (id, name, address); its paths lie beside it."""
+    """Write a configuration file for node ``me`` of ``nodes`` (id, name, address); its paths lie beside it.
+
+    It has no keep time, for which the first grant would wait.
+    """
     lines = [f'[cluster]\nname = "{cluster}"\n[node]\nname = "{me}"']
     for number, name, address in nodes:
         lines.append(f'[[nodes]]\nid = {number}\nname = "{name}"\naddress = "{address}"')
-    lines += ["[timing]", *(f"{key} = {value}" for key, value in timers_ms().items())]
+    lines += ["[timing]", "keep_ms = 0", *(f"{key} = {value}" for key, value in timers_ms().items())]
     lines += [f'[daemon]\nsocket = "{path}.sock"\nstate_dir = "{path}.state"\nlog_format = "text"', more]
     path.write_text("\n".join(lines) + "\n")
     return path

@@ -14,6 +14,7 @@ import zmq
 
 from tests.live.cores import Cores
 from tests.live.helpers import configuration, counters, log_lines, status, view_ids, vsyncd, works
+from tests.live.keyless import COMMAND, KeylessCluster
 from tests.timers import LiveCluster
 from tests.waiting import until
 from vsync.testing.local_cluster import free_ports
@@ -29,14 +30,14 @@ REFUSED = ("rx_bad_frames", "rx_old_incarnation", "rx_token_dropped", "rx_msg_dr
 @pytest.fixture(scope="module")
 def shared() -> Iterator[LiveCluster]:
     """Without a key: strangers reach the engine, which has to defend itself."""
-    with LiveCluster(key=False) as cluster:
+    with KeylessCluster() as cluster:
         yield cluster
 
 
 @pytest.fixture
 def cluster() -> Iterator[LiveCluster]:
     """One without a key for one test."""
-    with LiveCluster(key=False) as cluster:
+    with KeylessCluster() as cluster:
         yield cluster
 
 
@@ -169,7 +170,7 @@ def test_a_daemon_of_another_cluster_may_talk_to_ours(unharmed: LiveCluster, tmp
     (port,) = free_ports(1)
     nodes = [(node.id, node.name, node.address) for node in unharmed.nodes[:2]]
     config = configuration(tmp_path / "x", [*nodes, (3, "c", f"127.0.0.1:{port}")], "c", cluster="locla")
-    with vsyncd(config) as (_, log):
+    with vsyncd(config, command=COMMAND) as (_, log):
         for name in "ab":
             node = unharmed[name]
             until(lambda node=node: log_lines(node, "another cluster from node 3"), "the complaint")
@@ -182,7 +183,7 @@ def test_an_id_used_twice_is_refused_and_named(unharmed: LiveCluster, tmp_path: 
     nodes = [(node.id, node.name, node.address) for node in unharmed.nodes[:2]]
     config = configuration(tmp_path / "x", [*nodes, (3, "c", f"127.0.0.1:{port}")], "c")
     views = view_ids(unharmed)
-    with vsyncd(config) as (process, log):
+    with vsyncd(config, command=COMMAND) as (process, log):
         for name in "ab":
             node = unharmed[name]
             line = until(lambda node=node: log_lines(node, "node id 3 is used twice"), "the complaint")[0]
@@ -202,7 +203,7 @@ def test_a_node_nobody_has_configured_is_refused_and_named(unharmed: LiveCluster
     for node in unharmed.nodes:
         (port,) = free_ports(1)
         nodes = [(node.id, node.name, node.address), (9, "z", f"127.0.0.1:{port}")]
-        with vsyncd(configuration(tmp_path / node.name, nodes, "z")):
+        with vsyncd(configuration(tmp_path / node.name, nodes, "z"), command=COMMAND):
             line = until(partial(log_lines, node, f"node 9 at 127.0.0.1:{port} "), "the complaint")[0]
             assert "bad_frame node=9" in line
             assert "is not in this node's configuration: run vsync nodes add" in line
@@ -211,7 +212,7 @@ def test_a_node_nobody_has_configured_is_refused_and_named(unharmed: LiveCluster
 def test_a_second_daemon_at_a_nodes_own_address_does_not_start(unharmed: LiveCluster, tmp_path: Path) -> None:
     nodes = [(node.id, node.name, node.address) for node in unharmed.nodes]
     config = configuration(tmp_path / "x", nodes, "b")
-    with vsyncd(config) as (process, log):
+    with vsyncd(config, command=COMMAND) as (process, log):
         assert process.wait(20) == 1
     said = log.read_text()
     assert unharmed["b"].address in said

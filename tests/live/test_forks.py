@@ -25,7 +25,8 @@ from vsync.types import ClusterConfig, Peer
 
 kind, state, *ports = sys.argv[1:]
 peers = tuple(Peer(node, f"n{node}", (f"127.0.0.1:{port}",)) for node, port in enumerate(ports, 1))
-node = vsync.Node(config=ClusterConfig("test", 1, peers), transport=TransportConfig(kind), state_dir=state).start()
+transport = TransportConfig(kind, vsync.ClusterKey(bytes(range(32))))
+node = vsync.Node(config=ClusterConfig("test", 1, peers), transport=transport, state_dir=state).start()
 next(view for view in node.views() if len(view.members) == 2)
 if not os.fork():
     sys.exit(0)  # in order, with all that Python does then
@@ -43,7 +44,7 @@ time.sleep(120)
 def test_a_child_does_not_keep_the_dead_alive(kind, tmp_path):
     ports = free_ports(2)
     peers = tuple(Peer(node, f"n{node}", (f"127.0.0.1:{port}",)) for node, port in enumerate(ports, 1))
-    transport, state = TransportConfig(kind), tmp_path / "state"
+    transport, state = TransportConfig(kind, vsync.ClusterKey(bytes(range(32)))), tmp_path / "state"
     command = [sys.executable, "-c", PROGRAM, kind, state, *map(str, ports)]
     with vsync.Node(config=ClusterConfig("test", 2, peers), transport=transport) as other:
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as parent:

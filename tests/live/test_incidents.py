@@ -174,7 +174,7 @@ def test_files_that_say_what_is_not_in_force(stage):
         eventually(lambda: stage.output(host, line), lambda text: says(text, "…".join(words)))
 
     more = '[quorum]\npolicy = "last_man_standing"\n[dlm.lockspace.default]\nfencing = true'
-    text = stage["c"].config.read_text().replace("[timing]", "[timing]\ntoken_ms = 1500")
+    text = stage["c"].config.read_text() + "[timing]\ntoken_ms = 1500"
     stage.restart_with("c", f"{text}\n{more}\n")
     stage.wait_view("abc")
     for host in "ac":

@@ -19,7 +19,7 @@ def cluster() -> Iterator[LiveCluster]:
     """The lease of c is much longer than the others'."""
     cluster = LiveCluster()
     config = cluster["c"].config
-    config.write_text(config.read_text().replace("[timing]", "[timing]\nlease_ms = 30000"))
+    config.write_text(config.read_text() + "[timing]\nlease_ms = 30000\nkeep_ms = 10000\n")
     with cluster:
         cluster.wait_view(["a", "b", "c"])
         yield cluster

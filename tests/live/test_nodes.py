@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 from typing import Any
@@ -109,7 +110,7 @@ def test_what_a_file_says_otherwise_is_told(cluster: LiveCluster) -> None:
     exported = vsync(cluster, "b", "nodes", "export").stdout
     file = cluster["b"].config
     text = file.read_text()
-    start, end = text.index("[[nodes]]"), text.index("[timing]")
+    start, end = text.index("[[nodes]]"), re.search(r"\[(timing|daemon)]", text).start()
     file.write_text(f"{text[:start]}{exported}\n{text[end:]}")
     assert cluster.leave("b") == 0
     cluster.restart("b")

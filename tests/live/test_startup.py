@@ -15,6 +15,7 @@ from vsync import daemon
 from vsync.client import client
 from vsync.runtime.state_directory import StateDirectory
 from vsync.testing.local_cluster import free_ports
+from vsync.transport.cluster_key import create_key_file
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -51,6 +52,7 @@ MISTAKES = {
     "not loopback": ("127.0.0.1:7412", "10.0.0.2:7412", "nodes", "without a key only loopback"),
     "all interfaces": ("127.0.0.1:7412", "0.0.0.0:7412", "nodes", "without a key only loopback"),
     "timers": ("token_ms = 1000", "token_ms = 300", "timing", "token_retransmit must be below half of token"),
+    "no key": ("", "", "cluster.key", "vsync keygen"),
     "not TOML": ("[cluster]", "[cluster", "", "not valid TOML"),
     "socket too long": ("[timing]", f'[daemon]\nsocket = "{"x" * 108}"\n[timing]', "daemon.socket", "107 bytes"),
 }
@@ -84,7 +86,8 @@ def test_a_wrong_configuration_as_a_process(tmp_path: Path) -> None:
 
 def test_a_good_configuration_is_called_good(tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
-    file.write_text(GOOD)
+    file.write_text(GOOD.replace("[node]", 'key = "cluster.key"\n[node]'))
+    create_key_file(tmp_path / "cluster.key")
     result = run("vsync.daemon", "--config", file, "--check-config")
     assert (result.returncode, result.stderr) == (0, "")
     assert f"{file}: good." in result.stdout

@@ -114,7 +114,7 @@ def test_up_founds_a_cluster_with_calm_timers_and_a_later_host_needs_no_option(h
     assert hosts.ask("a", "config", "diff")["differ"] == []
     assert not hosts.up("a", "--timers", "calm", seeds="ab", expect=2)[1]["changed"]
     with dlm.connect(hosts.url("a")) as locks, locks.lock("first", timeout=90):
-        assert time.monotonic() - began >= 30  # a lost cluster with these timers may still have kept locks
+        assert time.monotonic() - began >= 36  # a lost cluster with these timers may still have kept locks
 
 
 def test_init_and_up_do_not_change_the_timers_of_an_existing_cluster(hosts):

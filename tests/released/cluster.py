@@ -22,6 +22,8 @@ import pytest
 import vsync
 from tests.timers import timers_ms
 from tests.waiting import until
+from vsync.config.new_cluster import declaration
+from vsync.helpers.clock import wall_us
 from vsync.testing.local_cluster import die_with_parent, free_ports
 
 NAMES = "abc"
@@ -101,6 +103,7 @@ class Cluster:
     def __init__(self, release: Path, states: bool = True, part: str = "") -> None:
         self.folder = Path(tempfile.mkdtemp(prefix="vsync-"))  # short, as sockets lie in it
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
+        self._never_started = set() if states else set(NAMES)
         source = release / part
         configs = {name: (source / name).read_text() for name in CONFIGS if (source / name).exists()}
         stored = sorted(set(PORT.findall("".join(configs.values()))))
@@ -131,11 +134,13 @@ class Cluster:
 
     def start(self, name: str, package: Package, config: str = "cluster.toml") -> None:
         """Start a node with the programs of ``package``."""
+        is_new = name in self._never_started  # then the first grant does not wait for the keep time
+        self._never_started.discard(name)
         with open(self.folder / f"{name}.log", "ab") as log:
             self._processes[name] = subprocess.Popen(
                 [package.programs / "vsyncd", "--config", config, "--node", name],
                 cwd=self.folder,
-                env=package.env,
+                env=package.env | (declaration(wall_us()) if is_new else {}),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,

@@ -1,7 +1,7 @@
 """Users apply our configuration files again during an upgrade, while daemons of the last release still restart.
 
-Those daemons must accept the new file. When all nodes have it, the cluster adopts each setting that differs from
-the previous file, so no cluster-wide setting may differ. A new setting is therefore introduced by a command.
+Those daemons must accept the new file, and the upgraded cluster must have the settings of the previous file. The new
+file may omit a setting that is now the default, which changes nothing while a single node has been upgraded.
 """
 
 import json
@@ -17,6 +17,7 @@ from tests.released.cluster import FIFTH, LAST, LIMIT_S, RELEASES, SIXTH, for_re
 
 pytestmark = pytest.mark.long
 
+FORMER_DEFAULTS = {"timing.keep_ms": 0, "locks.answer": "delivery"}
 ROOT = Path(__file__).parents[2]
 CONFIG_MAP = re.compile(r"(?m)^( +)\S+\.toml: \|\n((?:\1 .*\n|\n)+)")
 READ = """
@@ -58,6 +59,11 @@ def with_node_list(text):
     return text.replace("[cluster]\n", '[cluster]\nkey = "cluster.key"\n') + static[static.index("[[nodes]]") :]
 
 
+def with_key(text):
+    """An example of several nodes on the loopback had its key in a comment."""
+    return text.replace('# key = "cluster.key"', 'key = "cluster.key"')
+
+
 CURRENT = configurations(ROOT / "configs", ROOT / "vsync/install/files")
 RELEASED = configurations(LAST / "shipped")
 for files in (CURRENT, RELEASED):
@@ -91,10 +97,10 @@ def test_the_last_release_reads_the_file_and_no_setting_changes(name, read, old,
     during = read(old, CURRENT[name])
     before = read(old, RELEASED[name]) if name in RELEASED else during
     after = read(today, CURRENT[name])
-    assert during == before
-    assert {key: after[key] for key in before} == before
-    if name in RELEASED:  # settings that the last release does not know keep their defaults
-        assert after == read(today, RELEASED[name])
+    assert {key for key in before if during[key] != before[key]} <= FORMER_DEFAULTS.keys()
+    assert all(after[key] == value for key, value in before.items() if (key, value) not in FORMER_DEFAULTS.items())
+    if name in RELEASED:
+        assert after == read(today, with_key(RELEASED[name]))
 
 
 @for_releases(*RELEASES[3:-1])
@@ -102,11 +108,11 @@ def test_the_files_of_earlier_releases_are_read(release, read, today):
     files = configurations(release / "shipped")
     assert len(files) == 6
     for name, text in files.items():
-        assert read(today, with_node_list(text) if name == "vsync.yaml" else text)["nodes"]
+        assert read(today, with_node_list(text) if name == "vsync.yaml" else with_key(text))["nodes"]
 
 
 def test_a_new_table_and_a_changed_setting_are_noticed(read, old):
     manifest = CURRENT["vsync.yaml"]
     with pytest.raises(ValueError, match="novelty"):
         read(old, f"{manifest}\n[novelty]\nsize = 1\n")
-    assert read(old, manifest.replace('"stable"', '"delivery"')) != read(old, manifest)
+    assert read(old, f"{manifest}\n[timing]\nlease_ms = 3000\n") != read(old, manifest)

@@ -18,6 +18,7 @@ id = 1
 name = "a"
 address = "127.0.0.1:{port}"
 [timing]
+keep_ms = 0  # the first grant would wait for it
 {timing}
 """
 FILE = r"(?<![\w/.])((?:vsync|dlm|tests|docs|configs)/[\w./-]*\.(?:py|md|toml))"

@@ -12,15 +12,16 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import vsync
-from tests.timers import timers, timers_ms
+from tests.timers import timers_ms
 from tests.vsync.transport.ports import free_ports
 from tests.waiting import until
 from vsync.errors import NotConnected
-from vsync.testing.local_cluster import KEEP_LEASES
+from vsync.transport.cluster_key import create_key_file
 
 TEXT = """
 [cluster]
 name = "test"
+key = "cluster.key"
 {nodes}
 [timing]
 {timing}
@@ -42,8 +43,8 @@ class Daemons:
             f'[[nodes]]\nid = {i}\nname = "{name}"\naddress = "127.0.0.1:{self.ports[i - 1]}"\n'
             for i, name in enumerate(names, 1)
         ]
-        timing = {"keep_ms": KEEP_LEASES * timers().lease // 1000} | timers_ms()
-        lines = [f"{key} = {value}\n" for key, value in timing.items()]
+        create_key_file(folder / "cluster.key")
+        lines = [f"{key} = {value}\n" for key, value in timers_ms().items()]
         self.file.write_text(TEXT.format(nodes="".join(nodes), timing="".join(lines), folder=folder))
 
     def start(

@@ -273,13 +273,13 @@ def _settings(
     config = replace(config, stored_peers=joined is not None, answer=answer, admitted_in=admitted_in, unset=unset)
     transport = replace(transport, listen=listen)
     try:
-        check_key(config, transport)
-    except ConfigError as e:
-        cluster.fail("key", str(e))
-    try:
         check_addresses(config, transport)
     except ConfigError as e:
         root.fail("nodes", str(e))
+    try:
+        check_key(config, transport)
+    except ConfigError as e:
+        cluster.fail("key", str(e))
     return Settings(config, daemon, transport, stored is not None)
 
 

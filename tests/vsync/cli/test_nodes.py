@@ -122,15 +122,15 @@ def test_no_daemon(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_addresses_that_the_transport_cannot_use(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """Without a key nothing but the loopback: the same rule as for the file, said before anything is changed."""
+    """A second node needs a key: the same rule as for the file, said before anything is changed."""
     from vsync.testing.local_cluster import free_ports
 
     peer = Peer(1, "alpha", (f"127.0.0.1:{free_ports(1)[0]}",))
     config, transport = ClusterConfig("prod", 1, (peer,), timers(keep=0)), TransportConfig("zmq")
     with vsync.Node(config=config, transport=transport, services=[], socket=tmp_path / "s") as node:
         next(v for v in node.views() if v.primary)
-        said = out(capsys, f"unix://{tmp_path}/s", "add", "beta", "10.1.2.3:7002", "--votes", "0", code=1)
-    assert "without a key only loopback addresses are accepted" in said
+        said = out(capsys, f"unix://{tmp_path}/s", "add", "beta", "127.0.0.1:7002", "--votes", "0", code=1)
+    assert "vsync keygen" in said
 
 
 def test_a_change_that_is_not_in_force_in_time(

@@ -8,6 +8,8 @@ import pytest
 
 from vsync.config.file import load, with_paths
 from vsync.errors import ConfigError
+from vsync.settings import Settings
+from vsync.transport.cluster_key import create_key_file
 
 CONFIGS = Path(__file__).parents[3] / "configs"
 
@@ -15,6 +17,7 @@ LONG = "x" * 120
 GOOD = """
 [cluster]
 name = "prod"
+key = "cluster.key"
 [node]
 name = "b"
 [[nodes]]
@@ -34,6 +37,8 @@ socket = "/tmp/x/{node}.sock"
 
 
 def write(tmp_path: Path, text: str) -> Path:
+    if not (tmp_path / "cluster.key").exists():
+        create_key_file(tmp_path / "cluster.key")
     path = tmp_path / "c.toml"
     path.write_text(text)
     return path
@@ -59,16 +64,24 @@ def test_the_command_line_goes_before_the_file(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("node", ["a", "b", "c"])
-def test_the_three_node_example_is_right_for_each_node(node: str) -> None:
-    settings = load(CONFIGS / "three-nodes.toml", node)
+def test_the_three_node_example_is_right_for_each_node(tmp_path: Path, node: str) -> None:
+    settings = load(write(tmp_path, (CONFIGS / "three-nodes.toml").read_text()), node)
     assert settings.cluster.name(settings.cluster.node) == node
     assert str(settings.daemon.socket).endswith(f"/{node}.sock")
 
 
-def test_the_example_documents_the_defaults() -> None:
-    from vsync.types import Timing
+def test_the_example_documents_the_defaults(tmp_path: Path) -> None:
+    assert load(write(tmp_path, (CONFIGS / "three-nodes.toml").read_text()), "a").cluster.settings == Settings()
 
-    assert load(CONFIGS / "three-nodes.toml", "a").cluster.timing == Timing(keep=10_000_000)
+
+@pytest.mark.parametrize(
+    ("line", "keep_ms"),
+    [("", 10_000), ("lease_ms = 3000", 15_000), ("lease_ms = 3e6", 3_600_000), ("keep_ms = 0", 0)],
+)
+def test_a_file_has_the_defaults_of_vsync_init(tmp_path: Path, line: str, keep_ms: int) -> None:
+    cluster = load(write(tmp_path, GOOD.replace("token_ms = 500", line))).cluster
+    assert (cluster.timing.keep, cluster.answer) == (1000 * keep_ms, "stable")
+    assert cluster.unset == ({"locks.answer", "timing.keep_ms"} if keep_ms else {"locks.answer"})
 
 
 def test_a_token_need_not_linger(tmp_path: Path) -> None:
@@ -84,7 +97,7 @@ def test_quorum(tmp_path: Path) -> None:
     assert load(write(tmp_path, GOOD + text)).cluster.quorum == QuorumConfig("last_man_standing", True, True)
     text = '\n[quorum]\npolicy = "two_node"\nunsafe = true\n'
     assert load(write(tmp_path, GOOD + text)).cluster.quorum == QuorumConfig("two_node", unsafe=True)
-    assert load(CONFIGS / "three-nodes.toml", "a").cluster.quorum == QuorumConfig()
+    assert load(write(tmp_path, (CONFIGS / "three-nodes.toml").read_text()), "a").cluster.quorum == QuorumConfig()
 
 
 def test_the_development_example_needs_no_node() -> None:
@@ -112,11 +125,11 @@ def test_the_development_example_needs_no_node() -> None:
         ("[::1]:7002", "127.0.0.1::7002", r"is not host:port, as in"),
         ("[::1]:7002", "127.0.0.1:0", r"is not host:port: a port is a number from 1 to 65535"),
         ("[::1]:7002", "::1:7002", r"put an IPv6 address in brackets"),
-        ("[::1]:7002", "10.0.0.1:7002", r"nodes: node 'b': address 10.0.0.1:7002 is not a loopback address"),
+        ('key = "cluster.key"', "", r"cluster\.key: several nodes need a cluster key.*vsync keygen"),
         ('[node]\nname = "b"', '[node]\nname = "bb"', r"node: 'bb' is not among .*did you mean 'b'"),
         ('[node]\nname = "b"', '[node]\nname = "b"\nid = 1', r"node: id 1 and name 'b' are two different"),
         ('[node]\nname = "b"', "", r"node: which of \[\[nodes\]\] is this node\? .*--node"),
-        ('[cluster]\nname = "prod"', "", r"cluster: is missing"),
+        ('[cluster]\nname = "prod"\nkey = "cluster.key"', "", r"cluster: is missing"),
         ('name = "prod"', 'name = "a b"', r"cluster\.name: 'a b' is not a valid name"),
         ("token_ms = 500", "token_ms = 3000", r"timing: lease must exceed .*\(here: .*token_ms = 3000"),
         ("token_ms = 500", 'log = "x"', r"timing\.log: unknown key"),
@@ -166,6 +179,8 @@ def test_a_missing_file(tmp_path: Path) -> None:
 
 
 def test_not_text(tmp_path: Path) -> None:
+    if not (tmp_path / "cluster.key").exists():
+        create_key_file(tmp_path / "cluster.key")
     path = tmp_path / "c.toml"
     path.write_bytes(b"\xff\xfe")
     with pytest.raises(ConfigError, match="is not UTF-8"):

@@ -234,10 +234,13 @@ def test_three_nodes_in_memory_share_one_ordered_group(caplog: pytest.LogCapture
 @pytest.mark.timing
 def test_a_ring_over_tcp_survives_a_crash_and_a_return(tmp_path: Path) -> None:
     config = cluster([f"127.0.0.1:{port}" for port in free_ports(3)])
+    keyed = vsync.TransportConfig(key=vsync.ClusterKey.generate())
 
     def node(name: str) -> vsync.Node:
         socket = tmp_path / f"{name}.sock"
-        return vsync.Node(name, config, state_dir=tmp_path / name, services=[], socket=socket).start()
+        return vsync.Node(
+            name, config, transport=keyed, state_dir=tmp_path / name, services=[], socket=socket
+        ).start()
 
     nodes = {name: node(name) for name in "abc"}
     client = vsync.connect(str(tmp_path / "a.sock"))

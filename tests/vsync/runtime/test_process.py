@@ -131,7 +131,8 @@ def test_a_python_without_newer_system_calls(folders, monkeypatch):
 
 def test_two_of_them_and_a_goodbye() -> None:
     first, second = configs(2)
-    one, two = vsync.Node(config=first, process=True), vsync.Node(config=second)
+    keyed = vsync.TransportConfig(key=vsync.ClusterKey.generate())
+    one, two = vsync.Node(config=first, transport=keyed, process=True), vsync.Node(config=second, transport=keyed)
     with one, two:
         views = two.views()
         assert next(view for view in views if len(view.members) == 2)

@@ -20,6 +20,7 @@ from vsync.config.file import load
 from vsync.core.core import Core
 from vsync.core.flight_recorder import Recorder
 from vsync.errors import ConfigError
+from vsync.transport.cluster_key import create_key_file
 from vsync.types import ClusterConfig, Peer, QuorumConfig
 
 SECOND = 1_000_000
@@ -154,10 +155,12 @@ def test_secrets_are_not_in_what_is_printed() -> None:
 
 def test_from_a_file(tmp_path: Path) -> None:
     path = tmp_path / "a.toml"
+    create_key_file(tmp_path / "cluster.key")
     path.write_text(
         """
 [cluster]
 name = "pair"
+key = "cluster.key"
 [node]
 name = "a"
 [[nodes]]
@@ -180,7 +183,7 @@ options = { ip = "10.0.0.2", lanplus = true }
 
 # -- docs/stonith.md
 
-CLUSTER = '[cluster]\nname = "x"\n[node]\nname = "a"\n'
+CLUSTER = '[cluster]\nname = "x"\nkey = "cluster.key"\n[node]\nname = "a"\n'
 
 
 def snippets(language: str) -> list[str]:
@@ -190,6 +193,7 @@ def snippets(language: str) -> list[str]:
 
 def test_the_tables_on_the_page(tmp_path: Path) -> None:
     path = tmp_path / "a.toml"
+    create_key_file(tmp_path / "cluster.key")
     found = []
     for text in snippets("toml"):
         nodes = "ab" if "two_node" in text else "abc"

@@ -67,8 +67,8 @@ class Members(Opened):
 class ClientMembers(Members):
     """Clients of ``vsyncd``."""
 
-    def __init__(self, transport: str, *, encrypted: bool = False, nodes: int = 3) -> None:
-        cluster = LocalCluster(nodes, settings={"transport": transport}, key=encrypted)
+    def __init__(self, transport: str, *, nodes: int = 3) -> None:
+        cluster = LocalCluster(nodes, settings={"transport": transport})
         super().__init__(client_jobs([node.url for node in cluster.nodes]), cluster)
 
 

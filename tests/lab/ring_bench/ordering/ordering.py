@@ -3,7 +3,7 @@
 A ring can be used in three ways, and all are measured: a *service* in the node's own thread (``via`` embedded), a
 *group* of programs with an embedded node each (embedded, case "group"), and a group of clients of ``vsyncd``. One
 member sends; every member looks at each message, its sender and its position. *Latency* is from submission to own
-delivery.
+delivery. All traffic is encrypted.
 """
 
 from __future__ import annotations
@@ -70,12 +70,11 @@ def run(options: OrderingOptions, tell: Tell) -> tuple[Iterator[Row], dict[str, 
 
 def _measured(options: OrderingOptions, tell: Tell, with_corosync: bool) -> Iterator[Row]:
     if options.wants("order-latency", "order-throughput", "order-after-idle"):
-        for encrypted in (False, True):
-            for transport in options.transports:
-                with _Site(transport, encrypted, options, tell, with_corosync) as site:
-                    yield from site.latency()
-                    yield from site.throughput()
-                    yield from site.after_idle()
+        for transport in options.transports:
+            with _Site(transport, options, tell, with_corosync) as site:
+                yield from site.latency()
+                yield from site.throughput()
+                yield from site.after_idle()
     if options.wants("idle-cpu"):
         yield from _idle(options, tell)
 
@@ -83,28 +82,23 @@ def _measured(options: OrderingOptions, tell: Tell, with_corosync: bool) -> Iter
 class _Site(Opened):
     """Rings of one kind, started side by side and measured in turn."""
 
-    def __init__(
-        self, transport: str, encrypted: bool, options: OrderingOptions, tell: Tell, with_corosync: bool
-    ) -> None:
+    def __init__(self, transport: str, options: OrderingOptions, tell: Tell, with_corosync: bool) -> None:
         self._transport = transport
-        self._encrypted = encrypted
         self._options = options
         self._tell = tell
         self._with_corosync = with_corosync
 
     def _open(self, stack: contextlib.ExitStack) -> None:
-        options, encrypted = self._options, self._encrypted
+        options = self._options
         self._say("the rings are started")
-        how = TransportConfig(self._transport, ClusterKey.generate() if encrypted else None)
+        how = TransportConfig(self._transport, ClusterKey.generate())
         self._hop = stack.enter_context(BareHop())
         self._rings: dict[Way, Members | Nodes] = {
             ("embedded", "group"): stack.enter_context(EmbeddedMembers(how, options.nodes)),
-            ("vsyncd", "group"): stack.enter_context(
-                ClientMembers(self._transport, encrypted=encrypted, nodes=options.nodes)
-            ),
+            ("vsyncd", "group"): stack.enter_context(ClientMembers(self._transport, nodes=options.nodes)),
             ("embedded", "service"): stack.enter_context(Nodes(how, options.nodes)),
         }
-        self._corosync = stack.enter_context(CorosyncLoad(encrypted=encrypted)) if self._with_corosync else None
+        self._corosync = stack.enter_context(CorosyncLoad(encrypted=True)) if self._with_corosync else None
 
     def latency(self) -> Iterator[Row]:
         """Measure one message at a time."""
@@ -118,14 +112,12 @@ class _Site(Opened):
             if self._corosync is not None:
                 entrants[COROSYNC] = partial(self._corosync.latency, size, COUNT)
             yield from self._rows("order-latency", "us", size, entrants)
-        if not self._encrypted:
-            groups = {way: ring for way, ring in self._rings.items() if isinstance(ring, Members)}
-            safe: dict[Way | str, Measure] = {
-                (via, f"{case}, safe"): partial(members.latency, 64, "safe")
-                for (via, case), members in groups.items()
-            }
-            safe[AGREED] = partial(groups["vsyncd", "group"].latency, 64)
-            yield from self._rows("order-latency", "us", 64, safe)
+        groups = {way: ring for way, ring in self._rings.items() if isinstance(ring, Members)}
+        safe: dict[Way | str, Measure] = {
+            (via, f"{case}, safe"): partial(members.latency, 64, "safe") for (via, case), members in groups.items()
+        }
+        safe[AGREED] = partial(groups["vsyncd", "group"].latency, 64)
+        yield from self._rows("order-latency", "us", 64, safe)
 
     def throughput(self) -> Iterator[Row]:
         """Measure with many messages under way."""
@@ -143,7 +135,7 @@ class _Site(Opened):
 
     def after_idle(self) -> Iterator[Row]:
         """Measure a single message on a ring that was silent, beside those of a busy one."""
-        if not self._options.wants("order-after-idle") or self._encrypted:
+        if not self._options.wants("order-after-idle"):
             return
         for way, ring in self._rings.items():
             entrants: dict[Way | str, Measure] = {
@@ -162,13 +154,13 @@ class _Site(Opened):
             if not isinstance(way, str):
                 via, case = way
                 described = {
-                    "what": what, "case": case + ", encrypted" * self._encrypted, "nodes": self._options.nodes,
+                    "what": what, "case": case, "nodes": self._options.nodes,
                     "transport": self._transport, "via": via, "size": size, "callers": 1, "unit": unit,
                 }  # fmt: skip
                 yield from rows_of(described, found[_text(way)], peers)
 
     def _say(self, text: str) -> None:
-        self._tell(f"{self._transport}{', encrypted' * self._encrypted}: {text}")
+        self._tell(f"{self._transport}: {text}")
 
 
 def _text(who: Way | str) -> str:
