@@ -40,11 +40,6 @@ class Preset(NamedTuple):
         return {key: ms for key, ms in least.items() if settings[key] < ms}
 
 
-def lease_advice(settings: Mapping[str, Any]) -> str:
-    """Return nothing."""
-    return ""
-
-
 #: For busy hosts: a daemon may stall for longer before it is excluded, and failover takes longer.
 CALM = Preset("calm", token_ms=3000)
 PRESETS = {CALM.name: CALM}

@@ -61,7 +61,7 @@ def test_a_silent_node_is_suspended_and_then_evicted(either, fault):
 @pytest.mark.parametrize(("fault", "reason"), [("kill", "daemon_gone"), ("stop", "leaving")])
 def test_a_node_ends_and_comes_back(either, fault, reason):
     locks = either.connect("c")
-    old = locks.acquire(fault)
+    old = locks.acquire(fault, keep=False)
     getattr(either, fault)("c")
     assert old.lost.reason == reason
     with pytest.raises(dlm.NotConnected):
@@ -281,6 +281,7 @@ def test_tokens_rise_from_one_cluster_to_the_next(kind):
                     tokens.append(held.fence)
                 cluster.stop("a")
                 cluster.restart("a")
+                cluster.settle()
     assert tokens == sorted(set(tokens))
 
 

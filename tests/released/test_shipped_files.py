@@ -1,7 +1,7 @@
 """Users apply our configuration files again during an upgrade, while daemons of the last release still restart.
 
-Those daemons must accept the new file, and the upgraded cluster must have the settings of the previous file. The new
-file may omit a setting that is now the default, which changes nothing while a single node has been upgraded.
+Those daemons must accept the new file, and the upgraded cluster must have the settings of the previous file. The
+new file may omit a setting that is now the default, which changes nothing once any node has been upgraded.
 """
 
 import json

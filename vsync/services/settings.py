@@ -21,10 +21,11 @@ def file_differences(
     agreed = node_list.settings
     if view is None or agreed is None:
         return {}
-    files = {node: file for node, file in sorted(file_settings(view.entries).items()) if file is not None}
-    if edited is not None:
-        files = {node: edited(node) or file for node, file in files.items()}
-    files = {node: _as_meant(file, defaults_of(view.entries[node]), node_list) for node, file in files.items()}
+    files = {
+        node: _as_meant(file, edited(node) if edited else None, defaults_of(view.entries[node]), node_list)
+        for node, file in sorted(file_settings(view.entries).items())
+        if file is not None
+    }
     differ = {node: file.differences(agreed) for node, file in files.items()}
     if node_list.is_managed and node_list.files is not None:  # a command needs no edit there
         for node, file in files.items():
@@ -33,13 +34,14 @@ def file_differences(
     return {node: keys for node, keys in differ.items() if keys}
 
 
-def _as_meant(file: Settings, defaults: dict[str, Any], node_list: NodeList) -> Settings:
-    """A key that a file leaves unset differs only from a value that a command has set."""
+def _as_meant(file: Settings, edited: Settings | None, defaults: dict[str, Any], node_list: NodeList) -> Settings:
+    """Return what to compare with the settings in force. An unset key differs only from the value of a command."""
+    if edited is not None:
+        file, defaults = edited, dict(defaults.items() & edited.by_key().items())
     if not defaults or node_list.settings is None or node_list.files is None:
         return file
-    said, stored, in_force = file.by_key(), node_list.files.by_key(), node_list.settings.by_key()
-    unset = [key for key in defaults if said[key] in (stored[key], defaults[key])]  # the others were edited since
-    return file.changed({key: stored[key] if stored[key] == in_force[key] else defaults[key] for key in unset})
+    stored, commanded = node_list.files.by_key(), node_list.settings.differences(node_list.files)
+    return file.changed({key: value if key in commanded else stored[key] for key, value in defaults.items()})
 
 
 def settings_listing(

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import select
+import shutil
 import threading
 import time
 from collections.abc import Iterator
@@ -130,6 +131,7 @@ class MemoryCluster(Cluster):
             with self._mutex:
                 self._failure = error
                 self._sockets.close()
+                shutil.rmtree(self._local.folder)  # clients wait for a daemon while its directory exists
 
     def _patience(self) -> float:
         """Return the real seconds for which nothing is to do, unless a client sends something."""
