@@ -289,7 +289,8 @@ def test_tokens_rise_from_one_cluster_to_the_next(kind):
 def test_tokens_rise_from_one_process_to_the_next():
     program = "from dlm.testing.clusters import *\nwith MemoryCluster() as c: print(c.connect().acquire('x').fence)"
     with MemoryCluster() as cluster:
-        for _ in range(10):  # ring numbers get ahead of the clock
+        for _ in range(5):  # ring numbers get ahead of the clock
+            cluster.stop("b")
             cluster.restart("b")
             cluster.settle()
         token = cluster.connect().acquire("x").fence

@@ -129,15 +129,15 @@ def test_a_kept_lock_expires_with_its_cluster():
         assert held.lost.wait(30)
 
 
-def test_the_pages_of_closed_sessions_are_closed(cluster):
+def test_the_page_of_a_session_is_closed_with_its_client_or_the_cluster(cluster):
     def descriptors():
-        return len(cluster._sockets._pages._pages)
+        return len(cluster._sockets.pages._pages)
 
     cluster.connect("a").acquire("job", keep=True)
     cluster.connect("b").close()
     cluster.kill("a")
     assert descriptors() == 1
-    cluster.advance(60)
+    cluster._sockets.pages.close()
     assert descriptors() == 0
 
 

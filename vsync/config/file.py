@@ -63,7 +63,6 @@ class DaemonConfig:
     log_format: str = "auto"  #: auto (JSON unless stderr is a terminal), json, text
     log_file: Path | None = None  #: ``None``: standard error
     base: Path | None = None  #: where the file's relative paths begin; ``None``: it has none
-    relative_state_dir: Path | None = None  #: what the file's ``state_dir`` means, if that is a relative path
 
 
 @dataclass(frozen=True, slots=True)
@@ -249,7 +248,7 @@ def _settings(
     name = cluster.name("name")
     _kind(cluster)  # before the nodes, whose keys depend on it
     own_name = _own_name(root, node)
-    daemon = _daemon(root, own_name)
+    daemon = _daemon(root, own_name, state_dir)
     if state_dir:
         daemon = replace(daemon, state_dir=_expand(os.fspath(state_dir), own_name))
     stored = _stored(root, name, daemon.state_dir)
@@ -432,11 +431,13 @@ def _quorum(table: Section, default: QuorumConfig) -> QuorumConfig:
         table.fail("", str(e))
 
 
-def _daemon(root: Section, node: str) -> DaemonConfig:
+def _daemon(root: Section, node: str, state_dir: str | os.PathLike[str] | None = None) -> DaemonConfig:
     table, default = root.table("daemon"), DaemonConfig()
     usual = {"state_dir": str(default.state_dir), "socket": str(default.socket), "runtime_dir": "", "log_file": ""}
     texts = {key: _path(table, key, text) for key, text in usual.items()}
     written = {key: _expand(text, node) for key, text in texts.items() if text or usual[key]}
+    if state_dir:  # that of the file is not used, so it must not be refused
+        written["state_dir"] = _expand(os.fspath(state_dir), node).absolute()
     base = base_of(table, written, lists_nodes=bool(root.tables("nodes")))
     paths = {key: anchored(base, path) for key, path in written.items()}
     if len(os.fsencode(paths["socket"])) > MAX_SOCKET_PATH and not written["socket"].is_absolute():
@@ -451,7 +452,6 @@ def _daemon(root: Section, node: str) -> DaemonConfig:
         log_format=table.choice("log_format", _LOG_FORMATS, default.log_format),
         log_file=paths.get("log_file"),
         base=base,
-        relative_state_dir=None if written["state_dir"].is_absolute() else paths["state_dir"],
     )
     table.end()
     if len(os.fsencode(config.socket)) > MAX_SOCKET_PATH:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import os
 import select
-import shutil
 import threading
 import time
 from collections.abc import Iterator
@@ -131,7 +130,7 @@ class MemoryCluster(Cluster):
             with self._mutex:
                 self._failure = error
                 self._sockets.close()
-                shutil.rmtree(self._local.folder)  # clients wait for a daemon while its directory exists
+            self._close_clients()  # they would wait for the next daemon
 
     def _patience(self) -> float:
         """Return the real seconds for which nothing is to do, unless a client sends something."""
@@ -212,7 +211,8 @@ class MemoryCluster(Cluster):
     def _expects_resume(self, core: Core) -> bool:
         """True if a client may be about to connect to a restarted node, and to resume a lock there."""
         locks = cast(DlmService, core.by_name["dlm"])
-        is_joining = not locks.replica.open  # the others may not have parked its locks yet
+        # The others may not have parked the locks of a joining node yet.
+        is_joining = not locks.replica.open and self._sockets.pages.has_closed
         return bool(locks.status()["kept"] or is_joining or locks.table.waits.parked)
 
     def _shift_periods(self, seconds: float) -> None:
@@ -271,12 +271,12 @@ class _Sockets:
     """Gives each incarnation a socket."""
 
     def __init__(self, files: LocalCluster, pages: SimulatedPages) -> None:
-        self._pages = pages
+        self.pages = pages
         self.served: dict[int, ServedNode] = {}
         self._paths = {node.id: node.socket for node in files.nodes}
 
     def started(self, node: VirtualNode) -> None:
-        self.served[node.id] = ServedNode(node, self._paths[node.id], self._pages)
+        self.served[node.id] = ServedNode(node, self._paths[node.id], self.pages)
 
     def stopped(self, node: VirtualNode) -> None:
         self._publish()
@@ -291,7 +291,7 @@ class _Sockets:
     def close(self) -> None:
         while self.served:
             self.served.popitem()[1].close()
-        self._pages.close()
+        self.pages.close()
 
     def awake(self) -> list[ServedNode]:
         return [served for served in self.served.values() if not served.node.paused]
@@ -319,4 +319,4 @@ class _Sockets:
     def _publish(self) -> None:
         for served in self.served.values():
             served.publish()
-        self._pages.publish_closed()
+        self.pages.publish_closed()

@@ -43,6 +43,11 @@ class SimulatedPages:
         self._pages: dict[Session, _Page] = {}
         self._closed: set[Session] = set()
 
+    @property
+    def has_closed(self) -> bool:
+        """True if a node has closed a session, whose client may want to resume locks."""
+        return bool(self._closed)
+
     def note_keep_time(self, keep: int) -> None:
         """Remember a node's keep time. A lock retains its own if the setting is lowered."""
         self._longest_keep = max(self._longest_keep, keep)
