@@ -185,6 +185,7 @@ def test_commands_reach_the_cluster_in_memory(memory):
         assert memory.connect("b").try_lock("job") is None
         memory.partition("a")
         memory.settle()
+        memory.advance(60)  # the keep time
         assert "lease" in child.communicate(timeout=60)[1]
 
 
