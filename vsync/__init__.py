@@ -40,9 +40,10 @@ from vsync.helpers.late_import import late_import as _late_import
 
 if TYPE_CHECKING:
     from vsync.client.aio import AsyncClient, AsyncGroup, AsyncGroupWatch
-    from vsync.client.client import Client, connect
+    from vsync.client.client import Client
     from vsync.client.events import ClusterView, Message, NodeLife, Part, Process, View
     from vsync.client.group import Group
+    from vsync.client.planned_restart import connect
     from vsync.client.watch import GroupWatch
     from vsync.replication.aio import AsyncReplica
     from vsync.replication.async_dictionary import AsyncReplicatedDict
@@ -89,7 +90,7 @@ _HOME = {
     "Timing": "vsync.timing",
     "TransportConfig": "vsync.transport.config",
     "View": "vsync.client.events",
-    "connect": "vsync.client.client",
+    "connect": "vsync.client.planned_restart",
     "load_key": "vsync.transport.cluster_key",
 }
 

@@ -10,6 +10,7 @@ from dlm.client import pickling
 from dlm.client.lock import G, LockAllBase
 from dlm.recipes.copying import Copyable
 from dlm.recipes.lock_object import none_if_taken
+from dlm.session import replies
 from dlm.session.deadline import Keep, Timeout
 from dlm.session.flows import Claims
 from dlm.session.handle import H
@@ -17,6 +18,7 @@ from dlm.session.handle_group import NameAndMode, merged
 from dlm.session.lock_client import LockClient
 from dlm.session.requests import WhenNoQuorum
 from dlm.types.locks import Mode
+from vsync.ipc.channel import check_client_name
 
 
 class ClientBase(LockClient[H], Copyable, Generic[H, G]):
@@ -26,6 +28,8 @@ class ClientBase(LockClient[H], Copyable, Generic[H, G]):
     _origin: dict[str, Any] | None = None  #: the arguments that say where it connects, unless the node is embedded
 
     def _note_origin(self, node: object, name: str | None) -> None:
+        with replies.connecting():
+            check_client_name(name)
         if node is None or isinstance(node, str | os.PathLike):
             self._origin = {"url": node and os.fspath(node), "name": name, "space": self._space}
 

@@ -54,6 +54,11 @@ class Passage:
         """An event that is set if the barrier stops counting this party. It is relevant only inside the block."""
         return self.seat.lost
 
+    @property
+    def wait_valid(self) -> Any:
+        """Call it like :meth:`dlm.Held.wait_valid`, to continue in the block after ``lost`` was set."""
+        return self.seat.wait_valid
+
 
 class BarrierBase(Portable):
     """The logic that ``Barrier`` and ``AsyncBarrier`` share."""

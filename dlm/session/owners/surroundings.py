@@ -9,7 +9,6 @@ from __future__ import annotations
 import signal
 import sys
 import threading
-import warnings
 from contextvars import Context, ContextVar, Token
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from types import FrameType
@@ -96,14 +95,6 @@ def server_is_exiting() -> bool:
 def is_of_dlm(frame: FrameType | None) -> bool:
     """True if the frame runs code of this library."""
     return frame is not None and (frame.f_globals.get("__name__") or "").startswith("dlm.")
-
-
-def warn(text: str, category: type[Warning] = FutureWarning) -> None:
-    """Issue a warning that names the program's line, however many frames of the library lie between."""
-    frame, level = get_frame(), 1
-    while frame.f_back is not None and is_of_dlm(frame):
-        frame, level = frame.f_back, level + 1
-    warnings.warn(text, category, stacklevel=level)
 
 
 def running_generator() -> FrameType | None:

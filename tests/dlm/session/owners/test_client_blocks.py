@@ -5,7 +5,6 @@ import copy
 import gc
 import os
 import pickle
-import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -308,7 +307,7 @@ def test_blocks_that_end_in_another_thread_do_not_pile_up(rival, elsewhere):
 
 def resources():
     """Return the threads and descriptors of this process, which include both ends of each session."""
-    return threading.active_count(), len(os.listdir("/proc/self/fd"))
+    return len(os.listdir("/proc/self/task")), len(os.listdir("/proc/self/fd"))
 
 
 def is_at_most(before):
