@@ -39,11 +39,8 @@ class CancelOnLost:
     def _on_lost(self, held: AnyHandle, reason: str) -> None:
         """Cancel the task. The event loop calls this, so the task is waiting somewhere and is interrupted there."""
         assert self._task is not None
-        self._lost = self._held.loss_error()
-        if self._lost is not None:
-            self._task.cancel()
-        else:  # the lease is valid again
-            self._entry = self._session.watch.add(self._held, self._on_lost)
+        self._lost = self._held._interruption()  # even if the lease is back, because the look has been recorded
+        self._task.cancel()
 
     def stop(self, error: BaseException | None) -> tuple[LockLost | None, bool]:
         """End the block. Return the loss, if there was one, and whether ``error`` is only our cancellation."""
@@ -51,7 +48,6 @@ class CancelOnLost:
             self._session.watch.remove(self._entry)
         if self._lost is None or self._task is None:
             return None, False
-        self._held._saw_invalid()  # the callback has not run in this task
         ours = self._task.uncancel() <= self._cancelling
         return self._lost, ours and isinstance(error, asyncio.CancelledError)
 

@@ -69,13 +69,14 @@ class AsyncHandle(AnyHandle, ForTasks):
             ~dlm.NotHeld: The handle was already released.
             ~dlm.ForkedProcess: The handle belongs to the parent process.
             RuntimeError: The lock was acquired in a different event loop.
-            ~dlm.LockLost: Raised by the coroutine if the lock was lost or suspended.
+            ~dlm.LockLost: Raised by the coroutine if the lock was lost or suspended, or if the program has seen it
+                invalid and ``wait_valid`` has not succeeded since.
             ~dlm.NotConnected: Raised by the coroutine if ``wait`` is true and it is unknown whether the value block
                 was written.
         """
         self._session.check_process()
         self._session.driver.usable()
-        lost, unlocks = self._release(wait, invalidate)
+        lost, unlocks = self._release_work(wait, invalidate)
         if self._session.channel.remote:
             self._push_release_out()
         return self._released_by(lost, unlocks)
@@ -85,20 +86,30 @@ class AsyncHandle(AnyHandle, ForTasks):
         return self
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        is_unfinished = self._is_doubted and error is None
-        if not self.released and not self._session.foreign:
+        if self._session.foreign:
+            return
+        if not self.released:
             if self._leave_nested(error):
+                await self._exit_inner(error)
                 return
-            if error is None and self._session.keeper.locks and not is_unfinished and self._is_undecided():
+            if error is not None:
+                self._discard_value()
+            elif self._needs_verdict():
                 await self._wait_at_end_of_block()
-                if self.released:  # by another task
-                    return
+        if not self.released:  # by the body, or by another task
             try:
                 await self.release()
             except (LockLost, NotHeld) as lost:
                 add_loss(error, lost)
-        if is_unfinished and not self._session.foreign:
+        elif error is None and self._is_doubted:
             raise self._interruption()
+
+    async def _exit_inner(self, error: BaseException | None) -> None:
+        """End an inner block of a reentrant lock."""
+        if error is None:
+            if self._needs_verdict():
+                await self._wait_at_end_of_block(is_inner=True)
+            self._require_finished()
 
 
 class AsyncHeld(LockHandle, AsyncHandle):

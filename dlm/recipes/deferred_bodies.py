@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import itertools
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -59,7 +60,7 @@ def wrapped_code(function: Callable[..., object]) -> list[CodeType]:
 
 
 def inner_code(function: Callable[..., object]) -> list[CodeType]:
-    """Return the code to which a callable may pass on its call. This is a guess, so it only justifies a warning.
+    """Return the code to which a callable may pass on its call. This is a guess.
 
     A decorator without ``functools.wraps`` has its function in the wrapper's closure.
     """
@@ -97,6 +98,16 @@ def may_run_later(result: object) -> bool:
     is_data = hasattr(kind, "__len__") or hasattr(kind, "__length_hint__")
     protocols = "__iter__", "__next__", "__aiter__", "__anext__", "__await__", "__enter__", "__aenter__"
     return not is_data and any(hasattr(kind, name) for name in protocols)
+
+
+def is_deferred(result: object, function: Callable[..., object]) -> bool:
+    """True if a result that nobody uses may contain work of the function, or its failure."""
+    kind = type(result)
+    # A function that returns a database cursor or a file has done its work. The other two iterators never end.
+    if hasattr(kind, "fetchone") or hasattr(kind, "read") or kind in (itertools.count, itertools.cycle):
+        return False
+    is_suspect = kind.__module__ in ("builtins", "itertools") or any(map(is_lazy, inner_code(function)))
+    return is_suspect and may_run_later(result)
 
 
 def is_future(result: object) -> bool:

@@ -13,23 +13,16 @@ import functools
 import inspect
 import logging
 import os
+import sys
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import suppress
 from datetime import timedelta
 from types import FunctionType, MethodType
 from typing import Any, TypeVar, cast
 
 from dlm.errors import DLMError, InvalidRequest, LockTimeout, NotConnected, NotHeld
-from dlm.recipes.deferred_bodies import (
-    body_in,
-    discard,
-    inner_code,
-    is_future,
-    is_lazy,
-    may_run_later,
-    wrapped_code,
-)
+from dlm.recipes.deferred_bodies import body_in, discard, is_deferred, is_future, wrapped_code
 from dlm.session import inspection, replies
 from dlm.session.deadline import TRY_PATIENCE_S, Deadline, Keep, Timeout
 from dlm.session.flows import Claims
@@ -323,39 +316,54 @@ async def _run(attempt: Attempt, held: H, job: Callable[[H], object], awaits: bo
         result = job(held)
         if awaits and inspect.isawaitable(result):  # a plain function has already done its work
             result = await result
+        while is_future(result):
+            result = await _result_of(result, awaits)
+        await _refuse_body(attempt, held, job, result, awaits)
+        if is_deferred(result, job):
+            await _exhaust(result, awaits)
     finally:
         held._record.value_dirty = False  # a value that the job has set must not replace the record
-    if (body := body_in(result)) is not None:
-        is_own = body.code in wrapped_code(job)
-        if is_own or not (body.has_started or body.is_standard):
-            discard(result)
-            # A job that returns the body of another function has run itself, so an at-most-once record must stay.
-            if is_own and not body.has_started and attempt.did_not_start(held):
-                await write_and_release(held)
-            await_it = "await it in the job" if awaits else "a coroutine function needs AsyncClient.once_per"
-            drive_it = "a generator or context manager needs a job that iterates over it or enters it"
-            remedy = await_it if body.is_coroutine else drive_it
-            raise TypeError(f"the job has returned without running {body.code.co_qualname}: {remedy}")
     if held._is_doubted:  # a job that stops because of what it has seen returns like one that has finished
         raise held._release(False, False)[0] or held._interruption()
-    if advice := _advice_for(job, result):
-        _log.warning("job %r counts as done, but has returned %r: %s", name_text(held.name), result, advice)
     attempt.succeeded(held)
     await write_and_release(held)
 
 
-def _advice_for(job: Callable[..., object], result: Any) -> str:
-    """Return what to change if a job's result may hide work or a failure. Otherwise, return an empty string."""
-    if is_future(result):
-        has_succeeded = result.done() and not result.cancelled() and result.exception() is None
-        return (
-            "" if has_succeeded else "wait for its result in the job, so that a failure raises an exception there"
-        )
-    # Database cursors and files are iterators too, but a job that returns one has done its work.
-    is_suspect = type(result).__module__ in ("builtins", "itertools") or any(map(is_lazy, inner_code(job)))
-    if is_suspect and may_run_later(result):
-        return "nobody uses this result, so use it in the job if it does work or reports failures"
-    return ""
+async def _result_of(future: Any, awaits: bool) -> object:
+    """Wait for a future of asyncio or of a pool, and raise its failure."""
+    if awaits and not future.done():
+        return await sys.modules["asyncio"].wrap_future(future)
+    if inspect.isawaitable(future) and not future.done():
+        raise TypeError(f"the job has returned {future!r}, for which only AsyncClient.once_per can wait")
+    return future.result()
+
+
+async def _refuse_body(attempt: Attempt, held: H, job: Callable[[H], object], result: object, awaits: bool) -> None:
+    """Raise ``TypeError`` if the job has only created a coroutine, a generator or a context manager."""
+    if (body := body_in(result)) is None:
+        return
+    is_own = body.code in wrapped_code(job)
+    if is_own or not (body.has_started or body.is_standard):
+        discard(result)
+        # A job that returns the body of another function has run itself, so an at-most-once record must stay.
+        if is_own and not body.has_started and attempt.did_not_start(held):
+            await write_and_release(held)
+        await_it = "await it in the job" if awaits else "a coroutine function needs AsyncClient.once_per"
+        drive_it = "a generator or context manager needs a job that iterates over it or enters it"
+        remedy = await_it if body.is_coroutine else drive_it
+        raise TypeError(f"the job has returned without running {body.code.co_qualname}: {remedy}")
+
+
+async def _exhaust(result: Any, awaits: bool) -> None:
+    """Run the work in a lazy result. ``map`` does it only now, and ``Executor.map`` raises its failures now."""
+    if issubclass(type(result), Iterator):
+        for _ in result:
+            pass
+    elif awaits and issubclass(type(result), AsyncIterator):
+        async for _ in result:
+            pass
+    else:
+        raise TypeError(f"the job has returned {result!r}, which may hide work: use it in the job, and return None")
 
 
 async def once_per_in_thread(
@@ -381,7 +389,9 @@ async def once_per_in_thread(
     Args:
         name: The name of the job and of its lock.
         period: The length of a period, in seconds or as a ``timedelta``.
-        job: Called as ``job(held)`` with the handle of the lock.
+        job: Called as ``job(held)`` with the handle of the lock. If it returns a future, the call waits for it. If
+            it returns a lazy iterator such as ``map``, but no cursor or file, the call exhausts it. A failure of
+            either is a failure of the job.
         offset: Periods are counted from 1970-01-01 00:00 UTC plus this offset, in seconds or as a ``timedelta``.
         timeout: How many seconds to wait for the lock. ``None`` waits for one period.
         keep: See :meth:`dlm.Client.acquire`.
@@ -398,14 +408,13 @@ async def once_per_in_thread(
     Raises:
         LockTimeout: The lock was not granted, and this period's run is not known to be in progress. For example,
             the holder has lost its connection, or its run has outlasted its period.
-        LockLost: The lock was lost, so the run may not have been recorded. Or the program has last seen the lock
-            invalid when the job returns, so the run counts as failed.
+        LockLost: The lock was lost, so the run may not have been recorded. Or the program has seen the lock
+            invalid and ``wait_valid`` has not succeeded since, so the run counts as failed.
         NotConnected: The daemon is unavailable. If the job has run, the run may not have been recorded.
         InvalidRequest: The last recorded run is in the future (code ``clock``), the value block contains other data
             (code ``mismatch``), or the lockspace's ``value_limit`` is too small for the record.
         TypeError: ``job`` is not callable, or has returned a coroutine, generator or context manager instead of
-            running it. The job remains due, unless it may have begun and runs ``at_most_once``. A generator of the
-            standard library, a lazy iterator, or a future that has not succeeded only causes a warning.
+            running it. The job remains due, unless it may have begun and runs ``at_most_once``.
     """
     attempt = Attempt(Periods.of(period, offset), clock, at_most_once)
     patience = period if timeout is None else timeout

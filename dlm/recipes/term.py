@@ -106,7 +106,7 @@ class TermBase(AnyHandle, Generic[H]):
         return (self.held,)
 
     def _release(self, wait: bool, invalidate: bool) -> Released:
-        lost = None if self.held.released else self._loss_at_release()
+        lost = None if self.held.released else self.loss_error(is_final=True)
         self.abandon()
         return lost, self._unlocks
 
@@ -167,6 +167,7 @@ class Term(TermBase[Held], BlockingHandle):
         """Step down, and wait until the next candidate can lead. Resigning twice is not an error.
 
         Raises:
-            LockLost: Leadership may already have been lost before this call.
+            LockLost: Leadership may already have been lost before this call, or the program has seen the term
+                invalid and ``wait_valid`` has not succeeded since.
         """
         self.release()

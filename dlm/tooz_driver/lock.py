@@ -47,7 +47,7 @@ class VsyncLock(locking.Lock):
     def _reset(self) -> None:
         self._mutex = threading.RLock()
         self._holds: list[_Hold] = []
-        self._doubted: WeakSet[Held] = WeakSet()  #: ``is_still_owner`` was last false for the thread that holds it
+        self._doubted: WeakSet[Held] = WeakSet()  #: ``is_still_owner`` has been false, so the work may have stopped
 
     @at_hub
     def acquire(self, blocking: bool | float = True, shared: bool = False, timeout: float | None = None) -> bool:
@@ -82,17 +82,17 @@ class VsyncLock(locking.Lock):
 
     @at_hub
     def release(self) -> bool:
-        """Return False if it was not acquired, or if others may have had it meanwhile."""
-        return self._end(self._meant)[1]
+        """Return False if it was not acquired, if others may have had it, or if ``is_still_owner`` was false."""
+        hold, valid = self._end(self._meant)
+        return hold is not None and valid and hold.held not in self._doubted
 
     @at_hub
     def is_still_owner(self) -> bool:
         """True if the lock is certainly held at this moment. That takes no message."""
         if (hold := self._meant()) is None:
             return False
-        is_valid = hold.held.valid
-        if hold.thread is caller():
-            (self._doubted.discard if is_valid else self._doubted.add)(hold.held)
+        if not (is_valid := hold.held.valid):
+            self._doubted.add(hold.held)
         return is_valid
 
     @property
@@ -123,11 +123,13 @@ class VsyncLock(locking.Lock):
         hold, valid = self._end(self._own if entered else self._meant)
         if hold and not entered and hold.thread in self._blocks:  # a generator has moved to this thread
             self._blocks.remove(hold.thread)
-        if hold and error is None and hold.backend.options.raises_if_lost:
+        if hold and error is None:
             if not valid:
                 raise ToozError(f"lock {name_text(self._key)!r} was lost before the end of its block")
             if hold.held in self._doubted:
-                raise ToozError(f"lock {name_text(self._key)!r} was suspended when its block last looked")
+                raise ToozError(
+                    f"the work under {name_text(self._key)!r} may have stopped: is_still_owner() was false"
+                )
 
     def _own(self) -> _Hold | None:
         thread, generator, holds = caller(), running_generator(), self._holds[::-1]

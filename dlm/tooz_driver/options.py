@@ -20,7 +20,6 @@ class Options:
     url: str | None  #: for ``dlm.Client``
     space: str
     timeout: float
-    raises_if_lost: bool
     keep: bool | None = None
 
     @classmethod
@@ -33,12 +32,10 @@ class Options:
             if url.path.strip("/"):
                 raise ToozError("the URL names both a socket and nodes; specify only one of the two")
             place = ",".join(filter(None, (url.netloc, str(nodes))))
-        if (on_lost := options.get("on_lost", "log")) not in ("log", "raise"):
-            raise ToozError(f"on_lost must be 'log' or 'raise', not {on_lost!r}")
         passed = "&".join(f"{name}={quote(str(options[name]))}" for name in ("key", "order") if name in options)
         address = f"vsync://{place}{'?' if passed else ''}{passed}" if place else None
         space = str(options.get("space", "default"))
-        return cls(address, space, _seconds(options.get("timeout", 30)), on_lost == "raise", _keep(options))
+        return cls(address, space, _seconds(options.get("timeout", 30)), _keep(options))
 
 
 def _keep(options: Mapping[str, Any]) -> bool | None:

@@ -20,7 +20,6 @@ from dlm.session import replies
 from dlm.session.core import states
 from dlm.session.core.states import (
     ATTENTION,
-    DOUBT,
     ENDED,
     FORKED,
     GRANTED,
@@ -32,7 +31,6 @@ from dlm.session.core.states import (
     SUSPENDED,
     ActiveUse,
     Attention,
-    Doubt,
     Event,
     Interest,
 )  # fmt: skip
@@ -51,7 +49,6 @@ WRITERS = (Mode.PW, Mode.EX)  #: the modes that may write the value block
 NO_OUTCOME = Outcome(0)
 _MODES = tuple(Mode)  # by value; faster than Mode(value)
 _OWN_ACTS = frozenset({"session_closed", "space_closed", "purged", FORKED})
-_NO_DOUBT = Doubt.NONE
 _new = object.__new__
 #: In place of the weak reference to a handle that needs no clean-up, so that its end does not wake the janitor.
 _UNWATCHED = bool
@@ -98,7 +95,7 @@ class Record:
         "user",
     )  # fmt: skip
 
-    # -- the acquirer writes these, before the program gets the handle
+    # -- the requester writes these, before the program gets the handle
     name: bytes
     serial: int  #: its number in the connection, which a move does not change
     held_since: float  #: the ``time.time()`` of the grant
@@ -120,11 +117,10 @@ class Record:
     entry: Entry | None  #: in the lock cache, if the lock is cached
     keep: bool | float | None = None  #: the argument ``keep`` of the lock or of its client
     holder: tuple[int, int] | None  #: the transaction and the owner in its ``with`` block; ``None``: anybody
-    block_caller: object = None  #: the thread or task that has entered ``with`` for the handle itself
     conversion: Converting | None = None  #: the latest one
     invalidates = False  #: the release marks the value block as not valid
     observed = False  #: somebody may wait for its end
-    doubt: Doubt
+    doubt: bool  #: the program has seen the lock invalid, and no ``wait_valid`` has succeeded since
     attention = Attention.ATTENDED
     interest = Interest.WANTED
     told = False  #: the program has had notice that the lock is not valid, so it needs no ``SessionLost``
@@ -132,7 +128,7 @@ class Record:
     awaited_since = 0  #: when the first ``wait_valid`` began, since the program last saw it valid
     ignored_since = 0  #: see ``states.is_ignored``. The reviewer of ``keeping/verdicts.py`` writes it too
 
-    # -- the acquirer writes these at the grant, and the reader or the keeper when a conversion finishes
+    # -- the requester writes these at the grant, and the reader or the keeper when a conversion finishes
     mode: Mode  #: during a conversion, the strongest mode that every possible result includes
     fence: int
     generation: int  #: of the lease under which it was granted or resumed
@@ -156,7 +152,7 @@ class Record:
     def __init__(self, session: BaseSession, name: bytes, mode: Mode, serial: int) -> None:
         """``Session.register`` adds the fields about its owner."""
         self.session, self.name, self.mode, self.serial = session, name, mode, serial
-        self.life, self.doubt, self.handle = NEW, _NO_DOUBT, _UNWATCHED
+        self.life, self.doubt, self.handle = NEW, False, _UNWATCHED
         self.lost = self.entry = self.holder = self.kept = None
         self.released = self.relied_on = False
         self.fence = self.generation = self.user = 0
@@ -168,7 +164,7 @@ class Record:
         self = _new(Record)
         self.session, self.name, self.mode = session, entry.key[1], mode
         self.serial, self.generation, self.entry = entry.serial, entry.generation, entry
-        self.life, self.doubt, self.handle = GRANTED, _NO_DOUBT, _UNWATCHED
+        self.life, self.doubt, self.handle = GRANTED, False, _UNWATCHED
         self.lost = self.holder = self.kept = None
         self.released = self.relied_on = False
         self.fence, self.user, self.held_since = 0, user, time.time()
@@ -277,6 +273,13 @@ class Record:
         if len(value) > limit:  # checked now, because a release that is refused would leave the lock behind
             raise InvalidRequest(f"lockspace {self.space!r} limits value blocks to {limit} bytes", rule="E7")
         self.value, self.value_dirty = bytes(value), True
+        if self.invalidates and not self.released:  # an inner block has discarded the previous assignment
+            self.invalidates = False
+
+    def discard_value(self) -> None:
+        """Let the release invalidate the value block instead of writing a value that describes failed work."""
+        if self.value_dirty and self.mode in WRITERS and not self.released:
+            self.invalidates = True
 
     def claim_conversion(self, new: Converting) -> bool:
         """Return False if another conversion is in progress. This is one step, so only one of two threads wins."""
@@ -293,7 +296,7 @@ class Record:
         return None if mode is None or not self.is_held() or COMPATIBLE[self.mode][mode] else Mode(mode)
 
     def outlive_blocks(self) -> None:
-        """Closing a client does not free a persistent lock, so neither ``with client`` nor a doubt may free it."""
+        """Closing a client does not free a persistent lock, so neither ``with client`` nor a look may free it."""
         self.blocks = ()
         self.apply(Event.EXEMPTED)
 
@@ -415,7 +418,6 @@ class Record:
 
     def apply(self, event: Event) -> None:
         """Make the transitions for something that the program has done."""
-        self.doubt = DOUBT[event][self.doubt]
         self.attention = ATTENTION[event][self.attention]
         self.interest = INTEREST[event][self.interest]
 
@@ -423,11 +425,6 @@ class Record:
         """Return ``active_uses`` for a change. Two threads that create it simultaneously get the same one."""
         uses: dict[object, ActiveUse] = vars(self).setdefault("active_uses", {})
         return uses
-
-    def is_called_by_acquirer(self) -> bool:
-        """True in the thread or task that has requested the lock, and in one that has entered its block."""
-        caller = self.session.caller()
-        return caller is not None and (caller is self.caller or caller is self.block_caller)
 
     def may_resume_late(self) -> bool:
         """True if the lock would not be lost merely because its time has run out between two sessions."""
@@ -468,7 +465,6 @@ class Record:
             reason = kept.place.over or reason  # the program does not wait for the reply to RESUME
         if reason:
             self.lost = self.lost or (None if reason == SUSPENDED else reason)
-            self.apply(Event.RELEASE_RAISED)
             self._log_loss(reason)
         # Even after a loss: if that was a mistake, the node would keep the lock.
         return self.error_for(reason, is_final=True) if reason else None, self.unlock(wait)
@@ -532,6 +528,7 @@ class Record:
             self.release_dropped()
         else:
             self.mark_lost(reason)
+            self.discard_value()
             self.unlock(False)
 
     def release_dropped(self) -> None:

@@ -40,39 +40,39 @@ call             valid        suspended                                    lost
 ``check()``      returns      ``LockSuspended``, a kind of ``LockLost``    ``LockLost``
 ``release()``    returns      the same; ``LockLost`` without a session     ``LockLost``
 ``wait_valid()`` returns      waits                                        ``LockLost``
-``on_lost``      not called   called once, and is a bystander's look       called once
+``on_lost``      not called   called once, and is a look                   called once
 ================ ============ ============================================ =============
 
-A release frees the lock even if it raises, and a second one raises ``NotHeld``. The end of a block is a release,
-with two additions. If there is a ``Doubt``, it raises ``LockLost`` even for a valid lock, and ``once_per`` records
-nothing. If there is none and a RESUME may still succeed, it first waits for that, for at most the keep time.
+A release frees the lock even if it raises, and a second one raises ``NotHeld``. Once the program has seen the lock
+invalid, it has a *doubt*, which only a successful ``wait_valid()`` clears. With a doubt, the release raises
+``LockLost`` even for a valid lock, and ``once_per`` records nothing. The end of a block is a release. If there is
+no doubt and a RESUME may still succeed, it first waits for that, for at most the keep time.
 
 The state machines
 ------------------
 ====================== ================================ ==========================================
 value                  answers                          writer
 ====================== ================================ ==========================================
-``Life``               does the node have the lock?     the acquirer; then the thread that unlocks
+``Life``               does the node have the lock?     the requester; then the one that unlocks
 ``Protection``         what must the keeper do?         nobody: it is derived from ``Kept``
-``Doubt``              may the work count as finished?  the program's threads, by ``Event``
-``Attention``          may the library give it up?      the same
+``Attention``          may the library give it up?      the program's threads, by ``Event``
 ``Interest``           is it resumed after its time?    the same
+``Record.doubt``       may the work be unfinished?      the program's threads
 ``Record.told``        does the program know of a loss? the same
 ``Record.lost``        why was it lost?                 any thread
 ``Record.released``    has the program released it?     any thread
 ====================== ================================ ==========================================
 
-The *acquirer* is the thread or task that has requested the lock, or has entered its ``with`` block. The *reader*
-handles the replies and pushes of a session. The *keeper* sends KEEP and RESUME.
+The *reader* handles the replies and pushes of a session. The *keeper* sends KEEP and RESUME.
 
 Invariants
 ----------
-1. A lock is valid only while no other client can have it. Every doubt makes it suspended or lost.
+1. A lock is valid only while no other client can have it. If that is uncertain, it is suspended or lost.
 2. ``lost`` and ``released`` are set once and never cleared. They are fields of their own, so that no thread can
    undo them by writing a state that it has computed earlier.
 3. A handle stops being valid before the message that frees its lock is sent.
 4. No thread takes a mutex, because a signal handler may raise at any step. A transition is one statement without
-   a call, such as ``doubt = DOUBT[event][doubt]``, which CPython does not interrupt.
+   a call, such as ``interest = INTEREST[event][interest]``, which CPython does not interrupt.
 """
 
 from __future__ import annotations
@@ -201,7 +201,7 @@ class Life(IntEnum):
 
     NEW = auto()  #: the node has nothing
     REQUESTED = auto()  #: the node may have the request or the lock, so giving up needs an unlock
-    GRANTED = auto()  #: the acquirer has read the grant. A conversion does not leave this state
+    GRANTED = auto()  #: the requester has read the grant. A conversion does not leave this state
     ENDED = auto()  #: the unlock has been sent, or left to the keeper
 
 
@@ -279,39 +279,27 @@ def release_step(
 #
 # A *look* tells the program whether the lock is valid: ``valid``, ``suspended``, ``check()``, ``lost``, the end of
 # ``wait_valid()`` or ``wait_lost()``, the call of ``on_lost``, and a conversion to a stronger mode. ``repr`` is
-# none. A program that has seen its lock invalid may have stopped its work, and may never release the lock. But a
-# program that polls makes the same looks, until it looks once more.
+# none. A program that has seen its lock invalid may have stopped its work, and may never release the lock. A later
+# valid look shows that it still has the handle. It does not show that the work has continued, because it may come
+# from a log line or a health endpoint.
 
 
 class Event(IntEnum):
     """What a program does. An event that a table does not list leaves that state as it is."""
 
-    ACQUIRER_SAW_VALID = auto()
-    BYSTANDER_SAW_VALID = auto()  #: any other thread or task, such as a health endpoint
-    ACQUIRER_SAW_INVALID = auto()
-    BYSTANDER_SAW_INVALID = auto()
-    SAW_SUSPENDED = auto()  #: in addition to the previous two, if the lock is not lost
+    SAW_VALID = auto()
+    SAW_SUSPENDED = auto()  #: a look has found it invalid, and it is not lost
     CHECK_RAISED = auto()  #: ``check()`` has raised outside a ``with`` block
     SHOWED_INTEREST = auto()  #: it has called ``wait_valid()``, entered the handle's block, or re-entered
-    WAIT_SUCCEEDED = auto()  #: ``wait_valid()`` returns True, in any task. A valid look follows
     STOPS_AT_SUSPENSION = auto()  #: it has ``on_lost``, is a leader or ``dlm run``, or requests the name again
     EXEMPTED = auto()  #: the lock is persistent, or tooz or ``dlm run`` watches it
-    RELEASE_RAISED = auto()  #: the release has reported the loss, so the end of the block need not repeat it
-
-
-class Doubt(IntEnum):
-    """Whether the work under the lock may be unfinished. With any doubt, the end of the block raises."""
-
-    NONE = 0
-    OF_BYSTANDER = auto()
-    OF_ACQUIRER = auto()  #: another caller's valid look says nothing about work that the acquirer has stopped
 
 
 class Attention(IntEnum):
     """Whether the program may have forgotten the lock."""
 
     ATTENDED = 0
-    #: The last look of anybody has found it suspended. It still returns, but the library frees it if the program
+    #: The last look has found it suspended. It still returns, but the library frees it if the program
     #: drops the handle (``on_drop``), requests the name again (``keeping/verdicts.py``), or ignores its return
     #: (``is_forgotten``). Its work is unfinished, so its value block becomes invalid.
     UNATTENDED = auto()
@@ -343,25 +331,15 @@ def _complete(states: type[S], changes: Mapping[Event, Mapping[S, S]]) -> dict[E
     return {event: {state: changes.get(event, {}).get(state, state) for state in states} for event in Event}
 
 
-DOUBT = _complete(Doubt, {
-    Event.ACQUIRER_SAW_INVALID: dict.fromkeys(Doubt, Doubt.OF_ACQUIRER),
-    Event.BYSTANDER_SAW_INVALID: {Doubt.NONE: Doubt.OF_BYSTANDER},
-    Event.ACQUIRER_SAW_VALID: dict.fromkeys(Doubt, Doubt.NONE),
-    Event.BYSTANDER_SAW_VALID: {Doubt.OF_BYSTANDER: Doubt.NONE},
-    Event.WAIT_SUCCEEDED: {Doubt.OF_ACQUIRER: Doubt.OF_BYSTANDER},  # asyncio.wait_for runs it in another task
-    Event.RELEASE_RAISED: dict.fromkeys(Doubt, Doubt.NONE),
-})  # fmt: skip
 ATTENTION = _complete(Attention, {
     Event.SAW_SUSPENDED: {Attention.ATTENDED: Attention.UNATTENDED},
-    Event.ACQUIRER_SAW_VALID: {Attention.UNATTENDED: Attention.ATTENDED},
-    Event.BYSTANDER_SAW_VALID: {Attention.UNATTENDED: Attention.ATTENDED},  # it may be a worker with the handle
+    Event.SAW_VALID: {Attention.UNATTENDED: Attention.ATTENDED},
     Event.EXEMPTED: dict.fromkeys(Attention, Attention.EXEMPT),
 })  # fmt: skip
 INTEREST = _complete(Interest, {
     Event.CHECK_RAISED: {Interest.WANTED: Interest.WRITTEN_OFF},
     Event.SHOWED_INTEREST: {Interest.WRITTEN_OFF: Interest.WANTED},
-    Event.ACQUIRER_SAW_VALID: {Interest.WRITTEN_OFF: Interest.WANTED},
-    Event.BYSTANDER_SAW_VALID: {Interest.WRITTEN_OFF: Interest.WANTED},
+    Event.SAW_VALID: {Interest.WRITTEN_OFF: Interest.WANTED},
     Event.STOPS_AT_SUSPENSION: dict.fromkeys(Interest, Interest.NEVER),
 })  # fmt: skip
 

@@ -217,4 +217,5 @@ def _starts_over(new: Record, held: Record) -> bool:
     ours, theirs = new.session.channel.welcome, held.session.channel.welcome
     lineages = {ours.get("lineage"), theirs.get("lineage")} - {None}  # many clusters have the default name
     is_same_cluster = ours.get("cluster") == theirs.get("cluster") and len(lineages) <= 1
-    return is_same_cluster and not COMPATIBLE[held.mode][new.mode] and held.is_called_by_acquirer()
+    is_same_caller = held.caller is not None and held.caller is held.session.caller()
+    return is_same_cluster and not COMPATIBLE[held.mode][new.mode] and is_same_caller

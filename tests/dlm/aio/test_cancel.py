@@ -362,8 +362,8 @@ async def test_several_locks() -> None:
 
 
 @in_loop
-async def test_a_lease_that_is_back_before_anybody_is_cancelled() -> None:
-    """Between the look and the cancellation the lease can come back: then the watch goes on."""
+async def test_a_suspension_cancels_the_block_even_if_the_lease_is_back_by_then() -> None:
+    """Otherwise the block would do all its work, and then raise because of a look that only the library has made."""
     async with opened() as (channel, locks):
         page = channel.page
 
@@ -371,15 +371,13 @@ async def test_a_lease_that_is_back_before_anybody_is_cancelled() -> None:
             channel.page = page
 
         with pytest.raises(dlm.LockLost) as caught:
-            async with locks.lock("x", on_lost=back, cancel_on_lost=True) as held:
+            async with locks.lock("x", cancel_on_lost=True) as held:
+                watch, call = held._session.watch, held._session.watch._call
+                watch._call = lambda *args, **then: back(held, "") or call(*args, **then)
                 channel.page = (page[0], 0)
                 channel.push("suspended")
-                await turns()
-                assert channel.page == page
-                assert cancelling() == 0
-                lose(channel, held)
                 await ever()
-        assert caught.value.reason == "evicted"
+        assert (caught.value.reason, channel.page) == ("lease", page)
 
 
 @in_loop

@@ -90,17 +90,133 @@ def test_an_inner_block_of_a_thread_that_has_stopped_raises(channel, locks, no_c
         with pytest.raises(dlm.LockLost):
             inner()
         sweep_blocks()
-        assert (outer.valid, lock.count) == (True, 1)
+        assert (outer.wait_valid(), lock.count) == (True, 1)
 
 
 @inner_blocks
-def test_an_inner_block_of_a_thread_does_not_raise_for_an_earlier_look(channel, locks, block):
+def test_an_inner_block_of_a_thread_raises_for_an_earlier_look(channel, locks, block):
     with (lock := locks.lock("x", reentrant=True)) as outer:
         with suspension(channel):
             assert not outer.valid
-        with block(lock):
+        with pytest.raises(dlm.LockLost, match="wait_valid"), block(lock):
             pass
-        assert outer.valid
+        with block(lock):
+            assert outer.wait_valid()
+
+
+def test_an_inner_call_raises_if_its_lock_was_lost_meanwhile(dlm_cluster):
+    locks = dlm.connect()
+
+    @locks.synchronized("x", reentrant=True)
+    def transfer():
+        dlm_cluster.break_lock("x")
+        dlm_cluster.wait_until(outer.loss_now)
+
+    outer = (lock := locks.lock("x", reentrant=True)).acquire()
+    lock.acquire()
+    for call in (transfer, lock.release, lock.release):
+        with pytest.raises(dlm.LockLost):
+            call()
+    assert outer.released
+
+
+def test_the_block_of_a_client_releases_a_lock_that_has_had_an_inner_block(locks):
+    with locks:
+        with locks:
+            held = (lock := locks.lock("x", reentrant=True)).acquire()
+            with lock.acquire():
+                pass
+        assert held.released
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_release_raises_after_the_work_has_stopped(dlm_cluster, kind):
+    lock = KINDS[kind](dlm.connect())
+    held = lock if kind == "term" else lock.acquire()
+    with no_quorum(dlm_cluster, held):
+        assert not InThread(lambda: held.valid).outcome()
+    held.check()
+    with pytest.raises(dlm.LockLost, match="wait_valid"):
+        (held if kind in ("term", "permit") else lock).release()
+    assert held.released
+
+
+@in_loop
+async def test_the_release_of_a_task_raises_after_the_work_has_stopped():
+    async with opened() as (channel, locks):
+        held = await (lock := locks.lock("x")).acquire()
+        with suspension(channel):
+            assert not held.valid
+        with pytest.raises(dlm.LockLost, match="wait_valid"):
+            lock.release()
+        assert held.released
+
+
+# -- the value of work that has failed
+
+
+def fail(channel, held, stack):
+    raise OSError
+
+
+def stop(channel, held, stack):
+    with suspension(channel):
+        assert not held.valid
+
+
+def notice_nothing(channel, held, stack):
+    stack.enter_context(suspension(channel))
+
+
+endings = pytest.mark.parametrize("ending", [fail, stop, notice_nothing])
+
+
+@endings
+@pytest.mark.parametrize("kind", ["lock", "all", "reentrant"])
+def test_a_block_that_ends_in_an_exception_invalidates_its_value(channel, locks, kind, ending):
+    def work(stack):
+        with KINDS[kind](locks) as held:
+            held._parts[0].value = b"version 2"
+            ending(channel, held, stack)
+
+    with contextlib.ExitStack() as stack, pytest.raises((OSError, dlm.LockLost)):
+        work(stack)
+    rows = channel.last("unlock_all")["locks"] if kind == "all" else [channel.last("unlock")]
+    assert [set(row) for row in rows] == [{"h", "ivvalblk"}, {"h"}][: len(rows)]
+
+
+@endings
+@in_loop
+async def test_the_block_of_a_task_that_ends_in_an_exception_invalidates_its_value(ending):
+    async def work(stack):
+        async with locks.lock("x") as held:
+            held.value = b"version 2"
+            ending(channel, held, stack)
+
+    async with opened() as (channel, locks):
+        with contextlib.ExitStack() as stack, pytest.raises((OSError, dlm.LockLost)):
+            await work(stack)
+        assert set(channel.last("unlock")) == {"h", "ivvalblk"}
+
+
+@pytest.mark.parametrize(("writers", "published"), [("o", b"o"), ("i", None), ("oi", None), ("ia", b"a")])
+def test_an_outer_block_does_not_publish_the_value_of_an_inner_one_that_has_failed(dlm_cluster, writers, published):
+    """The outer block writes before the inner one (o), the inner one writes (i), or the outer one after it (a)."""
+
+    def write(who):
+        if who in writers:
+            held.value = who
+
+    locks = dlm.connect()
+    with locks.lock("x", "NL"):
+        with (lock := locks.lock("x", reentrant=True)) as held:
+            write("o")
+            with contextlib.suppress(OSError), lock:
+                write("i")
+                raise OSError
+            write("a")
+        with locks.lock("x") as reader:
+            assert (reader.value if reader.value_valid else None) == published
 
 
 @inner_blocks

@@ -1,5 +1,6 @@
-"""What the program last saw decides whether its work counts, and whether a stored lock stays (M27)."""
+"""What the program has seen decides whether its work counts, and whether a stored lock stays (M27)."""
 
+import contextlib
 import gc
 import logging
 
@@ -7,7 +8,6 @@ import pytest
 
 import dlm
 from dlm.session.core import states
-from dlm.session.core.record import Record
 from dlm.session.keeping import verdicts
 from tests.dlm.keeping import LEASE_S, KeepStage
 from tests.dlm.session.keeping.faults import (
@@ -30,8 +30,6 @@ from tests.dlm.session.keeping.holders import (  # noqa: F401
     short_wait,
 )
 from tests.lab.locks.programs.beliefs import would_be_valid
-from tests.lab.ring.mutants import FIRST
-from tests.mutation import fails_with, reverted
 
 # -- the end of a block
 
@@ -59,11 +57,25 @@ def test_a_block_that_last_saw_its_lock_invalid_does_not_wait_for_the_verdict(ki
 
 @kinds
 @pytest.mark.parametrize("look", [LOOKS["valid"], LOOKS["suspended"], LOOKS["lost"], lambda held: held.check()])
-def test_a_block_that_polls_until_the_lock_returns_succeeds(kind, look):
+def test_a_block_that_has_seen_its_lock_invalid_raises_although_it_has_seen_it_return(kind, look):
     holder = Holder(kind, in_block=True)
     holder.go_through(crash)
     holder.acquirer(lambda: look(holder.held))
-    assert holder.leave() is None
+    assert holder.held.valid
+    assert isinstance(holder.leave(), dlm.LockLost)
+
+
+@kinds
+@pytest.mark.parametrize("looker", ["acquirer", "other"])
+@pytest.mark.parametrize("waiter", [None, "acquirer", "other"])
+def test_a_release_after_an_invalid_look_raises_unless_a_wait_has_succeeded(kind, looker, waiter):
+    holder = Holder(kind)
+    holder.go_through(blip, task=getattr(holder, looker))
+    assert holder.held.valid
+    if waiter:
+        assert getattr(holder, waiter)(holder.held.wait_valid) is True
+    assert isinstance(holder.acquirer(holder.held.release), dlm.LockLost) == (not waiter)
+    assert holder.is_free()
 
 
 def test_descriptions_are_no_looks():
@@ -83,20 +95,13 @@ def test_a_description_undoes_no_doubt():
     assert isinstance(holder.leave(), dlm.LockLost)
 
 
-def test_a_release_inside_the_block_does_not_hide_the_interruption():
-    holder = Holder(in_block=True)
-    holder.go_through(crash)
-    assert holder.acquirer(holder.held.release) is None
-    assert isinstance(holder.leave(), dlm.LockLost)
-
-
 @pytest.mark.parametrize("kind", ["lock", "all", "permit"])
-def test_the_end_of_a_block_does_not_repeat_the_exception_of_a_release(kind):
+def test_a_release_by_a_callback_does_not_hide_the_interruption_from_the_block(kind):
     holder = Holder(kind, in_block=True)
     crash(holder.stage)
-    holder.acquirer(lambda: holder.held.valid)
-    assert isinstance(holder.acquirer(holder.held.release), dlm.LockLost)
-    assert holder.leave() is None
+    holder.other(lambda: holder.held.valid)
+    assert isinstance(holder.other(holder.held.release), dlm.LockLost)
+    assert isinstance(holder.leave(), dlm.LockLost)
 
 
 @pytest.mark.parametrize("waits", [False, True])
@@ -128,18 +133,10 @@ def test_the_next_use_of_a_cached_lock_inherits_no_doubt():
     assert (second.serial, second._record.user > first._record.user) == (first.serial, True)
 
 
-def test_a_part_that_has_been_released_leaves_no_doubt_about_the_others():
-    holder = Holder("all", in_block=True)
-    holder.go_through(crash, task=holder.other)
-    holder.acquirer(holder.held["r"].release)
-    assert holder.acquirer(lambda: holder.held["s"].valid)
-    assert holder.leave() is None
-
-
-def test_releasing_a_part_does_not_undo_what_the_acquirer_has_seen_of_it():
+def test_releasing_a_part_does_not_undo_what_the_program_has_seen_of_it():
     holder = Holder("all", in_block=True)
     holder.go_through(crash, lambda held: held["r"].valid)
-    holder.acquirer(holder.held["r"].release)
+    assert isinstance(holder.acquirer(holder.held["r"].release), dlm.LockLost)
     assert isinstance(holder.leave(), dlm.LockLost)
 
 
@@ -150,38 +147,11 @@ def test_the_block_of_a_barrier_that_has_stopped_raises():
     assert isinstance(holder.leave(), dlm.LockLost)
 
 
-# -- who can undo a look
+# -- what undoes a look
 
 
 @kinds
-@fails_with(reverted(Record.is_called_by_acquirer, FIRST, "return False"))
-def test_a_health_endpoint_does_not_undo_what_the_acquirer_has_seen(kind):
-    holder = Holder(kind, in_block=True)
-    holder.go_through(crash)
-    assert holder.other(lambda: holder.held.valid)
-    assert isinstance(holder.leave(), dlm.LockLost)
-
-
-@pytest.mark.parametrize("looks_again", [None, "acquirer", "other"])
-def test_anybody_undoes_what_another_task_has_seen(looks_again):
-    holder = Holder(in_block=True)
-    holder.go_through(crash, task=holder.other)
-    if looks_again:
-        assert getattr(holder, looks_again)(lambda: holder.held.valid)
-    assert isinstance(holder.leave(), dlm.LockLost) == (not looks_again)
-
-
-def test_the_task_that_enters_the_block_of_a_handle_counts_as_its_acquirer():
-    """``asyncio.gather`` and ``asyncio.wait_for`` acquire in a task of their own."""
-    holder = Holder()
-    holder.other(holder.held.__aenter__)
-    holder.go_through(crash, task=holder.other)
-    assert holder.held.valid
-    assert isinstance(holder.other(lambda: holder.held.__aexit__(None, None, None)), dlm.LockLost)
-
-
-@kinds
-def test_a_wait_in_another_task_undoes_the_acquirers_look_although_a_second_wait_has_timed_out(kind):
+def test_a_wait_in_another_task_undoes_a_look_although_a_second_wait_has_timed_out(kind):
     holder = Holder(kind, in_block=True)
     end = crash(holder.stage)
     assert holder.acquirer(lambda: holder.held.suspended)
@@ -212,26 +182,13 @@ def test_a_valid_look_that_is_older_than_a_doubt_does_not_undo_it():
     assert holder.held._is_doubted
 
 
-# -- reentrant locks
-
-
-def test_a_clean_up_that_enters_the_lock_again_succeeds_and_undoes_no_doubt():
-    async def clean_up():
-        async with holder.lock:
-            pass
-
-    holder = Holder("reentrant", in_block=True)
-    holder.go_through(crash)
-    assert holder.acquirer(clean_up) is None
-    assert isinstance(holder.leave(), dlm.LockLost)
-
-
 # -- conversions and re-entries
 
 
 async def reenter(holder):
-    async with holder.lock:
-        pass
+    with contextlib.suppress(dlm.LockLost):
+        async with holder.lock:
+            pass
 
 
 CLEAN_UPS = {
@@ -243,14 +200,14 @@ CLEAN_UPS = {
 
 @pytest.mark.parametrize("mode", ["EX", "CW"])  # CW is neither stronger nor weaker than PR, but allows other work
 @pytest.mark.parametrize("in_block", [False, True])
-def test_a_conversion_to_a_stronger_mode_is_a_look(in_block, mode):
+def test_a_conversion_to_a_stronger_mode_keeps_the_lock_but_undoes_no_doubt(in_block, mode):
     holder = Holder(in_block=in_block, lock=lambda client: client.lock("r", "PR"))
     holder.go_through(crash, lambda held: held.convert(mode) if in_block else held.valid)
     assert holder.held._is_doubted
     assert holder.acquirer(lambda: holder.held.convert(mode)) is None
     holder.stage.cluster.advance(2 * FORGOTTEN_S)
     assert holder.would_be_valid()
-    assert holder.leave() is None
+    assert isinstance(holder.acquirer(holder.held.release), dlm.LockLost)
 
 
 @pytest.mark.parametrize("call", CLEAN_UPS)
@@ -306,6 +263,7 @@ def test_a_job_that_stops_at_a_suspension_is_not_recorded(fault, ends):
             await held.lost.wait()
             while ends == "after the return" and not would_be_valid(held):
                 await program.process.wait(lambda: False, LEASE_S / 10)
+            logging.getLogger(__name__).info("stopped: %s", held.lost.reason)
 
     def offer():
         return program.client.once_per("job", 3600, job, clock=lambda: 1e9)

@@ -40,7 +40,7 @@ def test_a_stored_lock_is_not_forgotten_during_an_inner_block(fault, has_returne
         holder.go_through(fault, task=holder.other)
     holder.stage.cluster.advance(2 * FORGOTTEN_S)
     assert holder.would_be_valid()
-    assert (holder.acquirer(inner.aclose) is None) == has_returned
+    assert isinstance(holder.acquirer(inner.aclose), dlm.LockLost)
     holder.stage.cluster.advance(FORGOTTEN_S + LEASE_S)
     assert holder.is_free()
 
@@ -90,16 +90,39 @@ def test_a_stored_lock_outlasts_a_crash_once_a_re_entry_has_succeeded_after_a_re
     assert holder.would_be_valid()
 
 
-@pytest.mark.parametrize("is_look_inside", [False, True])
-def test_the_block_of_an_inner_acquire_raises_only_for_a_look_during_it(is_look_inside):
+@pytest.mark.parametrize("waits", [False, True])
+def test_the_block_of_an_inner_acquire_raises_for_an_earlier_look_unless_it_waits(waits):
     holder, inner = Holder("reentrant", in_block=True), contextlib.AsyncExitStack()
     holder.go_through(blip)
     assert holder.acquirer(holder.lock.acquire) is holder.held
     holder.acquirer(lambda: inner.enter_async_context(holder.held))
-    if is_look_inside:
-        holder.go_through(blip)
-    assert isinstance(holder.acquirer(inner.aclose), dlm.LockLost) == is_look_inside
+    if waits:
+        assert holder.acquirer(holder.held.wait_valid) is True
+    assert isinstance(holder.acquirer(inner.aclose), dlm.LockLost) != waits
     assert holder.would_be_valid()
+
+
+@pytest.mark.parametrize("has_rival", [False, True])
+def test_an_inner_block_that_has_noticed_nothing_raises_only_if_its_lock_is_lost(has_rival):
+    holder, inner = Holder("reentrant"), contextlib.AsyncExitStack()
+    holder.acquirer(lambda: inner.enter_async_context(holder.lock))
+    end = crash(holder.stage)
+    if has_rival:
+        takes_and_releases(holder.stage)
+    end()
+    assert isinstance(holder.acquirer(inner.aclose), dlm.LockLost) == has_rival
+
+
+def test_a_stored_lock_is_forgotten_after_the_block_of_an_inner_acquire():
+    async def nested():
+        async with await holder.lock.acquire():
+            pass
+
+    holder = Holder("reentrant")
+    assert holder.acquirer(nested) is None
+    holder.go_through(blip)
+    holder.stage.cluster.advance(FORGOTTEN_S + LEASE_S)
+    assert holder.is_free()
 
 
 @faults
@@ -109,7 +132,7 @@ def test_a_stored_lock_is_not_forgotten_during_an_acquire_that_follows_its_retur
     assert holder.acquirer(holder.lock.acquire) is holder.held
     holder.stage.cluster.advance(2 * FORGOTTEN_S)
     assert holder.would_be_valid()
-    assert holder.acquirer(holder.lock._due) is None  # what ``release`` does, without its event loop
+    assert isinstance(holder.acquirer(holder.lock.release), dlm.LockLost)
     holder.stage.cluster.advance(FORGOTTEN_S + LEASE_S)
     assert holder.is_free()
 
