@@ -60,7 +60,7 @@ class Backend:
         self.options = options
         self.closed = False
         self.held: set[Held] = set()  #: the locks of the program, and its terms as a leader
-        self.client = Client(options.url, space=options.space)
+        self.client = Client(options.url, space=options.space, patience=0)  # ``options.timeout`` applies instead
         try:
             run(self.client.attempt(nothing, deadline=Deadline(options.timeout)))
         except BaseException:

@@ -90,7 +90,7 @@ def test_a_generator_whose_lock_was_lost_spares_the_next_holder_in_its_thread(at
     assert lock.fence is None
 
 
-@pytest.mark.parametrize("query", ["timeout=nan", "timeout=0", "timeout=soon", "on_lost=", "space=", "x=%00"])
+@pytest.mark.parametrize("query", ["timeout=nan", "timeout=0", "timeout=soon", "space=", "x=%00"])
 def test_a_wrong_option_is_an_error_of_tooz(cluster, query):
     with pytest.raises(tooz.ToozError, match=query.partition("=")[0]):
         tooz.get_coordinator(f"vsync://{cluster['a'].socket}?{query}", b"me").start()
@@ -148,7 +148,7 @@ def test_the_end_of_a_block_leaves_the_lock_of_another_thread(at, thread, end):
 
 
 def test_a_loss_is_logged_and_can_raise(at, caplog):
-    with pytest.raises(tooz.ToozError, match="was lost"), at("a", on_lost="raise").get_lock(b"x") as lock:
+    with pytest.raises(tooz.ToozError, match="was lost"), at("a").get_lock(b"x") as lock:
         assert at("b").get_lock(b"x").break_()
         assert not lock.is_still_owner()
         until(lambda: "(broken)" in caplog.text)

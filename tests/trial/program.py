@@ -40,48 +40,59 @@ class Application:
             time.sleep(RETRY_S)
 
     def _watch(self, task, held, seconds):
-        """Record the validity of a lock until the time is over or the lock is lost."""
+        """Record the validity of a lock until the time is over or the lock is lost. Return whether it is valid."""
         end = time.monotonic() + seconds
         node, kept, recorded_reason = _node_of(held), held.kept, None
         while True:
             before = time.monotonic()
             try:
                 held.check()
+                if recorded_reason and not held.wait_valid(0):  # or the block would count as unfinished
+                    continue
             except dlm.LockLost as loss:
                 if loss.reason != recorded_reason:
                     self.record(task, "invalid", reason=loss.reason, node=node, kept=kept)
                 recorded_reason = loss.reason
                 if loss.reason != "lease":
-                    return
+                    return False
             else:
                 self.record(task, "valid", fence=held.fence, before=before)
                 node, kept, recorded_reason = _node_of(held), held.kept, None
             if before >= end:
-                return
+                return recorded_reason is None
             self.pause(held)
 
     def pause(self, held):
         """Wait until the lock is to be checked again."""
         time.sleep(SAMPLE_S)
 
+    def _require(self, task, is_finished):
+        """The library has reported a success. The verdict has no excuse for this kind of error."""
+        if not is_finished:
+            self.record(task, "error", kind="UnfinishedWork", text="work that has stopped counts as done")
+
     def hold(self, name, seconds):
         with self.locks.lock(name) as held:
-            self._watch(name, held, seconds)
+            is_finished = self._watch(name, held, seconds)
+        self._require(name, is_finished)
 
     def lead(self):
         with self.locks.election("leader", identity=self.name).campaign() as term:
-            self._watch("leader", term.held, TERM_S)
+            is_finished = self._watch("leader", term.held, TERM_S)
+        self._require("leader", is_finished)
 
     def offer_job(self):
         time.sleep(JOB_S)
         now = time.monotonic()
         period = int(now // PERIOD_S)
+        results = []
 
         def job(held):
             self.record("job", "run", period=period)
-            self._watch("job", held, JOB_S)
+            results.append(self._watch("job", held, JOB_S))
 
         has_run = self.locks.once_per("job", PERIOD_S, job, clock=lambda: now)
+        self._require("job", all(results))
         self.record("job", "offered", period=period, has_run=has_run)
 
     def replicate(self):

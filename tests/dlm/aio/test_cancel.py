@@ -363,7 +363,7 @@ async def test_several_locks() -> None:
 
 @in_loop
 async def test_a_suspension_cancels_the_block_even_if_the_lease_is_back_by_then() -> None:
-    """Otherwise the block would do all its work, and then raise because of a look that only the library has made."""
+    """Otherwise the block would do all its work, and then raise for a look that only the library has made."""
     async with opened() as (channel, locks):
         page = channel.page
 

@@ -290,6 +290,7 @@ async def test_advice_goes_on_after_a_suspension() -> None:
         channel.page = page
         channel.push("resumed")
         await soon(lambda: wanted == [dlm.Mode.EX], "the advice")
+        assert await held.wait_valid(0)
         await held.release()
         await turns()
         assert lost == ["lease"]

@@ -92,6 +92,7 @@ def test_a_lease_that_runs_out_suspends_and_a_renewed_one_resumes(channel: Any, 
         assert caught.value.reason == "lease"
         channel.now = before
         held.check()
+        assert held.wait_valid(0)
 
 
 def test_leaving_the_body_without_a_lease_raises_but_releases(channel: Any, locks: dlm.Client) -> None:
@@ -319,6 +320,7 @@ def test_advice_goes_on_after_a_suspension(channel: Any, locks: dlm.Client) -> N
     channel.push("resumed")
     assert asked.wait(20)
     assert told == ["lease", dlm.Mode.EX]
+    assert held.wait_valid(0)
     held.release()
 
 

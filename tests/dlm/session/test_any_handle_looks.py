@@ -172,17 +172,26 @@ endings = pytest.mark.parametrize("ending", [fail, stop, notice_nothing])
 
 
 @endings
-@pytest.mark.parametrize("kind", ["lock", "all", "reentrant"])
+@pytest.mark.parametrize("kind", ["lock", "reentrant"])
 def test_a_block_that_ends_in_an_exception_invalidates_its_value(channel, locks, kind, ending):
     def work(stack):
         with KINDS[kind](locks) as held:
-            held._parts[0].value = b"version 2"
+            held.value = b"version 2"
             ending(channel, held, stack)
 
     with contextlib.ExitStack() as stack, pytest.raises((OSError, dlm.LockLost)):
         work(stack)
-    rows = channel.last("unlock_all")["locks"] if kind == "all" else [channel.last("unlock")]
-    assert [set(row) for row in rows] == [{"h", "ivvalblk"}, {"h"}][: len(rows)]
+    assert set(channel.last("unlock")) == {"h", "ivvalblk"}
+
+
+def test_a_multi_lock_that_fails_invalidates_only_the_values_that_it_has_assigned(dlm_cluster):
+    locks = dlm.connect()
+    with locks.all(("x", "NL"), ("y", "NL")):
+        with contextlib.suppress(OSError), locks.all("x", "y") as held:
+            held["x"].value = b"version 2"
+            raise OSError
+        with locks.all("x", "y") as reader:
+            assert [part.value_valid for part in reader] == [False, True]
 
 
 @endings

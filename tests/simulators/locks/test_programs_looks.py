@@ -7,7 +7,7 @@ CONVERTED_AT = FORGOTTEN_AFTER_US // 2
 
 
 def converted_after_a_suspension(is_stronger):
-    looks = Looks(acquirer="task")
+    looks = Looks()
     looks.saw("task", 1, is_valid=False)
     looks.converted(CONVERTED_AT, is_stronger)
     return looks

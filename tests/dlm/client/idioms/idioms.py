@@ -92,6 +92,14 @@ def block_with_health_endpoint(run):
         run.elsewhere(lambda: held.valid)
 
 
+@idiom(Kind.STOPS)
+def block_stops_and_logs(run):
+    with run.locks.lock(run.name) as held:
+        work_while_valid(run, held)
+        run.rest()
+        logging.debug("the work has ended: %s", held.lost.reason)
+
+
 @idiom(Kind.STOPS, is_covered=False)
 def block_with_callback(run):
     stop = threading.Event()
@@ -121,6 +129,19 @@ def block_reentrant(run):
     with run.locks.lock(run.name, reentrant=True), run.locks.lock(run.name, reentrant=True) as held:
         work_while_valid(run, held)
         run.rest()
+
+
+@idiom(Kind.STOPS)
+def block_inside_stored_lock(run):
+    lock = run.locks.lock(run.name, reentrant=True)
+    outer = lock.acquire()
+    try:
+        with lock.acquire() as held:
+            work_while_valid(run, held)
+            run.rest()
+    finally:
+        with contextlib.suppress(dlm.LockLost):  # the inner block must raise by itself
+            outer.release()
 
 
 @idiom(Kind.STOPS)
@@ -175,8 +196,16 @@ def job_stops_and_cleans_up(run):
     def job(held):
         work_while_valid(run, held)
         run.rest()
+        logging.debug("the job has ended: %s", held.lost.reason)
 
     run.locks.once_per(run.name, PERIOD_S, job)
+
+
+@idiom(Kind.STOPS)
+def stored_stops_and_releases(run):
+    work_while_valid(run, held := run.locks.acquire(run.name))
+    run.rest()
+    held.release()
 
 
 # -- a stored handle whose program abandons its work
@@ -300,12 +329,6 @@ def term_until_ending(run):
 # -- programs that wait for their lock, or notice nothing
 
 
-def poll(held, is_away):
-    while is_away() and held.lost.reason in (None, "lease"):
-        time.sleep(POLL_S)
-    held.check()
-
-
 @idiom(Kind.WAITS)
 def block_waits(run):
     with run.locks.lock(run.name) as held:
@@ -323,12 +346,6 @@ def block_catches_and_waits(run):
 
 
 @idiom(Kind.WAITS)
-def block_polls(run):
-    with run.locks.lock(run.name) as held:
-        work_after(run, held, lambda: poll(held, lambda: not held.valid))
-
-
-@idiom(Kind.WAITS)
 def block_never_looks(run):
     with run.locks.lock(run.name) as held:
         work_after(run, held, lambda: (repr(held), held.fence))
@@ -342,19 +359,12 @@ def stored_waits(run):
 
 
 @idiom(Kind.WAITS)
-def stored_polls(run):
-    held = run.locks.acquire(run.name)
-    work_after(run, held, lambda: poll(held, lambda: not held.valid))
-    held.release()
-
-
-@idiom(Kind.WAITS)
-def stored_sleeps_and_checks(run):
+def stored_sleeps_and_waits(run):
     held = run.locks.acquire(run.name)
     for _ in run.steps(held):
         if held.suspended:
             run.rest()
-        held.check()
+        held.wait_valid()
     held.release()
 
 
@@ -380,6 +390,26 @@ def job_ends_during_fault(run):
 
 
 # -- programs that finish their work regardless
+
+
+def poll(run, held):
+    while not held.valid and held.lost.reason in (None, "lease"):
+        run.awaits_repair = True
+        time.sleep(POLL_S)
+    held.check()
+
+
+@idiom(Kind.FINISHES)
+def block_polls(run):
+    with run.locks.lock(run.name) as held:
+        work_after(run, held, lambda: poll(run, held))
+
+
+@idiom(Kind.FINISHES)
+def stored_polls(run):
+    held = run.locks.acquire(run.name)
+    work_after(run, held, lambda: poll(run, held))
+    held.release()
 
 
 @idiom(Kind.FINISHES)

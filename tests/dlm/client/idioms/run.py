@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import enum
 import inspect
+import math
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -73,7 +74,7 @@ class Run:
     # -- for idioms
 
     def connect(self):
-        return dlm.Client(patience=None).open()
+        return dlm.Client(patience=math.inf).open()
 
     def steps(self, held):
         """Before each step of the work, yield how long it lasts unless a loss interrupts it."""
@@ -151,7 +152,7 @@ class Run:
 
     async def _in_loop(self):
         try:
-            self.locks = await dlm.AsyncClient(patience=None).__aenter__()
+            self.locks = await dlm.AsyncClient(patience=math.inf).__aenter__()
             await self.idiom.function(self)
         except Exception as error:  # noqa: BLE001 - it is part of the outcome
             self.error = type(error).__name__

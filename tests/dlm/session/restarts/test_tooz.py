@@ -75,7 +75,7 @@ def test_a_block_that_has_stopped_at_a_suspension_raises_if_it_is_asked_to(site,
                 site.cluster.cont(name)
             until(lambda: held.loss_now() is None)
 
-    service = started(site, f"vsync://{site.cluster['a'].socket}?on_lost=raise", b"service")
+    service = started(site, f"vsync://{site.cluster['a'].socket}", b"service")
     lock = service.get_lock(b"stops")
     with pytest.raises(sys.modules["tooz"].ToozError) if has_stopped else contextlib.nullcontext():
         work()

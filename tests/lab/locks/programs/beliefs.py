@@ -82,7 +82,7 @@ class Belief:
         self.ends_with: list[Belief] = []  #: Parts of its multi-lock, for whose loss ``wait_valid`` has raised.
         self.revived_at = 0  #: When a late RESUME last made it valid again.
         self.may_have_seen_suspension = False  #: Its keep time ended in a stall, during which no rule looks at it.
-        self.looks = Looks(program.process.current)
+        self.looks = Looks()
         self._counted: set[str] = set()
         self.loss = _loss_now(held)  #: As of the last call of ``new_loss``.
 

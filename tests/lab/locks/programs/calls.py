@@ -2,6 +2,8 @@
 
 CALL  A call raises only what its documentation names.
 STOP  A campaign returns immediately after ``stop()``, whatever it waits for.
+
+Releases are judged by UNFINISHED of ``late/blocks.py``.
 """
 
 from __future__ import annotations
@@ -169,9 +171,20 @@ class RandomCalls:
         has_value = not isinstance(held, AsyncTerm) and any(each.value_dirty for each in held._records)
         if not (has_value or "invalidate" in args) or all(part.kept_until() for part in held._parts):
             self.release_began = self._world.cluster.scheduler.now
+        beliefs = [belief for belief in self.program.beliefs_of(held) if not belief.over]
+        is_interrupted = any(belief.looks.is_interrupted for belief in beliefs)
+        was_valid = bool(beliefs) and all(belief.valid() for belief in beliefs)
         try:
             with nullcontext() if isinstance(held, AsyncTerm) else self._reporting_rivals(held):
                 await self._make(f"release({args})", held.release(**args))
+        except errors.LockLost:
+            if was_valid and not is_interrupted:
+                raise Violation("CALL", f"{self.program}: the release of {held!r} fails for no reason") from None
+            self._world.met["interrupted release fails with a valid lock"] += was_valid
+            raise
+        else:
+            if is_interrupted:
+                raise Violation("UNFINISHED", f"{self.program}: the release of stopped {held!r} succeeds")
         finally:
             self.release_began = None
 

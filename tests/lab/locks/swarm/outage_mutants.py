@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dlm.aio.held import AsyncHandle
 from dlm.node.inspection import listing
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.parked_locks import ParkedLocks
@@ -48,17 +47,21 @@ OF_OUTAGES = (
         (Verdicts.give_up, FIRST, "if record.is_dropped: return")),
     Mutant("late: a lock returns although its name is requested again", "FORSAKEN",
         (Verdicts.make_way, FIRST, "return")),
-    # M27: what the program last saw
+    # M27: what the program has seen
     Mutant("look: a block that last saw its lock invalid succeeds", "UNFINISHED",
-        (AsyncHandle.__aexit__, "if is_unfinished and not self._session.foreign:", "if False:")),
+        (AnyHandle._release_work, "self._is_doubted and not self.released", "False")),
     Mutant("look: a block that last saw its lock invalid waits for the verdict", "UNFINISHED",
-        (AsyncHandle.__aexit__, " and not is_unfinished", "")),
+        (AnyHandle._needs_verdict, " and not self._is_doubted", "")),
     Mutant("look: a job that last saw its lock invalid is recorded", "UNFINISHED",
         (once._run, "if held._is_doubted:", "if False:")),
-    Mutant("look: any task undoes what the acquirer saw", "UNFINISHED",
-        (LockHandle._saw_valid, "Event.BYSTANDER_SAW_VALID", "Event.ACQUIRER_SAW_VALID")),
-    Mutant("look: wait_valid() in another task does not undo what the acquirer saw", "CALL",
-        (AnyHandle._wait_valid, "self._apply(Event.WAIT_SUCCEEDED)", "pass")),
+    Mutant("look: a valid look undoes an invalid one", "UNFINISHED",
+        (LockHandle._saw_valid, FIRST, "self._record.doubt = False")),
+    Mutant("look: wait_valid() does not undo an invalid look", "CALL",
+        (AnyHandle._wait_valid, "self._clear_doubt()", "pass")),
+    Mutant("look: an inner block always succeeds", "UNFINISHED UNBROKEN",
+        (AnyHandle._require_finished, FIRST, "return")),
+    Mutant("look: a block that fails publishes its value", "VALUE",
+        (Record.discard_value, FIRST, "return")),
     Mutant("look: a forgotten handle stays", "FORGOTTEN",
         (states.is_forgotten, FIRST, "return False")),
     Mutant("look: a forgotten handle is lost, but not released", "FORSAKEN",
@@ -75,7 +78,7 @@ OF_OUTAGES = (
     Mutant("look: a request through another client gives nothing up", "FORSAKEN",
         (verdicts._starts_over, FIRST, "return False")),
     Mutant("look: any task gives a lock up through another client", "HELD",
-        (verdicts._starts_over, " and held.is_called_by_acquirer()", "")),
+        (verdicts._starts_over, " and is_same_caller", "")),
     # M23: the watermark
     Mutant("late: a reply counts without proof", "PROOF",
         (states.is_proof, FIRST, "return True")),

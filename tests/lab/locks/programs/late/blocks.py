@@ -1,17 +1,19 @@
 """Tasks whose work is a ``with`` block or a periodic job, and which an outage may interrupt.
 
-UNFINISHED  Work whose program last saw the lock invalid does not succeed: its block raises without waiting, and
-            its job is not recorded. What the acquirer saw is undone only by its own look, or by ``wait_valid``.
+UNFINISHED  Once any task has seen a lock invalid, its work fails, unless ``wait_valid`` has succeeded since: its
+            release raises, each of its blocks raises without waiting, and its job is not recorded.
 """
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import NamedTuple
 
 from dlm import errors
 from dlm.aio.client import AsyncClient
 from dlm.aio.held import AsyncHandle, AsyncHeld
+from dlm.session.core.record import WRITERS
 from dlm.types.locks import Mode
 from tests.lab.locks.programs.beliefs import Belief
 from tests.lab.locks.programs.late.holders import Outlasting
@@ -35,23 +37,51 @@ class Working(Outlasting):
     """The library has to decide whether its work counts as done."""
 
     #: Each is the end of the name of a method. Repetition makes one more likely.
-    STYLES = ("block", "block", "block", "block", "block", "job", "job", "job")
+    STYLES = ("block", "block", "block", "nested", "nested", "nested", "job", "job", "job")
 
     async def _do_block(self, client: AsyncClient) -> None:
-        held, end = await self._take_any_kind(client), None
+        held = await self._take_any_kind(client)
+        await self._run_block("block", held, held, lambda: self._work_in_block(held))
+
+    async def _do_nested(self, client: AsyncClient) -> None:
+        """Work in an inner block of a reentrant lock. The outer block catches its failure, and may wait."""
+        lock, held = await self._take_reentrant(client)
+
+        async def outer() -> _End:
+            try:
+                inner = await self._inner_block(lock)
+                await self._run_block("inner block", inner, held, lambda: self._work_in_block(held))
+            except errors.LockLost:
+                self.program.saw(held, False)
+                if self._happens(0.5):
+                    await self._wait_valid(held, self._lease / SECOND)
+            return self._end_of_work(held)
+
+        await self._run_block("block", held, held, outer)
+
+    async def _run_block(
+        self,
+        what: str,
+        block: AbstractAsyncContextManager[object],
+        held: AsyncHandle,
+        work: Callable[[], Awaitable[_End]],
+    ) -> None:
+        end = None
         try:
-            async with held:
-                end = await self._work_in_block(held)
+            async with block:
+                end = await work()
                 self.release_began = end.at
+                if end.is_interrupted and isinstance(held, AsyncHeld) and held.mode in WRITERS:
+                    held.value = held.fence.to_bytes(8, "big")  # VALUE does not know of it, so nobody may read it
         except errors.LockLost:
             assert end is not None
             if end.is_interrupted and (waited := self._clock.now - end.at):
-                raise Violation("UNFINISHED", f"{self.program}: the block of {held!r} waits {waited} µs") from None
-            self._check_failure(end, "block")
+                raise Violation("UNFINISHED", f"{self.program}: the {what} of {held!r} waits {waited} µs") from None
+            self._check_failure(end, what)
             raise
         finally:
             self.release_began = None
-        self._check_success(end, "block")
+        self._check_success(end, what)
 
     async def _do_job(self, client: AsyncClient) -> None:
         name = LONG_JOB + self._lock_name
@@ -73,15 +103,18 @@ class Working(Outlasting):
             self._check_success(end, "job")
 
     async def _work_in_block(self, held: AsyncHandle) -> _End:
-        beliefs = self.program.beliefs_of(held)
-        for belief in beliefs:
+        for belief in self.program.beliefs_of(held):
             belief.looks.is_in_block = True
         if self._happens(0.35):
             self._start_health_endpoint(held)
         ways = [self._work_without_looking, self._stop_and_clean_up] * 3
         await self._rng.choice([*ways, self._poll_through_suspension, self._wait_out_suspension])(held)
+        return self._end_of_work(held)
+
+    def _end_of_work(self, held: AsyncHandle) -> _End:
+        beliefs = self.program.beliefs_of(held)
         is_interrupted = any(belief.looks.is_interrupted for belief in beliefs)
-        self._world.met["acquirer alone has last seen its lock invalid"] += is_interrupted and not any(
+        self._world.met["interrupted work has seen its lock return"] += is_interrupted and not any(
             belief.looks.was_invalid for belief in beliefs
         )
         rival, was_suspended = self._rival_of(held), held.loss_now() == "lease"
@@ -104,7 +137,7 @@ class Working(Outlasting):
         if end.rival:
             raise Violation("UNBROKEN", f"{work} succeeds after {end.rival}")
         if end.is_interrupted:
-            raise Violation("UNFINISHED", f"{work} succeeds, although its lock was last seen invalid")
+            raise Violation("UNFINISHED", f"{work} succeeds, although its lock was seen invalid")
         self._world.met[f"{what} succeeds after a suspension"] += end.was_suspended
 
     def _check_failure(self, end: _End, what: str) -> None:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 from dlm import errors
 from dlm.aio.client import AsyncClient
 from dlm.aio.held import AsyncHandle, AsyncHeld
+from dlm.aio.lock import AsyncLock
 from dlm.session.core import states
 from dlm.types.locks import Mode
 from tests.lab.locks.programs.beliefs import would_be_valid
@@ -36,8 +38,12 @@ class Outlasting(Once):
         return held
 
     async def _take_any_kind(self, client: AsyncClient) -> AsyncHandle:
-        """Return a single lock, a permit or a multi-lock."""
-        if self._happens(0.65):
+        """Return a single lock, a reentrant one that has had an inner block, a permit or a multi-lock."""
+        if self._happens(0.15):
+            lock, held = await self._take_reentrant(client)
+            async with await self._inner_block(lock):
+                return held
+        if self._happens(0.6):
             return await self._take(client)
         if self._happens(0.5):
             semaphore = client.semaphore(b"long permits", PERMITS, keep=self._keep())
@@ -49,6 +55,15 @@ class Outlasting(Once):
         for held in group:
             self._got(held)
         return group
+
+    async def _take_reentrant(self, client: AsyncClient) -> tuple[AsyncLock, AsyncHeld]:
+        lock = client.lock(self._lock_name, self._rng.choice(_MODES), reentrant=True, keep=self._keep())
+        self._got(held := await lock.acquire())
+        return lock, held
+
+    async def _inner_block(self, lock: AsyncLock) -> AbstractAsyncContextManager[object]:
+        """Return one of the two ways to enter a reentrant lock again."""
+        return lock if self._happens(0.5) else await lock.acquire()
 
     def _keep(self) -> bool | None:
         return True if self._happens(0.2) else None
@@ -132,6 +147,8 @@ class Outlasting(Once):
                     return
                 await self.program.process.sleep(pause)
             self._world.met["poller goes on"] += 1
+            if self._happens(0.5):
+                await self._wait_valid(held, 0)
 
     async def _wait_out_suspension(self, held: AsyncHandle) -> None:
         """Call ``wait_valid``, perhaps in another task, as ``asyncio.wait_for`` may do."""

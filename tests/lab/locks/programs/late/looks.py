@@ -13,11 +13,10 @@ DRIFT = 0.97  #: Of a time that another clock measures.
 class Looks:
     """The looks at one lock. Times are those of the scheduler."""
 
-    acquirer: object  #: The task that has requested the lock, or has entered its block.
     is_in_block: bool = False
     waiters: int = 0  #: Tasks that are in ``wait_valid``.
     was_invalid: bool = False  #: At the last look of any task.
-    acquirer_doubts: bool = False
+    is_interrupted: bool = False  #: The work under this lock must not count as done.
     valid_since: int | None = None  #: Without a gap, and not from before the last invalid look.
     _has_returned: bool = False  #: It has been valid since the last invalid look.
     _away_at: int = 0  #: The library cannot have begun to count its time before this.
@@ -25,8 +24,7 @@ class Looks:
     def saw(self, task: object, now: int, is_valid: bool, has_waited: bool = False) -> None:
         """A task has looked. ``has_waited``: with ``wait_valid``."""
         self.was_invalid = not is_valid
-        if task is self.acquirer or (is_valid and has_waited):
-            self.acquirer_doubts = not is_valid
+        self.is_interrupted = not is_valid or (self.is_interrupted and not has_waited)
         if not is_valid:
             self.valid_since, self._has_returned, self._away_at = None, False, now
 
@@ -45,11 +43,6 @@ class Looks:
         self.valid_since = None
         if is_between_sessions or not self._has_returned:
             self._away_at = now
-
-    @property
-    def is_interrupted(self) -> bool:
-        """True if the work under this lock must not count as done."""
-        return self.was_invalid or self.acquirer_doubts
 
     @property
     def is_unattended(self) -> bool:
