@@ -64,7 +64,7 @@ def test_a_suspended_lock_is_never_released_as_forgotten(site, monkeypatch):
 
 
 @pytest.mark.parametrize("has_stopped", [False, True])
-def test_a_block_that_has_stopped_at_a_suspension_raises_if_it_is_asked_to(site, has_stopped):
+def test_a_block_that_has_stopped_at_a_suspension_raises(site, has_stopped):
     def work():
         with lock:
             (held,) = service._backend.held
