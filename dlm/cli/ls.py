@@ -31,7 +31,7 @@ Row = Mapping[str, Any]
 
 @click.command("ls")
 @click.argument("prefix", default="")
-@click.option("--waiting", is_flag=True, help="List waiting requests instead, longest wait first.")
+@click.option("--waiting", is_flag=True, help="List waiting requests instead, longest wait first, up to 1,000.")
 @click.option("--node", metavar="NODE", help="List only locks that this node (name or id) holds or waits for.")
 @click.option(
     "--pid",

@@ -17,6 +17,7 @@ from vsync.errors import NotConnected
 from vsync.helpers.option_types import duration, whole
 from vsync.helpers.text import one_line
 from vsync.helpers.url import parse as parse_url
+from vsync.ipc.channel import MAX_CLIENT_NAME
 from vsync.ipc.socket_channel import url_of
 
 EPILOG = """
@@ -78,7 +79,7 @@ def main(arguments: Sequence[str], url: str | None = None) -> int:
             raise dlm.ConfigError(
                 "--no-fork needs a daemon on this host, because a remote node cannot hold the lock for the command"
             )
-        name = name_text(name_bytes(os.path.basename(options.command[0])))[:64]
+        name = name_text(name_bytes(os.path.basename(options.command[0])))[:MAX_CLIENT_NAME]
         patience = math.inf if options.wait_s == math.inf else None
         # A command cannot pause in a suspension, so it would be killed. That costs more than the slower failover.
         keep = options.keep and not options.no_fork  # with --no-fork, nobody would resume the lock
