@@ -45,7 +45,7 @@ class Host:
 
 @pytest.fixture(scope="module")
 def cluster():
-    with DaemonCluster(init_settings=True) as started:
+    with DaemonCluster() as started:
         yield started
 
 

@@ -10,7 +10,7 @@ from dlm.testing.clusters import MemoryCluster
 
 @pytest.fixture
 def cluster():
-    with MemoryCluster(resume_locks=True) as started, started.frozen(), started.on("b"):
+    with MemoryCluster() as started, started.frozen(), started.on("b"):
         yield started
 
 

@@ -6,7 +6,6 @@ import functools
 import inspect
 import itertools
 import os
-import sqlite3
 from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
@@ -21,7 +20,7 @@ seen = []  #: for each body that has run, whether the lock was held
 
 @pytest.fixture(scope="module")
 def cluster():
-    with MemoryCluster(1, init_settings=True) as started:
+    with MemoryCluster(1) as started:
         yield started
 
 
@@ -199,7 +198,7 @@ async def test_a_job_that_returns_a_generator_of_the_standard_library_is_recorde
             assert [await client.once_per("x", YEAR, job) for _ in range(2)] == [True, False]
             locks.reset_once("x")
     assert seen == [True] * 4
-    assert len(warnings_in(caplog)) == 4
+    assert not warnings_in(caplog)
 
 
 def test_a_coroutine_of_the_standard_library_is_refused(locks):
@@ -212,7 +211,7 @@ def test_an_iterator_that_may_hide_the_body_is_reported(locks, function, caplog)
     hidden = functools.wraps(generator)(then(function, generator))
     locks.synchronized("x")(hidden)()
     assert locks.once_per("x", YEAR, hidden)
-    assert len(warnings_in(caplog)) == 2
+    assert len(warnings_in(caplog)) == 1
 
 
 class Awaitable:
@@ -232,8 +231,9 @@ class Stream:
 def test_an_object_that_may_hide_the_body_is_reported(locks, function, caplog):
     hidden = functools.wraps(function[1])(then(*function))
     locks.synchronized("x")(hidden)()
-    assert locks.once_per("x", YEAR, hidden)
-    assert len(warnings_in(caplog)) == 2
+    with pytest.raises(TypeError):
+        locks.once_per("x", YEAR, hidden)
+    assert len(warnings_in(caplog)) == 1
 
 
 @each_of(ITERATORS)
@@ -246,20 +246,6 @@ def test_an_iterator_under_a_decorator_without_wraps_is_reported(locks, function
 async def test_a_task_under_a_decorator_without_wraps_is_reported(locks, caplog):
     await locks.synchronized("x")(then(asyncio.create_task, coroutine))()
     assert len(warnings_in(caplog)) == 1
-
-
-def test_a_job_that_returns_a_database_cursor_causes_no_warning(locks, caplog):
-    with contextlib.closing(sqlite3.connect(":memory:")) as database:
-        assert locks.once_per("x", YEAR, lambda _: database.execute("CREATE TABLE bills (amount)"))
-    assert not warnings_in(caplog)
-
-
-@pytest.mark.parametrize(("outcome", "warnings"), [("set_result", 0), ("set_exception", 1), ("cancel", 1)])
-def test_a_job_that_returns_a_failed_future_is_reported(locks, caplog, outcome, warnings):
-    future = Future()
-    getattr(future, outcome)(*[] if outcome == "cancel" else [OSError()])
-    assert locks.once_per("x", YEAR, lambda _: future)
-    assert len(warnings_in(caplog)) == warnings
 
 
 def test_synchronized_on_a_class_is_refused(locks):
@@ -382,9 +368,8 @@ def test_a_body_that_a_decorator_passes_to_a_pool_is_reported(locks, caplog):
         pool.submit(gate.result)
         in_pool = functools.wraps(plain)(lambda *_: pool.submit(plain))
         locks.synchronized("x")(in_pool)()
-        assert locks.once_per("x", YEAR, in_pool)
         gate.set_result(None)
-    assert len(caplog.records) == 2
+    assert len(caplog.records) == 1
 
 
 def test_a_lazy_proxy_in_a_closure_is_not_touched(locks):

@@ -91,13 +91,9 @@ def test_a_preset_leaves_longer_timers_alone(config: Command) -> None:
     assert config.json("set", "--timers", "calm")["settings"] == before
 
 
-def test_the_preset_mentions_the_lease_that_the_guarantees_need(capsys) -> None:
+def test_the_preset_has_the_lease_that_the_guarantees_need(capsys) -> None:
     with LiveCluster(1, timing={"token_ms": 2000, "lease_ms": 4000}) as cluster:
-        config = Command(cluster, capsys)
-        out, err = config("set", "--timers", "calm", "--json")
-        assert json.loads(out)["settings"]["timing.lease_ms"] == 5000
-        assert "vsync config set timing.lease_ms=6000" in err
-        assert "guarantees" not in config("set", "--timers", "calm", "timing.lease_ms=6000").err
+        assert Command(cluster, capsys).json("set", "--timers", "calm")["settings"]["timing.lease_ms"] == 6000
 
 
 def test_the_suggested_preset_can_be_combined_with_a_value(capsys, monkeypatch) -> None:
@@ -112,9 +108,9 @@ def test_the_suggested_preset_can_be_combined_with_a_value(capsys, monkeypatch) 
         (note,) = notes()
         assert note["level"] == "ok"
         words = note["steps"][0]["command"].partition("vsync config ")[2].split()
-        settings = Command(cluster, capsys).json(*words, "timing.lease_ms=6s")["settings"]
+        settings = Command(cluster, capsys).json(*words, "timing.lease_ms=7s")["settings"]
         assert not notes()
-    assert [settings[f"timing.{name}_ms"] for name in ("token", "lease", "keep")] == [3000, 6000, 25_000]
+    assert [settings[f"timing.{name}_ms"] for name in ("token", "lease", "keep")] == [3000, 7000, 30_000]
 
 
 @pytest.mark.parametrize(
