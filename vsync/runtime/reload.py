@@ -13,8 +13,8 @@ from vsync.helpers.logs import get_logger, set_format
 
 _log = get_logger("vsync.daemon")
 
-#: The last two are no keys, and count only through the paths.
-_APPLIED = ("log_level", "log_format", "base", "relative_state_dir")
+#: The last one is no key, and counts only through the paths.
+_APPLIED = ("log_level", "log_format", "base")
 _RESTART = "restart this node"
 _ALL_AT_ONCE = "stop all nodes, then start them with the new value"
 _SHARED = "vsync config show prints the values in effect; vsync config set changes them on all nodes"

@@ -232,18 +232,16 @@ def test_a_waiting_daemon_refuses_a_key_that_was_added_after_the_command(play, f
 
 
 def test_the_refusal_of_timers_names_the_values_to_add(play):
-    lines = ["token_ms = 3000", "lease_ms = 5000", "keep_ms = 25000"]
+    lines = ["token_ms = 3000", "lease_ms = 6000", "keep_ms = 30000"]
     for count in range(3):
         error = play("\n".join(["[timing]", *lines[:count]]), "--timers", "calm").exception
         assert [line for line in lines if line in str(error)] == lines[count:]
     assert play("\n".join(["[timing]", *lines]), "--timers", "calm").exit_code == 0
 
 
-def test_calm_timers_come_with_the_lease_that_the_guarantees_need(up, play):
-    done = up("--timers", "calm")
-    assert (done.exit_code, done.stdout, "lease_ms = 6000" in done.stderr) == (0, "", True)
-    done = play("[timing]\ntoken_ms = 3000\nlease_ms = 6000\nkeep_ms = 25000\n", "--timers", "calm")
-    assert (done.exit_code, "lease_ms" in done.stderr) == (0, False)
+def test_a_file_with_the_calm_timers_of_the_last_release_keeps_them(play, folder):
+    assert play("[timing]\ntoken_ms = 3000\nlease_ms = 5000\nkeep_ms = 25000\n", "--timers", "calm").exit_code == 0
+    assert "lease_ms = 5000" in (folder / "vsyncd.toml").read_text()
 
 
 def test_check_does_not_claim_that_a_declared_new_host_has_lost_its_disk(play, folder):
