@@ -166,7 +166,7 @@ def collect(group: Group, into: list[bytes]) -> None:
 
 def test_merge_while_both_sides_are_busy(net: NetnsCluster) -> None:
     with client.connect(net["a"].url) as session, client.connect(net["c"].url) as other:
-        one, two = session.join("busy"), other.join("busy")
+        one, two = session.join("busy", receive=False), other.join("busy", receive=False)
         net.network.cut("c")
         net.wait_view("ab")
         until(alone(net, "c"), "the view of the one that was cut off")

@@ -340,13 +340,14 @@ class Node:
         data: bytes | str | None = None,
         *,
         permissions: int | None = None,
+        receive: bool = True,
         timeout: float | None = None,
     ) -> Group:
         """Join a process group in a new session. See :meth:`vsync.Client.join` for the arguments and exceptions."""
         client = Client(self.channel(program_name()), owned=True)
         self._joined[client] = None
         client.channel.on_close(lambda _: self._forget(client))
-        return client.join(group, data, permissions=permissions, timeout=timeout)
+        return client.join(group, data, permissions=permissions, receive=receive, timeout=timeout)
 
     def watch(self, group: str) -> GroupWatch:
         """Watch a process group in a new session. See :meth:`vsync.Client.watch` for the result and exceptions."""

@@ -1,21 +1,35 @@
-"""The guarantees assume the GIL, and a program that runs without it is told."""
+"""The guarantees assume the GIL, so nothing starts without it."""
 
-import logging
+import asyncio
 import sys
 
 import pytest
 
 import dlm
-from dlm.session import connection
+import vsync
 from tests.dlm.client.fakes import FakeChannel
+from tests.vsync.running import alone
+from vsync import daemon
+
+STARTS = {
+    "locks": lambda url: dlm.Client.over(FakeChannel()),
+    "groups": vsync.connect,
+    "asyncio": lambda url: asyncio.run(vsync.AsyncClient(url).open()),
+    "node": lambda url: vsync.Node(config=alone()).start(),
+}
 
 
-@pytest.mark.parametrize(("has_gil", "warnings"), [(True, 0), (False, 1)])
-def test_a_program_without_the_gil_is_warned_once(monkeypatch, caplog, has_gil, warnings):
-    monkeypatch.setattr(sys, "_is_gil_enabled", lambda: has_gil, raising=False)
-    connection._warn_without_gil.cache_clear()
-    for _ in range(2):
-        dlm.Client.over(FakeChannel()).close()
-    assert [each.levelno for each in caplog.records if "PYTHON_GIL=1" in each.message] == [
-        logging.WARNING
-    ] * warnings
+@pytest.fixture(autouse=True)
+def without_gil(monkeypatch):
+    monkeypatch.setattr(sys, "_is_gil_enabled", lambda: False, raising=False)
+
+
+@pytest.mark.parametrize("start", STARTS.values(), ids=STARTS)
+def test_a_program_without_the_gil_is_refused(start, tmp_path):
+    with pytest.raises((vsync.ConfigError, dlm.ConfigError), match="PYTHON_GIL=1"):
+        start(tmp_path / "socket")
+
+
+def test_a_daemon_without_the_gil_is_refused(tmp_path, capsys):
+    assert daemon.main(["-c", str(tmp_path / "file")]) == 1
+    assert "PYTHON_GIL=1" in capsys.readouterr().err
