@@ -3,11 +3,12 @@
 import signal
 import socket
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from tests.frameworks.pages import PATIENCE_S, Page, needs
+from tests.frameworks.pages import PATIENCE_S, Page, Programs, needs
 from tests.waiting import until
 from vsync.testing.local_cluster import free_ports
 
@@ -49,10 +50,13 @@ dlm.Client().acquire("x")
 """
 
 
-@pytest.fixture(autouse=True)
-def outage(tmp_path, monkeypatch):
+@pytest.fixture
+def programs(tmp_path, monkeypatch):
+    """Programs on a host whose daemon is down."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("VSYNC_URL", str(tmp_path / "socket"))
+    with closing(Programs(tmp_path)) as programs:
+        yield programs
 
 
 def wait_for(program, text):
@@ -78,6 +82,7 @@ def test_a_service_starts_and_stops_with_a_waiting_candidate_and_request(program
     with socket.create_connection(("127.0.0.1", port)) as browser:
         browser.sendall(b"GET / HTTP/1.1\r\nHost: test\r\n\r\n")
         wait_for(server, "working")
+        wait_for(server, "still trying to connect")
         server.send_signal(stop)
         server.wait(PATIENCE_S)
     assert "Application shutdown complete" in server.log.read_text()

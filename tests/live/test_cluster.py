@@ -235,7 +235,7 @@ def test_a_dead_daemon(cluster: LiveCluster) -> None:
         cluster.kill("c")
         assert held.lost.wait(20)
         assert held.lost.reason == "daemon_gone"
-        for question in (lambda: there.acquire("m"), session.status, held.check):
+        for question in (lambda: there.try_lock("m"), session.status, held.check):
             with pytest.raises((dlm.NotConnected, NotConnected, dlm.LockLost)) as gone:
                 question()
             assert url in str(gone.value) or isinstance(gone.value, dlm.LockLost)
@@ -248,7 +248,7 @@ def test_a_dead_daemon(cluster: LiveCluster) -> None:
         ["vsync", "members", "--json", "--url", url],
         ["dlm", "--url", url, "ls"],
         ["dlm", "--url", url, "show", "n"],
-        ["dlm", "--url", url, "run", "n", "--", "true"],
+        ["dlm", "--url", url, "run", "-n", "n", "--", "true"],
     ):
         result = run(*words)
         assert (result.returncode, result.stdout) == (4, ""), words
@@ -393,7 +393,7 @@ def test_a_node_whose_state_directory_is_removed_stops() -> None:
         cluster["c"].process = None  # its end was expected
         assert held.lost.wait(20)
         with pytest.raises(dlm.NotConnected, match=f"state directory {state}: file record cannot be written"):
-            locks.acquire("m")
+            locks.try_lock("m")
         said = cluster["c"].log.read_text()
         assert f"vsyncd: state directory {state}: file record cannot be written: " in said
         assert "Traceback" not in said

@@ -17,6 +17,7 @@ import vsync
 from tests.timers import timers_ms
 from tests.views import is_at_rest
 from tests.waiting import until
+from vsync.client.client import connect
 from vsync.testing.local_cluster import KEEP_LEASES
 
 VSYNC = [sys.executable, "-P", "-m", "vsync"]
@@ -129,7 +130,7 @@ class Hosts:
 
     def status(self, name):
         try:
-            with vsync.connect(self.url(name)) as client:
+            with connect(self.url(name)) as client:
                 return client.status()
         except (vsync.NotConnected, vsync.RequestFailed):
             return {}

@@ -80,7 +80,7 @@ def test_exactly_the_public_names_and_members_are_described(entries):
 
 def test_signatures_are_those_that_a_caller_sees(entries):
     for name, pattern in {
-        "dlm.connect": r".* patience: float \| timedelta \| None = \.\.\., .* → Client",
+        "dlm.connect": r".* → Client",
         "dlm.Client.acquire": r"acquire\( name: str \| bytes, mode: Mode \| str = Mode\.EX, .* → Held",
         "dlm.Client.create_space": r".* permissions: int = 0o660, .*",
         "dlm.AsyncClient.acquire": r"async acquire\(.* → AsyncHeld",

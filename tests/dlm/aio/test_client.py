@@ -459,7 +459,7 @@ async def test_a_transaction_is_that_of_the_task_and_its_children() -> None:
 
 @in_loop
 async def test_a_client_that_is_not_open_says_so(tmp_path: Any) -> None:
-    locks = dlm.AsyncClient(tmp_path / "nobody.sock")
+    locks = dlm.AsyncClient(tmp_path / "not-installed/nobody.sock")
     assert repr(locks) == "<dlm.AsyncClient not open>"
     with pytest.raises(dlm.NotConnected, match="start vsyncd"):
         await locks.acquire("x")
@@ -469,7 +469,7 @@ async def test_a_client_that_is_not_open_says_so(tmp_path: Any) -> None:
 
 @in_loop
 async def test_no_daemon(tmp_path: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    url = f"unix://{tmp_path}/nobody.sock"
+    url = f"unix://{tmp_path}/not-installed/nobody.sock"
     monkeypatch.setenv("VSYNC_URL", url)
     with pytest.raises(dlm.NotConnected, match="start vsyncd") as caught:
         async with dlm.AsyncClient():
@@ -490,6 +490,7 @@ async def test_handles_are_marked_lost_before_the_channel_is_closed() -> None:
     channel.close = look_and_close  # type: ignore[method-assign]
     async with dlm.AsyncClient.over(channel, clock_us=lambda: channel.now) as locks:
         held = await locks.acquire("x")
+        await locks.close()
     assert seen == [("session_closed", 1)]
     assert locks.closed
     with pytest.raises(dlm.NotConnected):
@@ -572,7 +573,8 @@ async def test_lockspaces_share_the_session() -> None:
             assert channel.last("lock")["space"] == "blue"
             with pytest.raises(dlm.InvalidRequest, match="value blocks to 9 bytes"):
                 held.value = bytes(10)
-            outer = await locks.acquire("x")
+        outer = await locks.acquire("x")
+        await blue.close()
         assert held.lost.reason == "space_closed"
         assert channel.last("space_close") == {"space": "blue"}
         assert outer.valid

@@ -132,26 +132,19 @@ async def test_a_body_ends_when_its_daemon_is_stopped_before_another_has_the_loc
 
 @pytest.mark.timing
 @in_loop
-async def test_a_candidate_that_connects_again_outlives_its_daemon(cluster: LiveCluster) -> None:
-    """The loop ends with its session, loudly; the loop around it (docs/recipes.md) leads again."""
+async def test_a_candidate_outlives_its_daemon(cluster: LiveCluster) -> None:
     fences: list[int] = []
-    ended: list[dlm.NotConnected] = []
+    locks = dlm.AsyncClient(cluster["a"].url)
 
     async def lead_for_ever() -> None:
-        while True:
-            try:
-                async with dlm.AsyncClient(cluster["a"].url) as locks:
-                    async for term in locks.election("scheduler"):
-                        fences.append(term.fence)
-                        await term.lost
-            except dlm.NotConnected as error:
-                ended.append(error)
-                await asyncio.sleep(0.02)
+        async for term in locks.election("scheduler"):
+            fences.append(term.fence)
+            await term.lost
 
     leads = asyncio.create_task(lead_for_ever())
     await soon(lambda: fences, "the first term", LONG_S)
     cluster.kill("a")
-    await soon(lambda: ended, "the end of the session", LONG_S)
+    await soon(lambda: locks.connection.failed_dials, "an attempt to connect", LONG_S)
     cluster.restart("a")
     await soon(lambda: len(fences) > 1, "the next term", LONG_S)
     leads.cancel()

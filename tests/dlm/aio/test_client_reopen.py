@@ -42,6 +42,7 @@ async def test_an_opening_that_was_given_up_leaves_no_second_session() -> None:
     await turns()
     node.answers.set()
     await second
+    await locks.close()
     assert [channel.closed for channel in node.channels] == [True]
 
 
@@ -56,7 +57,8 @@ async def test_a_task_that_leaves_the_client_does_not_end_the_locks_of_another()
     async with locks, locks.lock("x") as held:
         await asyncio.create_task(visit())
         assert held.valid
-    assert locks.closed
+    assert not locks.closed
+    await locks.close()
 
 
 @in_loop
@@ -66,7 +68,9 @@ async def test_a_state_is_reported_once_after_opening_again() -> None:
     async with locks:
         watch = locks.watch
         await soon(lambda: states)
+    await locks.close()
     async with locks:
         assert locks.watch is watch
+    await locks.close()
     await soon(lambda: states[-1] == "closed")
     assert all(one != two for one, two in pairwise(states))

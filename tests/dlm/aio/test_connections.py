@@ -314,8 +314,7 @@ def test_a_generator_that_the_shutdown_finalizes_releases_its_own_lock(locks, el
 def test_the_end_of_async_with_concerns_only_its_loop(locks, elsewhere):
     async def lifespan():
         await visit(locks)
-        with pytest.raises(dlm.NotConnected):
-            await locks.acquire("y")
+        await visit(locks.lock("y"))
 
     held = elsewhere(locks.acquire("x")).result(LONG_S)
     asyncio.run(lifespan())
@@ -325,7 +324,6 @@ def test_the_end_of_async_with_concerns_only_its_loop(locks, elsewhere):
 
 def test_a_later_loop_without_the_lifespan_gets_a_session(locks):
     asyncio.run(visit(locks))
-    assert locks.closed
     asyncio.run(visit(locks.lock("x")))
     assert (locks.state, locks.closed) == ("offline", False)
 

@@ -35,4 +35,7 @@ async def opened() -> AsyncIterator[tuple[LoopFake, dlm.AsyncClient]]:
     """A channel, and a client over it."""
     channel = LoopFake()
     async with dlm.AsyncClient.over(channel, clock_us=lambda: channel.now) as locks:
-        yield channel, locks
+        try:
+            yield channel, locks
+        finally:
+            await locks.close()

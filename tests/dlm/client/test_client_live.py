@@ -139,7 +139,7 @@ def test_a_killed_node_loses_its_locks_and_others_get_them(cluster: LiveCluster)
         with pytest.raises(dlm.LockLost):
             old.release()
         with pytest.raises(dlm.NotConnected):
-            at_a.acquire("moves")
+            at_a.try_lock("moves")
 
 
 @pytest.mark.timing
@@ -203,29 +203,22 @@ def test_a_leaving_node_ends_its_handles_first(cluster: LiveCluster) -> None:
 
 @pytest.mark.long
 @pytest.mark.timing
-def test_a_candidate_that_connects_again_outlives_its_daemon(cluster: LiveCluster) -> None:
-    """The loop ends with its session, loudly; the loop around it (docs/recipes.md) leads again."""
+def test_a_candidate_outlives_its_daemon(cluster: LiveCluster) -> None:
     fences: list[int] = []
-    ended = threading.Event()
+    locks = dlm.Client(cluster["a"].url)
 
     def lead(times: int) -> None:
-        while len(fences) < times:
-            try:
-                with dlm.connect(cluster["a"].url) as locks:
-                    for term in locks.election("scheduler"):
-                        fences.append(term.fence)
-                        if len(fences) == times:
-                            break
-                        term.lost.wait()
-            except dlm.NotConnected:
-                ended.set()
-                ended.wait(0.02)
+        for term in locks.election("scheduler"):
+            fences.append(term.fence)
+            if len(fences) == times:
+                break
+            term.lost.wait()
 
     thread = threading.Thread(target=lead, args=(2,), daemon=True)
     thread.start()
     cluster.wait(lambda: len(fences) == 1, "no first term")
     cluster.kill("a")
-    assert ended.wait(LONG_S)
+    cluster.wait(lambda: locks.connection.failed_dials, "no attempt to connect")
     cluster.restart("a")
     thread.join(LONG_S)
     assert not thread.is_alive()

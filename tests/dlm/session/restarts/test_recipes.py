@@ -53,7 +53,7 @@ def test_each_program_hears_that_a_counter_has_begun_again(site):
 
 
 def test_a_remote_client_does_not_leave_its_counter_behind(site):
-    counter = site.stack.enter_context(site.remote().counter("tickets"))
+    counter = site.stack.enter_context(site.remote(patience=0).counter("tickets"))
     assert counter.add() == 1
     url = site.cluster[counter._client.session.channel.welcome["node"]["name"]].url
     assert site.start("vsync", "drain", url=url).wait(LONG_S) == 0

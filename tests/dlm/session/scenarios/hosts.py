@@ -14,6 +14,7 @@ from tests.dlm.client.embedded import skip_first_grace_period
 from tests.lab.ring.remote_access import RemoteAccess
 from tests.timers import LiveCluster, timers
 from tests.waiting import until
+from vsync.client.client import connect
 from vsync.transport.memory import MemoryHub
 from vsync.types import ClusterConfig, Peer
 
@@ -74,7 +75,7 @@ class Daemons(Hosts):
     def is_ready(self, name):
         """The tests kill one node again and again, so its probation would soon outlast ``LONG_S``."""
         for other in self.names.replace(name, ""):
-            with contextlib.suppress(vsync.VsyncError), vsync.connect(self.address(other)) as client:
+            with contextlib.suppress(vsync.VsyncError), connect(self.address(other)) as client:
                 client.end_probation(name)
         view = (self.cluster.status(name) or {}).get("view")
         return bool(view and view["primary"])

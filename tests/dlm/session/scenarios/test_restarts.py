@@ -95,10 +95,10 @@ def test_05_a_late_release_does_not_hit_the_new_lock(host):
         assert host.client().try_lock("x") is None
 
 
-def test_06_without_patience_a_waiting_request_ends_with_its_node(hosts, in_thread):
+def test_06_with_a_patience_of_0_a_waiting_request_ends_with_its_node(hosts, in_thread):
     holder = hosts.client("b").lock("x")
     held = holder.acquire()
-    asking = in_thread(lambda: hosts.client().acquire("x"))
+    asking = in_thread(lambda: hosts.client(patience=0).acquire("x"))
     hosts.wait_for_waiters("x")
     hosts.kill()
     with pytest.raises(dlm.NotConnected):
@@ -196,7 +196,7 @@ def test_12_a_counter_adds_once_or_not_at_all(hosts, in_thread):
     sums = []
 
     def count():
-        with hosts.client().counter("n") as counter:
+        with hosts.client(patience=0).counter("n") as counter:
             while True:
                 sums.append(counter.add())
 
