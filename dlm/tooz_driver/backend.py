@@ -60,7 +60,9 @@ class Backend:
         self.options = options
         self.closed = False
         self.held: set[Held] = set()  #: the locks of the program, and its terms as a leader
-        self.client = Client(options.url, space=options.space, patience=0)  # ``options.timeout`` applies instead
+        self.client = Client(options.url, space=options.space)
+        # Wait only for a planned restart. In any other outage, the option ``timeout`` limits the wait.
+        self.client.connection.may_get_daemon = bool  # type: ignore[method-assign]
         try:
             run(self.client.attempt(nothing, deadline=Deadline(options.timeout)))
         except BaseException:

@@ -83,7 +83,7 @@ def test_a_deleted_socket_is_made_anew(cluster, everything):
         with dlm.connect(cluster["b"].url) as new:
             assert new.lock("before").locked()
             new.acquire("after", timeout=90).release()
-        until(lambda: held.valid)
+        assert held.wait_valid(90)
     assert path.with_name(f"{path.name}.lock").exists()
 
 

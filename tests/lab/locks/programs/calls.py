@@ -9,12 +9,13 @@ Releases are judged by UNFINISHED of ``late/blocks.py``.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, contextmanager, nullcontext, suppress
 from typing import Any, TypeVar
 
 from dlm import errors
 from dlm.aio.client import AsyncClient
 from dlm.aio.held import AsyncHandle, AsyncHeld
+from dlm.aio.lock import AsyncLock
 from dlm.aio.recipes import AsyncElection, AsyncPermit, AsyncTerm
 from dlm.modes import QUECVT_FROM, is_down
 from dlm.session.core.lock_cache import MODES as CACHED
@@ -119,7 +120,7 @@ class RandomCalls:
             await self._spaces.pop(space).close()
         elif not self.held or (len(self.held) < MOST_HELD and self._happens(habits.nesting)):
             if self._happens(habits.recipes):
-                await self._recipe()
+                await (self._nest() if self._happens(0.25) else self._recipe())
             else:
                 await (self._lock_all() if self._happens(habits.together) else self._lock())
         elif not self._happens(habits.staying):
@@ -171,22 +172,30 @@ class RandomCalls:
         has_value = not isinstance(held, AsyncTerm) and any(each.value_dirty for each in held._records)
         if not (has_value or "invalidate" in args) or all(part.kept_until() for part in held._parts):
             self.release_began = self._world.cluster.scheduler.now
+        try:
+            with (
+                self._judging(held),
+                nullcontext() if isinstance(held, AsyncTerm) else self._reporting_rivals(held),
+            ):
+                await self._make(f"release({args})", held.release(**args))
+        finally:
+            self.release_began = None
+
+    @contextmanager
+    def _judging(self, held: AsyncHandle) -> Iterator[None]:
+        """UNFINISHED. The code inside ends the work under this handle. It must raise after an invalid look."""
         beliefs = [belief for belief in self.program.beliefs_of(held) if not belief.over]
         is_interrupted = any(belief.looks.is_interrupted for belief in beliefs)
         was_valid = bool(beliefs) and all(belief.valid() for belief in beliefs)
         try:
-            with nullcontext() if isinstance(held, AsyncTerm) else self._reporting_rivals(held):
-                await self._make(f"release({args})", held.release(**args))
+            yield
         except errors.LockLost:
             if was_valid and not is_interrupted:
-                raise Violation("CALL", f"{self.program}: the release of {held!r} fails for no reason") from None
+                raise Violation("CALL", f"{self.program}: the work under {held!r} fails for no reason") from None
             self._world.met["interrupted release fails with a valid lock"] += was_valid
             raise
-        else:
-            if is_interrupted:
-                raise Violation("UNFINISHED", f"{self.program}: the release of stopped {held!r} succeeds")
-        finally:
-            self.release_began = None
+        if is_interrupted:
+            raise Violation("UNFINISHED", f"{self.program}: the work under {held!r} succeeds after an invalid look")
 
     @contextmanager
     def _reporting_rivals(self, held: AsyncHandle) -> Iterator[None]:
@@ -352,6 +361,30 @@ class RandomCalls:
         self.held.append(group)
         for held in group:
             self._got(held, args["max_hold"], bool(args["on_lost"]))
+
+    async def _nest(self) -> None:
+        """Take a reentrant lock, work in an inner block, and release it."""
+        client, inner = await self._client(self._space()), AsyncExitStack()
+        lock = client.lock(self._name(), self._mode(), self._timeout(), reentrant=True, keep=self._keep())
+        held = await self._make(f"acquire() of {lock!r}", lock.acquire())
+        self._got(held)
+        await inner.enter_async_context(await self._inner_block(lock))
+        await self.program.process.sleep(self._moment())
+        if self._happens(0.5):
+            self._look(held)
+        try:
+            with self._judging(held), self._reporting_rivals(held):
+                await inner.aclose()
+            self._world.met["inner block"] += 1
+        except errors.LockLost:
+            self.program.saw(held, False)
+        if lock._due() is not held:  # what ``release`` does, without its event loop
+            raise Violation("CALL", f"{self.program}: the inner block of {held!r} has not undone its acquisition")
+        await self._make_release(held)
+
+    async def _inner_block(self, lock: AsyncLock) -> AbstractAsyncContextManager[object]:
+        """Return one of the two ways to enter a reentrant lock again."""
+        return lock if self._happens(0.5) else await lock.acquire()
 
     async def _recipe(self) -> None:
         """Take a permit or lead. Each is a lock in EX, so the rules for holders and fences judge it."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 from dlm import errors
@@ -60,10 +59,6 @@ class Outlasting(Once):
         lock = client.lock(self._lock_name, self._rng.choice(_MODES), reentrant=True, keep=self._keep())
         self._got(held := await lock.acquire())
         return lock, held
-
-    async def _inner_block(self, lock: AsyncLock) -> AbstractAsyncContextManager[object]:
-        """Return one of the two ways to enter a reentrant lock again."""
-        return lock if self._happens(0.5) else await lock.acquire()
 
     def _keep(self) -> bool | None:
         return True if self._happens(0.2) else None
