@@ -16,6 +16,7 @@ import sys
 import threading
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from types import FrameType
 from typing import Any, NamedTuple
@@ -157,6 +158,8 @@ class Grip:
 
     def release(self) -> None:
         """Release the lock."""
+        with suppress(dlm.LockLost):
+            self.held.wait_valid(0)  # so that the release fails only if the lock is invalid now
         op = self._book.call(Verb.RELEASE, self._handle)
         try:
             self.held.release()
