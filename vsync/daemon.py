@@ -110,8 +110,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         print_error(f"vsyncd: {e}")
         with contextlib.suppress(OSError):
             if caller is not None and not os.path.sameopenfile(caller, STDERR):
-                os.dup2(caller, STDERR)
-                print_error(f"vsyncd: {e}")
+                os.write(caller, f"vsyncd: {one_line(str(e))}\n".encode(errors="backslashreplace"))
         if not args.check_config:
             systemd.notify(one_line(f"STATUS={e}"))
         return 1
