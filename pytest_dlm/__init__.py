@@ -28,7 +28,7 @@ def dlm_cluster(request: pytest.FixtureRequest) -> Iterator[MemoryCluster]:
     """Provide an in-memory cluster whose clock and faults are controlled by the test.
 
     Each test gets a new :class:`~dlm.testing.clusters.MemoryCluster` with the nodes ``a``, ``b`` and ``c``.
-    :func:`dlm.connect` reaches node ``a`` by default. To change the cluster, pass the arguments of
+    :class:`dlm.Client` reaches node ``a`` by default. To change the cluster, pass the arguments of
     :class:`~dlm.testing.clusters.Cluster` as keywords to ``pytest.mark.dlm``.
     """
     from dlm.testing.clusters import MemoryCluster
@@ -41,7 +41,7 @@ def dlm_daemons(request: pytest.FixtureRequest) -> Iterator[DaemonCluster]:
     """Provide a cluster of real daemons, which supports the faults of ``dlm_cluster`` in real time.
 
     Each test gets a new :class:`~dlm.testing.clusters.DaemonCluster` with the nodes ``a``, ``b`` and ``c``.
-    :func:`dlm.connect` reaches node ``a`` by default. ``pytest.mark.dlm`` applies as for ``dlm_cluster``. A test
+    :class:`dlm.Client` reaches node ``a`` by default. ``pytest.mark.dlm`` applies as for ``dlm_cluster``. A test
     cannot use both fixtures.
     """
     from dlm.testing.clusters import DaemonCluster
@@ -51,7 +51,7 @@ def dlm_daemons(request: pytest.FixtureRequest) -> Iterator[DaemonCluster]:
 
 def _running(kind: type[_C], item: pytest.Item) -> Iterator[_C]:
     if _CLUSTER in item.stash:
-        pytest.fail("dlm.connect() can reach only one cluster: use dlm_cluster or dlm_daemons", pytrace=False)
+        pytest.fail("dlm.Client() can reach only one cluster: use dlm_cluster or dlm_daemons", pytrace=False)
     with kind(**_options(item)) as cluster:
         item.stash[_CLUSTER] = cast("Cluster", cluster)
         yield cluster

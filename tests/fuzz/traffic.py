@@ -16,6 +16,7 @@ from vsync.node_list import ADOPTING, DIGEST_BYTES
 from vsync.ring import LogEvent, Persist, Send
 from vsync.service import Credentials
 from vsync.services.status import MANAGEMENT_VERBS
+from vsync.timing import Timing
 from vsync.types import ClusterConfig, Peer
 
 NAME = "fuzz"
@@ -119,7 +120,7 @@ LAST_REQUESTS = [
 
 
 def config(node: int) -> ClusterConfig:
-    return ClusterConfig(NAME, node, PEERS, packet_bytes=400, history=8)
+    return ClusterConfig(NAME, node, PEERS, Timing(keep=0), packet_bytes=400, history=8, answer="delivery")
 
 
 class Cluster:

@@ -10,6 +10,7 @@ from dlm.node.service import DlmService
 from vsync.core.core import Core, Push, Reply
 from vsync.ring.outputs import Send, Stopped
 from vsync.service import Credentials
+from vsync.timing import Timing
 from vsync.types import ClusterConfig, Peer
 from vsync.wire.frames import FrameType
 
@@ -22,6 +23,7 @@ class Cores:
     def __init__(self, count: int = 2, cluster: str = "test", addresses: Sequence[str] = (), **more: Any) -> None:
         places = addresses or [f"127.0.0.1:{n}" for n in range(1, count + 1)]
         peers = tuple(Peer(n, chr(96 + n), (place,)) for n, place in enumerate(places, 1))
+        more = {"timing": Timing(keep=0), "answer": "delivery"} | more  # the frames are counted for these
         configs = {n: ClusterConfig(cluster, n, peers, **more) for n in range(1, count + 1)}
         self.cores = {n: Core(c, 1000 + n, [DlmService(c)], None) for n, c in configs.items()}
         self.now = 0

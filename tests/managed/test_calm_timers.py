@@ -49,7 +49,7 @@ def no_lock_is_lost(hosts, names):
     with contextlib.ExitStack() as stack:
         held = []
         for name in names:
-            locks = stack.enter_context(dlm.connect(hosts.url(name)))
+            locks = stack.enter_context(contextlib.closing(dlm.connect(hosts.url(name))))
             held += [locks.acquire(f"{name}-{keep}", keep=keep, timeout=90) for keep in (False, True)]
         yield held
         hosts.together(names)

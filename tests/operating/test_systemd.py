@@ -19,6 +19,7 @@ nodes = [
   { id = 1, name = "alpha", address = "127.0.0.1:7410" },
   { id = 2, name = "beta", address = "127.0.0.1:7420", votes = 0 },
 ]
+timing.keep_ms = 0  # the first grant would wait for it
 dlm.fencing.beta = { agent = "/etc/agent", options = { password = "correct horse" } }
 """
 #: What real agents need: a terminal for ssh, its known hosts, the network.

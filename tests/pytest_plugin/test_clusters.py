@@ -152,7 +152,7 @@ def test_never_two_valid_holders(memory):
             except (dlm.LockLost, dlm.NotConnected):
                 pass
 
-    clients = {node: memory.connect(node, patience=None) for node in memory.nodes}
+    clients = {node: memory.connect(node) for node in memory.nodes}
     with ThreadPoolExecutor(3) as threads:
         jobs = [threads.submit(work, locks) for locks in clients.values()]
         try:

@@ -40,7 +40,7 @@ def verdict(held):
 
 def outcomes(cluster, fault):
     """Return for each lock its state during the fault, its state afterwards, and whether its name is then free."""
-    locks, rival = cluster.connect("a", patience=None), cluster.connect("b")
+    locks, rival = cluster.connect("a"), cluster.connect("b")
     options = {"unwanted": {}, "wanted": {}, "keep=False": {"keep": False}, "keep=True": {"keep": True}}
     held = {name: locks.acquire(name, timeout=30, **more) for name, more in options.items()}
     cluster.advance(TICKET_S + 1)

@@ -8,12 +8,14 @@ from pathlib import Path
 from vsync.config.file import DaemonConfig, load
 from vsync.config.plugins import load_services
 from vsync.config.table import Section
+from vsync.transport.cluster_key import create_key_file
 from vsync.types import QuorumConfig, Timing
 
 PAGE = Path(__file__).parents[2] / "docs/reference/settings.md"
 #: A table of each kind, so that the program asks for all of its keys.
 CONFIG = """
 cluster.name = "keys"
+cluster.key = "cluster.key"
 node.name = "a"
 group.NAME.owner = 0
 dlm.lockspace.NAME = {}
@@ -45,6 +47,7 @@ def test_every_key_stands_in_the_page_and_no_other(monkeypatch, tmp_path):
     monkeypatch.setattr(Section, "end", note)
     file = tmp_path / "vsyncd.toml"
     file.write_text(CONFIG)
+    create_key_file(tmp_path / "cluster.key")
     load_services(load(file).cluster)
     tables = {"", "dlm", "dlm.fencing.NODE.options"}  # these hold tables, or what an agent wants
     assert {name: set(keys) for name, keys in documented().items()} == {
@@ -78,5 +81,6 @@ def test_defaults_that_no_dataclass_has(monkeypatch, tmp_path):
     monkeypatch.setattr(Section, "_get", compare)
     file = tmp_path / "vsyncd.toml"
     file.write_text(CONFIG)
+    create_key_file(tmp_path / "cluster.key")
     load_services(load(file).cluster)
     assert compared >= {"engine", "transport", "votes", "keys", "timeout_ms", "answer", "lock_delay_ms", "retries"}

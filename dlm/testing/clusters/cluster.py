@@ -11,13 +11,12 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
-from typing import Any, Self, TypedDict, TypeVar, Unpack
+from typing import Any, Self, TypeVar, Unpack
 
 import dlm
 from dlm.cli.recipe_hints import recipes_in_use
 from dlm.cli.recipe_state import RecipeState
-from dlm.session.connection import Dropped
-from dlm.session.deadline import Keep, Timeout
+from dlm.client.client import ClientOptions
 from dlm.types.names import name_bytes
 from vsync.config.file import load
 from vsync.config.plugins import load_services
@@ -34,18 +33,6 @@ CONFIRM_S = 0.2  #: of real time for a holder to confirm a break; then its lease
 _LONGEST_FOLDER = 70  #: bytes; the path of a socket may have 107, and 103 on macOS
 _PASSING = ("catch-up", "transfer", "lease", "horizon")  #: why grants may wait after a view change
 _T = TypeVar("_T")
-
-
-class ClientOptions(TypedDict, total=False):
-    """The keyword arguments of ``dlm.connect``."""
-
-    space: str
-    create: bool
-    name: str | None
-    patience: Timeout
-    reconnect: bool
-    dropped: Dropped
-    keep: Keep
 
 
 class Cluster(ABC):
@@ -117,7 +104,7 @@ class Cluster(ABC):
     def connect(self, node: str = "a", **options: Unpack[ClientOptions]) -> dlm.Client:
         """Return a client that is connected to ``node``, and is closed when the cluster stops.
 
-        ``options`` are the keyword arguments of :func:`dlm.connect`.
+        ``options`` are the keyword arguments of :class:`dlm.Client`.
         """
         client = dlm.connect(self.url(node), **options)
         self._clients.append((node, client))

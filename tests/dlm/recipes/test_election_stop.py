@@ -26,7 +26,7 @@ class Candidate:
     """Runs the loop of the manual at node a. ``finish(term)`` is the rest of its last piece of work."""
 
     def __init__(self, kind, finish=id):
-        self.client = kind(patience=None)
+        self.client = kind()
         self.election = self.client.election("e", "first")
         self.terms, self._finish = [], finish
         self.thread = InThread(self._loop if kind is dlm.Client else lambda: asyncio.run(self._async_loop()))
@@ -113,7 +113,7 @@ def test_the_tasks_that_a_campaign_has_started_survive_it(cluster):
     """The campaign opens the session, so the tasks that move kept locks inherit its context."""
 
     async def program():
-        locks = dlm.AsyncClient(patience=None, keep=True)
+        locks = dlm.AsyncClient(, keep=True)
         election = locks.election("e", "first")
         async with await election.campaign(LONG_S) as term:
             election.stop()

@@ -15,6 +15,7 @@ from tests.timers import timers
 from vsync.cli import nodes as command
 from vsync.cli import run
 from vsync.config.file import load
+from vsync.transport.cluster_key import create_key_file
 from vsync.transport.config import TransportConfig
 from vsync.transport.memory import MemoryHub
 from vsync.types import ClusterConfig, Peer
@@ -73,7 +74,8 @@ def test_export_is_what_the_file_needs(url: str, tmp_path: Path, capsys: pytest.
     assert text.startswith("# The nodes of the cluster, version 2.\n")
     assert len(tomllib.loads(text)["nodes"]) == 2
     file = tmp_path / "vsyncd.toml"
-    file.write_text(f'[cluster]\nname = "prod"\n[node]\nname = "alpha"\n{text}')
+    file.write_text(f'[cluster]\nname = "prod"\nkey = "cluster.key"\n[node]\nname = "alpha"\n{text}')
+    create_key_file(tmp_path / "cluster.key")
     assert load(file).cluster.peers == (ALPHA, Peer(2, "beta", ("127.0.0.1:7002",), 0))
 
 

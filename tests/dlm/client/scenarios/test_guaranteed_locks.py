@@ -20,9 +20,9 @@ def threads():
 
 
 @pytest.fixture
-def cluster(threads):
+def cluster(threads, request):
     """It ends before the threads, so that none of them waits for ever."""
-    with MemoryCluster() as cluster, cluster.frozen():
+    with MemoryCluster(config=getattr(request, "param", "")) as cluster, cluster.frozen():
         yield cluster
 
 
@@ -100,13 +100,17 @@ def test_a_holder_that_reads_nothing_is_not_valid_when_its_broken_lock_goes_on(c
     assert [holder.fence for holder in breaking.result(WAIT)] == [deaf.fence]
 
 
-def test_a_node_that_leaves_waits_one_lease_for_a_holder_that_reads_nothing(cluster, queue, deaf):
+@pytest.mark.parametrize(
+    ("cluster", "leases"), [("[timing]\nkeep_ms = 0", 1), ("", 2)], indirect=["cluster"], ids=["unkept", "default"]
+)
+def test_a_node_that_leaves_waits_one_lease_for_a_holder_that_reads_nothing(cluster, queue, deaf, leases):
+    """With a keep time, it first waits a lease for the holder to keep its lock."""
     job = queue("a", space="jobs")
     began = cluster.now
     cluster.stop("c")
     assert job.result(WAIT).valid
     assert not deaf.valid
-    assert cluster.now - began == pytest.approx(LEASE, abs=0.3)
+    assert cluster.now - began == pytest.approx(leases * LEASE, abs=0.3)
 
 
 def test_a_purged_lock_is_not_valid_beside_the_next_one(cluster, threads, queue):

@@ -80,7 +80,7 @@ def test_the_cluster_in_memory_works(run, tmp_path):
 
 
 @pytest.mark.parametrize(
-    "call", ["dlm.connect(patience=None)", "asyncio.run(dlm.AsyncClient(patience=None).open())"]
+    "call", ["dlm.connect(patience=float('inf'))", "asyncio.run(dlm.AsyncClient(patience=float('inf')).open())"]
 )
 def test_a_system_without_a_suitable_clock_is_refused(site, run, call):
     program = f"import asyncio, dlm\ntry: {call}\nexcept dlm.ConfigError as error: print(error)"
@@ -112,7 +112,7 @@ import asyncio, dlm, pytest_dlm, vsync
 from dlm import *
 from vsync import AsyncReplica, AsyncReplicatedDict, Replica, ReplicatedDict
 
-locks = dlm.Client(patience=None)
+locks = dlm.Client(patience=float('inf'))
 job = locks.synchronized("job")(lambda: None)
 for connect in (
     job, dlm.connect, dlm.Lockspace, vsync.connect,
