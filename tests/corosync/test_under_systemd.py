@@ -16,6 +16,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timing, pytest.mark.live, pytest.mar
 CONFIG = """
 cluster = { name = "test", key = "cluster.key", engine = "corosync" }
 nodes = [{ id = 1, name = "alpha" }]
+timing.keep_ms = 0  # the first grant would wait for it
 """
 COROSYNC = """
 totem {\n version: 2\n cluster_name: test\n transport: udpu\n}

@@ -61,6 +61,7 @@ def by_hand(hosts, names, tables="", own=True):
         (hosts.folder / name).mkdir()
         config(hosts, name).write_text(
             f'[cluster]\nname = "old"\nkey = "../cluster.key"\n{nodes}'
+            + "[timing]\nkeep_ms = 0\n"  # the first grant would wait for it
             + f'[node]\nname = "{name}"\n' * own
             + f'[daemon]\nsocket = "{folder}/vsyncd.sock"\nstate_dir = "{folder}/state"\n'
             + f'log_file = "{folder}/vsyncd.log"\n{tables.format(host=hosts.address(name))}'

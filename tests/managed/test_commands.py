@@ -271,6 +271,7 @@ def test_hand_written_files_are_adopted_by_one_command(hosts):
         folder.mkdir(exist_ok=True)
         (folder / "vsyncd.toml").write_text(
             f'[cluster]\nname = "old"\n{key}\n{nodes}[node]\nname = "{name}"\n'
+            "[timing]\nkeep_ms = 0\n"  # the first grant would wait for it
             f'[remote]\nlisten = "{hosts.address(name)}:7412"\nkeys = "../clients.keys"\n'
             f'[daemon]\nsocket = "{hosts.url(name)}"\nstate_dir = "{folder}/state"\n'
             f'log_file = "{folder}/vsyncd.log"\n'

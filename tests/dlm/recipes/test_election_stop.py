@@ -113,7 +113,7 @@ def test_the_tasks_that_a_campaign_has_started_survive_it(cluster):
     """The campaign opens the session, so the tasks that move kept locks inherit its context."""
 
     async def program():
-        locks = dlm.AsyncClient(, keep=True)
+        locks = dlm.AsyncClient(keep=True)
         election = locks.election("e", "first")
         async with await election.campaign(LONG_S) as term:
             election.stop()
