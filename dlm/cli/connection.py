@@ -21,7 +21,7 @@ def connection(url: str | None, program: str) -> Iterator[ipc.SocketChannel]:
 
     ``program`` is the name under which the node lists the session.
     """
-    with connecting(url):
+    with connecting(ipc.url_of(url)):
         channel = ipc.connect(url, program)
     try:
         yield channel

@@ -36,13 +36,13 @@ def check(text):
 def scene():
     """Program, lockspace, lock, value and group have the odd name. A node has died with a lock there."""
     with LiveCluster() as cluster, contextlib.ExitStack() as stack:
-        locks = stack.enter_context(dlm.connect(cluster["a"].url, space=ODD, name=ODD))
+        locks = stack.enter_context(contextlib.closing(dlm.connect(cluster["a"].url, space=ODD, name=ODD)))
         locks.set_space(ODD, recovery=True, lock_delay=3600)
         locks.create_space(f"{ODD}f", fencing=True)
         held = locks.acquire(ODD, timeout=60)
         held.value = ODD
         held.convert("PW")
-        dying = stack.enter_context(dlm.connect(cluster["c"].url, space=ODD, name=ODD))
+        dying = stack.enter_context(contextlib.closing(dlm.connect(cluster["c"].url, space=ODD, name=ODD)))
         lost = dying.acquire(f"{ODD}lost", timeout=60)
         cluster.kill("c")
         cluster.wait_view("ab")
@@ -96,7 +96,7 @@ def test_arguments(line, name):
 
 
 def test_holders_that_are_drained_and_broken(scene):
-    with dlm.connect(name=ODD) as locks:
+    with contextlib.closing(dlm.connect(name=ODD)) as locks:
         held = locks.acquire(ODD, timeout=60)
         texts = [run(line) for line in ("vsync drain --timeout 0", "dlm break @", "dlm history @")]
         run("vsync drain --undo")
@@ -131,7 +131,7 @@ def test_exceptions_and_objects(scene):
 
 def test_a_program_whose_name_is_no_text(monkeypatch):
     monkeypatch.setattr(sys, "argv", [NO_TEXT])
-    with dlm.connect() as locks:
+    with contextlib.closing(dlm.connect()) as locks:
         assert locks.spaces()
 
 

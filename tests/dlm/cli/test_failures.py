@@ -130,3 +130,9 @@ def test_an_agent_is_tried(
     assert capsys.readouterr().out == f"{line}\n"
     assert daemon.last("fence_check") == {"node": 3}
     assert main(["fence-check", "x"]) == 2
+
+
+def test_a_command_without_a_client_refuses_an_unknown_option_of_the_url(daemon, monkeypatch, capsys):
+    monkeypatch.setenv("VSYNC_URL", "vsync://node?space=billing")
+    assert main(["fences"]) != 0
+    assert "--space" in capsys.readouterr().err

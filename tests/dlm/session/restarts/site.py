@@ -23,7 +23,7 @@ class Site(RemoteAccess):
         self.stack = contextlib.ExitStack()
 
     def connect(self, url, **options):
-        return self.stack.enter_context(dlm.connect(url, **options))
+        return self.stack.enter_context(contextlib.closing(dlm.connect(url, **options)))
 
     def local(self, node, **options):
         return self.connect(self.cluster[node].url, **options)

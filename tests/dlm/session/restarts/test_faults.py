@@ -77,8 +77,7 @@ def test_a_call_waits_for_a_daemon_that_has_left_unless_it_has_a_limit(site):
     calls = [InThread(lambda: usual.acquire("old")), InThread(lambda: site.local("a").acquire("new"))]
     with pytest.raises(dlm.NotConnected):
         hasty.acquire("hasty")
-    with pytest.raises((dlm.NotConnected, dlm.LockTimeout)):
-        usual.acquire("try", timeout=0)
+    calls.append(InThread(lambda: usual.acquire("try", timeout=0)))
     with pytest.raises(dlm.LockTimeout):
         usual.acquire("short", timeout=0.2)
     site.heal()
@@ -115,7 +114,8 @@ def test_a_program_that_began_during_a_restart_does_not_take_a_crash_for_another
         site.cluster.kill("a")
         until(lambda: locks.state == "offline")
         with pytest.raises(dlm.NotConnected, match="is not running"):
-            locks.acquire("second", timeout=KEEP_MS / 10_000)
+            locks.try_lock("second")
+        assert not locks.connection.follows_restart()
 
 
 def test_a_pipe_in_place_of_the_restart_note_blocks_no_client(site):

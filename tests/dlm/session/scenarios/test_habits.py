@@ -88,14 +88,14 @@ def test_arguments_whose_meaning_is_clear(host, timeout):
 
 
 def test_a_client_needs_no_daemon_until_it_is_used(tmp_path):
-    locks = dlm.Client(tmp_path / "none")
+    locks = dlm.Client(tmp_path / "not-installed/none")
     lock = locks.lock("x")
     assert (locks.state, locks.closed) == ("offline", False)
     for use in (lock.acquire, lambda: dlm.connect(tmp_path / "none")):
         with pytest.raises(dlm.NotConnected, match="start vsyncd"):
             use()
     with pytest.raises(dlm.NotConnected, match="not an address of vsyncd"):
-        dlm.connect("redis://localhost", patience=None)
+        dlm.connect("redis://localhost", patience=float("inf"))
 
 
 @pytest.mark.parametrize("amount", [float("nan"), 2.1, "1", 10**2000], ids=["nan", "fraction", "text", "too long"])
