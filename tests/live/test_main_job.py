@@ -42,5 +42,5 @@ def test_a_lock_excludes_and_passes_on_when_its_node_crashes():
         assert first.fence < second.fence < fence
         with pytest.raises(dlm.LockLost):
             second.release()
-        until(lambda: bystander.valid, "the lock on the surviving node")
+        assert bystander.wait_valid(PATIENCE_S)
         bystander.release(wait=True)

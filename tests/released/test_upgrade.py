@@ -251,6 +251,7 @@ def test_a_busy_node_loses_no_lock_in_a_rolling_upgrade(managed: Hosts, old: Pac
 def test_without_a_keep_time_an_upgrade_costs_only_the_clients_of_the_node_that_restarts(
     fresh: Cluster, old: Package, today: Package
 ) -> None:
+    fresh.configure("[daemon]", "[timing]\nkeep_ms = 0\n[daemon]")
     for node in NAMES:
         fresh.start(node, old)
     fresh.together()
@@ -337,6 +338,95 @@ def test_a_static_cluster_loses_no_lock_in_an_upgrade_and_on_its_way_back(
                     configure(fresh, old if package is today else today, f"locks.answer={answer}")
                     fresh.together(nodes)
                     until(lambda answer=answer: a.spaces()[0].answer == b.spaces()[0].answer == answer, answer)
+
+
+def settings_at(url: str) -> tuple[int, int, str]:
+    """The lease, the keep time and the answer that are in effect."""
+    with vsync.connect(url) as session:
+        settings = session.settings()["settings"]
+    return settings["timing.lease_ms"], settings["timing.keep_ms"], settings["locks.answer"]
+
+
+def differences_at(url: str) -> set[str]:
+    with vsync.connect(url) as session:
+        return {row["key"] for row in session.settings()["differ"]}
+
+
+@pytest.mark.timing
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize(
+    ("lines", "command", "before", "after"),
+    [
+        pytest.param("", "", (2000, 0, "delivery"), (2000, 10_000, "stable"), id="nothing set"),
+        pytest.param(
+            "", "timing.keep_ms=60000", (2000, 60_000, "delivery"), (2000, 60_000, "stable"), id="command"
+        ),
+        pytest.param(
+            '[timing]\ntoken_ms = 3000\nlease_ms = 5000\nkeep_ms = 25000\n[locks]\nanswer = "delivery"\n',
+            "",
+            (5000, 25_000, "delivery"),
+            (5000, 25_000, "delivery"),
+            id="calm file",
+        ),
+    ],
+)
+def test_unset_settings_of_a_static_cluster_change_with_the_last_node(
+    fresh: Cluster, old: Package, today: Package, lines: str, command: str, before: tuple, after: tuple
+) -> None:
+    """The same holds on the way back. Without a keep time, 0.6.0 cannot save the locks of a node that restarts."""
+    fresh.configure("[daemon]", f"{lines}[daemon]")
+    start(fresh, dict.fromkeys(NAMES, old))
+    if command:
+        configure(fresh, old, command)
+    with ExitStack() as stack:
+
+        def acquire(node: str) -> dlm.Held:
+            return stack.enter_context(closing(dlm.connect(fresh.url(node)))).acquire(
+                f"held/{node}", timeout=LIMIT_S
+            )
+
+        held = {node: acquire(node) for node in NAMES}
+        for package, first, last in ((today, before, after), (old, after, before)):
+            for node in NAMES:
+                if not first[1]:
+                    held.pop(node).release(wait=True)
+                fresh.leave(node)
+                fresh.start(node, package)
+                fresh.together()
+                if not first[1]:
+                    held[node] = acquire(node)
+                assert all(each.wait_valid(LIMIT_S) for each in held.values())
+                tokens = [(held[name].fence, False) for name in NAMES]
+                until(lambda tokens=tokens: holders(fresh, "a") == tokens, "all locks with their tokens")
+                assert {settings_at(fresh.url(name)) for name in NAMES} == {last if node == NAMES[-1] else first}
+                if package is today:  # a static file should have the value of a command
+                    differences = {key for name in NAMES for key in differences_at(fresh.url(name))}
+                    assert differences == ({"timing.keep_ms"} if command else set())
+
+
+@pytest.mark.timing
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize("is_switched", [False, True], ids=["created", "switched"])
+def test_a_calm_managed_cluster_keeps_its_timers_until_the_preset_is_applied_again(
+    old: Package, today: Package, is_switched: bool
+) -> None:
+    with Hosts() as hosts:
+        hosts.env = old.env
+        hosts.three(*(() if is_switched else ("--timers", "calm")))
+        until(lambda: hosts.votes("a") == dict.fromkeys(NAMES, 1), "a vote for each node")
+        if is_switched:
+            hosts("a", "config", "set", "--timers", "calm")
+        with holding(hosts, old, [(node, 5, "default") for node in NAMES]) as check_locks:
+            for package, timers in ((today, (5000, 25_000)), (old, (6000, 30_000))):
+                hosts.env = package.env
+                for node in NAMES:
+                    restart(hosts, node)
+                    check_locks()
+                    assert settings_at(hosts.url(node)) == (*timers, "stable")
+                    assert not differences_at(hosts.url(node))
+                if package is today:
+                    hosts("a", "config", "set", "--timers", "calm")
+        check_logs(hosts.folder)
 
 
 @pytest.mark.timing

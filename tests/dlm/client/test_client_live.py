@@ -179,6 +179,7 @@ def test_a_node_alone_waits_for_quorum_or_says_so(cluster: LiveCluster) -> None:
         held_still = held.lost.reason is None
         assert held_still == held.valid
         if held_still:
+            assert held.wait_valid(LONG_S)
             held.release()
 
 

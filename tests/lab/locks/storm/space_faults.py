@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import signal
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from functools import partial
 
 import dlm
@@ -47,7 +48,7 @@ def _release(force: tuple[int, ...], faults: Faults, locks: dlm.Client, client: 
 
 def _break(faults: Faults, locks: dlm.Client, client: str, name: str) -> None:
     space, lock = split_name(name)
-    with locks.space(space, create=False, no_quorum="fail") as there:
+    with closing(locks.space(space, create=False, no_quorum="fail")) as there:
         there.break_lock(lock)
 
 
