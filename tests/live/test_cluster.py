@@ -230,7 +230,7 @@ def test_a_stopped_daemon(cluster: LiveCluster) -> None:
 @pytest.mark.timing
 def test_a_dead_daemon(cluster: LiveCluster) -> None:
     url = cluster["c"].url
-    with dlm.connect(url) as there, client.connect(url) as session:
+    with contextlib.closing(dlm.connect(url)) as there, client.connect(url) as session:
         held = there.acquire("n")
         cluster.kill("c")
         assert held.lost.wait(20)
@@ -274,7 +274,7 @@ def test_leaving_is_not_dying(cluster: LiveCluster) -> None:
     until(lambda: views.qsize() and views.get(), "the first view")
     with dlm.connect(cluster["b"].url) as here:
         until(lambda: not grants_wait(cluster, "b"), "the time that a new cluster waits")
-        with dlm.connect(cluster["c"].url) as there:
+        with contextlib.closing(dlm.connect(cluster["c"].url)) as there:
             held, waiter = there.acquire("n"), Waiter(here, "n")
             assert cluster.leave("c") == 0
             granted = waiter.wait()

@@ -186,7 +186,7 @@ def test_a_longer_stop_expires_the_locks_but_not_the_record_of_a_period(nodes):
 def test_a_lockspace_outlasts_a_restart_unless_the_files_are_deleted():
     def names_after_restart():
         start(site, "a")
-        with dlm.connect(site.cluster["a"].url) as locks:
+        with contextlib.closing(dlm.connect(site.cluster["a"].url)) as locks:
             return sorted(space.name for space in locks.spaces())
 
     with started(1, keep_ms=1000) as site:

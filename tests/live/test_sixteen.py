@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+from contextlib import closing
 
 import pytest
 
@@ -86,7 +87,7 @@ def test_daemons_roll_split_and_merge() -> None:
     with LiveCluster(DAEMONS, timing=CROWDED_MS) as cluster:
         assert len(set(view_ids(cluster))) == 1
         works(cluster)
-        with dlm.connect(cluster["a"].url) as locks, locks.lock("kept", timeout=20) as held:
+        with closing(dlm.connect(cluster["a"].url)) as locks, locks.lock("kept", timeout=20) as held:
             for name in cluster.names[1:]:
                 assert cluster.leave(name) == 0
                 cluster.restart(name)

@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -102,7 +103,7 @@ def test_release_asks_the_owners_and_takes_locks_away_if_it_must(cluster: LiveCl
 
 @pytest.mark.timing
 def test_a_joiner_gets_the_registry(cluster: LiveCluster) -> None:
-    with dlm.connect(cluster["a"].url) as locks:
+    with closing(dlm.connect(cluster["a"].url)) as locks:
         made = locks.create_space("web", permissions=0o640, value_limit=2000)
         cluster.kill("c")
         cluster.wait_view(["a", "b"])
@@ -121,7 +122,7 @@ def test_a_joiner_gets_the_registry(cluster: LiveCluster) -> None:
 
 @pytest.mark.skipif(os.getuid() != 0, reason="only root can become somebody else")
 def test_permissions_are_the_kernels_word(cluster: LiveCluster) -> None:
-    with dlm.connect(cluster["a"].url) as root:
+    with closing(dlm.connect(cluster["a"].url)) as root:
         root.create_space("roots", permissions=0o660)
         root.create_space("groups", permissions=0o606)
         root.create_space("all", permissions=0o666)

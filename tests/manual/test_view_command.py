@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -32,7 +33,7 @@ def test_an_operator_leads_three_daemons_through_failures(capsys):
         cluster.wait(lambda: text in " ".join(command(line, at)[1].split()), f"vsync {line} does not say {text!r}")
 
     with cluster:
-        with dlm.connect(cluster["a"].url) as a, dlm.connect(cluster["c"].url) as c:
+        with closing(dlm.connect(cluster["a"].url)) as a, closing(dlm.connect(cluster["c"].url)) as c:
             kept, lost = a.acquire("kept", timeout=60), c.acquire("x", timeout=60)
             cluster.kill("c")
             for line in ("view", "status", "check"):

@@ -66,11 +66,14 @@ def main(release: Path) -> None:
         with subprocess.Popen(command, env=package.env, stderr=subprocess.PIPE, text=True) as recorder:
             try:
                 print(recorder.stderr.readline(), end="")
-                with dlm.connect(cluster.url("a")) as here, dlm.connect(cluster.url("b")) as there:
+                with (
+                    contextlib.closing(dlm.connect(cluster.url("a"))) as here,
+                    contextlib.closing(dlm.connect(cluster.url("b"))) as there,
+                ):
                     make_private_again(here, there)
                     reserve_fences(here)
                     vacate_names(here, there)
-                    with dlm.connect(cluster.remote_url()) as user:
+                    with contextlib.closing(dlm.connect(cluster.remote_url())) as user:
                         create_spaces(user, "user")
                     create_spaces(here, "root")
             finally:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 from collections.abc import Iterator
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -131,7 +132,10 @@ def check_settings_and_client_keys(hosts: StoredHosts, nodes: str, known: Known)
         assert (settings["timing.keep_ms"], settings["locks.answer"]) == (known.keep_ms, known.answer)
         clients = ask(hosts, node, "clients", "ls")["clients"]
         assert [(row["name"], row["uid"], row["operator"]) for row in clients] == known.clients
-        with dlm.connect(hosts.remote_url(node, "live.key")) as locks, locks.lock("x", timeout=LIMIT_S) as held:
+        with (
+            closing(dlm.connect(hosts.remote_url(node, "live.key"))) as locks,
+            locks.lock("x", timeout=LIMIT_S) as held,
+        ):
             assert held.fence > known.fence
         with pytest.raises(dlm.DLMError, match=r"revoked(?!\.key)"):
             dlm.connect(hosts.remote_url(node, "revoked.key"))

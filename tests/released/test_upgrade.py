@@ -151,7 +151,7 @@ def holding(hosts: Hosts, package: Package, sessions: list[tuple[str, int, str]]
     """Run ``holder.py`` for each node, number of locks and kind. Yield a function that checks all their locks."""
 
     def table(node: str) -> dict[str, list[tuple[int, bool]]]:
-        with dlm.connect(hosts.url(node)) as locks:
+        with closing(dlm.connect(hosts.url(node))) as locks:
             rows = locks.ls(f"held/{node}/", limit=None)
         return {row.name.decode(): [(each.fence, each.parked) for each in row.holders] for row in rows}
 
@@ -259,7 +259,7 @@ def test_without_a_keep_time_an_upgrade_costs_only_the_clients_of_the_node_that_
         all_take_turns(workers)
         for node in NAMES:
             leave_an_orphan(fresh, node)
-        with dlm.connect(fresh.url("a")) as locks, locks.lock("plan") as held:
+        with closing(dlm.connect(fresh.url("a"))) as locks, locks.lock("plan") as held:
             held.value = b"step 7"
             held.release(wait=True)  # else the node may be told to leave before it has read the release
         for upgraded in NAMES:
@@ -276,7 +276,10 @@ def test_without_a_keep_time_an_upgrade_costs_only_the_clients_of_the_node_that_
             for node in NAMES:
                 there = set(NAMES) - {upgraded}  # a node's own end with it
                 until(lambda node=node, there=there: orphans(fresh, node) == there, f"orphans of {there} at {node}")
-                with dlm.connect(fresh.url(node)) as locks, locks.lock("plan", mode=Mode.PR, timeout=20) as held:
+                with (
+                    closing(dlm.connect(fresh.url(node))) as locks,
+                    locks.lock("plan", mode=Mode.PR, timeout=20) as held,
+                ):
                     assert (held.value, held.value_valid) == (b"step 7", True)
             for package, node in ((old, upgraded), (today, NAMES[-1])):  # each asks a daemon of the other release
                 done = package.run("vsync", "status", "--url", fresh.url(node))

@@ -59,7 +59,7 @@ def test_a_public_view_of_a_lock_ends_at_closed_lockspaces(cluster, address):
             assert "pid" not in text
         locks = programs.start(cluster["a"].url, "former")
         locks.create_space("reused", permissions=0o600)
-        with dlm.connect(cluster["a"].url, name="private program", space="reused") as former:
+        with contextlib.closing(dlm.connect(cluster["a"].url, name="private program", space="reused")) as former:
             former.acquire("x").release()
         answer(address, "/lock?path=reused/x", "private program")
         locks.release_space("reused", force=2)

@@ -3,6 +3,7 @@
 import subprocess
 import sys
 import time
+from contextlib import closing
 
 import pytest
 
@@ -45,9 +46,9 @@ def test_locks_that_are_resumed_late_count_as_interrupted():
     cluster = LiveCluster()
     with cluster, Programs([cluster["c"].url, cluster["a"].url], 4) as programs:
         programs.acquire()
-        with dlm.connect(cluster["a"].url) as locks:  # a name is replicated from its ticket on
+        with closing(dlm.connect(cluster["a"].url)) as locks:  # a name is replicated from its ticket on
             until(lambda: all(locks.show(lock_name(number)).state == "shared" for number in (0, 2)))
-        with dlm.connect(cluster["c"].url) as locks:
+        with closing(dlm.connect(cluster["c"].url)) as locks:
             locks.acquire("later", keep=True).release(wait=True)  # so the tickets have been confirmed
         cluster.kill("c")
         cluster.restart("c")

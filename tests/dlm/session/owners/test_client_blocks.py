@@ -314,10 +314,13 @@ def is_at_most(before):
     return all(now <= then for now, then in zip(resources(), before, strict=True))
 
 
-counts = pytest.mark.parametrize("count", [100, pytest.param(10_000, marks=pytest.mark.long)])
+counts = pytest.mark.parametrize(
+    "count", [100, pytest.param(10_000, marks=[pytest.mark.long, pytest.mark.timeout(900)])]
+)
 
 
 @counts
+@pytest.mark.dlm(nodes=1)
 def test_blocks_with_new_clients_leave_nothing_behind(rival, count):
     def use(number):
         with dlm.Client() as locks, locks.lock("x", timeout=30):
@@ -333,6 +336,7 @@ def test_blocks_with_new_clients_leave_nothing_behind(rival, count):
 
 
 @counts
+@pytest.mark.dlm(nodes=1)
 def test_async_blocks_with_new_clients_leave_nothing_behind(rival, count):
     async def use(number):
         async with dlm.AsyncClient() as locks, locks.lock("x", timeout=30):

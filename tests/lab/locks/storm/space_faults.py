@@ -85,7 +85,7 @@ def _strike(operation: Operation, faults: Faults) -> None:
                 faults.cluster.wait_view(others, VIEW_S)
         url = faults.cluster[chance.choice(others if failing else faults.cluster.names)].url
         try:
-            with dlm.connect(url, name="operator") as locks:
+            with contextlib.closing(dlm.connect(url, name="operator")) as locks:
                 operation(faults, locks, client, name)
         except REFUSALS:
             storm.refusals += 1
