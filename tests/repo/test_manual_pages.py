@@ -28,7 +28,7 @@ def test_all_examples_create_their_client_as_the_rules_say():
     code = "".join(program for page in MANUAL for program, _ in blocks(page, "python"))
     calls = re.findall(r".*dlm\.(?:connect|Client|AsyncClient)\(.*", code)
     assert len(calls) > 10
-    assert [call for call in calls if not re.match(r"\w+ = dlm\.\w*Client\(.*patience=None\)", call)] == []
+    assert [call for call in calls if not re.match(r"\w+ = dlm\.\w*Client\((?!.*patience)", call)] == []
 
 
 def test_every_page_that_the_product_names_exists():
