@@ -40,14 +40,16 @@ from dlm.modes import (
 
 __all__ = [
     "FLAGS", "MAX_DELAY_MS", "MAX_NAME", "MAX_RECIPE_NAME", "MAX_SPACE_NAME", "MAX_VALUE_LIMIT", "PERMISSIONS",
-    "VALUE_LIMIT", "BadArgument", "cached", "check_convert", "check_lock", "check_together", "check_unlock",
-    "deadline", "fails", "fences", "flags", "locks", "max_hold", "mode", "name", "number", "permissions", "prefix",
-    "space", "split_by_size", "value", "value_limit",
+    "SMALL_VALUE", "VALUE_LIMIT", "BadArgument", "cached", "check_convert", "check_lock", "check_together",
+    "check_unlock", "deadline", "fails", "fences", "flags", "locks", "max_hold", "mode", "name", "number",
+    "permissions", "prefix", "space", "split_by_size", "value", "value_limit",
 ]  # fmt: skip
 
 MAX_NAME = 300  #: bytes
 MAX_RECIPE_NAME = 255  #: bytes; a recipe appends to it for the names of its locks
 MAX_SPACE_NAME = 64  #: bytes
+#: Bytes. A value block of this size is written even if memory is short: a job's record, a counter, a leader's name.
+SMALL_VALUE = 128
 PERMISSIONS = 0o660  #: the default of a lockspace
 VALUE_LIMIT = 1024  #: the default of a lockspace, in bytes
 MAX_VALUE_LIMIT = 1 << 16

@@ -42,7 +42,8 @@ FREE_REQUESTS = 16  #: waiting requests that each session may have beside its us
 GREETING_S = 5  #: a connection that has not sent its greeting by then is closed
 SLOW_S = 2  #: a connection is slow if its buffers have not been empty for so long
 #: Of a daemon's memory limit. From the first on the largest user gets no new locks, from the second no large user.
-#: The rest is for what is never refused: kept locks, value blocks, transfers and the saved table.
+#: Larger value blocks are refused to large users, and then to all. The rest is for what is never refused: kept
+#: locks, small values, transfers and the saved table.
 MEMORY_PERCENTS = 70, 80
 MEMORY_RELIEF = 5  #: a threshold applies until the use is so many percentage points below it
 

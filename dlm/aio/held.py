@@ -71,6 +71,7 @@ class AsyncHandle(AnyHandle, ForTasks):
             RuntimeError: The lock was acquired in a different event loop.
             ~dlm.LockLost: Raised by the coroutine if the lock was lost or suspended, or if the program has seen it
                 invalid and ``wait_valid`` has not succeeded since.
+            ~dlm.InvalidRequest: Raised by the coroutine if ``wait`` is true and a node had no memory for the value.
             ~dlm.NotConnected: Raised by the coroutine if ``wait`` is true and it is unknown whether the value block
                 was written.
         """
@@ -98,7 +99,7 @@ class AsyncHandle(AnyHandle, ForTasks):
                 await self._wait_at_end_of_block()
         if not self.released:  # by the body, or by another task
             try:
-                await self.release()
+                await (self._release_large_value() if self._writes_large_value() else self.release())
             except (LockLost, NotHeld) as lost:
                 add_loss(error, lost)
         elif error is None and self._is_doubted:

@@ -26,7 +26,7 @@ from dlm.errors import InvalidRequest, LockBusy, NotConnected, NotHeld
 from dlm.libdlm.callbacks import Callbacks
 from dlm.libdlm.lock import UNCHANGED, Ast, Bast, CallbackLock, OnLost, Unchanged
 from dlm.libdlm.losses import LeaseWatch
-from dlm.libdlm.status import Lksb
+from dlm.libdlm.status import Lksb, Status
 from dlm.modes import CANCEL, FORCEUNLOCK, IVVALBLK, VALBLK, VALUE_DIRECTION, WRITES
 from dlm.session import replies
 from dlm.session.any_handle import POLL_S
@@ -37,7 +37,7 @@ from dlm.session.core.record import WRITERS
 from dlm.session.deadline import GRACE_S, Deadline
 from dlm.session.flows import run
 from dlm.session.transaction import checked_xid
-from dlm.types.locks import NO_FLAGS, Flag, Holder, LockInfo, Mode
+from dlm.types.locks import NO_FLAGS, Flag, Holder, LockInfo, Mode, Outcome
 from dlm.types.names import name_bytes
 from vsync.ipc.channel import OnReply
 
@@ -262,7 +262,8 @@ class Lockspace:
             astarg: A new argument for the callback. By default, the argument is unchanged.
 
         Returns:
-            A status block whose status becomes ``EUNLOCK`` when the lock is free.
+            A status block whose status becomes ``EUNLOCK`` when the lock is free. If a node has no memory for
+            ``value``, the block is marked as invalid instead, and ``error`` says so.
 
         Raises:
             InvalidRequest: An argument is invalid, or this object is closed.
@@ -292,7 +293,7 @@ class Lockspace:
             lock.unlocking = lock.last = lksb
             lock._record.mark_withdrawn()
         try:
-            self._request("unlock", args, lambda *_: self._unlocked(lock, lksb))
+            self._request("unlock", args, lambda _, failure: self._unlocked(lock, lksb, failure))
         except BaseException as error:
             self._session.post("unlock", args)
             self._unlocked(lock, lksb)
@@ -370,9 +371,13 @@ class Lockspace:
 
         The status ``EUNLOCK`` means that the lock is free. With ``Flag.CANCEL``, the result is the status block of
         the cancelled operation.
+
+        Raises:
+            InvalidRequest: The lock is free, but a node had no memory for ``value``.
         """
         lksb = self.unlock(lkid, flags, value)
-        lksb.wait()
+        if lksb.wait() is Status.EUNLOCK and lksb.error is not None:
+            raise lksb.error
         return lksb
 
     def _withdraw(self, lksb: Lksb, keep: bool) -> None:
@@ -551,7 +556,9 @@ class Lockspace:
         else:
             self._end(lambda: lock.refused(lksb, failure, old), lock)
 
-    def _unlocked(self, lock: CallbackLock, lksb: Lksb) -> None:
+    def _unlocked(self, lock: CallbackLock, lksb: Lksb, failure: Exception | None = None) -> None:
+        if (refusal := replies.refused_value(failure, lock.name)) and not lksb.done:
+            lksb.error, lksb.flags = refusal, Outcome.VALNOTVALID
         self._end(lambda: [] if lksb.done else lock.gone(lksb), lock)
 
     def _end(self, outcome: Callable[[], list[Lksb]], lock: CallbackLock) -> None:

@@ -80,7 +80,7 @@ class Lksb:
         self.fence = fence  #: The fencing token, or 0 before the first grant.
         #: The value block that the caller passed, unless the operation has read a different one.
         self.value = value
-        #: If the operation completed with a status other than ``OK`` or ``EUNLOCK``, the exception that
+        #: If the operation has failed, or a release could not write its value, the exception that
         #: :class:`~dlm.Client` would have raised. Otherwise ``None``.
         self.error: DLMError | None = None
         self._over: Future[Status] = Future()

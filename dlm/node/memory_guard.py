@@ -1,19 +1,27 @@
-"""Refuses new locks of large users while a member's memory is near its limit (docs/limits.md).
+"""Refuses new locks of large users, and larger value blocks, while memory is short (docs/limits.md).
 
 The measurement alone cannot decide that, because Python reuses freed memory but seldom returns it: the refusals
 would outlast their cause. So a measurement only fixes a *ceiling* for the *load*, an estimate of the table's size
 that falls with each release. Locks are refused while the load is above the ceiling. If the memory grows again
 with the load, the new locks are larger than those before, and the ceiling is lowered.
 
+Value blocks fill the memory without any change in the load. So near the limit they may not grow, unless even full
+blocks on all names would fit into the memory that is left. Those refusals, too, end with the releases.
+
 Only the node of a client refuses, before it sends anything, so the replicated table does not depend on this.
 """
 
 from __future__ import annotations
 
-from dlm.arguments import BadArgument
+from collections import Counter
+
+from dlm.arguments import SMALL_VALUE, BadArgument
 from dlm.node.locks.handles import Sessions
 from dlm.node.locks.lock_shares import LockShares
 from dlm.replication.replica import Replica
+from dlm.table.lockspaces import DEFAULT
+from dlm.table.messages import split_key
+from dlm.table.names.packing import contents
 from vsync import limits
 from vsync.limits import MemoryUse, user_of
 from vsync.status.locks import ServiceFinding
@@ -23,6 +31,7 @@ NAME_BYTES = 2000  #: the load of a name, about that of a lock. It stands for th
 SMALL_USER = 100  #: a user whose locks are charged with at most this part of the limit is never refused
 LARGEST_USER = 10  #: a node's largest user with less than this part of the load is not the cause
 NOISE = 1000  #: a load that has grown by less than this part of the limit does not explain more memory
+BLOCK_COPIES = 2  #: a block that is written also needs memory for its message, and leaves gaps
 _REMEDY = "release locks, or raise the memory limit of that daemon's container or unit (docs/limits.md)"
 
 
@@ -35,7 +44,7 @@ class MemoryGuard:
         self._use = MemoryUse(0, 0, 0)
         self._peak = self._load_at_peak = 0  # the highest percentage, and the load at that moment
         self._fitting = 0  # the last load that needed more memory
-        self._logged: set[int] = set()  # the accounts whose refusal is in the log
+        self._logged: set[tuple[int, str]] = set()  # the refusals that are in the log, by account and effect
         self._lacked_table = False  # at a measurement, whose load therefore was too low
 
     def measured(self, use: MemoryUse | None) -> None:
@@ -65,17 +74,31 @@ class MemoryGuard:
             self.measured(self._use)
 
     def is_short(self) -> bool:
-        """True while the load is at a ceiling, or just below it."""
-        return bool(self.ceilings) and 10 * self._load() >= 9 * min(self.ceilings.values())
+        """True while the load is at a ceiling or just below it, or value blocks may not grow."""
+        is_at_ceiling = bool(self.ceilings) and 10 * self._load() >= 9 * min(self.ceilings.values())
+        return is_at_ceiling or self._limits_values()
 
     def check(self, account: int, size: int) -> None:
         """Raise ``BadArgument`` if this user gets no new locks of this size."""
         if self._refuses(account, size):
             cause = f"user {user_of(account)} has too many locks: {self._cause()}"
-            if account not in self._logged:
-                self._logged.add(account)
-                self._host.event(SHORT, user=user_of(account), what=f"{cause}; its new locks are refused")
-            raise BadArgument(f"{cause}; {_REMEDY}", code="too_many")
+            raise self._refusal(account, cause, "its new locks are refused")
+
+    def value_refusal(self, account: int, key: bytes, value: bytes) -> BadArgument | None:
+        """Return the error if this value may not be written.
+
+        The last threshold applies to small users too, because they can fill the blocks that others keep.
+        """
+        if len(value) <= SMALL_VALUE or not self._limits_values():
+            return None
+        is_small = self._sessions.counts.size_by_user.get(account, 0) <= self._use.limit // SMALL_USER
+        if is_small and limits.MEMORY_PERCENTS[-1] not in self.ceilings:
+            return None
+        entry = self._replica.table.peek(key)
+        if entry is not None and (resource := contents(key, entry)) and len(value) <= len(resource.value):
+            return None
+        cause = f"value blocks cannot grow beyond {SMALL_VALUE} bytes, because {self._cause()}"
+        return self._refusal(account, cause, "such writes are refused")
 
     def findings(self) -> list[ServiceFinding]:
         """Return a warning for ``vsync check``."""
@@ -84,7 +107,25 @@ class MemoryGuard:
         cause = self._cause()
         if users := sorted(user_of(each) for each in self._shares.sizes().used if self._refuses(each, NAME_BYTES)):
             cause += f", so new locks of user {', '.join(map(str, users))} are refused"
+        if self._limits_values():
+            cause += f"; value blocks cannot grow beyond {SMALL_VALUE} bytes"
         return [{"level": "warning", "code": "memory_short", "cause": cause, "check": "locks", "remedy": _REMEDY}]
+
+    def _refusal(self, account: int, cause: str, effect: str) -> BadArgument:
+        if (account, effect) not in self._logged:
+            self._logged.add((account, effect))
+            self._host.event(SHORT, user=user_of(account), what=f"{cause}; {effect}")
+        return BadArgument(f"{cause}; {_REMEDY}", code="too_many")
+
+    def _limits_values(self) -> bool:
+        """The names of all masters count, because the fullest member may be any of them."""
+        if not self.ceilings:
+            return False
+        table = self._replica.table
+        names = table.spaces.names + Counter({DEFAULT.name: len(table.names) - table.spaces.names.total()})
+        names.subtract(split_key(key)[0] for key in table.vacant)  # these stay for good, but have no block
+        full = sum(names[name] * space.value_limit for name, space in table.spaces.by_name.items())
+        return BLOCK_COPIES * full > self._use.limit * (100 - self._use.percent) // 100
 
     def _refuses(self, account: int, size: int) -> bool:
         load = self._load() + size

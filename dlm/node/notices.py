@@ -67,7 +67,7 @@ def findings(service: LockNode) -> list[ServiceFinding]:
         rows.append({**_finding("warning", Problem("keep_too_short", cause, remedy)), "command": remedy})
     rows += _lost("programs at this node", service.losses.here, service.replica.now)
     rows += _lost("programs in the cluster", service.losses.elsewhere, service.replica.now)
-    rows += service.memory.findings() + service.value_memory.findings()
+    rows += service.memory.findings()
     return rows + restart_warnings(service.sessions, service.replica.keep.setting)
 
 

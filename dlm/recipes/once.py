@@ -84,7 +84,7 @@ class Attempt:
         if self._at_most_once:
             self._previous_record = held.value
             # The reply comes only when all members have the value block, so no crash can undo the record.
-            await held._convert(Mode.EX, _write_limit_s(held), value=self._record(held, f"{UNFINISHED} "))
+            await held._convert(Mode.EX, held._write_limit_s(), value=self._record(held, f"{UNFINISHED} "))
             await held._wait_for_lease(Deadline(TRY_PATIENCE_S))
         return True
 
@@ -201,17 +201,12 @@ async def _set_pin(held: LockHandle, on: bool) -> None:
             await session.driver.wait(lambda: False, PIN_PAUSE_S)
 
 
-def _write_limit_s(held: LockHandle) -> float:
-    """Return how long to wait for a write of the value block. Without a quorum it would never be confirmed."""
-    return held.lease_rest_s() + held._session.root.keep_us / 1e6 + TRY_PATIENCE_S
-
-
 async def write_and_release(held: LockHandle) -> None:
     """Release the lock, and wait until all members have its value block. Without a quorum that wait is limited.
 
     A job whose record is lost runs again. So for a lock that can be resumed late, the client's patience counts too.
     """
-    session, limit = held._session, _write_limit_s(held)
+    session, limit = held._session, held._write_limit_s()
     patience = session.connection.patience
     deadline = Deadline(None if patience is None else max(patience, session.root.keep_us / 1e6))
     await held._wait_for_verdict(deadline.rest())

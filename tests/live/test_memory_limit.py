@@ -1,10 +1,10 @@
-"""Daemons in memory cgroups: a program that leaks locks is refused before any of them reaches its limit."""
+"""Daemons in memory cgroups: a program that leaks locks or fills blocks is refused before any limit is reached."""
 
 from __future__ import annotations
 
-import contextlib
 import os
 import re
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -36,7 +36,7 @@ def limit_memory():
     yield limit
     for group in groups:
         for pid in (group / "cgroup.procs").read_text().split():
-            with contextlib.suppress(ProcessLookupError):
+            with suppress(ProcessLookupError):
                 (parent / "cgroup.procs").write_text(pid)
         group.rmdir()
 
@@ -51,11 +51,11 @@ def test_one_program_cannot_exhaust_the_memory_of_any_node(cluster, limit_memory
     def connect(node):
         node.socket.parent.chmod(0o755)
         with as_nobody():
-            return dlm.connect(node.url)
+            return closing(dlm.connect(node.url))
 
     limit_memory(a, 0.4)
     limit_memory(b, 0.67)
-    with connect(a) as leaker, connect(c) as unlimited, dlm.connect(a.url) as operator:
+    with connect(a) as leaker, connect(c) as small, closing(dlm.Client(a.url)) as operator:
         held = []
         with pytest.raises(dlm.InvalidRequest, match=r"has too many locks: node b uses .* raise the") as refusal:
             held.extend(leaker.acquire(f"{number:0250}", timeout=60) for number in range(50_000))
@@ -64,9 +64,8 @@ def test_one_program_cannot_exhaust_the_memory_of_any_node(cluster, limit_memory
             held.extend(leaker.acquire(f"again/{number}", timeout=60) for number in range(5_000))
         until(lambda: log_lines(a, " dlm.memory_short "), "the line in the log")
         assert is_short("a")
-        assert not is_short("c") or limit_of(Path("/proc/self"))  # the tests themselves may have a limit
         operator.acquire("operator", timeout=60).release()
-        unlimited.acquire("elsewhere", timeout=60).release()
+        small.acquire("elsewhere", timeout=60).release()
         held[0].convert("NL")
         assert all(each.valid for each in held)
 
@@ -76,23 +75,27 @@ def test_one_program_cannot_exhaust_the_memory_of_any_node(cluster, limit_memory
     assert len(log_lines(a, " dlm.memory_short ")) == 1
 
 
-def test_a_daemon_warns_before_value_blocks_can_exhaust_it(cluster, limit_memory):
-    """The limited daemon has no clients, and no block is written."""
+def test_value_blocks_cannot_exhaust_the_memory_of_any_node(cluster, limit_memory):
+    """The limited daemon has no clients, and all locks are held before the first write."""
     a, b, c = cluster.nodes
-
-    def warns(name):
-        rows = status(cluster, name)["services"]["dlm"]["findings"]
-        return "values_exceed_memory" in [row["code"] for row in rows]
-
-    limit_memory(c, 0.4)
-    with dlm.connect(a.url) as operator:
+    daemon = Path(f"/proc/{c.pid}")
+    limit_memory(c, 0.3)
+    with closing(dlm.Client(a.url)) as operator:
         operator.create_space("big", value_limit=64 << 10)
-    with dlm.connect(a.url, space="big") as here, dlm.connect(b.url, space="big") as there:
-        names = range(limit_of(Path(f"/proc/{c.pid}")) >> 16)
-        held = [client.acquire(f"n{number}", "NL", timeout=60) for number in names for client in (here, there)]
-        until(lambda: log_lines(c, " dlm.values_exceed_memory "), "the line in the log")
-        assert warns("c")
-        assert not warns("a") or limit_of(Path("/proc/self"))  # the tests themselves may have a limit
-        assert all(each.valid for each in held)
-    until(lambda: not warns("c"), "the end of the warning")
-    assert len(log_lines(c, " dlm.values_exceed_memory ")) == 1
+    with closing(dlm.Client(a.url, space="big")) as here, closing(dlm.Client(b.url, space="big")) as there:
+        names = [f"n{number}" for number in range(limit_of(daemon) >> 16)]
+        anchors = [there.acquire(name, "NL", timeout=60) for name in names]
+        held = [here.acquire(name, timeout=60) for name in names]
+        with pytest.raises(dlm.InvalidRequest, match=r"cannot grow .* node c uses") as refusal:
+            [each.convert("EX", value=os.urandom(64 << 10)) for each in held]
+        assert refusal.value.code == "too_many"
+        assert here.once_per("job", 3600, lambda held: None)
+        with here.counter("count") as counter:
+            assert counter.add() == 1
+        assert all(each.valid for each in anchors + held)
+        assert used_by(daemon) < limit_of(daemon)
+        assert log_lines(a, " dlm.memory_short ")
+    with closing(dlm.Client(a.url, space="big")) as here:
+        until(lambda: not status(cluster, "c")["services"]["dlm"]["findings"], "the end of the shortage")
+        until(lambda: not status(cluster, "a")["services"]["dlm"]["findings"], "the end of the refusals")
+        here.acquire("again", timeout=60).convert("EX", value=bytes(64 << 10))

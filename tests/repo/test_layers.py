@@ -147,7 +147,7 @@ def test_imports_run_downwards(path: Path) -> None:
 #: The parts of ``dlm.node``. Each imports only those before it.
 NODE = (
     "stop_phase", "jobs", "holders", "locks", "hold_limits", "failures", "lockspaces", "inspection", "operators",
-    "restarts", "memory_guard", "value_memory", "notices", "node", "transitions", "ordered_inputs", "departure",
+    "restarts", "memory_guard", "notices", "node", "transitions", "ordered_inputs", "departure",
     "announcements", "requests", "service",
 )  # fmt: skip
 

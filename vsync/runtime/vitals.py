@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Callable, Mapping
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -62,7 +61,9 @@ class Vitals:
         self._view = core.view
         self._own_memory: tuple[int, int] | None = None  # percentage and limit, while a threshold is near
         self._fullest: MemoryUse | None = None
-        self._memory_limit = 0
+        self._told_memory: Facts = {}
+        self._post: Callable[[Callable[[], None]], None] | None = None  # to the node's thread
+        self._exchange.on_shortage = self._compare_memory_soon
 
     def start(self, socket: Path | None, pages: Path | None, *looks: Callable[[], None]) -> None:
         """Begin to watch and to tell. ``looks`` are called each second.
@@ -102,31 +103,31 @@ class Vitals:
             self._tell_soon()
 
     def memory_measured(self, post: Callable[[Callable[[], None]], None], used: int, limit: int) -> None:
-        """Called by the thread of the ``MemoryWatch``. Without a limit it does not wake the node's thread."""
-        if limit or self._memory_limit:
-            self._memory_limit = limit
+        """Called by the thread of the ``MemoryWatch``. It wakes the node's thread only near a limit."""
+        self._post, percent = post, notable_percent(used, limit)
+        if percent or self._own_memory or self._fullest:
+            self._own_memory = (percent, limit) if percent else None
+            self._compare_memory_soon()
+
+    def _compare_memory_soon(self) -> None:
+        if self._post is not None:  # an embedded node measures nothing
             with contextlib.suppress(NotConnected):
-                post(self._check_memory_limit)
-        percent, me = notable_percent(used, limit), self._core.me.node
-        own = (percent, limit) if percent else None
+                self._post(self._compare_memory)
+
+    def _compare_memory(self) -> None:
+        """Tell the services which member is fullest. Writers fill a reserve quickly, so no news is delayed."""
+        me, own = self._core.me.node, self._own_memory
         uses = [MemoryUse(me, *own)] if own else []
-        for node, incarnation in self._exchange.members.items() if limit else ():
+        for node, incarnation in self._exchange.members.items():
             facts = said.facts if node != me and (said := self._exchange.said.get(node)) else {}
             if "memory" in facts and facts["incarnation"] == incarnation:
                 uses.append(MemoryUse(node, *facts["memory"]))
-        use = max(uses, key=lambda each: each.percent, default=None)
-        if (own, use) != (self._own_memory, self._fullest):
-            self._own_memory, self._fullest = own, use
-            with contextlib.suppress(NotConnected):
-                post(partial(self._memory_changed, use))
-
-    def _check_memory_limit(self) -> None:
-        for service in self._core.services:
-            service.check_memory_limit(self._memory_limit)
-
-    def _memory_changed(self, use: MemoryUse | None) -> None:
-        self._core.memory_measured(use, boot_us())
-        self._tell_soon()
+        if (use := max(uses, key=lambda each: each.percent, default=None)) != self._fullest:
+            self._fullest = use
+            self._core.memory_measured(use, boot_us())
+        if (told := self._memory_facts()) != self._told_memory:
+            self._told_memory = told
+            self._tell()
 
     def status(self, transport: Mapping[str, Any]) -> dict[str, Any]:
         """Return the part of the status that is about all nodes. ``transport`` is the transport's part."""

@@ -105,6 +105,7 @@ class FactExchange:
         self.dead_at: dict[int, int] = {}  #: nodes whose port refuses
         self.said: dict[int, Said] = {}
         self.members: dict[int, int] = {}  #: the incarnations in this node's view
+        self.on_shortage: Callable[[], object] = bool  #: called when a peer says that its memory is short
         self._tag, self._me = tag, me
 
     def soon(self, now: int) -> None:
@@ -140,6 +141,8 @@ class FactExchange:
             if about not in self.said or self.said[about].facts["incarnation"] != facts["incarnation"]:
                 self.said[about] = Said(facts)
             self.said[about].update(facts, None if sender == about else sender, age, now)
+            if "memory" in facts:
+                self.on_shortage()
         return True
 
     def notices(self, peers: Collection[int], now: int) -> Iterator[tuple[int, bytes]]:

@@ -4,7 +4,7 @@ Locks are not counted while the whole node has fewer locks than one user may hav
 added up from time to time, and always before a refusal.
 
 Their memory is a running sum. A lock gets its size with its request and keeps it. The size has room for the longest
-value block: any lock keeps a block that others write, and a release that writes one cannot be refused.
+value block: any lock keeps a block that others write, and writes are not counted.
 """
 
 from __future__ import annotations

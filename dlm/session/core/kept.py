@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from dlm.errors import NotConnected
 from dlm.idle_page import SLOTS
 from dlm.keep_secrets import secret_from
+from dlm.session import replies
 from dlm.session.core import states
 from dlm.session.core.states import BROKEN, EVICTED, FORKED, MAX_HOLD, RESUMABLE_REASONS, SUSPENDED, Protection
 from vsync.ipc.reply import Reply, Signal
@@ -303,6 +304,9 @@ class Kept:
         def answered() -> None:
             reply.listeners.clear()  # or the cycle would wait for the garbage collector
             if reply.error is None:
+                self.settle(True)
+            elif replies.refused_value(reply.error, self.record.name):
+                self.end_wait(reply.error)
                 self.settle(True)
             else:
                 place.over = place.over or "moved"

@@ -1,4 +1,4 @@
-"""Near a memory limit, a node refuses new locks of its largest user, and nothing else."""
+"""Near a memory limit, a node refuses new locks of its largest user and larger value blocks, and nothing else."""
 
 from __future__ import annotations
 
@@ -6,7 +6,9 @@ from itertools import count
 
 import pytest
 
-from dlm.modes import NL
+from dlm.arguments import SMALL_VALUE
+from dlm.modes import EX, NL
+from dlm.types.periods import UNFINISHED, encode_record
 from tests.dlm.bus import LEASE, Bus
 from tests.dlm.sharing_users import ANN, ANN_TOO, BOB, ROOT, taken
 from vsync.limits import MemoryUse, notable_percent
@@ -94,9 +96,10 @@ def test_the_refusals_end_with_the_leak_although_the_memory_is_not_returned(bus,
     bus.leave(ANN)
     for percent in later:
         bus.measure(percent)
+    assert [bus.take(BOB, 20), bus.take(ANN_TOO, 10)] == [20, 10]
+    bus.advance(15_000_000)  # until the table has forgotten the released names
     assert bus.causes() == []
     assert not bus[1].service.fills_memory()
-    assert [bus.take(BOB, 20), bus.take(ANN_TOO, 10)] == [20, 10]
 
 
 def test_a_leaker_that_reconnects_gets_no_more_than_before(bus):
@@ -169,3 +172,81 @@ def test_released_names_are_not_kept_near_the_limit(monkeypatch, is_short_first)
     assert bus.take(BOB, 50) == 50
     bus.leave(BOB)
     assert len(bus[1].service.table.names) >= 50
+
+
+class Writers(Users):
+    """Ann holds 200 names whose blocks would not fit. Node 2 keeps the block of the first, which has 500 bytes."""
+
+    def __init__(self, percent=70):
+        super().__init__()
+        assert self.take(ANN, 200) == 200
+        self.lock(2, b"n0000", NL)
+        assert "fence" in self.write("convert", 500)
+        self.measure(percent, node=3)
+
+    def write(self, verb, size, h=1, session=ANN):
+        args = {"h": h, "valblk": True, "value": bytes(size)}
+        if verb == "unlock_all":
+            return self.ask(verb, session, locks=[args, {"h": h + 1}])
+        return self.ask(verb, session, **args, **({"mode": EX} if verb == "convert" else {}))
+
+    def read(self, name=b"n0000"):
+        """Return what the next holder gets."""
+        rid, _ = self.lock(3, name, valblk=True, noqueue=True)
+        self.run()
+        return len(self.result(rid)["value"]), self.result(rid)["value_valid"]
+
+
+@pytest.mark.parametrize("verb", ["unlock", "unlock_all"])
+def test_a_release_that_would_enlarge_a_block_frees_the_lock_and_invalidates_the_block(verb):
+    bus = Writers()
+    assert bus.write(verb, 501) == "too_many"
+    assert bus.read() == (500, False)
+    assert verb == "unlock" or bus.read(b"n0001") == (0, True)
+
+
+def test_a_conversion_that_would_enlarge_a_block_changes_nothing():
+    bus = Writers()
+    assert bus.write("convert", 501) == "too_many"
+    assert bus.ask("unlock", h=1) == {}
+    assert bus.read() == (500, True)
+
+
+@pytest.mark.parametrize("verb", ["unlock", "unlock_all"])
+@pytest.mark.parametrize(("percent", "size"), [(80, 500), (80, 200), (69, 1024)])
+def test_a_block_may_keep_its_size_and_may_grow_below_the_threshold(verb, percent, size):
+    bus = Writers(percent)
+    assert bus.write(verb, size) == {}
+    assert bus.read() == (size, True)
+
+
+def test_the_records_of_jobs_and_counters_are_always_written():
+    bus = Writers(99)
+    longest = encode_record(2**52, f"{UNFINISHED} at node {'n' * 63}")
+    assert all("fence" in bus.write("convert", size, h=2) for size in (len(str(-(2**256))), len(longest)))
+    assert bus.write("convert", SMALL_VALUE + 1, h=2) == "too_many"
+
+
+@pytest.mark.parametrize("session", [BOB, ROOT])
+def test_a_small_user_is_refused_only_from_the_last_threshold_on(session):
+    bus = Writers(79)
+    _, h = bus.lock(1, b"other", session=session)
+    bus.run()
+    assert "fence" in bus.write("convert", 200, h, session)
+    bus.measure(80, node=3)
+    assert bus.write("convert", 1024, h, session) == "too_many"
+
+
+@pytest.mark.parametrize("replicated", [False, True])
+def test_blocks_may_grow_again_after_releases_although_the_memory_is_not_returned(replicated):
+    bus = Writers()
+    for number in range(1, 200) if replicated else ():
+        _, h = bus.lock(2, b"n%04d" % number, NL)
+        bus.run()
+        bus.call(2, "unlock", h=h)
+    assert bus[1].service.fills_memory()
+    assert "value blocks cannot grow" in bus.causes()[0]
+    assert [bus.ask("unlock", h=h) for h in range(2, 201)] == [{}] * 199
+    bus.advance(15_000_000)
+    assert "fence" in bus.write("convert", 1024)
+    assert bus.causes() == []

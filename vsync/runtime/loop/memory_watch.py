@@ -1,4 +1,4 @@
-"""Measures a daemon's memory, and finds the limit of its container or unit (cgroup versions 1 and 2).
+"""Measures a daemon's memory, and finds the limit of its container, unit (cgroup versions 1 and 2) or host.
 
 Only the memory of this process counts. The usage of its cgroup would include the page cache, which the kernel
 reclaims, and under the limit of an ancestor also unrelated programs.
@@ -62,8 +62,9 @@ def used_by(process: Path) -> int:
 
 
 def limit_of(process: Path) -> int:
-    """Return the lowest limit of a process's cgroup and its ancestors, in bytes; 0 if none can be read."""
-    found: list[str] = []
+    """Return the lowest limit of a process's cgroup, its ancestors and its host; 0 if none can be read."""
+    total = re.findall(r"(?m)^MemTotal:\s+(\d+) kB$", _read(process.parent / "meminfo"))
+    found = [str(1024 * int(each)) for each in total]
     for version, folders in _cgroups(process):
         if version == 1:  # this includes the ancestors that a container does not see
             found += re.findall(r"(?m)^hierarchical_memory_limit (\d+)$", _read(folders[0] / "memory.stat"))

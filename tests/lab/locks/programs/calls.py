@@ -41,6 +41,7 @@ EXPECTED = (
     Interrupted, errors.LockTimeout, errors.LockLost, errors.NotConnected, errors.Deadlock, errors.NotHeld,
     errors.LockCancelled, errors.NoSuchSpace, errors.PermissionDenied, errors.SpaceBusy, errors.NotSupported,
 )  # fmt: skip
+STAMP_BYTES = 8  #: of the value that a program writes
 REFUSALS = ("too_many", "draining")  #: the codes of ``InvalidRequest`` that are no mistake of the caller
 CAMPAIGN = "campaign()"  #: the value block of a lockspace may be too short for the name of a leader
 MOST_HELD = 3
@@ -491,4 +492,4 @@ class _AsNow(Belief):
     def __init__(self, program: Program, held: LockHandle) -> None:
         super().__init__(program, held)
         self.fence, self.granted = held.fence, self.mode
-        self.value = held.fence.to_bytes(8, "big")  #: what it writes: its fence says who it was
+        self.value = held.fence.to_bytes(STAMP_BYTES, "big")  #: what it writes: its fence says who it was

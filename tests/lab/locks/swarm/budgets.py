@@ -149,6 +149,10 @@ SHORT_PAUSES: Budgets = {
 }
 
 
+#: For seeds with a memory limit: a node may refuse the values of programs, but none of a recipe or a raw client.
+LARGE_VALUES: Budgets = {"dlm.arguments.SMALL_VALUE": 63, "tests.lab.locks.programs.calls.STAMP_BYTES": 64}
+
+
 def draw_budgets(rng: Random) -> Budgets:
     """Return the constants that a seed shrinks: none, half of them, or nearly all."""
     share = rng.choice([0.0, 0.5, 0.5, 0.9, 0.9])
@@ -156,11 +160,6 @@ def draw_budgets(rng: Random) -> Budgets:
     if isinstance(rows := chosen.get("dlm.replication.state_transfer.ROWS"), int):
         chosen["dlm.replication.state_transfer.BURST"] = 2 * rows  # with less than ROWS no chunk is ever made
     return chosen
-
-
-def draw_value_room(rng: Random, memory_limit: int) -> Budgets:
-    """Only for seeds with a memory limit: leave room in it for the value blocks of a few names."""
-    return {"dlm.node.value_memory.DAEMON_BYTES": memory_limit - rng.choice([3_000, 8_000, 20_000])}
 
 
 @contextmanager

@@ -21,6 +21,7 @@ from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.locks.taken_locks import TakenLocks
 from dlm.node.lockspaces.access import LockspaceAccess
+from dlm.node.memory_guard import MemoryGuard
 from dlm.node.operators.drain import Drain
 from dlm.node.requests import keep_requests
 from dlm.node.restarts.full_stop import FullStop
@@ -30,7 +31,6 @@ from dlm.node.restarts.saving import Saving
 from dlm.node.restarts.stalled_holders import StalledHolders
 from dlm.node.service import DlmService
 from dlm.node.transitions import Transitions
-from dlm.node.value_memory import ValueMemory
 from dlm.replication import saved_table, surviving_state
 from dlm.replication.former_holders import FormerHolders
 from dlm.replication.keep_time import KeepTime
@@ -61,12 +61,8 @@ _CHECK_MEMORY = "service.memory.check(service.sessions[session].account, 2000)"
 _OF_MEMORY = (
     Mutant("memory: a RESUME is refused", "MEMORY", (keep_requests._resume, FIRST, _CHECK_MEMORY)),
     Mutant("memory: a KEEP is refused", "MEMORY", (keep_requests._keep, FIRST, _CHECK_MEMORY)),
-    Mutant("memory: only the value blocks of a node's own locks count", "VALUES",
-        (ValueMemory._needed, "self._bytes(shared) + min(self._bytes(private), charged)", "charged")),
-    Mutant("memory: the value blocks of vacant names count", "VALUES",
-        (ValueMemory._needed, "in vacant", "in ()")),
-    Mutant("memory: each measurement logs the warning about value blocks", "VALUES",
-        (ValueMemory.check, "self._is_logged = True", "pass")),
+    Mutant("memory: a small value is refused", "MEMORY",
+        (MemoryGuard.value_refusal, "len(value) <= SMALL_VALUE or ", "")),
 )  # fmt: skip
 
 #: Their seeds run as with ``--kept``.

@@ -8,7 +8,7 @@ from random import Random
 from dlm.table.lockspace_options import Options as SpaceOptions
 from tests.lab.locks.programs.habits import CACHING, CONVERTING, HEALTHY, Habits
 from tests.lab.locks.random_clients import LockOptions
-from tests.lab.locks.swarm.budgets import SMALL_CAPS, Budgets, draw_budgets, draw_value_room
+from tests.lab.locks.swarm.budgets import LARGE_VALUES, SMALL_CAPS, Budgets, draw_budgets
 from tests.lab.locks.swarm.full_stops.scripts import Script, draw_script, with_rare_parts
 from tests.lab.locks.swarm.overload.scripts import NODES, SCALE, SCALED, SECOND, Overload, draw_overload_script
 from tests.lab.ring.faults.health import LEAST_LEASE, ROTATIONS
@@ -145,7 +145,7 @@ def draw_short_memory(seed: int) -> Plan:
     locks = replace(plan.locks, programs=replace(plan.locks.programs, other_users=0.9))
     budgets = {name: value for name, value in plan.budgets.items() if name not in SMALL_CAPS}
     limit = rng.choice([85_000, 100_000, 120_000])
-    return replace(plan, locks=locks, budgets={**budgets, **draw_value_room(rng, limit)}, memory_limit=limit)
+    return replace(plan, locks=locks, budgets={**budgets, **LARGE_VALUES}, memory_limit=limit)
 
 
 def draw_overload(seed: int) -> Plan:

@@ -48,6 +48,13 @@ def test_the_lowest_limit_counts(tmp_path, host, files, limit):
     assert limit_of(process(tmp_path, *host, files)) == limit
 
 
+@pytest.mark.parametrize(("cgroup", "limit"), [("max", 2048), (5000, 2048), (500, 500)])
+def test_the_memory_of_the_host_is_a_limit_too(tmp_path, cgroup, limit):
+    (tmp_path / "meminfo").write_text("MemTotal:       2 kB\nMemFree:       1 kB\n")
+    (tmp_path / "7").mkdir()
+    assert limit_of(process(tmp_path / "7", *V2, {"a/b/memory.max": cgroup})) == limit
+
+
 def test_swap_counts_and_the_page_cache_does_not(tmp_path):
     assert used_by(process(tmp_path, *V2, {})) == 64 << 10
 
@@ -59,7 +66,7 @@ def test_a_host_without_these_files_has_no_limit(tmp_path):
 def test_the_files_of_this_kernel_can_be_read():
     own = Path("/proc", str(os.getpid()))
     assert used_by(own) > 1 << 20
-    assert limit_of(own) >= 0
+    assert limit_of(own) > used_by(own)
 
 
 def test_a_watch_follows_the_limit_and_keeps_its_report_through_an_error(tmp_path):

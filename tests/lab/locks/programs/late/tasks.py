@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 
 from dlm.aio.client import AsyncClient
 from dlm.aio.held import AsyncHandle, AsyncHeld
+from dlm.errors import InvalidRequest
 from dlm.session.core.record import WRITERS
 from dlm.types.locks import Mode
 from tests.lab.locks.programs.calls import EXPECTED, RandomCalls
@@ -54,8 +55,13 @@ class Once(RandomCalls):
             return
         writer = self._stamp(held)
         held.value = writer.value
-        await self._make_release(held, wait=True)
-        self._world.values.writes(writer)
+        try:
+            await self._make_release(held, wait=True)
+        except InvalidRequest as error:
+            if error.code != "too_many":  # the rule MEMORY judges that refusal
+                raise
+        else:
+            self._world.values.writes(writer)
 
 
 class Visitor(Once):
