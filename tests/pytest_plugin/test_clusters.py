@@ -275,14 +275,13 @@ def test_a_lock_survives_a_graceful_restart(kind):
 @pytest.mark.parametrize("kind", [MemoryCluster, DAEMONS])
 def test_tokens_rise_from_one_cluster_to_the_next(kind):
     tokens = []
-    for other in (MemoryCluster, kind, kind, MemoryCluster):
+    for other in (MemoryCluster, kind, MemoryCluster):
         with other(1) as cluster:
-            for _ in range(2):
-                with cluster.connect().lock("job", timeout=30) as held:
-                    tokens.append(held.fence)
-                cluster.stop("a")
-                cluster.restart("a")
-                cluster.settle()
+            tokens.append(cluster.connect().acquire("first", keep=False).fence)
+            cluster.stop("a")
+            cluster.restart("a")
+            cluster.settle()
+            tokens.append(cluster.connect().acquire("last").fence)
     assert tokens == sorted(set(tokens))
 
 

@@ -22,6 +22,7 @@ import pytest
 import vsync
 from tests.timers import timers_ms
 from tests.waiting import until
+from vsync.client.client import connect
 from vsync.config.new_cluster import declaration
 from vsync.helpers.clock import wall_us
 from vsync.testing.local_cluster import die_with_parent, free_ports
@@ -167,7 +168,7 @@ class Cluster:
     def status(self, name: str) -> dict[str, Any]:
         """The status of a node; empty if it cannot be asked."""
         try:
-            with vsync.connect(self.url(name)) as session:
+            with connect(self.url(name)) as session:
                 return session.status()
         except (vsync.NotConnected, vsync.RequestFailed):
             return {}
