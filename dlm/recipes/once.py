@@ -328,7 +328,7 @@ async def _result_of(future: Any, awaits: bool) -> object:
     """Wait for a future of asyncio or of a pool, and raise its failure."""
     if awaits and not future.done():
         return await sys.modules["asyncio"].wrap_future(future)
-    if inspect.isawaitable(future) and not future.done():
+    if not future.done() and inspect.isawaitable(future):
         raise TypeError(f"the job has returned {future!r}, for which only AsyncClient.once_per can wait")
     return future.result()
 

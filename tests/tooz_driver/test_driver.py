@@ -42,7 +42,7 @@ lock.acquire()
 
 @pytest.fixture
 def locks(cluster, space):
-    with dlm.connect(cluster["a"].url, space=space) as client:
+    with closing(dlm.connect(cluster["a"].url, space=space)) as client:
         yield client
 
 
@@ -147,7 +147,7 @@ def test_the_end_of_a_block_leaves_the_lock_of_another_thread(at, thread, end):
     assert not at("b").get_lock(b"x").acquire(False)
 
 
-def test_a_loss_is_logged_and_can_raise(at, caplog):
+def test_a_loss_is_logged_and_its_block_raises(at, caplog):
     with pytest.raises(tooz.ToozError, match="was lost"), at("a").get_lock(b"x") as lock:
         assert at("b").get_lock(b"x").break_()
         assert not lock.is_still_owner()

@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import closing
 from importlib.machinery import PathFinder
 
 import pytest
@@ -125,7 +126,7 @@ import dlm
 locks = dlm.connect({cluster["a"].url!r})
 spawn(lambda: locks.acquire({space!r}).release())()
 """
-    with dlm.connect(cluster["a"].url) as locks, ThreadPoolExecutor() as pool:
+    with closing(dlm.connect(cluster["a"].url)) as locks, ThreadPoolExecutor() as pool:
         with locks.lock(space, timeout=60):
             waiter = pool.submit(run, cluster, space, library, "local", program)
             until(lambda: waiter.done() or locks.show(space).waiters, "the request")

@@ -7,13 +7,17 @@ import gc
 import pytest
 
 import dlm
+from dlm.session.any_handle import AnyHandle
 from dlm.session.blocks import sweep_blocks
 from dlm.session.core import states
+from dlm.session.core.record import Record
 from dlm.session.janitor import janitor
 from dlm.session.keeping import verdicts
 from tests.dlm.client.fakes import InThread
 from tests.dlm.client.loop_fake import opened
 from tests.in_loop import in_loop, turns
+from tests.lab.ring.mutants import FIRST
+from tests.mutation import fails_with, reverted
 from tests.waiting import until
 
 KINDS = {
@@ -104,6 +108,7 @@ def test_an_inner_block_of_a_thread_raises_for_an_earlier_look(channel, locks, b
             assert outer.wait_valid()
 
 
+@fails_with(reverted(AnyHandle._require_finished, "self.loss_now()", "None"), raises=pytest.fail.Exception)
 def test_an_inner_call_raises_if_its_lock_was_lost_meanwhile(dlm_cluster):
     locks = dlm.connect()
 
@@ -184,6 +189,7 @@ def test_a_block_that_ends_in_an_exception_invalidates_its_value(channel, locks,
     assert set(channel.last("unlock")) == {"h", "ivvalblk"}
 
 
+@fails_with(reverted(Record.discard_value, FIRST, "return"))
 def test_a_multi_lock_that_fails_invalidates_only_the_values_that_it_has_assigned(dlm_cluster):
     locks = dlm.connect()
     with locks.all(("x", "NL"), ("y", "NL")):

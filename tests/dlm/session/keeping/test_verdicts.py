@@ -1,6 +1,7 @@
 """What a program sees of a lock whose time has run out between two sessions (M8 and M27)."""
 
 import contextlib
+import math
 
 import pytest
 
@@ -547,7 +548,7 @@ def test_a_handle_that_is_dropped_after_its_suspension_blocks_nobody(is_resumed)
 def test_a_leader_ends_its_term_at_the_suspension_and_leads_again_without_waiting_for_itself():
     stage = KeepStage(stable=True)
     program, terms = stage.program(1), []
-    program.client.connection.patience = None
+    program.client.connection.patience = math.inf
 
     async def lead():
         election = program.client.election("e")
@@ -570,7 +571,7 @@ def test_a_leader_ends_its_term_at_the_suspension_and_leads_again_without_waitin
 def test_a_job_that_ends_during_a_fault_is_recorded(fault, ends):
     stage = KeepStage(stable=True)
     program, runs, is_done = stage.program(1), [], []
-    program.client.connection.patience = None
+    program.client.connection.patience = math.inf
 
     async def job(held):
         runs.append(held.fence)

@@ -3,6 +3,7 @@
 import contextlib
 import gc
 import logging
+import math
 
 import pytest
 
@@ -255,7 +256,7 @@ def test_a_lock_is_not_forgotten_while_its_conversion_waits():
 def test_a_job_that_stops_at_a_suspension_is_not_recorded(fault, ends):
     stage = KeepStage(stable=True)
     program, runs = stage.program(1), []
-    program.client.connection.patience = None
+    program.client.connection.patience = math.inf
 
     async def job(held):
         runs.append(held)

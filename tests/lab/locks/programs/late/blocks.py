@@ -13,7 +13,6 @@ from typing import NamedTuple
 from dlm import errors
 from dlm.aio.client import AsyncClient
 from dlm.aio.held import AsyncHandle, AsyncHeld
-from dlm.session.core.record import WRITERS
 from dlm.types.locks import Mode
 from tests.lab.locks.programs.beliefs import Belief
 from tests.lab.locks.programs.late.holders import Outlasting
@@ -71,8 +70,6 @@ class Working(Outlasting):
             async with block:
                 end = await work()
                 self.release_began = end.at
-                if end.is_interrupted and isinstance(held, AsyncHeld) and held.mode in WRITERS:
-                    held.value = held.fence.to_bytes(8, "big")  # VALUE does not know of it, so nobody may read it
         except errors.LockLost:
             assert end is not None
             if end.is_interrupted and (waited := self._clock.now - end.at):
