@@ -196,6 +196,9 @@ class NoDaemon(LockTimeout, NotConnected):
     """The timeout has expired while the client had no daemon. A handler for either exception catches it."""
 
 
+NoDaemon.__name__ = LockTimeout.__name__  # programs report it to their users, who can look up only the public name
+
+
 class NoQuorum(NotConnected):
     """The node is not in the primary view, and the call does not wait for a quorum."""
 

@@ -144,6 +144,7 @@ def test_a_timeout_in_an_outage_is_both_exceptions(tmp_path, call):
     for error in caught.value, pickle.loads(pickle.dumps(caught.value)):
         assert isinstance(error, dlm.NotConnected)
         assert isinstance(error, dlm.LockTimeout)
+        assert type(error).__name__ == "LockTimeout"
         assert (error.reason, error.url) == ("no_daemon", str(tmp_path / "socket"))
 
 
