@@ -42,7 +42,8 @@ MANY = 1000  #: locks in one session
 KEEP_MS = 60_000  #: a busy machine starts a daemon slowly
 HOLDER, OPERATIONS = (Path(__file__).with_name(name) for name in ("holder.py", "operations.py"))
 
-LOGGED_LOSS = re.compile(r"(lock '.*\) was|\d+ locks were) lost: ")  #: the library writes these to standard error
+#: The library writes these to standard error.
+LOGGED_LOSS = re.compile(r"(lock '.*\) was|\d+ locks were) lost: |still trying to connect: ")
 
 
 class Worker:
