@@ -142,6 +142,8 @@ class Working(Outlasting):
             self._world.met[f"interrupted {what} fails with a valid lock"] += end.was_valid
         elif end.was_valid:
             raise Violation("CALL", f"{self.program}: the {what} of {self._lock_name!r} fails for no reason")
+        elif what != "job" and any(belief.looks.is_interrupted for belief in end.beliefs):
+            self._world.met["another task looks while a block awaits its verdict"] += 1
         elif end.was_suspended:
             self._judges.suspensions.block_failed(end.beliefs, end.at)
 
