@@ -36,7 +36,7 @@ from vsync.testing.local_cluster import free_ports
 
 DOCUMENTED = json.loads((LAST / "documented.json").read_text())
 #: By example, such as ``sessions-1``: the name under "Upgrading" whose change makes it fail.
-BROKEN_EXAMPLES = {}
+BROKEN_EXAMPLES = {"pytest": "dlm.testing.clusters.MemoryCluster(resume_locks=...)"}
 
 
 @pytest.fixture(scope="module")
