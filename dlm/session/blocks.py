@@ -18,6 +18,7 @@ from types import CodeType, FrameType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from dlm.errors import NotHeld
+from dlm.session.any_handle import AnyHandle
 from dlm.session.flows import Claims, Owner
 from dlm.session.janitor import Note, janitor
 from dlm.session.owners.callers import Caller, only_acquisition, own_acquisition
@@ -38,6 +39,13 @@ class Entry(Claims):
 
     def __eq__(self, other: object) -> bool:
         return self is other
+
+    def abandon(self) -> None:
+        """The block has ended in an exception, so it must not publish a value."""
+        for claim in self[:]:
+            if isinstance(claim, AnyHandle):
+                claim._discard_value()
+        super().abandon()
 
 
 def expect_entry(frame: FrameType) -> list[Entry]:

@@ -86,8 +86,8 @@ async def _keep_for_restart(held: LockHandle, deadline: Deadline) -> bool:
 def _block_for(record: Record, new: Mode, value: bytes | str | None, invalidate: bool) -> dict[str, Any]:
     """Return the arguments that read the value block, or write it if the lock goes down from PW or EX."""
     writes = _checked_write(record.mode, new, value is not None or invalidate)
-    if invalidate:
-        record.value_dirty, record.value_valid = False, False
+    if invalidate or (writes and value is None and record.invalidates):  # an inner block has failed
+        record.value_dirty = record.value_valid = record.invalidates = False
         return {"ivvalblk": True}
     if value is not None:
         record.set_value(value)

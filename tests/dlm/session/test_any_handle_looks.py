@@ -234,6 +234,57 @@ def test_an_outer_block_does_not_publish_the_value_of_an_inner_one_that_has_fail
             assert (reader.value if reader.value_valid else None) == published
 
 
+@pytest.mark.parametrize("mode", ["EX", "PR"])
+def test_a_conversion_does_not_publish_the_value_of_an_inner_block_that_has_failed(dlm_cluster, mode):
+    locks = dlm.connect()
+    with locks.lock("x", "NL"):
+        with (lock := locks.lock("x", reentrant=True)) as held:
+            with contextlib.suppress(OSError), lock:
+                held.value = b"version 2"
+                raise OSError
+            held.convert(mode)
+            assert not held.value_valid
+        with locks.lock("x") as reader:
+            assert (reader.value, reader.value_valid) == (b"", False)
+
+
+def test_an_inner_release_that_raises_invalidates_its_value(channel, locks):
+    with (lock := locks.lock("x", reentrant=True)) as held:
+        lock.acquire().value = b"version 2"
+        stop(channel, held, None)
+        with pytest.raises(dlm.LockLost):
+            lock.release()
+        assert held.wait_valid()
+    assert set(channel.last("unlock")) == {"h", "ivvalblk"}
+
+
+def test_a_release_that_discards_a_value_raises_although_the_lease_has_just_returned(channel, locks, monkeypatch):
+    def discard_and_return(record):
+        discard(record)
+        stack.close()
+
+    discard, held = Record.discard_value, locks.acquire("x")
+    monkeypatch.setattr(Record, "discard_value", discard_and_return)
+    held.value = b"version 2"
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(suspension(channel))
+        with pytest.raises(dlm.LockLost):
+            held.release()
+
+
+@pytest.mark.parametrize("kind", ["lock", "reentrant"])
+def test_a_failed_block_whose_exit_is_interrupted_invalidates_its_value(channel, locks, monkeypatch, kind):
+    def interrupt(*args):
+        raise KeyboardInterrupt
+
+    with contextlib.suppress(KeyboardInterrupt), (lock := KINDS[kind](locks)) as held:
+        monkeypatch.setattr(type(lock), "_exit_entry", interrupt)
+        held.value = b"version 2"
+        raise OSError
+    channel.wait_sent("unlock")
+    assert set(channel.last("unlock")) == {"h", "ivvalblk"}
+
+
 @inner_blocks
 def test_an_inner_block_whose_exit_is_interrupted_leaves_the_lock_to_the_outer_one(locks, monkeypatch, block):
     def interrupt(*args):
