@@ -120,7 +120,7 @@ def _name_of(template: str, args: tuple[Any, ...], named: dict[str, Any]) -> str
     for _, field, _, conversion in _FORMATTER.parse(template):
         if field is None or isinstance(value := _FORMATTER.get_field(field, args, named)[0], str | bytes):
             continue
-        if isinstance(value, set | frozenset):
+        if _has_set(value):
             remedy = "pass a sorted list instead of a set"
         elif _ADDRESS.search(name) and _ADDRESS.search(format(_FORMATTER.convert_field(value, conversion))):
             remedy = f"use an attribute that identifies the object, as in {{{field}.id}}"
@@ -128,6 +128,13 @@ def _name_of(template: str, args: tuple[Any, ...], named: dict[str, Any]) -> str
             continue
         raise TypeError(f"{{{field}}} has no stable text in the lock name {name!r}: {remedy}")
     return name
+
+
+def _has_set(value: object) -> bool:
+    """True for a set, and for a plain container whose text shows one."""
+    if type(value) in (dict, list, tuple):
+        return any(map(_has_set, value.items() if isinstance(value, dict) else cast(list[object], value)))
+    return isinstance(value, set | frozenset)
 
 
 def _may_hide_body(result: Any, inner: list[CodeType]) -> bool:

@@ -22,8 +22,14 @@ class Formatted:
 
 @pytest.mark.parametrize(
     ("field", "argument"),
-    [("{order}", Order()), ("{0!r}", [Order()]), ("{order!r}", Formatted()), ("{order}", {"a", "b"})],
-    ids=["object", "list", "repr", "set"],
+    [
+        ("{order}", Order()),
+        ("{0!r}", [Order()]),
+        ("{order!r}", Formatted()),
+        ("{order}", {"a", "b"}),
+        ("{order}", (7, {"items": {"a", "b"}})),
+    ],
+    ids=["object", "list", "repr", "set", "nested set"],
 )
 def test_a_field_without_a_stable_text_is_refused(field, argument):
     async def ship_later(order):
