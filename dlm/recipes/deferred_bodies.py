@@ -106,7 +106,10 @@ def is_deferred(result: object, function: Callable[..., object]) -> bool:
     # A function that returns a database cursor or a file has done its work. The other two iterators never end.
     if hasattr(kind, "fetchone") or hasattr(kind, "read") or kind in (itertools.count, itertools.cycle):
         return False
-    is_suspect = kind.__module__ in ("builtins", "itertools") or any(map(is_lazy, inner_code(function)))
+    # Only an awaitable can hide a coroutine. Any other result is what the coroutine has returned.
+    hidden = [code for code in inner_code(function) if is_lazy(code)]
+    hidden = [code for code in hidden if hasattr(kind, "__await__") or not code.co_flags & inspect.CO_COROUTINE]
+    is_suspect = kind.__module__ in ("builtins", "itertools") or bool(hidden)
     return is_suspect and may_run_later(result)
 
 

@@ -97,3 +97,23 @@ def test_a_cursor_a_file_and_an_endless_iterator_are_not_read(dlm_cluster):
         for number, result in enumerate([database.execute("SELECT 1"), file, itertools.count(1)]):
             assert locks.once_per(f"x{number}", YEAR, hiding_a_generator(result))
             assert next(result)
+
+
+class Model:
+    """Data that can be iterated but has no length, like a model of pydantic."""
+
+    def __iter__(self):
+        yield "id", 7
+
+
+@in_loop
+async def test_a_decorated_coroutine_may_return_any_data(dlm_cluster):
+    async def job(_):
+        return Model()
+
+    @functools.wraps(job)
+    async def traced(held):
+        return await job(held)
+
+    async with dlm.AsyncClient() as locks:
+        assert [await locks.once_per("x", YEAR, traced) for _ in range(2)] == [True, False]
