@@ -35,12 +35,7 @@ def take_declaration(environment: MutableMapping[str, str], wall_time: int) -> b
 
 
 def keep_at_start(
-    config: ClusterConfig,
-    record: bytes | None,
-    stored_keep: int,
-    declared_new: bool,
-    has_disk: bool = True,
-    has_clients: bool = True,
+    config: ClusterConfig, record: bytes | None, stored_keep: int, declared_new: bool, has_disk: bool = True
 ) -> int:
     """Return the longest keep time that a lock from before this start may have. The caller must store it.
 
@@ -50,9 +45,7 @@ def keep_at_start(
     is_single = len(config.peers) == 1
     # A host that founds a cluster by its seeds has stored a keep time already, but may declare a longer one.
     is_founded_now = is_single and config.stored_peers and not stored_keep
-    # The locks of a program that embeds a node are never kept. A static cluster begins only with all its nodes, so
-    # those that serve other programs report their keep time.
-    keeps_nothing = (is_single and not has_disk) or not (has_clients or config.stored_peers)
+    keeps_nothing = is_single and not has_disk
     if declared_new or remembers_cluster or is_founded_now or keeps_nothing:
         return stored_keep
     return max(stored_keep, config.timing.keep)

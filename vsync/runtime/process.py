@@ -62,7 +62,6 @@ class NodeProcess:
         self._folder = Path(tempfile.mkdtemp(prefix="vsync-node-"))
         socket = settings.socket or self._folder / "node.sock"
         self._url = f"unix://{socket.absolute()}"
-        settings = replace(settings, is_socket_private=settings.socket is None)
         settings = replace(settings, socket=socket, runtime_dir=settings.runtime_dir or self._folder)
         self._control, theirs = Pipe()
         with contextlib.ExitStack() as failed:

@@ -71,7 +71,6 @@ class LaunchSettings:
     recorder_bytes: int
     wishes: Wishes | None = None  #: of an embedded node with seeds
     watches_memory: bool = False  #: only a daemon does, as the memory of an embedded node is its program's
-    is_socket_private: bool = False  #: only the program that embeds the node knows it
 
 
 class NodeThread:
@@ -231,9 +230,7 @@ class NodeThread:
     def _former_keep(self, storage: Storage) -> int:
         stored = storage.former_keep()
         is_new, has_disk = take_declaration(os.environ, wall_us()), isinstance(storage, StateDirectory)
-        is_shared = self._settings.socket is not None and not self._settings.is_socket_private
-        has_clients = is_shared or "remote" in self.config.sections
-        keep = keep_at_start(self.config, storage.record, stored, is_new, has_disk, has_clients)
+        keep = keep_at_start(self.config, storage.record, stored, is_new, has_disk)
         if keep != stored:
             storage.store_keep(keep)
         return keep
