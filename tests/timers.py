@@ -11,7 +11,7 @@ import pytest
 
 from tests.waiting import until
 from vsync.presets import CALM
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 from vsync.testing.local_cluster import KEEP_LEASES, LocalCluster
 
 CALM_MS = {"token_ms": CALM.token_ms, "lease_ms": CALM.lease_ms}
@@ -27,7 +27,7 @@ def timers_ms():
 def timers(**changes):
     """Return the ``Timing`` for the current test, for nodes that have no configuration file."""
     calm = {key.removesuffix("_ms"): value * 1000 for key, value in timers_ms().items()}
-    timing = replace(INIT_SETTINGS.timing, **calm)
+    timing = replace(Settings().timing, **calm)
     return replace(timing, **{"keep": KEEP_LEASES * timing.lease} | changes)
 
 

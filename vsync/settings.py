@@ -22,7 +22,6 @@ __all__ = [
     "FILE_ANSWER",
     "FILE_KEEP",
     "FILE_SETTINGS",
-    "INIT_SETTINGS",
     "KEEP",
     "POLICIES",
     "QuorumConfig",
@@ -169,6 +168,3 @@ def _kind(key: str, value: Any) -> tuple[tuple[type, ...], str]:
     if key.endswith("_ms"):
         return (int, float), "a number of milliseconds"
     return ((bool,), "true or false") if type(value) is bool else ((str,), "a string")
-
-
-INIT_SETTINGS = Settings()

@@ -34,12 +34,12 @@ from tests.live.arena import needs_network
 from tests.waiting import until
 from vsync.helpers.clock import boot_us
 from vsync.ipc.remote.key_changes import certificate_of, new_pem
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 
 pytestmark = [pytest.mark.live, pytest.mark.timing, needs_network]
 
 HOLDERS = Path(__file__).with_name("holders")
-LEASE_US = INIT_SETTINGS.timing.lease
+LEASE_US = Settings().timing.lease
 TIMEOUT_US = 4_000_000  #: the default of ``[remote] timeout_ms``
 
 

@@ -19,7 +19,7 @@ from tests.frameworks.pages import ROOT, lines, needs
 from tests.frameworks.web_requests import post
 from tests.timers import LiveCluster
 from tests.waiting import until
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 from vsync.testing.local_cluster import free_ports
 
 pytestmark = [pytest.mark.long, pytest.mark.live, pytest.mark.alone, pytest.mark.timeout(900)]
@@ -133,7 +133,7 @@ class PrioritizedCluster(LiveCluster):
 def site():
     needs("django", "psycopg", "fastapi", "gunicorn", "uvicorn")
     # On a busy machine, a daemon may need longer to start under this traffic than ``vsync init`` allows.
-    site = Site(cluster_class=PrioritizedCluster, keep_ms=effort(KEEP_MS, INIT_SETTINGS.timing.keep / 1000))
+    site = Site(cluster_class=PrioritizedCluster, keep_ms=effort(KEEP_MS, Settings().timing.keep / 1000))
     with site.cluster:
         yield site
         for node in site.cluster.nodes:

@@ -20,7 +20,7 @@ from tests.managed.hosts import Hosts
 from tests.waiting import until
 from vsync.keystore.folder import Folder
 from vsync.keystore.invitation import Invitation
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 from vsync.testing.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -65,7 +65,7 @@ def test_init_and_join_do_not_wait_for_the_keep_time(hosts):
     def waits_for_kept_locks(name):
         with vsync.connect(hosts.url(name)) as session:
             locks = session.status()["services"]["dlm"]
-        return locks["grants_wait_ms"] > INIT_SETTINGS.timing.keep / 1000 / 2
+        return locks["grants_wait_ms"] > Settings().timing.keep / 1000 / 2
 
     invitations = hosts.init()
     assert not waits_for_kept_locks("a")

@@ -11,11 +11,11 @@ import dlm
 from tests.managed.seeded import SeededHosts
 from tests.waiting import until
 from vsync.keystore.wishes import Wishes
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
-FIRST_GRANT_S = (INIT_SETTINGS.timing.lease + INIT_SETTINGS.timing.keep) / 1e6
+FIRST_GRANT_S = (Settings().timing.lease + Settings().timing.keep) / 1e6
 
 
 @pytest.fixture

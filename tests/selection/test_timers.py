@@ -7,7 +7,7 @@ import pytest
 from tests.selection.project import run_pytest
 from tests.timers import LiveCluster, timers
 from vsync.config.file import load
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 
 #: The test pauses the only child of pytest, which is the process that measures delays.
 STALLED = """
@@ -38,7 +38,7 @@ def test_timers_are_calm_by_default(shared_timers):
 
 @pytest.mark.timing
 def test_a_marked_test_does_not_inherit_the_calm_cluster_of_its_module(shared_timers):
-    assert shared_timers == timers() == INIT_SETTINGS.timing
+    assert shared_timers == timers() == Settings().timing
 
 
 @pytest.mark.long

@@ -7,9 +7,9 @@ from tests.vsync.some_statuses import S, cluster
 from vsync.health import Level, short_stalls
 from vsync.health.remedies import with_remedy
 from vsync.health.steps import Site
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 
-DEFAULTS = INIT_SETTINGS.by_key()
+DEFAULTS = Settings().by_key()
 
 
 def after_stall(stall=1.5, ended_ago=20, dropped_ago=20.5, uptime=600, primary=True):

@@ -4,7 +4,7 @@ import pytest
 
 from dlm.node.notices import KEEP_LEASES
 from vsync.presets import CALM
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 
 
 def keyed(values):
@@ -32,7 +32,7 @@ def keyed(values):
     ],
 )
 def test_calm_only_raises_timers_and_leaves_them_consistent(before, changes):
-    settings = INIT_SETTINGS.changed(keyed(before))
+    settings = Settings().changed(keyed(before))
     assert CALM.changes(settings.by_key()) == keyed(changes)
     after = settings.changed(keyed(changes))
     assert not 0 < after.timing.keep < KEEP_LEASES * after.timing.lease  # vsync check would warn

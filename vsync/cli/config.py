@@ -18,7 +18,7 @@ from vsync.helpers.option_types import MAX_COUNT, duration
 from vsync.helpers.text import setting
 from vsync.helpers.text_table import say, show
 from vsync.presets import Preset
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 from vsync.status.node import Status
 
 
@@ -115,7 +115,7 @@ def _pair(text: str) -> tuple[str, Any]:
         if key.endswith("_ms"):
             ms = round(duration(-MAX_COUNT, high=MAX_COUNT, unit="ms")(value), 6)
             return key, int(ms) if ms.is_integer() else ms
-        if isinstance(INIT_SETTINGS.by_key().get(key), bool):
+        if isinstance(Settings().by_key().get(key), bool):
             return key, click.BOOL(value)
     return key, value.strip("\"'")  # a word may have quotes, as in the file
 

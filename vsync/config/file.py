@@ -27,7 +27,7 @@ from vsync.config.toml import read_toml
 from vsync.errors import ConfigError
 from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
 from vsync.keystore.folder import Folder, StoredNode
-from vsync.settings import ANSWER, ANSWERS, INIT_SETTINGS, KEEP
+from vsync.settings import ANSWER, ANSWERS, KEEP
 from vsync.settings import Settings as SharedSettings
 from vsync.status.lifecycle import Command, HostState, Names, refusal
 from vsync.timing import Timing, default_keep, limits_ms
@@ -116,8 +116,8 @@ def load_site(file: str, all_keys: bool = True) -> Site:
         cluster.end()
         own_peer(root, (_NEW_NODE,), _NEW_NODE.node)
         _daemon(root, _NEW_NODE.name)
-        _timers(root.table("timing"), INIT_SETTINGS.timing)
-        _rules(root, INIT_SETTINGS, True)
+        _timers(root.table("timing"), Timing())
+        _rules(root, SharedSettings(), True)
         read_groups(root.table("group"))
         read_remote(root.table("remote"))
         _sections(root)
@@ -129,7 +129,7 @@ def declared_settings(file: str) -> dict[str, Any]:
     """Return the cluster-wide settings that a file names, by key. Raises ``ConfigError``."""
     root = _root(file)
     named = _named_settings(root)
-    return {key: value for key, value in _shared(root, INIT_SETTINGS, True).by_key().items() if key in named}
+    return {key: value for key, value in _shared(root, SharedSettings(), True).by_key().items() if key in named}
 
 
 def check_declared(file: str, may_found: bool) -> None:
@@ -138,7 +138,7 @@ def check_declared(file: str, may_found: bool) -> None:
     The timers of a host that only joins need not fit the defaults, because its cluster supplies the missing ones.
     """
     root, cluster = _root(file), load_site(file).cluster
-    shared = _shared(root, INIT_SETTINGS, True) if may_found else INIT_SETTINGS
+    shared = _shared(root, SharedSettings(), True) if may_found else SharedSettings()
     config = ClusterConfig(cluster, _NEW_NODE.node, (_NEW_NODE,), sections=_sections(root))
     load_services(replace(config.with_settings(shared), stored_peers=True))
 
@@ -296,7 +296,7 @@ def _shared_of_node(root: Section, stored: StoredNode | None) -> tuple[SharedSet
         if root.tables("nodes"):  # it was adopted, and the file still has the timers and the quorum
             usual = SharedSettings(Timing(keep=usual.timing.keep), answer=usual.answer)
         return _shared(root, usual, True), frozenset()
-    shared = _shared(root, INIT_SETTINGS, stored is not None)
+    shared = _shared(root, SharedSettings(), stored is not None)
     unset = frozenset({KEEP, ANSWER} - _named_settings(root))
     return (shared.with_keep(default_keep(shared.timing.lease)) if KEEP in unset else shared), unset
 

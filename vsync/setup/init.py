@@ -13,7 +13,7 @@ from vsync.keystore.folder import StoredNode
 from vsync.management.adoption import first_store
 from vsync.node_list import NodeList, Peer, parse_address
 from vsync.presets import Preset
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 from vsync.setup import readiness
 from vsync.setup.callers import first_call
 from vsync.setup.former import check_unchanged, own_listen
@@ -106,6 +106,6 @@ def _first_node(wishes: Wishes, tell: Callable[[str], None]) -> StoredNode:
     if choice.why:
         tell(f"This host uses {parse_address(choice.addresses[0])[0]}: {choice.why}. Override with --address.")
     node_list = NodeList.of_file([Peer(1, name, choice.addresses, 1)])
-    settings = INIT_SETTINGS.changed(wishes.timers.changes(INIT_SETTINGS.by_key()) if wishes.timers else {})
+    settings = Settings().changed(wishes.timers.changes(Settings().by_key()) if wishes.timers else {})
     node_list = replace(node_list, settings=settings, files=settings)
     return StoredNode(cluster, 1, node_list, b"", first_store(Keys(ClusterKey.generate())))

@@ -26,7 +26,7 @@ from vsync.keystore.folder import StoredNode
 from vsync.keystore.join_secret import TAKEN_LITERALLY
 from vsync.keystore.wishes import Wishes
 from vsync.presets import Preset
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 from vsync.setup.former import check_unchanged, own_listen
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon, daemon_environment
@@ -49,7 +49,7 @@ class Network(NamedTuple):
 
         From there the daemon also learns for how long the locks of a lost cluster may still be valid.
         """
-        changes = self.timers.changes(INIT_SETTINGS.by_key()) if self.timers else {}
+        changes = self.timers.changes(Settings().by_key()) if self.timers else {}
         return {key.removeprefix("timing."): ms for key, ms in changes.items()}
 
 

@@ -24,12 +24,12 @@ from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.options import SECOND
 from tests.lab.ring.simulator.plugin import Plugin
 from vsync.service import Service
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 from vsync.testing.violation import Violation
 from vsync.types import ClusterConfig, View
 
 _SHARED = b"shared"
-_USUAL = INIT_SETTINGS.timing.lease, INIT_SETTINGS.timing.keep
+_USUAL = Settings().timing.lease, Settings().timing.keep
 _PROGRESS_S = 40.0  #: a table that starts empty may have to wait twice
 
 

@@ -14,12 +14,12 @@ from vsync import cli
 from vsync.errors import ConfigError
 from vsync.helpers.clock import EPOCH_2024_S
 from vsync.keystore.backup import Backup, FormerNode, read_backup
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 from vsync.setup.restore import first_ring
 
 CLOCK = 1_000_000
 NODES = (FormerNode("a", ("10.0.0.1:7410", "10.1.0.1:7410")),)
-BACKUP = Backup(EPOCH_2024_S + CLOCK, "shop", "udp", 1400, CLOCK, INIT_SETTINGS, NODES, PEM, FULL.clients)
+BACKUP = Backup(EPOCH_2024_S + CLOCK, "shop", "udp", 1400, CLOCK, Settings(), NODES, PEM, FULL.clients)
 TEXT = BACKUP.text()
 
 

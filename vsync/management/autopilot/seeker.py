@@ -37,7 +37,7 @@ from vsync.management.autopilot.conflicts import conflict, dismisses, is_newer
 from vsync.management.autopilot.greetings import Former, Founder, Founding, Greeting, Newcomer, Running, Verdict
 from vsync.management.autopilot.rules import entry_number, free_name
 from vsync.node_list import MAX_BYTES, NodeList, Peer
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 from vsync.status.node import ConflictKind
 from vsync.transport.cluster_key import ClusterKey
 
@@ -304,7 +304,7 @@ class Seeker:
         peers: list[Peer] = []
         for node, each in enumerate(founders, 1):
             peers.append(Peer(node, free_name(each.name, peers), each.addresses, int(each.host not in no_vote)))
-        node_list = replace(NodeList.of_file(peers), settings=INIT_SETTINGS, files=INIT_SETTINGS)
+        node_list = replace(NodeList.of_file(peers), settings=Settings(), files=Settings())
         if len(node_list.packed) > MAX_BYTES - _SPARE_BYTES:
             return Wait(f"the seeds name {len(peers)} hosts, which are too many for a cluster; list fewer")
         autopilot = replace(own.autopilot, expect=max(each.expect for each in founders), voters=voters)

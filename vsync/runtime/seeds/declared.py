@@ -13,7 +13,7 @@ from vsync.helpers.logs import get_logger
 from vsync.keystore import wishes
 from vsync.keystore.folder import Folder
 from vsync.runtime.gauges import edition
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 from vsync.status.declared import WAITED_FOR, Declared, differences, excess_ms
 
 _log = get_logger("vsync.seeds")
@@ -39,7 +39,7 @@ class Declarations:
         if (wished := self._wishes) is None:
             return None
         settings, agreed = self._settings, self._core.node_list.settings
-        wait_ms = sum((INIT_SETTINGS.by_key() | settings)[key] for key in WAITED_FOR)
+        wait_ms = sum((Settings().by_key() | settings)[key] for key in WAITED_FOR)
         in_force = agreed.by_key() if agreed else {}
         return {
             "autopilot": wished.autopilot,

@@ -6,7 +6,7 @@ from pathlib import Path
 from dlm.node.jobs import WINDOW
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 from vsync.runtime.thread import STOP_S, leave_limit_s
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 
 ROOT = Path(__file__).parents[4]
 
@@ -222,7 +222,7 @@ def test_remote_holders_that_know_no_other_node_wait_for_the_restart():
 
 
 def test_the_shipped_stop_timeouts_cover_the_longest_stop():
-    longest = leave_limit_s(INIT_SETTINGS) + STOP_S
+    longest = leave_limit_s(Settings()) + STOP_S
     unit = (ROOT / "vsync/install/files/vsyncd.service").read_text()
     manifest = (ROOT / "configs/kubernetes/vsync.yaml").read_text()
     drain = int(re.search(r'drain, --timeout, "(\d+)"', manifest)[1])

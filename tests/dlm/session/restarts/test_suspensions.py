@@ -11,7 +11,7 @@ import dlm
 from tests.dlm.client.fakes import InThread
 from tests.dlm.session.restarts.site import LONG_S, Site
 from tests.waiting import until
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(240)]
 
@@ -20,7 +20,7 @@ PERIOD_S = 300 * 86_400
 
 @pytest.fixture(scope="module")
 def running():
-    site = Site(keep_ms=INIT_SETTINGS.timing.keep // 1000)
+    site = Site(keep_ms=Settings().timing.keep // 1000)
     with site.cluster:
         yield site
 

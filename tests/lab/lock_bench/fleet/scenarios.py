@@ -19,13 +19,13 @@ from tests.lab.lock_bench.fleet.programs import Programs, lock_name
 from tests.lab.lock_bench.lockers import WAIT_S
 from tests.lab.lock_bench.measuring import wakeups_by_thread
 from tests.lab.ring.remote_access import RemoteAccess
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 
 SETTLE_S = 4.0  #: until new locks are kept, and their clients rest
 IDLE_S = 6.0
 STALL_S = 5.0
 #: By then, a lock that has had no lease since the beginning of an incident is no longer valid.
-VERDICT_S = (INIT_SETTINGS.timing.lease + INIT_SETTINGS.timing.keep) / 1e6 + 1
+VERDICT_S = (Settings().timing.lease + Settings().timing.keep) / 1e6 + 1
 MILLICORES = 250
 LOCAL_PROGRAMS = 20
 ANY_NODE, NODE_C = ("abc", "bca", "cab"), ("cab", "cba")  #: the orders in which programs try the nodes
@@ -121,7 +121,7 @@ def _restart(tree: Path, size: int, orders: Sequence[str] = (), local: int = LOC
 
     If there are too many locks for the default keep time, the cluster has the one that ``vsync check`` advises.
     """
-    keep_ms = max(INIT_SETTINGS.timing.keep // 1000, keep_ms_for(size))
+    keep_ms = max(Settings().timing.keep // 1000, keep_ms_for(size))
     with _holders(CheckoutCluster(tree, timing={"keep_ms": keep_ms}), orders, size, local) as (cluster, programs):
         _, took = programs.restart(cluster, "c")
         return _result(took, programs)

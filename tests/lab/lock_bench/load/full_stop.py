@@ -24,7 +24,7 @@ from tests.lab.lock_bench.lockers import WAIT_S, Holder
 from tests.lab.lock_bench.measuring import Bench
 from vsync.core.saved_state import stamp_and_content
 from vsync.errors import VsyncError
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 from vsync.setup.service import STOP_S
 from vsync.testing.local_cluster import LocalCluster
 
@@ -33,9 +33,9 @@ KEPT = (10_000, 100_000)
 HELD = ((2000,), (5000, 10_000, 20_000))
 PROGRAMS = (3, 21)
 SCALE = 10  #: ``KEPT`` is compared with a size that is this many times smaller.
-KEEP_MS = INIT_SETTINGS.timing.keep // 1000
+KEEP_MS = Settings().timing.keep // 1000
 LONG_KEEP_MS = 600_000  #: so that no lock expires during the measurement
-GRACE_S = stretched(INIT_SETTINGS.timing.lease) / 1e6
+GRACE_S = stretched(Settings().timing.lease) / 1e6
 
 
 class _Cost(NamedTuple):

@@ -14,12 +14,12 @@ from tests.lab.lock_bench.measuring import Bench
 from tests.lab.ring.remote_access import RemoteAccess
 from tests.lab.ring_bench.worker_processes import cpu_s
 from vsync.errors import VsyncError
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 from vsync.testing.local_cluster import LocalCluster
 
 LOCKS = (10_000, 100_000, 300_000)
 KEPT = 1000  #: of the node that restarts
-KEEP_MS = INIT_SETTINGS.timing.keep // 1000
+KEEP_MS = Settings().timing.keep // 1000
 CLIENTS = (100, 1000)
 IDLE_S = 10.0  #: with the most clients
 

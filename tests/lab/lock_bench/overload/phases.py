@@ -25,7 +25,7 @@ from tests.lab.ring.remote_access import RemoteAccess
 from tests.lab.ring_bench.report.rows import Row, Sample
 from tests.lab.ring_bench.worker_processes import Workers
 from vsync.errors import VsyncError
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 from vsync.testing.local_cluster import LocalCluster
 
 OVERLOAD, PEER = "overload", "etcd-grpc"
@@ -100,7 +100,7 @@ def _start_ours(transport: str, stack: ExitStack, conditions: Conditions) -> _Si
 
 def _start_etcd(stack: ExitStack, conditions: Conditions) -> _Site:
     """The leases last as long as a local and a remote lock do without a node."""
-    cluster, timing = stack.enter_context(EtcdCluster()), INIT_SETTINGS.timing
+    cluster, timing = stack.enter_context(EtcdCluster()), Settings().timing
     ports, leader = [cluster.target(node)[1] for node in NODES], cluster.leader()
     leases_s = timing.lease // 10**6, (timing.lease + timing.keep) // 10**6
     holders = stack.enter_context(Workers((programs.etcd_holders, (ports, each)) for each in leases_s))

@@ -13,7 +13,7 @@ from tests.lab.locks.swarm.full_stops.scripts import Script, draw_script, with_r
 from tests.lab.locks.swarm.overload.scripts import NODES, SCALE, SCALED, SECOND, Overload, draw_overload_script
 from tests.lab.ring.faults.health import LEAST_LEASE, ROTATIONS
 from tests.lab.ring.simulator.options import LinkOptions, Options, scaled
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 from vsync.types import QuorumConfig
 
 #: Few rotations of an idle token and a short lease: a run spends its time on requests, not on waiting.
@@ -155,7 +155,7 @@ def draw_overload(seed: int) -> Plan:
     plan = _with_episodes(_with_kept_locks(_draw(seed), rng), rng, planned=True)
     hop = rng.choice([200, 1_000])
     ring = replace(
-        plan.ring, nodes=len(NODES), timing=INIT_SETTINGS.timing, links=LinkOptions(hop // 2, hop),
+        plan.ring, nodes=len(NODES), timing=Settings().timing, links=LinkOptions(hop // 2, hop),
         quorum=QuorumConfig(), packet_bytes=Options().packet_bytes // SCALE,
         messages_per_visit=Options().messages_per_visit // SCALE, send_queue=Options().send_queue // SCALE,
     )  # fmt: skip

@@ -8,7 +8,7 @@ from vsync.management.autopilot import rules, votes
 from vsync.management.own_node import Standing
 from vsync.node_list import NodeList, Peer
 from vsync.quorum.node_changes import Change, Situation, changed
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
 
@@ -26,7 +26,7 @@ class Cluster:
 
     def __init__(self, nodes=3, expect=3, remove_after_ms=AFTER_MS, voters=0):
         peers = [Peer(node, f"n{node}", (address(node),)) for node in range(1, nodes + 1)]
-        self.node_list = replace(NodeList.of_file(peers).agreed(), settings=INIT_SETTINGS)
+        self.node_list = replace(NodeList.of_file(peers).agreed(), settings=Settings())
         autopilot = Autopilot(SECRET, expect, remove_after_ms, voters=voters)
         self.store = KeyStore(1, b"cluster", Keys(ClusterKey.generate()), "", autopilot=autopilot)
         self.processes = dict.fromkeys(self.node_list.nodes, 1)

@@ -10,7 +10,7 @@ from vsync.keystore.contents import KeyStore
 from vsync.management.autopilot.greetings import Former, Newcomer, Running, Verdict, terms_of
 from vsync.management.autopilot.rules import entry_number
 from vsync.management.autopilot.seeker import Enter, Found, Own, Pledge, Run, Seeker, Store, Wait
-from vsync.settings import INIT_SETTINGS
+from vsync.settings import Settings
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
 
@@ -96,7 +96,7 @@ def test_the_proposer_becomes_a_node_when_all_have_committed_and_the_others_when
     ]
     assert (stored.node, stored.node_list.settings, stored.store.autopilot) == (
         1,
-        INIT_SETTINGS,
+        Settings(),
         first.own.autopilot,
     )
     assert first.greeting == Former()
