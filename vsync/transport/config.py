@@ -67,8 +67,9 @@ def check_key(config: ClusterConfig, options: TransportConfig) -> None:
     if options.key is None and len(config.peers) > 1:
         raise ConfigError(
             "several nodes need a cluster key, or any user could act as one of them: run vsync keygen -o "
-            'cluster.key, write key = "cluster.key" under [cluster] for all nodes (in a program, pass '
-            "TransportConfig(key=...)), and restart them together"
+            'cluster.key next to the configuration file, write key = "cluster.key" under [cluster] for all nodes, '
+            "and restart them together; with a ClusterConfig, pass "
+            'transport=vsync.TransportConfig(key=vsync.load_key("cluster.key"))'
         )
 
 

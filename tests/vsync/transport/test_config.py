@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 
 import pytest
 
@@ -10,6 +11,7 @@ import vsync
 from tests.timers import timers
 from tests.vsync.transport.ports import free_ports
 from tests.waiting import until
+from vsync.transport.cluster_key import create_key_file
 
 
 @pytest.mark.parametrize("links", [1, 8])
@@ -33,3 +35,16 @@ def test_three_nodes_with_a_key_form_one_view(kind: str, links: int) -> None:
         assert status["key"] == options.key.fingerprint
         assert len(status["links"]) == 2 * links
         assert sum(row["used"] for row in status["links"]) == 2
+
+
+def test_the_remedy_for_a_missing_key_works_as_written(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    peers = tuple(vsync.Peer(n, f"n{n}", (f"127.0.0.1:{port}",)) for n, port in enumerate(free_ports(2), 1))
+    config = vsync.ClusterConfig("x", 1, peers)
+    with pytest.raises(vsync.ConfigError) as refusal:
+        vsync.Node(config=config).start()
+    create_key_file("cluster.key")
+    argument = re.search(r"pass (transport=\S+\))", str(refusal.value))
+    assert argument
+    with eval(f"vsync.Node(config=config, {argument[1]})") as node:
+        assert node.status()["node"]["name"] == "n1"
