@@ -40,9 +40,9 @@ from dlm.modes import (
 
 __all__ = [
     "FLAGS", "MAX_DELAY_MS", "MAX_NAME", "MAX_RECIPE_NAME", "MAX_SPACE_NAME", "MAX_VALUE_LIMIT", "PERMISSIONS",
-    "SMALL_VALUE", "VALUE_LIMIT", "BadArgument", "cached", "check_convert", "check_lock", "check_together",
-    "check_unlock", "deadline", "fails", "fences", "flags", "locks", "max_hold", "mode", "name", "number",
-    "permissions", "prefix", "space", "split_by_size", "value", "value_limit",
+    "PRIVATE_VALUE", "SMALL_VALUE", "VALUE_LIMIT", "BadArgument", "cached", "check_convert", "check_lock",
+    "check_together", "check_unlock", "deadline", "fails", "fences", "flags", "locks", "max_hold", "mode", "name",
+    "number", "permissions", "prefix", "space", "split_by_size", "value", "value_limit",
 ]  # fmt: skip
 
 MAX_NAME = 300  #: bytes
@@ -53,6 +53,7 @@ SMALL_VALUE = 128
 PERMISSIONS = 0o660  #: the default of a lockspace
 VALUE_LIMIT = 1024  #: the default of a lockspace, in bytes
 MAX_VALUE_LIMIT = 1 << 16
+PRIVATE_VALUE = VALUE_LIMIT  #: bytes; all nodes store a larger block, even if only one uses its name
 MAX_DELAY_MS = 3_600_000  #: the longest lock delay of a lockspace
 VALUES = 1 << 19  #: bytes of value blocks in one message that releases several locks
 

@@ -6,7 +6,7 @@ from itertools import count
 
 import pytest
 
-from dlm.arguments import SMALL_VALUE
+from dlm.arguments import SMALL_VALUE, VALUE_LIMIT
 from dlm.modes import EX, NL
 from dlm.types.periods import UNFINISHED, encode_record
 from tests.dlm.bus import LEASE, Bus
@@ -250,3 +250,18 @@ def test_blocks_may_grow_again_after_releases_although_the_memory_is_not_returne
     bus.advance(15_000_000)
     assert "fence" in bus.write("convert", 1024)
     assert bus.causes() == []
+
+
+@pytest.mark.parametrize("verb", ["convert", "unlock", "unlock_all"])
+@pytest.mark.parametrize(("size", "is_replicated"), [(VALUE_LIMIT, False), (VALUE_LIMIT + 1, True)])
+def test_all_members_store_a_huge_block_from_its_write_on(verb, size, is_replicated):
+    """Otherwise they would get many of them together, when the locks are kept, and no refusal could help."""
+    bus = Users()
+    assert isinstance(bus.ask("space_create", ROOT, space="big", value_limit=2 * VALUE_LIMIT), dict)
+    for h, mode in (1, EX), (2, NL):
+        assert "fence" in bus.ask("lock", ROOT, h=h, space="big", name=b"n", mode=mode)
+    args = {"h": 1, "valblk": True, "value": bytes(size)}
+    args = {"convert": {**args, "mode": NL}, "unlock": args, "unlock_all": {"locks": [args]}}[verb]
+    assert isinstance(bus.ask(verb, ROOT, **args), dict)
+    assert bus[3].service.status()["shared"] == is_replicated
+    assert bus.ask("lock", ROOT, h=3, space="big", name=b"n", mode=EX, valblk=True)["value"] == bytes(size)

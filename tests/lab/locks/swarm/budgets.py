@@ -150,7 +150,11 @@ SHORT_PAUSES: Budgets = {
 
 
 #: For seeds with a memory limit: a node may refuse the values of programs, but none of a recipe or a raw client.
-LARGE_VALUES: Budgets = {"dlm.arguments.SMALL_VALUE": 63, "tests.lab.locks.programs.calls.STAMP_BYTES": 64}
+LARGE_VALUES: Budgets = {
+    "dlm.arguments.SMALL_VALUE": 63,
+    "dlm.arguments.PRIVATE_VALUE": 63,
+    "tests.lab.locks.programs.calls.STAMP_BYTES": 64,
+}
 
 
 def draw_budgets(rng: Random) -> Budgets:
