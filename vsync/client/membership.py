@@ -24,7 +24,7 @@ class Membership(Inbox):
     """What has come in a group, and what is on its way there."""
 
     permissions: int | None = None  #: that a replica carries, as the reply to its join has named them
-    gone: Reply | None = None  #: if its join was interrupted: comes when it has left again
+    gone: Reply | None = None  #: after an interrupted join or an overflow: comes when it has left
     me: Process  #: This member, as it appears in :attr:`vsync.View.members` and :attr:`vsync.Message.sender`.
     confirms = False  #: a replica tells of each write itself, so the end of the session need not
     _reconnects = False
@@ -189,13 +189,18 @@ class Membership(Inbox):
         """The others must not take a member for present that misses their messages."""
         error = super()._overflow()
         self.send_buffer.end(NotMember(error.message))
-        self._ask_to_leave()
+        self.gone = Reply()
+        self._ask_to_leave(self.gone)
         return error
 
-    def _ask_to_leave(self) -> None:
+    def _ask_to_leave(self, gone: Reply) -> None:
         def answered(_: object, error: Exception | None) -> None:
             if getattr(error, "code", "") == "backpressure":
-                self._ask_to_leave()
+                self._ask_to_leave(gone)
+            else:
+                self._is_left = True
+                self._left(self)
+                gone.settle(None, None)
 
         self._channel.request("group", "leave", {"group": self.name}, answered)
 

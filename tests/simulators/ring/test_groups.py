@@ -151,6 +151,7 @@ def test_further_seeds_break_no_rule_and_meet_all_that_matters():
         "program gets StateLost",
         "program resumes",
         "flushes",
+        "members that were too slow",
         "program reconnects",
         "program loses events",
         "program hands over",

@@ -163,3 +163,14 @@ def test_a_blocked_replica_survives_writes_but_not_other_messages_without_end(no
         go.set()
         with pytest.raises(vsync.VsyncError, match="unread"):
             blocked.copy(timeout=WAIT)
+
+
+def test_a_removed_member_can_join_again_without_leaving(node, target, small):
+    with vsync.connect(target) as client, node.join("g", receive=False) as sender:
+        slow = client.join("g")
+        sender.send(bytes(200_000), wait=True, timeout=WAIT)
+        with pytest.raises(vsync.RequestFailed, match="no longer a member"):
+            slow.receive(WAIT), slow.receive(WAIT)
+        with client.join("g") as again:
+            slow.leave()
+            again.send(b"still here", wait=True, timeout=WAIT)

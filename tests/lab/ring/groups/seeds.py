@@ -80,7 +80,7 @@ def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
     drivers: list[Plugin]
     if kind == "faults":
         interval = chosen.chaos // (ACTIONS // 4 if has_divisions else ACTIONS)
-        groups = GroupPlugin(chosen.seed, interval)
+        groups = GroupPlugin(chosen.seed, interval, overflows=chosen.seed % 10 == 5)
         worlds = [ReplicaPlugin(seed, kind, trace, name) for name in ("north", "south")]
         churns = [Churn(seed, world, len(worlds) * interval) for world in worlds]
         workloads, drivers, bursts = [groups, *worlds], [*churns], [groups.burst, *(each.burst for each in churns)]

@@ -5,16 +5,19 @@ read.
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import nullcontext
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any
+from unittest.mock import patch
 
 from tests.lab.ring.bounds import idle_safe
 from tests.lab.ring.groups.rules import GroupRules, payload
 from tests.lab.ring.groups.sessions import SessionsPlugin, SimSession
+from vsync.client import inbox
 from vsync.client.events import Message, Process, View
 from vsync.client.membership import Membership
-from vsync.errors import NotConnected
+from vsync.errors import NotConnected, RequestFailed
 from vsync.testing.violation import Violation
 
 if TYPE_CHECKING:
@@ -32,6 +35,7 @@ class _Member(Membership):
     process: Process  #: what it must be in views
     joined = False
     leaving = False
+    is_removed = False  #: it has left too many events unread
     sent: list[bytes]
 
     def ask(self, verb: str, args: dict[str, Any], on_reply: Any) -> None:
@@ -44,12 +48,13 @@ class _Member(Membership):
 class GroupPlugin(SessionsPlugin):
     """A program acts every ``interval`` µs on average; what it does is drawn from the seed."""
 
-    def __init__(self, seed: int, interval: int) -> None:
+    def __init__(self, seed: int, interval: int, overflows: bool = False) -> None:
         super().__init__(FIRST_SESSION)
         self.rules = {name: GroupRules(name) for name in NAMES}
         self.met = Counter[str]()  #: how often each situation has come
         self._seed = seed
         self._rng = Random(f"groups/{seed}")
+        self._overflows = Random(f"groups/overflows/{seed}") if overflows else None
         self._interval = interval
         self._active = True
         self._joins = Counter[tuple[int, str]]()  # by session and group
@@ -122,8 +127,8 @@ class GroupPlugin(SessionsPlugin):
 
     def _leave(self, session: SimSession, member: _Member) -> None:
         def left(error: Exception | None) -> None:
-            member.leaving = False
-            if error is None:
+            member.leaving = member.is_removed
+            if error is None and not member.is_removed:
                 self._check_own(member)
                 session.groups.forget(member)
 
@@ -164,13 +169,32 @@ class GroupPlugin(SessionsPlugin):
 
     # -- what they are told
 
+    def push(self, node: SimNode, session: int, service: str, kind: str, data: Any) -> None:
+        """In some seeds, an event now and then finds no room. Its member must then leave the group."""
+        ours = self.sessions.get(session) if service == "group" and self._active else None
+        member = ours.groups.groups.get(data.get("group")) if ours else None
+        may_overflow = isinstance(member, _Member) and member.view is not None
+        is_full = may_overflow and self._overflows is not None and self._overflows.random() < 0.01
+        with patch.object(inbox, "MAX_UNREAD", 0) if is_full else nullcontext():
+            super().push(node, session, service, kind, data)
+
     def _read(self, member: _Member) -> None:
         rules = self.rules[member.name]
-        while isinstance(event := member.take(0), View | Message):
-            if member.me != member.process:
-                raise Violation("CPG-G1", f"{member.process} takes itself for {member.me}")
-            rules.read(rules.reader(member.me), event)
-            self._count(member, event)
+        if member.is_removed:
+            return
+        member.is_removed = member.gone is not None  # first, because the end of the stream calls this again
+        try:
+            while isinstance(event := member.take(0), View | Message):
+                if member.me != member.process:
+                    raise Violation("CPG-G1", f"{member.process} takes itself for {member.me}")
+                rules.read(rules.reader(member.me), event)
+                self._count(member, event)
+        except RequestFailed as error:
+            if error.code != "slow" or not member.is_removed:
+                raise
+            self.met["members that were too slow"] += 1
+            member.leaving = True
+            rules.leaving.add(member.process)
 
     def _count(self, member: _Member, event: View | Message) -> None:
         assert member.view is not None
@@ -183,6 +207,8 @@ class GroupPlugin(SessionsPlugin):
     def _answered(self, member: _Member, data: bytes, in_primary: bool, error: Exception | None) -> None:
         rules, code = self.rules[member.name], getattr(error, "code", "")
         self.met["sends that are not safe"] += code == "not_safe"
+        if member.is_removed:
+            return
         if error is None:
             rules.confirmed(rules.reader(member.me), data, in_primary)
         elif error is not None and code != "not_safe":
@@ -202,7 +228,9 @@ class GroupPlugin(SessionsPlugin):
             groups = node.core.groups
             if groups.backlog.queues or groups.clients.unsent or groups.stream.merge:
                 return f"node {node.id} has deferred work on groups"
-        members = (member for session in self.sessions.values() for member in _members(session))
+        members = [member for session in self.sessions.values() for member in _members(session)]
+        if any(member.is_removed for member in members):
+            return "a slow member has not left"
         return "" if all(member.send_buffer.is_idle() for member in members) else "messages wait for a node"
 
     def _await_safe_messages(self, cluster: SimCluster, members: list[_Member]) -> None:
