@@ -41,6 +41,9 @@ def base_of(table: Section, paths: Mapping[str, Path], lists_nodes: bool) -> Pat
         if (is_new or lists_nodes) and _has_state(other) and other.resolve() != state_dir.resolve():
             remedy = "write the absolute path that you mean, or move the state"
             table.fail("state_dir", f"{_meaning(state_dir)}, but {other} has a state; {remedy}")
+    if not is_new and paths["state_dir"].is_absolute() and not _was_socket(socket := base / paths["socket"]):
+        for other in filter(_was_socket, (each / paths["socket"] for each in former)):  # its clients wait there
+            table.fail("socket", f"{_meaning(socket)}, but {other} was used; write the absolute path that you mean")
     if is_new and former and not former[0].is_relative_to(base):
         for key, path in paths.items():  # "n1/state" in n1/vsyncd.toml was written for the working directory
             if not path.is_absolute() and ".." not in path.parts and (former[0] / path).is_relative_to(base):
@@ -50,6 +53,10 @@ def base_of(table: Section, paths: Mapping[str, Path], lists_nodes: bool) -> Pat
 
 def _meaning(path: Path) -> str:
     return f"is relative to this file, so it means {path}"
+
+
+def _was_socket(path: Path) -> bool:
+    return os.path.exists(f"{path}.lock")
 
 
 def _has_state(state_dir: Path) -> bool:

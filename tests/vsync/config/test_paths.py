@@ -130,3 +130,16 @@ def test_writing_the_same_paths_as_absolute_ones_needs_no_restart(places):
     etc, _ = places
     before = load(write(etc, STATIC))
     assert needs_restart(before, load(write(etc, STATIC, **dict(zip(PATHS, within(etc), strict=True))))) == {}
+
+
+@pytest.mark.parametrize("head", [MANAGED, STATIC], ids=["managed", "static"])
+def test_a_socket_does_not_move_away_from_the_clients_of_an_existing_node(places, tmp_path, head):
+    etc, work = places
+    leave(work / "s.lock")
+    file = write(etc, head, state_dir=tmp_path)
+    assert paths_of(file)[1] == etc / "s"
+    leave(tmp_path / "record")
+    with pytest.raises(ConfigError, match=f"socket: .*{work / 's'}.* absolute"):
+        paths_of(file)
+    leave(etc / "s.lock")
+    assert paths_of(file)[1] == etc / "s"
