@@ -73,6 +73,8 @@ def history(
         print_table(COLUMNS, rows, spare=("FENCE", "POSITION"), wrap=("REMARK",))
     else:
         say(f"dlm: no events are recorded for {name!r} since position {found.since}", err=True)
+    if answer.get("is_cut"):
+        say(f"dlm: earlier events cannot be listed, because position {found.since} has too many", err=True)
     return 0 if found.events else 1
 
 

@@ -17,7 +17,7 @@ from tests.waiting import until
 from vsync import cli
 from vsync.core.flight_recorder import CHECKPOINT, NOTE, Recording
 from vsync.report import collect, host, timelines
-from vsync.report.redaction import Redaction
+from vsync.report.redaction import Redaction, to_json
 from vsync.testing.replay import Divergence
 
 AGENT = """
@@ -149,3 +149,7 @@ def test_calm_older_segments_are_run_again_only_for_a_failure(cause, replayed, t
     assert ("left out" in timelines.timeline(path)) == (cause == "asked")
     parts = [call.args[0].records for call in run.call_args_list]
     assert [[record[1] for record in part if record[0] == CHECKPOINT] for part in parts] == replayed
+
+
+def test_tokens_are_strings_in_a_report():
+    assert json.loads(to_json([{"holders": [{"fence": 2**60 + 1}]}])) == [{"holders": [{"fence": str(2**60 + 1)}]}]

@@ -14,18 +14,19 @@ _NESTED = (dict, list, tuple)
 
 def json_text(content: Mapping[str, Any], indent: int | None = None) -> str:
     """Return one object, with the version of its schema first. The fields of ``LARGE`` are strings."""
-    return json.dumps(_with_texts({"v": SCHEMA, **content}), indent=indent, default=_plain, check_circular=False)
+    return json.dumps(with_texts({"v": SCHEMA, **content}), indent=indent, default=_plain, check_circular=False)
 
 
-def _with_texts(value: Any) -> Any:
+def with_texts(value: Any) -> Any:
+    """Return a copy of a list or dictionary in which the fields of ``LARGE`` are strings, at any depth."""
     if not isinstance(value, dict):
-        return [_with_texts(each) if isinstance(each, _NESTED) else each for each in value]
+        return [with_texts(each) if isinstance(each, _NESTED) else each for each in value]
     found = {}
     for key, each in value.items():
         if key in LARGE and type(each) is int:  # a group may have such a name, too
             found[key] = str(each)
         else:
-            found[key] = _with_texts(each) if isinstance(each, _NESTED) else each
+            found[key] = with_texts(each) if isinstance(each, _NESTED) else each
     return found
 
 

@@ -11,6 +11,8 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from vsync.helpers.json_output import with_texts
+
 HIDDEN = "***"
 SHORTEST = 4  #: shorter values are not looked for in other texts, as they are everywhere
 
@@ -69,4 +71,4 @@ def to_json(value: Any, indent: int | None = 1) -> str:
     def plain(other: object) -> str:
         return f"({len(other)} bytes)" if isinstance(other, bytes | bytearray) else str(other)
 
-    return json.dumps(value, indent=indent, default=plain) + "\n"
+    return json.dumps(with_texts([value])[0], indent=indent, default=plain) + "\n"

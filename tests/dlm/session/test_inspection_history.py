@@ -120,3 +120,14 @@ def test_a_history_says_where_it_begins_if_one_position_fills_a_page(locks: dlm.
     found = locks.history("crowded")
     assert len(found) < 20
     assert found.since == found.own_since == found.events[0].position
+
+
+def test_the_command_says_if_a_history_is_cut(locks: dlm.Client, monkeypatch: Any, capsys: Any) -> None:
+    for _ in range(10):
+        locks.acquire("cut", cache=False).release()
+    locks.show("cut")
+    assert (main(["history", "cut"]), capsys.readouterr().err) == (0, "")
+    monkeypatch.setattr("dlm.session.inspection.HISTORY_PAGE", 4)
+    assert (main(["history", "cut", "--limit", "4"]), capsys.readouterr().err) == (0, "")
+    assert main(["history", "cut"]) == 0
+    assert "earlier events" in capsys.readouterr().err

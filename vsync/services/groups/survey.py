@@ -24,7 +24,9 @@ from vsync.types import REPLICA_DATA, Member
 
 REPLICA_WAIT_US = 500_000  #: how long a node waits for its replicas
 NODE_WAIT_US = 1_500_000  #: how long the asking node waits for the other nodes
-MAX_REPLICAS = 500  #: in one survey, so that each answer fits into a message
+MAX_REPLICAS = (
+    500  #: asked in one survey, so that each answer fits into a message; others are only listed
+)
 MAX_REPORT = 1024  #: bytes
 MAX_SURVEYS = 16  #: that run for one user
 
@@ -83,8 +85,8 @@ class Surveys:
         """Ask the replicas of as many of these groups as fit, and reply when all have answered or time is up."""
         rows: dict[tuple[str, int, int], dict[str, Any]] = {}
         for name in groups:
-            replicas = replicas_of(self._table.get(name))[:MAX_REPLICAS]
-            if len(rows) + len(replicas) > MAX_REPLICAS:
+            replicas = replicas_of(self._table.get(name))
+            if rows and len(rows) + len(replicas) > MAX_REPLICAS:
                 more = True
                 break
             rows |= {(name, each.node, each.session): {"group": name, **each.describe()} for each in replicas}
@@ -95,11 +97,11 @@ class Surveys:
                     f"{MAX_SURVEYS} replica surveys of this user are already running: try again later"
                 )
             if rows:
-                self._send(self._number, list(rows))
+                self._send(self._number, list(rows)[:MAX_REPLICAS])
         except Backpressure as error:
             self._host.refuse(client.session, rid, "backpressure", str(error))
             return
-        nodes = {node for _, node, _ in rows}
+        nodes = {node for _, node, _ in list(rows)[:MAX_REPLICAS]}
         self._surveys[self._number] = _Survey(client, rid, now + NODE_WAIT_US, rows, more, nodes)
         self.fire(now)
 

@@ -86,3 +86,9 @@ def test_bad_reports_and_messages_change_nothing(bus):
     for data in (b"\xc1", b"\x92", pack(1, 2), pack((1, 100), 99, [])):
         two.submit(encode(SEND, "", 0, (0, data)))
     assert reports(ask(bus))[0] == (b"first", False)
+
+
+def test_a_group_with_too_many_replicas_to_ask_is_listed_completely(bus, monkeypatch):
+    monkeypatch.setattr(survey, "MAX_REPLICAS", 1)
+    page = ask(bus)
+    assert (reports(page), page["more"]) == ([(b"first", False), (None, None)], False)
