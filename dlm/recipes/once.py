@@ -24,7 +24,7 @@ from typing import Any, TypeVar, cast
 from dlm.errors import DLMError, InvalidRequest, LockTimeout, NotConnected, NotHeld
 from dlm.recipes.deferred_bodies import body_in, discard, is_deferred, is_future, wrapped_code
 from dlm.session import inspection, replies
-from dlm.session.deadline import TRY_PATIENCE_S, Deadline, Keep, Timeout
+from dlm.session.deadline import TRY_PATIENCE_S, Deadline, Keep, Timeout, checked_timeout
 from dlm.session.flows import Claims
 from dlm.session.handle import H, LockHandle
 from dlm.session.held import Held
@@ -201,13 +201,14 @@ async def _set_pin(held: LockHandle, on: bool) -> None:
             await session.driver.wait(lambda: False, PIN_PAUSE_S)
 
 
-async def write_and_release(held: LockHandle) -> None:
+async def write_and_release(held: LockHandle, timeout: Timeout = None) -> None:
     """Release the lock, and wait until all members have its value block. Without a quorum that wait is limited.
 
-    A job whose record is lost runs again. So for a lock that can be resumed late, the client's patience counts too.
+    A job whose record is lost runs again. So for a lock that can be resumed late, the client's patience counts too,
+    or else the ``timeout`` that the caller has given for the lock.
     """
     session, limit = held._session, held._write_limit_s()
-    patience = session.connection.patience
+    patience = checked_timeout(timeout) if session.connection.patience is None else session.connection.patience
     deadline = Deadline(None if patience is None else max(patience, session.root.keep_us / 1e6))
     await held._wait_for_verdict(deadline.rest())
     lost, unlocks = held._release(True, False)
@@ -270,8 +271,7 @@ async def once_per(
     failed.
     """
     attempt = Attempt(Periods.of(period, offset), clock, at_most_once)
-    patience = period if timeout is None else timeout
-    return await _offer(self, claims, attempt, name, job, patience, keep, max_hold, awaits=True)
+    return await _offer(self, claims, attempt, name, job, period, timeout, keep, max_hold, awaits=True)
 
 
 async def _offer(
@@ -280,6 +280,7 @@ async def _offer(
     attempt: Attempt,
     name: str | bytes,
     job: Callable[[H], object],
+    period: float | timedelta,
     timeout: Timeout,
     keep: Keep,
     max_hold: Timeout,
@@ -290,14 +291,15 @@ async def _offer(
     if not callable(job):
         raise TypeError(f"job must be a function that takes the lock's handle, not {job!r}")
     claims.in_block = True
+    wait = period if timeout is None else timeout
     try:
-        held = await client._acquire(claims, name, Mode.EX, timeout, cache=False, keep=keep, max_hold=max_hold)
+        held = await client._acquire(claims, name, Mode.EX, wait, cache=False, keep=keep, max_hold=max_hold)
     except LockTimeout as late:
         if not await attempt.may_skip(client, late):
             raise
     else:
         if await attempt.begin(held):
-            await _run(attempt, held, job, awaits)
+            await _run(attempt, held, job, timeout, awaits)
             return True
         held.abandon()
     if attempt.warning:
@@ -305,7 +307,7 @@ async def _offer(
     return False
 
 
-async def _run(attempt: Attempt, held: H, job: Callable[[H], object], awaits: bool) -> None:
+async def _run(attempt: Attempt, held: H, job: Callable[[H], object], timeout: Timeout, awaits: bool) -> None:
     """Run the job, record it and release the lock. Nobody uses the job's result, so it must leave no work there."""
     try:
         result = job(held)
@@ -321,7 +323,7 @@ async def _run(attempt: Attempt, held: H, job: Callable[[H], object], awaits: bo
     if held._is_doubted:  # a job that stops because of what it has seen returns like one that has finished
         raise held._release(False, False)[0] or held._interruption()
     attempt.succeeded(held)
-    await write_and_release(held)
+    await write_and_release(held, timeout)
 
 
 async def _result_of(future: Any, awaits: bool) -> object:
@@ -388,7 +390,8 @@ async def once_per_in_thread(
             it returns a lazy iterator such as ``map``, but no cursor or file, the call exhausts it. A failure of
             either is a failure of the job.
         offset: Periods are counted from 1970-01-01 00:00 UTC plus this offset, in seconds or as a ``timedelta``.
-        timeout: How many seconds to wait for the lock. ``None`` waits for one period.
+        timeout: How many seconds to wait for the lock. ``None`` waits for one period. In an outage, a number also
+            limits the wait for the record of the run, but not to less than the keep time.
         keep: See :meth:`dlm.Client.acquire`.
         clock: A function to use in place of ``time.time``.
         at_most_once: Record the run before the job starts, so that nobody repeats it in this period if it fails.
@@ -412,8 +415,7 @@ async def once_per_in_thread(
             running it. The job remains due, unless it may have begun and runs ``at_most_once``.
     """
     attempt = Attempt(Periods.of(period, offset), clock, at_most_once)
-    patience = period if timeout is None else timeout
-    return await _offer(self, claims, attempt, name, job, patience, keep, max_hold, awaits=False)
+    return await _offer(self, claims, attempt, name, job, period, timeout, keep, max_hold, awaits=False)
 
 
 async def _has_foreign_value(client: LockClient[Any], held: LockHandle) -> bool:
@@ -445,5 +447,5 @@ async def reset_once(self: Any, claims: Claims, name: str | bytes, timeout: Time
     existed = bool(held.value)
     await _set_pin(held, False)
     held.value = b""
-    await write_and_release(held)
+    await write_and_release(held, timeout)
     return existed

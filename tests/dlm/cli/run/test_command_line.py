@@ -160,6 +160,24 @@ def test_a_signal_ends_the_wait_for_the_daemon(unstarted, start, number):
     assert end(run)[:2] == (128 + number, "")
 
 
+def test_the_wait_for_the_record_of_a_run_obeys_signals_and_wait(start):
+    with LiveCluster(1, timing={"keep_ms": 5000}) as one:
+        ways = {"INT": [], "TERM": [], "try": ["-n"], "wait": ["--wait", "6s"]}
+        assert end(start(one["a"], "ready", "true"))[0] == 0
+        script = "echo $$; read line"
+        runs = {name: start(one["a"], *more, "--once-per", "1d", name, "-c", script) for name, more in ways.items()}
+        commands = [int(run.stdout.readline()) for run in runs.values()]
+        one.kill("a")
+        for run in runs.values():
+            go(run)
+        until(lambda: not any(os.path.exists(f"/proc/{pid}") for pid in commands), "the end of the commands")
+        runs["INT"].send_signal(signal.SIGINT)
+        runs["TERM"].send_signal(signal.SIGTERM)
+        ends = [(run.wait(LONG_S), run.stderr.read()) for run in runs.values()]
+        assert [code for code, _ in ends] == [130, 143, 0, 0]
+        assert all("may run again" in said for _, said in ends)
+
+
 # -- stalls
 
 
