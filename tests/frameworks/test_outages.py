@@ -43,6 +43,22 @@ def work():
     with blocking.lock("x"):
         pass
 """
+STARTING = """
+from contextlib import asynccontextmanager
+from fastapi import FastAPI
+import dlm
+
+locks, blocking = dlm.AsyncClient(), dlm.Client()
+
+@asynccontextmanager
+async def lifespan(app):
+    await locks.open()
+    blocking.open()
+    {}
+    yield
+
+app = FastAPI(lifespan=lifespan)
+"""
 PLAIN = """
 import signal, dlm
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -86,6 +102,23 @@ def test_a_service_starts_and_stops_with_a_waiting_candidate_and_request(program
         server.send_signal(stop)
         server.wait(PATIENCE_S)
     assert "Application shutdown complete" in server.log.read_text()
+
+
+@pytest.mark.dlm(nodes=1)
+@pytest.mark.parametrize(
+    "wait", ["await locks.acquire('x')", "blocking.acquire('x')", "await locks.election('e').campaign()"]
+)
+def test_a_lifespan_that_waits_for_a_holder_obeys(programs, dlm_daemons, monkeypatch, stop, wait):
+    needs("fastapi", "uvicorn")
+    monkeypatch.setenv("VSYNC_URL", dlm_daemons.url())
+    Path("service.py").write_text(STARTING.format(wait))
+    rival = dlm_daemons.connect()
+    with rival.lock("x"), rival.election("e").campaign():
+        server = programs.start(sys.executable, "-m", "uvicorn", "service:app", "--port", free_ports(1)[0])
+        until(lambda: any(row.waiters for row in rival.ls()), "the request", PATIENCE_S)
+        server.send_signal(stop)
+        server.wait(PATIENCE_S)
+    assert "Application startup failed" in server.log.read_text()
 
 
 def test_a_plain_program_obeys(programs, stop):

@@ -6,7 +6,6 @@ running under them, and importing them is slow.
 
 from __future__ import annotations
 
-import signal
 import sys
 import threading
 from contextvars import Context, ContextVar, Token
@@ -14,7 +13,7 @@ from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from types import FrameType
 from typing import Any
 
-from vsync.helpers.cpython import LOOP_GETTER, THREAD_CONTEXT, get_frame, referenced_context
+from vsync.helpers.cpython import LOOP_GETTER, THREAD_CONTEXT, get_frame, plain_signal, referenced_context
 
 #: The modules of pools that run a job in the thread's initial context, unless the job brings its own.
 _PLAIN_POOLS = frozenset({"concurrent.futures.thread", "multiprocessing.pool", "twisted.python.threadpool"})
@@ -88,8 +87,16 @@ def server_is_exiting() -> bool:
     Its handler only sets a flag. The server then waits for the application's start-up and for all requests, so a
     call that waits for a daemon would keep the process alive for the whole outage.
     """
-    server = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
-    return getattr(server, "should_exit", False) is True
+    return getattr(_server(), "should_exit", False) is True
+
+
+def server_is_starting() -> bool:
+    """True while uvicorn waits for the application's start-up. Not even a second Ctrl-C ends that wait."""
+    return getattr(_server(), "started", None) is False
+
+
+def _server() -> object:
+    return getattr(plain_signal.getsignal(plain_signal.SIGTERM), "__self__", None)
 
 
 def is_of_dlm(frame: FrameType | None) -> bool:

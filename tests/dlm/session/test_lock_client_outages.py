@@ -3,6 +3,7 @@
 import asyncio
 import math
 import pickle
+import signal
 import socket
 from concurrent.futures import ThreadPoolExecutor
 
@@ -92,6 +93,46 @@ def test_a_standby_and_a_recovery_watcher_outlive_their_session(cluster):
             assert standby.result()
             assert not watcher.done()
         finally:
+            locks.close()
+
+
+@pytest.mark.long
+def test_the_timeout_of_a_job_also_limits_the_wait_for_its_record(cluster, start):
+    def job(held):
+        cluster.kill("a")
+
+    call = start(cluster.url("a"), lambda locks: locks.once_per("job", 86400, job, timeout=1, keep=True))
+    cluster.wait_until(call.done)
+    with pytest.raises((dlm.LockLost, dlm.NotConnected)):
+        call.result()
+
+
+class Server:
+    """What the library sees of uvicorn."""
+
+    started = should_exit = False
+
+    def handle_exit(self, *_):
+        self.should_exit = True
+
+
+@pytest.mark.long
+def test_a_signal_ends_the_waits_for_a_quorum_only_during_the_start_of_a_server(cluster):
+    locks, rival, server = cluster.connect("a"), cluster.connect("b"), Server()
+    previous = signal.signal(signal.SIGTERM, server.handle_exit)
+    with ThreadPoolExecutor(len(WAITERS)) as pool:
+        try:
+            cluster.partition("a", ["b", "c"])
+            calls = [pool.submit(call, locks) for name, call in WAITERS.items() if name != "observer"]
+            signal.raise_signal(signal.SIGTERM)
+            until(lambda: all(call.done() for call in calls), "the end of the calls", 20)
+            assert {type(call.exception()) for call in calls} == {dlm.NotConnected, StopIteration}
+            cluster.heal()
+            server.started = True
+            with rival.lock("taken"), pytest.raises(dlm.LockTimeout):
+                locks.acquire("taken", timeout=2)
+        finally:
+            signal.signal(signal.SIGTERM, previous)
             locks.close()
 
 
