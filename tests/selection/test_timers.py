@@ -33,7 +33,7 @@ def shared_timers(tmp_path_factory):
 
 
 def test_timers_are_calm_by_default(shared_timers):
-    assert (shared_timers.token, shared_timers.lease) == (timers().token, timers().lease) == (3_000_000, 5_000_000)
+    assert (shared_timers.token, shared_timers.lease) == (timers().token, timers().lease) == (3_000_000, 6_000_000)
 
 
 @pytest.mark.timing
