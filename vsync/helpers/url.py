@@ -8,6 +8,7 @@ vsync://a:7412,b,[::1]:7412?key=FILE        daemons on other hosts (docs/remote-
 
 from __future__ import annotations
 
+import os
 from typing import NamedTuple
 
 from vsync.errors import ConfigError, NotConnected
@@ -51,12 +52,18 @@ def check_options(url: str) -> None:
 
     That includes ``space``. Release 0.6.0 ignores it, so obeying it would split a deploy over two lockspaces.
     """
-    for name in parse(url).options:
+    address = parse(url)
+    # Only vsync:// has options. After a plain path they would name a socket for which a client waits in vain.
+    query = "" if stripped(url).startswith("vsync://") else address.path.partition("?")[2]
+    is_misread = "=" in query and not os.path.exists(address.path)
+    for name in [query.partition("=")[0]] if is_misread else address.options:
         if name in _CLIENT_ARGUMENTS:
             flag = ", or --space to a command" if name == "space" else ""
             raise ConfigError(f"a URL cannot have the option {name!r}; pass {name}= to dlm.Client instead{flag}")
         if name not in ("key", "order"):
             raise ConfigError(f"the URL has the unknown option {name!r}; its only options are 'key' and 'order'")
+    if is_misread:
+        raise ConfigError("only a vsync:// URL can have options; remove them from the path of the socket")
 
 
 def stripped(url: str) -> str:

@@ -29,6 +29,13 @@ def test_an_unknown_option_is_refused(tmp_path, given, place, option, remedy):
         vsync.connect(url)
 
 
+@pytest.mark.parametrize("form", ["unix://{}/socket?{}", "{}/socket?{}"])
+@pytest.mark.parametrize(("option", "remedy"), [("space=billing", "space="), ("key=x", "vsync://")])
+def test_an_option_after_a_path_is_not_taken_for_a_daemon_that_is_down(tmp_path, given, form, option, remedy):
+    with pytest.raises(dlm.ConfigError, match=remedy):
+        dlm.Client(given(form.format(tmp_path, option))).acquire("x", timeout=1)
+
+
 @pytest.mark.parametrize("form", ["unix://{}\r", "{} ", " {}", '"{}"', "'unix://{}'"])
 @pytest.mark.parametrize("patience", [None, math.inf])
 def test_the_line_end_or_quotes_of_an_env_file_are_shown(tmp_path, given, form, patience):
