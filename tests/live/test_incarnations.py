@@ -153,7 +153,8 @@ def test_a_real_node_joins_after_its_clock_was_ahead(kind, own_process, tmp_path
     transport, ahead = TransportConfig(kind, key=ClusterKey(bytes(range(32)))), wall_us() + DAY
 
     def node(number, **more):
-        return vsync.Node(config=ClusterConfig("test", number, peers), transport=transport, **more)
+        config = ClusterConfig("test", number, peers, vsync.Timing(keep=0))
+        return vsync.Node(config=config, transport=transport, **more)
 
     def primary_with(count):
         view = first.status()["view"]

@@ -113,7 +113,7 @@ def test_a_file_and_an_installed_service(folders: Path) -> None:
     path.write_text(
         '[cluster]\nname = "test"\ntransport = "udp"\n[node]\nname = "a"\n'
         f'[[nodes]]\nid = 1\nname = "a"\naddress = "127.0.0.1:{port}"\n'
-        '[dlm.lockspace.default]\nanswer = "stable"\n[timing]\n'
+        '[dlm.lockspace.default]\nanswer = "stable"\n[timing]\nkeep_ms = 0\n'
         + "".join(f"{key} = {value}\n" for key, value in timers_ms().items())
     )
     with vsync.Node(config=path, state_dir=folders / "state", process=True) as node, dlm.Client(node) as locks:
