@@ -31,7 +31,7 @@ from vsync.quorum.policy import PolicyFlags, eligible, policy_flags, possible_vo
 from vsync.settings import FILE_ANSWER, FILE_KEEP, FILE_SETTINGS, Settings
 from vsync.types import NO_RING, Entry, RingId, View
 
-__all__ = ["FILE_SETTINGS", "assign_votes", "file_settings", "node_list_of", "policy_is_due"]
+__all__ = ["FILE_SETTINGS", "assign_votes", "defaults_are_due", "file_settings", "node_list_of", "policy_is_due"]
 
 SHOWN = 4  #: differences that are named
 
@@ -135,6 +135,16 @@ def policy_is_due(node_list: NodeList, view: View) -> bool:
     stored = ((view.id, voter_set_of(view.entries)),)
     entries = {node: replace(entry, voter_sets=stored) for node, entry in view.entries.items()}
     return _ends_shrinking(node_list, _with_settings(node_list, entries))
+
+
+def defaults_are_due(node_list: NodeList, view: View) -> bool:
+    """True if only the change that this primary view has put in force kept it from taking the defaults.
+
+    That change may have removed the last node of 0.6.0.
+    """
+    if not any(entry.pending for entry in view.entries.values()) or set(node_list.nodes) != set(view.nodes):
+        return False
+    return with_defaults(node_list, common_defaults(view.entries, file_settings(view.entries))) != node_list
 
 
 def _ends_shrinking(before: NodeList, after: NodeList) -> bool:

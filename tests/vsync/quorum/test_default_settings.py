@@ -118,3 +118,15 @@ def test_a_value_in_all_files_replaces_that_of_a_command(cluster):
 @pytest.mark.parametrize("data", [b"", b"\xc1", b"\x05", b"\x92\xa1x\xc0", b"\x92\xff\xc0"])
 def test_unreadable_defaults_are_ignored(data):
     assert defaults_of(Entry(Member(1, 1), NO_RING, 1, {FILE_DEFAULTS: data})) == {}
+
+
+def test_the_defaults_come_when_the_last_node_of_0_6_0_is_removed(cluster):
+    cluster.upgrade(1, 2)
+    cluster.crash(3)
+    cluster.run_until(lambda: cluster[1].view.nodes == (1, 2), 20, "a view")
+    replies = []
+    cluster[1]._to_session = replies.append
+    cluster[1].request(SESSION, 1, "nodes", "remove", {"node": 3})
+    cluster.advance(5)
+    assert replies[0].ok, replies
+    assert [cluster[node].core.config.settings for node in (1, 2)] == [Settings()] * 2
