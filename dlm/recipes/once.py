@@ -13,16 +13,16 @@ import functools
 import inspect
 import logging
 import os
-import sys
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
 from types import FunctionType, MethodType
 from typing import Any, TypeVar, cast
 
 from dlm.errors import DLMError, InvalidRequest, LockTimeout, NotConnected, NotHeld
-from dlm.recipes.deferred_bodies import body_in, discard, is_deferred, is_future, wrapped_code
+from dlm.recipes.deferred_bodies import body_in, discard, is_deferred, wrapped_code
+from dlm.recipes.job_results import exhaust, result_of
 from dlm.session import inspection, replies
 from dlm.session.deadline import TRY_PATIENCE_S, Deadline, Keep, Timeout, checked_timeout
 from dlm.session.flows import Claims
@@ -313,26 +313,16 @@ async def _run(attempt: Attempt, held: H, job: Callable[[H], object], timeout: T
         result = job(held)
         if awaits and inspect.isawaitable(result):  # a plain function has already done its work
             result = await result
-        while is_future(result):
-            result = await _result_of(result, awaits)
+        result = await result_of(result, awaits)
         await _refuse_body(attempt, held, job, result, awaits)
         if is_deferred(result, job):
-            await _exhaust(result, awaits)
+            await exhaust(result, awaits)
     finally:
         held._record.value_dirty = False  # a value that the job has set must not replace the record
     if held._is_doubted:  # a job that stops because of what it has seen returns like one that has finished
         raise held._release(False, False)[0] or held._interruption()
     attempt.succeeded(held)
     await write_and_release(held, timeout)
-
-
-async def _result_of(future: Any, awaits: bool) -> object:
-    """Wait for a future of asyncio or of a pool, and raise its failure."""
-    if awaits and not future.done():
-        return await sys.modules["asyncio"].wrap_future(future)
-    if not future.done() and inspect.isawaitable(future):
-        raise TypeError(f"the job has returned {future!r}, for which only AsyncClient.once_per can wait")
-    return future.result()
 
 
 async def _refuse_body(attempt: Attempt, held: H, job: Callable[[H], object], result: object, awaits: bool) -> None:
@@ -349,18 +339,6 @@ async def _refuse_body(attempt: Attempt, held: H, job: Callable[[H], object], re
         drive_it = "a generator or context manager needs a job that iterates over it or enters it"
         remedy = await_it if body.is_coroutine else drive_it
         raise TypeError(f"the job has returned without running {body.code.co_qualname}: {remedy}")
-
-
-async def _exhaust(result: Any, awaits: bool) -> None:
-    """Run the work in a lazy result. ``map`` does it only now, and ``Executor.map`` raises its failures now."""
-    if issubclass(type(result), Iterator):
-        for _ in result:
-            pass
-    elif awaits and issubclass(type(result), AsyncIterator):
-        async for _ in result:
-            pass
-    else:
-        raise TypeError(f"the job has returned {result!r}, which may hide work: use it in the job, and return None")
 
 
 async def once_per_in_thread(

@@ -117,3 +117,34 @@ async def test_a_decorated_coroutine_may_return_any_data(dlm_cluster):
 
     async with dlm.AsyncClient() as locks:
         assert [await locks.once_per("x", YEAR, traced) for _ in range(2)] == [True, False]
+
+
+@in_loop
+async def test_the_event_loop_runs_while_a_task_waits_for_the_map_of_a_pool(dlm_cluster, pool):
+    def work(_):
+        asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop).result(10)
+
+    loop = asyncio.get_running_loop()
+    async with dlm.AsyncClient() as locks:
+        assert await locks.once_per("x", YEAR, lambda _: pool.map(work, [0]))
+
+
+@in_loop
+async def test_a_task_can_be_cancelled_while_it_exhausts_an_iterator(dlm_cluster):
+    def cancel(_):
+        task.cancel()
+
+    async with dlm.AsyncClient() as locks:
+        items = map(cancel, range(1000))
+        task = asyncio.create_task(locks.once_per("x", YEAR, lambda _: items))
+        await asyncio.wait([task])
+        assert list(items)
+
+
+def test_a_job_whose_iterator_yields_unfinished_work_is_not_done(dlm_cluster, pool):
+    locks = dlm.connect()
+    with pytest.raises(OSError):
+        locks.once_per("x", YEAR, lambda _: (pool.submit(fail, each) for each in [0]))
+    with pytest.raises(TypeError, match="without running"):
+        locks.once_per("x", YEAR, lambda _: map(asyncio.sleep, [0]))
+    assert locks.once_per("x", YEAR, bool)
