@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Any
 
+from dlm.arguments import BadArgument
 from dlm.node.jobs import PacedJobs
 from dlm.node.locks.deferred_replies import (
     Confirmation,
@@ -41,7 +42,7 @@ class Confirmations:
         self._host.ask_receipts()
         self.send_stable()
 
-    def confirm_sent(self, jobs: PacedJobs, session: int, rid: int, result: Callable[[], dict[str, Any]]) -> None:
+    def confirm_sent(self, jobs: PacedJobs, session: int, rid: int, result: Callable[[], Confirmation]) -> None:
         """Reply as soon as all members have everything that this node has sent so far."""
 
         def job(membership: RingId) -> Iterator[int]:
@@ -127,6 +128,16 @@ class Confirmations:
             self._host.ask_receipts()
         else:
             self._host.reply(handle.session, handle.unlock_rid, {})
+
+    def released_without_value(self, jobs: PacedJobs, session: int, rid: int, refusal: BadArgument) -> None:
+        """Reply to a release whose value was refused. Like a success, that says that the lock is free."""
+
+        def refuse(is_stable: bool) -> None:
+            self._host.refuse(
+                session, rid, *((refusal.code, str(refusal)) if is_stable else ("lost", _UNCONFIRMED))
+            )
+
+        self.confirm_sent(jobs, session, rid, lambda: refuse)
 
     def _confirm_write(self, session: int, rid: int, is_stable: bool) -> None:
         if is_stable:

@@ -205,6 +205,16 @@ def test_a_release_that_would_enlarge_a_block_frees_the_lock_and_invalidates_the
     assert verb == "unlock" or bus.read(b"n0001") == (0, True)
 
 
+@pytest.mark.parametrize("verb", ["unlock", "unlock_all"])
+def test_the_refusal_of_a_release_waits_until_all_members_have_the_release(verb):
+    """The client forgets a kept lock when it reads that reply."""
+    bus, args = Writers(), {"h": 1, "valblk": True, "value": bytes(501)}
+    rid = bus.call(1, verb, ANN, **({"locks": [args]} if verb == "unlock_all" else args))
+    assert bus.result(rid) is None
+    bus.run()
+    assert bus.result(rid) == "too_many"
+
+
 def test_a_conversion_that_would_enlarge_a_block_changes_nothing():
     bus = Writers()
     assert bus.write("convert", 501) == "too_many"

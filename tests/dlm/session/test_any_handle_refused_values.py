@@ -91,6 +91,20 @@ def test_a_release_that_does_not_wait_invalidates_the_block(cluster, next_holder
     assert read() == (b"old", False)
 
 
+def test_a_kept_lock_that_misses_the_refusal_does_not_report_a_success(cluster, next_holder, monkeypatch):
+    name, read = next_holder
+    host = cluster._hosts["a"].core.by_name["dlm"].host
+    refuse = type(host).refuse
+
+    def lose(self, session, rid, code, *args, **more):
+        refuse(self, session, rid, "lost" if code == "too_many" else code, *args, **more)
+
+    monkeypatch.setattr(type(host), "refuse", lose)
+    with pytest.raises(dlm.NotConnected, match="not known"):
+        waiting_release(cluster.connect("a"), name, LARGE, True)
+    assert read() == (b"old", False)
+
+
 @KEEP
 def test_a_refused_conversion_keeps_the_lock_in_its_mode(cluster, next_holder, keep):
     name, read = next_holder

@@ -24,9 +24,7 @@ from vsync.types import REPLICA_DATA, Member
 
 REPLICA_WAIT_US = 500_000  #: how long a node waits for its replicas
 NODE_WAIT_US = 1_500_000  #: how long the asking node waits for the other nodes
-MAX_REPLICAS = (
-    500  #: asked in one survey, so that each answer fits into a message; others are only listed
-)
+MAX_REPLICAS = 500  #: asked in one survey, so that each answer fits into a message; others are only listed
 MAX_REPORT = 1024  #: bytes
 MAX_SURVEYS = 16  #: that run for one user
 
