@@ -133,9 +133,8 @@ class Confirmations:
         """Reply to a release whose value was refused. Like a success, that says that the lock is free."""
 
         def refuse(is_stable: bool) -> None:
-            self._host.refuse(
-                session, rid, *((refusal.code, str(refusal)) if is_stable else ("lost", _UNCONFIRMED))
-            )
+            code, text = (refusal.code, str(refusal)) if is_stable else ("lost", _UNCONFIRMED)
+            self._host.refuse(session, rid, code, text)
 
         self.confirm_sent(jobs, session, rid, lambda: refuse)
 
