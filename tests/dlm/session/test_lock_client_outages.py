@@ -1,6 +1,7 @@
 """What the calls of a client without arguments do while its daemon, or the quorum, is away."""
 
 import asyncio
+import errno
 import math
 import pickle
 import signal
@@ -209,6 +210,17 @@ def test_the_address_counts_that_the_environment_has_at_the_call(tmp_path, monke
     monkeypatch.setenv("VSYNC_URL", f"{tmp_path}/socket")
     with pytest.raises(dlm.LockTimeout):
         locks.acquire("x", timeout=0.1)
+
+
+def test_a_process_without_a_free_descriptor_is_not_connected(tmp_path, monkeypatch):
+    """Any other exception would end the thread that resumes kept locks."""
+
+    def full(*args):
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    monkeypatch.setattr(socket, "socket", full)
+    with pytest.raises(dlm.NotConnected, match="Too many open files"):
+        dlm.connect(f"{tmp_path}/socket")
 
 
 def test_a_remote_client_with_a_key_waits(tmp_path):
