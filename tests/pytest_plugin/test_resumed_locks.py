@@ -124,7 +124,9 @@ def test_the_lock_of_a_task_is_resumed(cluster):
     assert asyncio.run(work())
 
 
-def test_the_clock_waits_only_once_for_a_blocked_event_loop(cluster, monkeypatch):
+def test_the_clock_waits_only_once_for_a_blocked_event_loop(secluded, monkeypatch):
+    cluster = secluded
+
     async def work():
         async with cluster.async_client() as locks, locks.lock("job"):
             served = cluster._sockets.awake()[0]

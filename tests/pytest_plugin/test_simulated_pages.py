@@ -125,11 +125,13 @@ def test_a_kept_lock_expires_with_its_cluster():
     with MemoryCluster(1):
         locks = dlm.connect()
         held = locks.acquire("job", keep=True)
-    with locks:
+    with contextlib.closing(locks):
         assert held.lost.wait(30)
 
 
-def test_the_page_of_a_session_is_closed_with_its_client_or_the_cluster(cluster):
+def test_the_page_of_a_session_is_closed_with_its_client_or_the_cluster(secluded):
+    cluster = secluded
+
     def descriptors():
         return len(cluster._sockets.pages._pages)
 

@@ -1,6 +1,5 @@
 """The commands in the examples for containers. The group ``platforms`` runs the files on the real programs."""
 
-import math
 import re
 
 import pytest
@@ -13,7 +12,7 @@ from tests.repo.pages import ROOT
 def test_the_example_programs_wait_for_their_nodes_forever(file):
     (words,) = re.findall(r"command: \[dlm, run, (.*), --, ", (ROOT / "configs" / file).read_text())
     options, _ = parse([*words.split(", "), "--", "true"])
-    assert options.wait_s == math.inf
+    assert options.wait_s is None
 
 
 def test_the_liveness_probe_does_not_depend_on_the_exporter():

@@ -158,11 +158,13 @@ def test_all_locks_of_a_multilock_expire():
 @fails_with(reverted(Record.begin_release, " or self.lost == MAX_HOLD", ""))
 @pytest.mark.parametrize("keep", [None, True])
 def test_only_a_release_within_the_limit_writes_the_value_block(keep):
-    for in_time in (True, False):
+    for in_time, value in (True, b"done"), (False, b"done"), (False, None):
         stage = KeepStage()
         holder, held, _ = limited(stage, keep=keep)
         stage.locks.lockers[1].hold_limits.watching = False  # as in the time between the two deadlines
-        waiter, held.value = stage.waiter(), b"done"
+        waiter = stage.waiter()
+        if value is not None:
+            held.value = value
         stage.cluster.advance(0 if in_time else LIMIT_S)
         assert isinstance(stage.call(holder, held.release), dlm.LockLost) != in_time
         new = stage.takes_over(waiter, held)
