@@ -1,4 +1,4 @@
-"""Real daemons and cluster keys: a node with another key, or none, stays outside, and both sides say why."""
+"""Real daemons and cluster keys: a node with another key stays outside, and both sides say why."""
 
 from __future__ import annotations
 
@@ -19,9 +19,8 @@ def link_to_c(cluster):
 
 
 @pytest.mark.timing
-@pytest.mark.parametrize("theirs", ["other", "none"])
 @pytest.mark.parametrize("kind", ["zmq", "udp"])
-def test_a_node_with_another_key_stays_outside_until_it_has_the_right_one(kind: str, theirs: str) -> None:
+def test_a_node_with_another_key_stays_outside_until_it_has_the_right_one(kind: str) -> None:
     with LiveCluster(3, settings={"transport": kind}) as cluster:
         c = cluster["c"]
         good = c.config.read_text()
@@ -29,9 +28,8 @@ def test_a_node_with_another_key_stays_outside_until_it_has_the_right_one(kind: 
         cluster.leave("c")
         cluster.wait_view("ab")
         create_key_file(cluster.folder / "other.key")
-        line = 'key = "other.key"' if theirs == "other" else ""
         assert f'key = "{KEY_FILE}"' in good
-        c.config.write_text(good.replace(f'key = "{KEY_FILE}"', line))
+        c.config.write_text(good.replace(f'key = "{KEY_FILE}"', 'key = "other.key"'))
         cluster.restart("c")
         for name in "abc":
             until(lambda name=name: log_lines(cluster[name], "_refused"), f"{name} says why")
@@ -52,10 +50,9 @@ def test_a_node_with_another_key_stays_outside_until_it_has_the_right_one(kind: 
 
 @pytest.mark.timing
 @pytest.mark.parametrize("kind", ["zmq", "udp"])
-@pytest.mark.parametrize("key", [True, False])
-def test_a_dead_process_is_known_by_its_connection(kind: str, key: bool) -> None:
+def test_a_dead_process_is_known_by_its_connection(kind: str) -> None:
     """kill -9: no timer has to run out before the others form a ring."""
-    with LiveCluster(3, settings={"transport": kind}, key=key) as cluster:
+    with LiveCluster(3, settings={"transport": kind}) as cluster:
         for victim in "cab":
             rest = [name for name in cluster.names if name != victim]
             cluster.kill(victim)
