@@ -24,6 +24,7 @@ from tests.lab.locks.rules import Believed, contents_of
 from tests.lab.locks.simulated_clients import Client, Handle, Operation, split_name
 from tests.lab.locks.swarm.clients import SwarmClients
 from tests.lab.locks.swarm.confirmed_options import ConfirmedOptions
+from tests.lab.locks.swarm.dropped_questions import DroppedQuestions
 from tests.lab.locks.swarm.episodes import Episodes
 from tests.lab.locks.swarm.full_stops.goodbyes import WAIT_KEEP_TIMES, GoodbyeRule
 from tests.lab.locks.swarm.full_stops.operator import FullStop
@@ -53,6 +54,7 @@ class SwarmPlugin(LockPlugin):
     """The lock managers, their model clients and the operators in one swarm run."""
 
     model: SwarmClients
+    dropped_questions: DroppedQuestions
     episodes: Episodes
     recordings: Recordings
 
@@ -73,6 +75,7 @@ class SwarmPlugin(LockPlugin):
         super().begin(cluster)
         cluster[max(cluster.nodes)].former = self.plan.mixed
         self._operators = Operators(self, Random(f"swarm/operators/{self.plan.seed}"))
+        self.dropped_questions = DroppedQuestions(cluster, self.lockers)
         self.recordings = Recordings(cluster, self._tables)
         cluster.trace.subscribe(Noted, self._noted)
         assert self.programs is not None
@@ -131,6 +134,7 @@ class SwarmPlugin(LockPlugin):
         (locker,) = super().services(config)
         assert isinstance(locker, DlmService)
         watch_table(config.node, locker, self._confirmed.entered)
+        self.dropped_questions.watch(config.node, locker)
         fire, next_deadline, tidy, last = locker.fire, locker.next_deadline, locker.tidy, 0
 
         def timed_fire(now: int) -> None:

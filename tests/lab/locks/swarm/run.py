@@ -137,6 +137,8 @@ def _run(cluster: SimCluster, swarm: SwarmPlugin) -> None:
     cluster.network.options = replace(options.links, loss=0.0)
     deadline = Deadline(cluster, cluster.patience)
     while missing := cluster.unsettled() if all(node.up for node in cluster.nodes.values()) else "a node is down":
+        if swarm.dropped_questions.is_awaited():
+            deadline = Deadline(cluster, cluster.patience)
         if deadline.has_passed():
             raise Violation("EVS-E26", f"no calm {deadline.span / SECOND:g} s after the last fault: {missing}")
         _advance(cluster, options.timing.join)
