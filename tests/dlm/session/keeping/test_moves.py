@@ -30,6 +30,34 @@ def test_a_break_follows_a_lock_into_a_session_with_the_same_number(monkeypatch)
     assert held.lost.reason == "broken"
 
 
+def test_a_lockspace_that_was_missing_for_an_earlier_lock_does_not_cost_a_later_one():
+    stage = KeepStage()
+    holder, earlier = stage.holder(remote=False, space="s")
+    stage.crash(1, 2, 3)
+    stage.cluster.restart(1)
+    # Without a quorum, the request to open the lockspace is unanswered until the lock has expired.
+    stage.until(lambda: not holder.client.connection.keeper.locks, 2 * KEEP_S)
+    assert isinstance(stage.call(holder, earlier.release), dlm.LockLost)
+    stage.start(2, 3)
+    client = stage.open(holder, "s")
+    held = stage.call(holder, lambda: client.acquire("r", keep=True))
+    waiter = stage.waiter(space="s")
+    stage.cluster.partition({1}, {2, 3})
+    stage.until(stage.parked)
+    stage.cluster.heal()
+    stage.outlives(held, waiter, at=1)
+
+
+def test_all_locks_of_a_missing_lockspace_are_lost_before_their_keep_time_is_over():
+    stage = KeepStage()
+    holder = stage.program(1)
+    client = stage.open(holder, "s")
+    locks = [stage.call(holder, lambda name=name: client.acquire(name, keep=True)) for name in "abc"]
+    stage.crash(1, 2, 3)
+    stage.start(1, 2, 3)
+    stage.until(lambda: not any(held.valid for held in locks), LEASE_S)
+
+
 def fill_name_during_restart(monkeypatch):
     """Waiters reach the limit of the name at the restarted node before its holder returns."""
     monkeypatch.setattr("dlm.node.locks.handles.LOCKS_PER_NAME", 2)
