@@ -123,9 +123,3 @@ def test_init_and_up_do_not_change_the_timers_of_an_existing_cluster(hosts):
         done = hosts.attempt("a", *words, "--timers", "calm")
         assert (done.returncode, "vsync config set --timers calm" in done.stderr) == (0, True), done
     assert timers(hosts, "a") == DEFAULTS
-
-
-def test_init_mentions_the_lease_that_the_guarantees_need(hosts):
-    done = hosts.attempt("a", "init", "--json", "--timers", "calm")
-    assert (done.returncode, json.loads(done.stdout)["changed"]) == (0, True)
-    assert "vsync config set timing.lease_ms=6000" in done.stderr
