@@ -7,7 +7,7 @@ import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from pathlib import Path
 
 import pytest
@@ -139,7 +139,7 @@ def test_a_reader_that_takes_its_lock_again_passes_a_waiting_writer(at, locks, t
 @pytest.mark.parametrize("end", ["release", "break_"])
 def test_the_end_of_a_block_leaves_the_lock_of_another_thread(at, thread, end):
     lock = at("a").get_lock(b"x")
-    with lock:
+    with pytest.raises(tooz.ToozError, match="was lost") if end == "break_" else nullcontext(), lock:
         first = lock.fence
         assert getattr(lock, end)()
         assert thread.submit(lock.acquire).result()
