@@ -316,3 +316,29 @@ def test_c14_what_was_acknowledged_is_read_or_known_to_be_lost(steps: int) -> No
     if written.ok and reader.data["value_valid"]:
         assert reader.data["value"] == held.fence.to_bytes(8, "big")
     stage.end()
+
+
+@pytest.mark.parametrize(("nodes", "crashing"), [(3, (1,)), (5, (1, 2))])
+def test_a_crash_in_a_commit_that_the_majority_never_saw_costs_it_no_lock(
+    nodes: int, crashing: tuple[int, ...]
+) -> None:
+    """The first nodes store a view as pending and crash, and the commit token goes no further. They return before
+    the others have formed a ring. If that view counted as installed, the only lock table would look outdated.
+    """
+    stage = Stage(nodes=nodes)
+    cluster, last = stage.cluster, crashing[-1]
+    held = [stage.holding(node, f"kept{node}".encode())[1] for node in cluster.nodes if node not in crashing]
+    fences = [handle.fence for handle in held]
+    cluster.network.drop = lambda src, dst, frame: src == last and frame[TYPE_AT] == FrameType.COMMIT
+    cluster[1].reform()
+    stage.until(lambda: cluster[last].state == "commit")
+    for node in crashing:
+        cluster.crash(node)
+    cluster.network.drop = None
+    for node in crashing:
+        cluster.restart(node)
+    stage.until(lambda: all(len(nodes_of(cluster[node])) == nodes for node in crashing))
+    cluster.settle()
+    assert not stage.locks.met["lost"]
+    assert [handle.fence for handle in held if handle.valid()] == fences
+    stage.end()

@@ -349,6 +349,23 @@ class TestCrash:
         assert chain.stored(2).pending_views == ()
         chain.end()
 
+    @fails_with(reverted(interrupted.note_never_committed, " and _has_this_node(e, view)", ""))
+    def test_a_node_outside_the_view_cannot_say_that_it_is_void(self) -> None:
+        """3 is paused, so it is still in the old view when it hears of the one that 1 and 2 have formed."""
+        chain = Chain()
+        chain.cluster[3].pause()
+        chain.form(1, 2)
+        installed = chain.first_installs(1, 2)
+        attempt, other = chain.view(installed).id, 3 - installed
+        chain.cluster.crash(installed)
+        chain.restart(other)
+        chain.cluster[3].resume()
+        view = chain.together(other, 3, primary=True)
+        assert (
+            view.entries[other].last_primary == attempt > view.entries[3].old_ring == view.entries[3].last_primary
+        )
+        chain.end()
+
     def test_all_in_their_first_commit(self) -> None:
         """Nobody has installed anything; two of three know that there may have been a view: a majority."""
         chain = Chain(start=False)

@@ -85,6 +85,7 @@ def _accept(e: EngineState, token: Commit, now: int) -> None:
     e.enter(State.COMMIT)
     old = e.ring
     recovered = interrupted.recovered_views(e)
+    interrupted.note_never_committed(e, token)
     e.record = replace(e.record, ring_seq=e.ring_seq, pending_views=interrupted.pending_views(e, token))
     e.persist(e.record.encode())
     named = node_lists.named_by(e, interrupted.recovered_node_lists(e))

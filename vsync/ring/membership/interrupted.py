@@ -42,7 +42,8 @@ def pending_views(e: EngineState, token: Commit) -> tuple[PendingView, ...]:
     """Return what to store when accepting a commit token: all pending views, and this one if it may be primary.
 
     Whether it is primary is known in the second lap, and ``store_result`` corrects the guess then. Mostly the guess
-    is right, which saves a write. If this node crashes before that, the other members say "not recovered".
+    is right, which saves a write. If this node crashes before that, the other members say "not recovered", also
+    those that the token has not reached (``note_never_committed``).
     """
     votes = e.node_list.votes
     voters = tuple((member.node, votes.get(member.node, 0)) for member in token.members)
@@ -88,6 +89,36 @@ def ring_lost(e: EngineState) -> None:
         _forget(e, {forming.ring.id})
     elif evaluate(entries_of(e, forming)).primary:
         e.recovered = [*e.recovered, forming][-MAX_PENDING:]
+
+
+def note_never_committed(e: EngineState, token: Commit) -> None:
+    """Note as not recovered the views that earlier entries name, and whose commit token never reached this member.
+
+    A node that crashed in the first lap names a view that the later members have never heard of. Confirming it
+    would make their state look outdated. The token goes round by node id, so they read that entry before they write
+    theirs.
+
+    Only a process that is still in its last primary view can tell: it knows of every view that it has recovered
+    since.
+    """
+    if not NO_RING < e.ring.id == e.record.last_primary:
+        return
+    known = {*e.not_recovered, *(view.ring for view in e.record.pending_views)}
+    known |= {each.ring.id for forming in e.recovered for each in chain(forming)}
+    named = {view.ring: view for entry in token.entries if entry for view in entry.recovered}
+    missed = [
+        ring
+        for ring, view in sorted(named.items())
+        if ring > e.ring.id and ring not in known and _has_this_node(e, view)
+    ]
+    e.not_recovered = (*e.not_recovered, *missed)[-MAX_NOT_RECOVERED:]
+
+
+def _has_this_node(e: EngineState, view: RecoveredView) -> bool:
+    """A view without this node may have been installed without its knowledge."""
+    entry = Entry(e.me, view.old_ring, *e.decode_payload(view.payload))
+    voters = dict(entry.voter_sets).get(view.ring, ())
+    return entry.cluster_id == e.record.cluster_id and e.me.node in dict(voters)
 
 
 def _forget(e: EngineState, settled: set[RingId]) -> None:
