@@ -10,15 +10,18 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
+import pytest
+
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.options import LinkOptions, quiet, scaled
 from tests.mutation import fails_with, reverted
 from vsync.quorum.policy import MemberFlags, newest_primary
 from vsync.ring.membership import interrupted
-from vsync.ring.state_record import StateRecord
+from vsync.ring.state_record import PendingView, StateRecord
 from vsync.testing.events import Noted, Viewed
 from vsync.types import QuorumConfig, RingId, View
 from vsync.wire.frames import MAX_RING_SEQ
+from vsync.wire.membership_frames import Commit, CommitEntry
 
 
 class Chain:
@@ -365,6 +368,26 @@ class TestCrash:
             view.entries[other].last_primary == attempt > view.entries[3].old_ring == view.entries[3].last_primary
         )
         chain.end()
+
+    @pytest.mark.parametrize("doubt", [None, "accepted and forgotten", "other node list", "other cluster"])
+    def test_a_view_is_reported_as_never_committed_only_without_doubt(self, doubt: str | None) -> None:
+        """1 names a stored view with the id of 3. The lists of 3 do not have it, as after they were cut."""
+        chain = Chain()
+        first, last = chain.engine(1), chain.engine(3)
+        record = first.record
+        ring = RingId(record.ring_seq + 1, 1)
+        view = PendingView(ring, record.cluster_id, record.voter_sets[0][1], node_list=record.node_list)
+        if doubt == "accepted and forgotten":
+            last.record = replace(last.record, ring_seq=ring.seq)
+        elif doubt == "other node list":
+            view = view._replace(node_list=replace(record.node_list, version=record.node_list.version + 1))
+        elif doubt == "other cluster":
+            view = view._replace(cluster_id=record.cluster_id + 2)
+        first.record = replace(record, pending_views=(view,))
+        entry = CommitEntry(first.ring.id, 0, 0, b"", recovered=interrupted.recovered_views(first))
+        token = Commit(RingId(ring.seq + 1, 1), 1, (first.me, last.me), [entry, None])
+        interrupted.note_never_committed(last, token)
+        assert (ring in last.not_recovered) == (doubt is None)
 
     def test_all_in_their_first_commit(self) -> None:
         """Nobody has installed anything; two of three know that there may have been a view: a majority."""

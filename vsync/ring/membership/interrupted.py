@@ -98,27 +98,26 @@ def note_never_committed(e: EngineState, token: Commit) -> None:
     would make their state look outdated. The token goes round by node id, so they read that entry before they write
     theirs.
 
-    Only a process that is still in its last primary view can tell: it knows of every view that it has recovered
-    since.
+    A false report could give a lock two holders, so the proof is the stored ring number, which only rises, and not
+    the lists of views, which are cut. Call this before the number of ``token`` is stored. Only a process that is
+    still in its last primary view reports: any other may have lost its disk, and the number with it.
     """
     if not NO_RING < e.ring.id == e.record.last_primary:
         return
-    known = {*e.not_recovered, *(view.ring for view in e.record.pending_views)}
-    known |= {each.ring.id for forming in e.recovered for each in chain(forming)}
-    named = {view.ring: view for entry in token.entries if entry for view in entry.recovered}
-    missed = [
-        ring
-        for ring, view in sorted(named.items())
-        if ring > e.ring.id and ring not in known and _has_this_node(e, view)
-    ]
-    e.not_recovered = (*e.not_recovered, *missed)[-MAX_NOT_RECOVERED:]
+    named = (view for entry in token.entries if entry for view in entry.recovered)
+    missed = {view.ring for view in named if view.ring.seq > e.record.ring_seq and _has_this_node(e, view)}
+    e.not_recovered = (*e.not_recovered, *sorted(missed - {*e.not_recovered}))[-MAX_NOT_RECOVERED:]
 
 
 def _has_this_node(e: EngineState, view: RecoveredView) -> bool:
-    """A view without this node may have been installed without its knowledge."""
+    """A view without this node may have been installed without its knowledge.
+
+    In another cluster or node list, its id may mean another machine. Policy ``none`` has no cluster id.
+    """
     entry = Entry(e.me, view.old_ring, *e.decode_payload(view.payload))
     voters = dict(entry.voter_sets).get(view.ring, ())
-    return entry.cluster_id == e.record.cluster_id and e.me.node in dict(voters)
+    same_ids = 0 != entry.cluster_id == e.record.cluster_id and (view.ring, e.node_list.digest) in entry.names
+    return same_ids and e.me.node in dict(voters)
 
 
 def _forget(e: EngineState, settled: set[RingId]) -> None:
