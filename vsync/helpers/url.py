@@ -55,7 +55,7 @@ def check_options(url: str) -> None:
     address = parse(url)
     # Only vsync:// has options. After a plain path they would name a socket for which a client waits in vain.
     query = "" if stripped(url).startswith("vsync://") else address.path.partition("?")[2]
-    is_misread = "=" in query and not os.path.exists(address.path)
+    is_misread = "=" in query and not (os.path.exists(address.path) or lacks_scheme(url))
     for name in [query.partition("=")[0]] if is_misread else address.options:
         if name in _CLIENT_ARGUMENTS:
             flag = ", or --space to a command" if name == "space" else ""
