@@ -152,7 +152,7 @@ def test_every_node_may_be_a_name():
 
 def test_a_refusal_states_the_limits_in_words(capsys):
     assert run("dlm history x --limit 0") == 2
-    assert "'0' is not a whole number from 1 to 1000" in capsys.readouterr().err
+    assert f"'0' is not a whole number from 1 to {2**63 - 1}" in capsys.readouterr().err
 
 
 def test_a_new_command_has_nothing_to_do(capsys):

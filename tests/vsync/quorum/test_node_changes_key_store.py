@@ -16,7 +16,8 @@ from vsync.ring.state_record import PendingView, StateRecord
 from vsync.types import RingId
 
 MANAGED = managed_list(1, 1, 1)
-BY_FILES = replace(MANAGED, key_store=b"")
+NOT_KEEPING = MANAGED.settings.with_keep(0)  # a keep time has the newer format of the list too
+BY_FILES = replace(MANAGED, key_store=b"", settings=NOT_KEEPING, files=NOT_KEEPING)
 NEW, ALL = FULL.digest, (1, 2, 3)
 ALONE = Change("key_store", 0)
 CHANGES = [
