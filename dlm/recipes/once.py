@@ -21,8 +21,7 @@ from types import FunctionType, MethodType
 from typing import Any, TypeVar, cast
 
 from dlm.errors import DLMError, InvalidRequest, LockTimeout, NotConnected, NotHeld
-from dlm.recipes.deferred_bodies import body_in, discard, is_deferred, wrapped_code
-from dlm.recipes.job_results import exhaust, result_of
+from dlm.recipes.deferred_bodies import body_in, discard, exhaust, is_deferred, result_of, wrapped_code
 from dlm.session import inspection, replies
 from dlm.session.deadline import TRY_PATIENCE_S, Deadline, Keep, Timeout, checked_timeout
 from dlm.session.flows import Claims
