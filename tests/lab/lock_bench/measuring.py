@@ -17,7 +17,6 @@ from tests.lab.ring_bench.report.rounds import Measure, contest
 from tests.lab.ring_bench.report.rows import Row, Sample, rows_of
 from tests.lab.ring_bench.worker_processes import cpu_s
 from vsync.errors import VsyncError
-from vsync.settings import DEFAULT_ANSWER
 from vsync.testing.local_cluster import LocalCluster, LocalNode
 
 SPARE_FILES = 200
@@ -126,7 +125,7 @@ class Bench:
         """Report progress."""
         self.report(f"{self.transport}: {text}")
 
-    def cluster(self, stack: ExitStack, nodes: int = 3, answer: str = DEFAULT_ANSWER) -> Daemons:
+    def cluster(self, stack: ExitStack, nodes: int = 3, answer: str = "stable") -> Daemons:
         """Start a cluster and connect to each node; ``stack`` ends both."""
         cluster = stack.enter_context(LocalCluster(nodes, settings={"transport": self.transport}, answer=answer))
         return Daemons(
