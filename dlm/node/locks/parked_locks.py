@@ -82,9 +82,9 @@ class ParkedLocks:
         for _ in range(AT_ONCE):
             if not self.timers or (now < self.timers[0][0] and self.timers[0][2] in index.parked):
                 break
-            lock = heappop(self.timers)[2]
+            due, _, lock = heappop(self.timers)
             if self._due.pop(lock, None) is not None and lock in index.parked:
-                self._set_overdue(lock, now)
+                self._set_overdue(lock, due)
         for resource in list(itertools.islice(index.overdue.wanted, AT_ONCE)):
             del index.overdue.wanted[resource]
             modes = {lock.asked for lock in (*resource.converting, *resource.waiting)}

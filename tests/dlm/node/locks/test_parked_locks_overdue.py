@@ -65,6 +65,16 @@ def test_it_expires_at_the_time_limit_and_is_then_counted_once_with_its_cause(mo
     assert ["did not read" in why for why in first.losses.here.counts(first.replica.now)] == [True]
 
 
+def test_a_timer_that_fires_late_does_not_extend_the_time_limit():
+    stage = stable_stage()
+    parked_lock(stage)
+    stage.cluster.advance(SOON_S)
+    parked = stage.locks.lockers[3].parked
+    due, _, lock = parked.timers[0]
+    parked.run(due + parked_locks.OVERDUE_US // 2)
+    assert stage.locks.lockers[3].table.waits.overdue.since[lock] == due
+
+
 def test_the_oldest_ones_expire_beyond_the_limit_on_their_number(monkeypatch):
     monkeypatch.setattr(parked_locks, "MAX_OVERDUE", 2)
     stage = stable_stage()
