@@ -114,7 +114,9 @@ class Storing(Outlasting):
                 self._got(second)
                 await self._write_and_release(second)
         except errors.Deadlock:
-            raise Violation("FORSAKEN", f"{self.program}: {held!r} blocks the next request of its task") from None
+            if held.lost_reason != "broken":  # it stays with its holder until the release or the end of the lock delay
+                text = f"{self.program}: {held!r} blocks the next request of its task"
+                raise Violation("FORSAKEN", text) from None
         finally:
             held.abandon()
 
