@@ -26,7 +26,6 @@ from vsync.config.new_cluster import declaration
 from vsync.errors import NotConnected, RequestFailed
 from vsync.helpers.clock import wall_us
 from vsync.ipc.portability import require_linux
-from vsync.settings import DEFAULT_ANSWER
 from vsync.testing.ports import ClusterError, free_ports
 from vsync.timing import KEEP_LEASES
 from vsync.transport.cluster_key import create_key_file
@@ -115,7 +114,7 @@ class LocalCluster:
         key: bool = True,
         links: int = 1,
         ports: Sequence[int] = (),
-        answer: str = DEFAULT_ANSWER,
+        answer: str | None = None,
     ) -> None:
         self.name = name
         self._answer = answer
@@ -290,7 +289,7 @@ class LocalCluster:
         for node in self.nodes:
             addresses = f"addresses = {json.dumps(node.addresses)}"
             lines += ["[[nodes]]", f"id = {node.id}", f'name = "{node.name}"', addresses, ""]
-        if self._answer != DEFAULT_ANSWER:
+        if self._answer is not None:
             lines += ["[locks]", f'answer = "{self._answer}"', ""]
         if self._timing:
             lines += ["[timing]", *(f"{key} = {value:g}" for key, value in sorted(self._timing.items())), ""]

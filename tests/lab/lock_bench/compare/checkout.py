@@ -10,7 +10,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.lab.ring_bench.worker_processes import cpu_s
+from vsync.settings import DEFAULT_ANSWER
 from vsync.testing.local_cluster import LocalCluster, LocalNode
+from vsync.timing import Timing
 
 PACKAGES = ("vsync", "dlm")
 OWN_TREE = Path(__file__).parents[4]
@@ -25,10 +27,14 @@ def source_tree(text: str) -> Path:
 
 
 class CheckoutCluster(LocalCluster):
-    """Three daemons that run the code of a source tree, by default with the default transport."""
+    """Three daemons that run the code of a source tree, by default with the default transport.
+
+    Their files spell out this tree's keep time and answer, because another tree may have faster defaults.
+    """
 
     def __init__(self, tree: Path, transport: str | None = None, timing: Mapping[str, int] | None = None) -> None:
-        super().__init__(settings={"transport": transport} if transport else None, timing=timing)
+        timing = {"keep_ms": Timing().keep // 1000, **(timing or {})}
+        super().__init__(settings={"transport": transport} if transport else None, timing=timing, answer=DEFAULT_ANSWER)
         self.tree = tree.resolve()
 
     def cpu_us(self) -> float:
