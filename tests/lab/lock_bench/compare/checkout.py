@@ -34,7 +34,8 @@ class CheckoutCluster(LocalCluster):
 
     def __init__(self, tree: Path, transport: str | None = None, timing: Mapping[str, int] | None = None) -> None:
         timing = {"keep_ms": Timing().keep // 1000, **(timing or {})}
-        super().__init__(settings={"transport": transport} if transport else None, timing=timing, answer=DEFAULT_ANSWER)
+        settings = {"transport": transport} if transport else None
+        super().__init__(settings=settings, timing=timing, answer=DEFAULT_ANSWER)
         self.tree = tree.resolve()
 
     def cpu_us(self) -> float:

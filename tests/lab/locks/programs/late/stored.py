@@ -114,7 +114,7 @@ class Storing(Outlasting):
                 self._got(second)
                 await self._write_and_release(second)
         except errors.Deadlock:
-            if held.lost_reason != "broken":  # it stays with its holder until the release or the end of the lock delay
+            if held.lost_reason != "broken":  # that stays with its holder for the lock delay
                 text = f"{self.program}: {held!r} blocks the next request of its task"
                 raise Violation("FORSAKEN", text) from None
         finally:
