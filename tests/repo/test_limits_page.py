@@ -6,8 +6,9 @@ import re
 from pathlib import Path
 from pkgutil import resolve_name
 
-from dlm.node.locks.handles import LOCKS_PER_NAME
 from dlm.node.requests.pin_requests import PINS_PER_USER
+
+from dlm.node.locks.handles import LOCKS_PER_NAME
 from dlm.table.protocol import MAX_PER_USER, MAX_SPACES
 from vsync import limits
 from vsync.ipc.room import OWN_DESCRIPTORS

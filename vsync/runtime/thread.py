@@ -111,6 +111,7 @@ class NodeThread:
             core.restore_replicas(storage.former_replicas())
             if isinstance(storage, StateDirectory):
                 core.restore_services(storage.saved.read())
+                core.restore_copies({name: storage.open_store(name) for name in core.stores})
             core.ring_clock = first_ring_seq
             core.reload_keys = partial(_reload_keys, settings.transport, transport)
             self._core = core

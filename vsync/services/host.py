@@ -11,6 +11,7 @@ from vsync.quorum.own_flags import OwnFlags
 from vsync.ring import Engine
 from vsync.service import Credentials, Host, Service
 from vsync.services.groups import GroupService
+from vsync.store.store import Store
 from vsync.types import ClusterConfig
 
 
@@ -23,6 +24,7 @@ class NodeHost(Host, Protocol):
     sessions: dict[int, Credentials]
     file_config: ClusterConfig  #: what this node's configuration file says
     now: int  #: of the input that is being handled
+    stores: dict[str, Store]  #: of all services, by name
     own_flags: OwnFlags  #: where an operator's bootstrap or override is noted
     bad_messages: int  #: ordered ones that a service could not read
     io_status: Callable[[], dict[str, Any]]  #: what the event loop adds to the status: its transport and counters

@@ -102,7 +102,8 @@ class StatusService(Service):
     def _bootstrap(self, session: int, rid: int, override: bool) -> None:
         """An operator decides what the nodes cannot know: that no other part of the cluster is alive."""
         host, view = self.host, self.host.view
-        if view is not None and view.primary:
+        lacks_copies = override and any(store.waits_for_copies for store in host.stores.values())
+        if view is not None and view.primary and not lacks_copies:
             host.reply(session, rid, {"needed": False})
             return
         if host.config.quorum.policy == "manual" or (view is not None and word_of(view.entries)):
@@ -154,6 +155,7 @@ class StatusService(Service):
             "history": self.history.rows(host.now),
             "ring": host.engine.status(),
             "services": cast(Services, services),
+            "stores": {name: store.status() for name, store in host.stores.items()},
             "bad_messages": self.host.bad_messages,
         }
 

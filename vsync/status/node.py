@@ -8,6 +8,7 @@ from typing import Any, Literal, NotRequired, TypedDict
 from vsync.status.declared import Declared
 from vsync.status.locks import LockStatus
 from vsync.status.problem import ProblemRow
+from vsync.status.stores import StoreStatus
 
 # -- membership
 
@@ -436,5 +437,6 @@ class Status(HostStatus):
     history: list[PastView]
     ring: RingStatus
     services: Services
+    stores: NotRequired[dict[str, StoreStatus]]  #: By name. A daemon of 0.6.0 has none.
     bad_messages: int
     more_groups: NotRequired[bool]

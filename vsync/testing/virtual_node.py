@@ -17,10 +17,13 @@ from vsync.ring.state_record import stored_lease
 from vsync.runtime.state_directory import remembered_leases
 from vsync.service import Credentials, Kill, Spawn
 from vsync.services.groups.stored import Stored, StoreReplicas
+from vsync.store.copies import Copy
+from vsync.store.store import WriteRows
 from vsync.testing.scheduler import Scheduler
 from vsync.types import ClusterConfig, Member
 
 _START_SEQ = 50_000_000  # what the wall clock shows at the beginning of a run
+_SYNC_US = 200  # of a store's write
 _TICK = 1_000  # µs per tick of the wall clock: less than a second, because simulated rings change so often
 
 
@@ -45,6 +48,7 @@ class VirtualNode(ABC):
         self.keep = 0  #: the longest keep time that the state directory remembers
         self.replicas: bytes | None = None  #: the file of that name in the state directory
         self.saved: dict[str, bytes] = {}  #: the file that each service has saved at a graceful stop
+        self.copies: dict[str, Copy] = {}  #: of the stores, as far as they are synced
 
         self.core: Core
         self.incarnation = 0
@@ -131,6 +135,9 @@ class VirtualNode(ABC):
         if self.disk is not None and self.replicas is not None:
             self.core.restore_replicas(Stored.decode(self.replicas))
         self.core.restore_services(dict(self.saved))
+        known = self.copies if self.disk is not None else {}
+        self.copies = {name: known.get(name, Copy()) for name in self.core.stores}
+        self.core.restore_copies({name: replace(copy, rows=dict(copy.rows)) for name, copy in self.copies.items()})
 
     def crash(self) -> None:
         """Kill the process now (kill -9). The disk stays."""
@@ -264,11 +271,29 @@ class VirtualNode(ABC):
             self.replicas = output.content
         elif kind is SaveState:
             self.saved[output.service] = b"".join(output.pieces)
+        elif kind is WriteRows:
+            self._write_rows(output)
         elif kind is Spawn:
             self._input(lambda now: self.core.spawned(output.service, output.ticket, None, b"no such program", now))
         elif kind not in (UpdatePeers, WriteRecording, Kill):  # all nodes are reachable, and no program runs
             self._to_session(output)
         return True
+
+    def _write_rows(self, write: WriteRows) -> None:
+        """Begin a write. It is lost unless the process lives until it is synced."""
+        self.scheduler.after(_SYNC_US, self._sync_rows, self.stops, write)
+
+    def _sync_rows(self, stops: int, write: WriteRows) -> None:
+        if self.stops != stops:
+            return
+        copy = self.copies.setdefault(write.store, Copy())
+        copy.stamp, copy.is_new, copy.rows = write.stamp, False, {} if write.is_whole else copy.rows
+        for key, value in write.rows.items():
+            if value is None:
+                copy.rows.pop(key, None)
+            else:
+                copy.rows[key] = value
+        self._input(lambda now: self.core.rows_written(write.store, "", now))
 
     def _carried_out(self) -> None:
         self._arm()

@@ -1,7 +1,8 @@
 """Carries out the infrequent outputs of the core: disk writes, log events, subprocesses and flight recordings.
 
 A disk write blocks the node's thread, because the outputs that follow it must not leave the node before the data is
-stored. Subprocesses and recordings finish on other threads, which hand their results back through ``post``.
+stored. The rows of stores, subprocesses and recordings finish on other threads, which hand their results back
+through ``post``.
 """
 
 from __future__ import annotations
@@ -20,11 +21,12 @@ from vsync.helpers.logs import get_logger
 from vsync.ring.outputs import LogEvent, Persist, StoreKeep, StoreLease
 from vsync.runtime.event_levels import EventLevels
 from vsync.runtime.recordings import Recordings
-from vsync.runtime.state_directory import Storage
+from vsync.runtime.state_directory import StateDirectory, Storage
 from vsync.runtime.subprocesses import Subprocesses
 from vsync.runtime.vitals import Vitals
 from vsync.service import Kill, Spawn
 from vsync.services.groups.stored import StoreReplicas
+from vsync.store.store import WriteRows
 
 _Write = Persist | StoreLease | StoreKeep | StoreIncarnation | StoreReplicas
 
@@ -56,7 +58,10 @@ class Effects:
 
     def carry_out(self, output: CoreOutput) -> None:
         """Carry out one output. Raises if the storage cannot be written."""
-        if isinstance(output, _Write):
+        if type(output) is WriteRows:
+            assert isinstance(self._storage, StateDirectory), "a node without a disk keeps its rows in memory"
+            self._storage.write_rows(output, partial(self._rows_written, output.store))
+        elif isinstance(output, _Write):
             with self._vitals.disk.writing() if self._vitals else contextlib.nullcontext():
                 self._store(output)
         elif isinstance(output, SaveState):
@@ -113,6 +118,11 @@ class Effects:
             self._reply(session, rid, False, {"code": "off", "message": off})
         else:
             self._recordings.start("asked", done)
+
+    def _rows_written(self, store: str, problem: str) -> None:
+        """Called by the thread that writes them."""
+        with contextlib.suppress(NotConnected):
+            self._post(lambda: self._core.rows_written(store, problem, boot_us()))
 
     def _program_exited(self, wanted: Spawn, code: int | None, output: bytes) -> None:
         """Called by the thread that has waited for the program."""

@@ -1,0 +1,227 @@
+"""A node's copy of a store (``vsync.store``) in SQLite. A thread writes it, so that the ring never waits.
+
+::
+
+    NAME.db, NAME.db-wal    one table of keys and values; the row with the empty key is the head
+    NAME.written            how many transactions there were at least; not synced
+
+The head has the format, the owner, the number of the transaction, the stamp, and a sum of the rows' checksums,
+because SQLite has none. SQLite also drops a damaged end of its log silently, which ``NAME.written`` reveals. A file
+that fails these checks is a lost disk: it may lack what this node has reported.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import queue
+import sqlite3
+import threading
+import zlib
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import chain
+from pathlib import Path
+from typing import BinaryIO
+
+import msgpack
+
+from vsync.errors import StateDirectoryError
+from vsync.helpers.logs import get_logger
+from vsync.helpers.shapes import COUNT, unpacked
+from vsync.store.copies import STAMP_SHAPE, Copy, Stamp
+from vsync.store.store import WriteRows
+
+FORMAT = 1
+RETRY_S = 0.5  #: after a write has failed
+CLOSE_S = 2.0  #: how long a stop waits for a disk that hangs
+SUFFIXES = (".db-wal", ".db", ".db.unusable", ".written")
+
+_HEAD = b""
+_HEAD_SHAPE = (int, str, int, COUNT, STAMP_SHAPE, bool, COUNT)
+#: Rows in one statement. Each statement gives up the GIL, and a busy node returns it only after milliseconds.
+_AT_ONCE = 400
+_SETUP = """
+PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
+PRAGMA journal_size_limit = 4194304;
+CREATE TABLE IF NOT EXISTS rows (key BLOB PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID
+"""
+_log = get_logger("vsync.node")
+
+
+class _Unusable(Exception):
+    """The file is not the one that this node has written last."""
+
+
+class StoreFile:
+    """Call ``read`` or ``create`` first. From the first ``put`` on, only the thread uses the file."""
+
+    def __init__(self, directory: Path, name: str, cluster: str, node: int) -> None:
+        self._stem = directory.absolute() / name
+        self._owner = cluster, node
+        self._rows: dict[bytes, bytes] = {}  # as in the file, without the head
+        self._number = self._sum = 0
+        self._work: queue.SimpleQueue[tuple[WriteRows, Callable[[str], None]] | None] = queue.SimpleQueue()
+        self._closed = threading.Event()
+        self._thread = threading.Thread(target=self._run, name=f"vsync-{name}", daemon=True)
+
+    def read(self) -> Copy:
+        """Return the copy, or none if the file is missing or corrupt. Raises ``StateDirectoryError``."""
+        with self._translated():
+            try:
+                return self._read()
+            except sqlite3.OperationalError:
+                raise  # such as a lack of permission, which says nothing about the content
+            except (sqlite3.DatabaseError, _Unusable) as error:
+                self._set_aside(error)
+        return self.create(Copy(is_new=False))
+
+    def create(self, copy: Copy) -> Copy:
+        """Replace the file by this copy, and return that. Raises ``StateDirectoryError``."""
+        with self._translated():
+            self._delete()
+            with contextlib.closing(self._connect()) as db:
+                self._commit(db, WriteRows(self._stem.name, copy.stamp, copy.rows, True), copy.is_new)
+        return copy
+
+    def put(self, write: WriteRows, done: Callable[[str], None]) -> None:
+        """The thread calls ``done`` with the cause of each failure, and finally with an empty string."""
+        if self._thread.ident is None:
+            self._thread.start()
+        self._work.put((write, done))
+
+    def close(self) -> None:
+        """Finish the write that is under way. A thread that hangs keeps SQLite's own lock on the file."""
+        if self._thread.is_alive():
+            self._closed.set()
+            self._work.put(None)
+            self._thread.join(CLOSE_S)
+
+    def _path(self, suffix: str) -> Path:
+        return self._stem.with_suffix(suffix)
+
+    @contextlib.contextmanager
+    def _translated(self) -> Iterator[None]:
+        try:
+            yield
+        except (OSError, sqlite3.Error) as error:
+            text = f"file {self._path('.db')} cannot be used: {error}; make it writable, or free some disk space"
+            raise StateDirectoryError(text) from error
+
+    def _connect(self) -> sqlite3.Connection:
+        if not self._path(".db").exists():  # closing another descriptor of the file would drop SQLite's lock
+            self._path(".db").touch(0o600)
+        db = sqlite3.connect(self._path(".db"), timeout=CLOSE_S, isolation_level=None)
+        try:
+            db.executescript(_SETUP)
+        except BaseException:
+            db.close()
+            raise
+        return db
+
+    def _read(self) -> Copy:
+        if not self._path(".db").exists():
+            raise _Unusable("it is missing")
+        with contextlib.closing(self._connect()) as db:
+            db.text_factory = bytes  # a damaged row may claim to be text
+            rows = dict(db.execute("SELECT key, value FROM rows"))
+        try:
+            head = rows.pop(_HEAD, b"")
+            version, cluster, node, number, stamp, is_new, total = unpacked(head[4:], _HEAD_SHAPE)
+            is_intact = head == _sealed(head[4:]) and total == sum(map(_checksum, rows, rows.values()))
+        except (ValueError, TypeError) as error:
+            raise _Unusable("its content is corrupt") from error
+        if not is_intact:
+            raise _Unusable("its checksum is wrong")
+        if version != FORMAT:
+            raise StateDirectoryError(f"file {self._path('.db')} is of a later release: run that release")
+        if (cluster, node) != self._owner:
+            raise _Unusable(f"it belongs to node {node} of cluster {cluster!r}")
+        with contextlib.suppress(FileNotFoundError):
+            if number < int.from_bytes(self._path(".written").read_bytes()):
+                raise _Unusable("it is older than the last write")
+        self._rows, self._number, self._sum = dict(rows), number, total
+        return Copy(Stamp.of(stamp), rows, is_new)
+
+    def _set_aside(self, error: Exception) -> None:
+        remedy = "this node fetches the content from the others"
+        _log.error("copy_lost", path=str(self._path(".db")), error=str(error), remedy=remedy)
+        with contextlib.suppress(FileNotFoundError):
+            self._path(".db").replace(self._path(".db.unusable"))
+
+    def _delete(self) -> None:
+        for suffix in (".db", ".db-wal", ".written"):
+            self._path(suffix).unlink(missing_ok=True)
+        self._rows, self._number, self._sum = {}, 0, 0
+
+    # -- the thread
+
+    def _run(self) -> None:
+        """The connection is a local variable: a forked child that closed it would delete its parent's log."""
+        work, problem = self._work.get(), ""
+        while work is not None:
+            try:
+                if self._number and not self._path(".db").exists():
+                    raise sqlite3.DatabaseError("it is missing")
+                with contextlib.closing(self._connect()) as db, self._open_written() as written:
+                    while work is not None:
+                        self._commit(db, work[0])
+                        with contextlib.suppress(OSError):  # a lower number refuses no file that is right
+                            os.pwrite(written.fileno(), self._number.to_bytes(8), 0)
+                        work[1](problem := "")
+                        work = self._work.get()
+            except (OSError, sqlite3.Error) as error:
+                if work is None or self._closed.is_set():
+                    return
+                if str(error) != problem:
+                    _log.error("write_failed", path=str(self._path(".db")), error=str(error))
+                work[1](problem := str(error))
+                if type(error) is sqlite3.DatabaseError:  # its subclasses are for full disks and the like
+                    work = self._start_over(work[0], error), work[1]
+                self._closed.wait(RETRY_S)
+
+    def _open_written(self) -> BinaryIO:
+        return open(os.open(self._path(".written"), os.O_WRONLY | os.O_CREAT, 0o600), "wb", buffering=0)
+
+    def _start_over(self, write: WriteRows, error: Exception) -> WriteRows:
+        """The file has become corrupt while the node runs. Return the write that fills a new one."""
+        whole = write if write.is_whole else WriteRows(write.store, write.stamp, {**self._rows, **write.rows}, True)
+        with contextlib.suppress(OSError):
+            self._set_aside(error)
+            self._delete()
+        return whole
+
+    def _commit(self, db: sqlite3.Connection, write: WriteRows, is_new: bool = False) -> None:
+        rows, total = self._rows, self._sum
+        wanted = {**dict.fromkeys(rows), **write.rows} if write.is_whole else write.rows
+        changes = {key: value for key, value in wanted.items() if value != rows.get(key)}
+        for key, value in changes.items():
+            total += _checksum(key, value) - _checksum(key, rows.get(key))
+        head = msgpack.packb((FORMAT, *self._owner, self._number + 1, write.stamp, is_new, total))
+        first, *rest = _statements({**changes, _HEAD: _sealed(head)})
+        for statement in (("BEGIN", ()), first, *rest, ("COMMIT", ())) if rest else (first,):
+            db.execute(*statement)
+        self._number, self._sum = self._number + 1, total
+        for key, value in changes.items():
+            if value is None:
+                del rows[key]
+            else:
+                rows[key] = value
+
+
+def _statements(changes: Mapping[bytes, bytes | None]) -> Iterator[tuple[str, Sequence[bytes]]]:
+    deleted = [key for key, value in changes.items() if value is None]
+    replaced = [(key, value) for key, value in changes.items() if value is not None]
+    for start in range(0, len(deleted), _AT_ONCE):
+        keys = deleted[start : start + _AT_ONCE]
+        yield f"DELETE FROM rows WHERE key IN ({', '.join('?' * len(keys))})", keys
+    for start in range(0, len(replaced), _AT_ONCE):
+        rows = replaced[start : start + _AT_ONCE]
+        yield f"REPLACE INTO rows VALUES {', '.join(['(?, ?)'] * len(rows))}", [*chain.from_iterable(rows)]
+
+
+def _checksum(key: bytes, value: bytes | None) -> int:
+    return 0 if value is None else zlib.crc32(value, zlib.crc32(key, len(key)))
+
+
+def _sealed(head: bytes) -> bytes:
+    return zlib.crc32(head).to_bytes(4) + head

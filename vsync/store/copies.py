@@ -1,0 +1,153 @@
+"""Copies and their stamps, and which copy continues after a service has lost its state (rule 4).
+
+All members decide alike, from what each has announced in the commit token.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import msgpack
+
+from vsync.helpers.shapes import COUNT, PAIR, either, unpacked
+from vsync.quorum.policy import PolicyFlags, eligible, is_founder, newest_primary
+from vsync.types import NO_RING, RingId, View
+
+#: Why the rows may lack confirmed changes.
+DISKS_LOST, OVERRIDDEN, NOT_BINDING = "disks_lost", "overridden", "not_binding"
+STAMP_SHAPE = either(None, (PAIR, COUNT, bool))
+
+_NO_GUARANTEE = PolicyFlags.TWO_NODE | PolicyFlags.NONE  # their quorums need not share a node
+
+
+class Stamp(NamedTuple):
+    """Identifies the rows of a copy. A higher stamp is newer."""
+
+    view: RingId
+    position: int
+    #: False if programs were told of changes that no disk had: beside a node of 0.6.0, or after a backup was made.
+    is_binding: bool = True
+
+    @classmethod
+    def of(cls, fields: tuple[tuple[int, int], int, bool] | None) -> Stamp | None:
+        """Return the stamp for a value that fits ``STAMP_SHAPE``."""
+        return None if fields is None else cls(RingId(*fields[0]), *fields[1:])
+
+
+EMPTY = Stamp(NO_RING, 0)  #: Of a node that has only run 0.6.0, which has confirmed nothing.
+
+
+@dataclass(slots=True)
+class Copy:
+    """What a node finds on its disk. Without a stamp it has no copy, and must not count as an empty one."""
+
+    stamp: Stamp | None = None
+    rows: dict[bytes, bytes] = field(default_factory=dict)
+    is_new: bool = True  #: This disk has never had a stamp. False if its file was lost.
+
+
+class Announcement(NamedTuple):
+    """What a member writes into the commit token."""
+
+    stamp: Stamp | None
+    is_new: bool
+    has_disk: bool
+
+    def encode(self) -> bytes:
+        """Return small bytes for the commit token."""
+        packed: bytes = msgpack.packb(self)
+        return packed
+
+
+class Choice(NamedTuple):
+    """The outcome of rule 4."""
+
+    #: The one member whose copy continues; 0 if all begin without rows. Another member with the same stamp would
+    #: not do: it may have newer rows by now than it has announced.
+    source: int = 0
+    waits: bool = False  #: Nobody has the state until more nodes come.
+    doubt: str = ""  #: Why confirmed changes may be missing.
+
+
+def announcements(view: View, key: int) -> dict[int, Announcement]:
+    """Return what the members have announced. Nodes of 0.6.0 are missing."""
+    found = {}
+    for node, entry in sorted(view.entries.items()):
+        try:
+            stamp, *rest = unpacked(entry.announcements.get(key, b""), (STAMP_SHAPE, bool, bool))
+        except ValueError:
+            continue
+        found[node] = Announcement(Stamp.of(stamp), *rest)
+    return found
+
+
+def all_store(view: View, key: int) -> bool:
+    """False beside a node of 0.6.0. It reports nothing, and would not wait for the state of a chosen copy."""
+    return len(announcements(view, key)) == len(view.entries)
+
+
+def without_disks(view: View, key: int) -> list[int]:
+    """Return the members without a state directory, if the other nodes of a cluster of several are no majority."""
+    nodes = [node for node, each in announcements(view, key).items() if not each.has_disk]
+    entries = view.entries.values()
+    is_several = any(entry.nodes > 1 for entry in entries)
+    votes = sum(view.entries[node].votes for node in nodes)
+    return nodes if is_several and 2 * votes >= max(entry.expected_votes for entry in entries) else []
+
+
+def is_quorum(view: View, nodes: Collection[int]) -> bool:
+    """True if reports of these members confirm a change. After an override the members may be no majority."""
+    votes = {node: entry.votes for node, entry in view.entries.items()}
+    voters = [node for node in votes if votes[node]] or list(votes)
+    return all(node in nodes for node in voters) or _is_majority(view, nodes, votes)
+
+
+def choose(view: View, key: int) -> Choice:
+    """Decide for a primary view into which no member brings the state."""
+    if not all_store(view, key):
+        return Choice()
+    said, entries = announcements(view, key), view.entries.values()
+    stamps = {node: each.stamp for node, each in said.items() if each.stamp is not None}
+    best = max(stamps.values(), default=EMPTY)
+    source = 0 if best == EMPTY else min(node for node in stamps if stamps[node] == best)
+    policy = next(iter(entries)).policy
+    if without_disks(view, key) or policy & _NO_GUARANTEE:
+        return Choice(source)
+    # A founder's new disk has missed nothing, whereas that of a replaced node has missed all that its former had.
+    voters = [entry.member.node for entry in eligible(entries)]
+    copies = [node for node in voters if node in stamps or (said[node].is_new and is_founder(view.entries[node]))]
+    if not voters or _have_all_changes(view, copies, best):
+        return Choice(source, doubt="" if best.is_binding else NOT_BINDING)
+    if _are_all_voters(view, view.entries):
+        return Choice(source, doubt=DISKS_LOST)
+    if view.quorum.by_operator or policy & PolicyFlags.MANUAL:
+        return Choice(source, doubt=OVERRIDDEN)
+    return Choice(waits=True) if view.quorum.chained else Choice(source, doubt=DISKS_LOST)
+
+
+def _have_all_changes(view: View, copies: Collection[int], best: Stamp) -> bool:
+    entries = view.entries.values()
+    if _are_all_voters(view, copies):
+        return True
+    if not any(entry.policy & PolicyFlags.LAST_MAN_STANDING for entry in entries):
+        return _is_majority(view, copies, {node: entry.votes for node, entry in view.entries.items()})
+    # Each view has other voters. A copy of the newest one has all that earlier views have confirmed.
+    voters = next((dict(base) for entry in entries for ring, base in entry.voter_sets if ring == best.view), {})
+    return best.view == newest_primary(entries) and _is_majority(view, copies, voters)
+
+
+def _are_all_voters(view: View, nodes: Collection[int]) -> bool:
+    expected = max(entry.expected_votes for entry in view.entries.values())
+    return sum(view.entries[node].votes for node in nodes) >= expected
+
+
+def _is_majority(view: View, nodes: Collection[int], votes: Mapping[int, int]) -> bool:
+    """Count like the view's policy: ``last_man_standing`` among ``votes``, and the others among all nodes."""
+    entry = max(view.entries.values(), key=lambda each: each.expected_votes)
+    total, first = entry.expected_votes, entry.first
+    if entry.policy & PolicyFlags.LAST_MAN_STANDING:
+        total, first = sum(votes.values()), min((node for node in votes if votes[node]), default=0)
+    breaks_tie = bool(entry.policy & PolicyFlags.AUTO_TIE_BREAKER) and first in nodes
+    return 2 * sum(votes.get(node, 0) for node in nodes) + breaks_tie > total

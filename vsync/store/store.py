@@ -1,0 +1,257 @@
+"""One node's part in storing the rows of a service: what it writes, what it reports, and what is confirmed.
+
+Reports are direct frames, because ordered messages would cost more than the writes. Nobody repeats such a frame, so
+a node that expects a confirmation asks again after ``REPAIR_US``. A node reports unasked only to those whose
+clients have waited lately.
+
+Invariants: at most one write is under way, and none is ever dropped. ``stored <= stamp``. ``rows`` are those of
+``stamp``, or of a later position in the same history. ``confirmed`` and ``_reports`` belong to ``view``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Protocol
+
+from vsync.status.stores import StoreStatus
+from vsync.store.copies import Announcement, Copy, Stamp, all_store, announcements, is_quorum, without_disks
+from vsync.types import ClusterConfig, Member, View
+from vsync.wire.report_frame import MAX_PROBLEM, Report
+
+REPAIR_US = 100_000
+LISTEN_US = 2_000_000  #: how long a member that listens gets a report after each write
+STALL_US = 1_000_000  #: A change that is unconfirmed for longer means that the disks are in trouble.
+
+
+@dataclass(slots=True)
+class WriteRows:
+    """Store these rows and their stamp in the background, all or nothing. ``Core.rows_written`` follows."""
+
+    store: str
+    stamp: Stamp | None
+    rows: Mapping[bytes, bytes | None]  #: ``None`` deletes a row. No key is empty.
+    is_whole: bool  #: All other rows are deleted.
+
+
+class StoreHost(Protocol):
+    """What a store needs of its node."""
+
+    me: Member
+    now: int
+
+    @property
+    def config(self) -> ClusterConfig:
+        """For the names of nodes."""
+
+    def write_rows(self, write: WriteRows) -> None:
+        """Hand a write to the disk."""
+
+    def send_report(self, to: tuple[int, ...], report: Report) -> None:
+        """Send a direct frame."""
+
+
+class Store:
+    """The service that owns it lists it in ``Service.stores``, adds ``aside`` to its own, and calls ``fire``.
+
+    ``name`` is that of the file, and ``key`` that of the aside.
+    """
+
+    def __init__(self, name: str, key: int) -> None:
+        self.name, self.key = name, key
+        self.on_progress: Callable[[], None] = lambda: None  #: The disk is free, or more is confirmed.
+        self.rows: Mapping[bytes, bytes] = {}
+        self.stamp: Stamp | None = None  #: of the last write, finished or not
+        self.stored: Stamp | None = None  #: of the last finished one
+        self.is_writing = False
+        self.view: View | None = None  #: the present view, if it is primary and all its members store
+        self.confirmed = 0
+        self.deadline: int | None = None  #: when ``fire`` is to be called
+        self.diskless: list[int] = []  #: see ``without_disks``
+        self.waits_for_copies = False  #: The service sets it: its ``Choice`` for the present view ``waits``.
+        self._host: StoreHost
+        self.is_attached = self._has_disk = False
+        self._is_new = True
+        self._others: tuple[int, ...] = ()
+        self._reports: dict[int, int] = {}  # by member, this one included; no position is 0
+        self._problems: dict[int, str] = {}  # likewise: why its last write has failed
+        self._listeners: dict[int, int] = {}  # by member: until when
+        self._listens_until = 0
+        self._expected = 0  # the highest position that the service needs
+        self._oldest = self._oldest_at = 0  # an unconfirmed position, and since when it is expected
+        self._writing_since = 0
+        self._former: set[int] = set()  # nodes that ran 0.6.0 when they were last seen
+
+    def attach(self, host: StoreHost, copy: Copy | None) -> None:
+        """Take what the disk has. A node without one keeps its copy in memory, which every crash loses."""
+        self._host, self.is_attached, self._has_disk = host, True, copy is not None
+        if copy is not None:
+            self.rows, self.stamp, self.stored, self._is_new = copy.rows, copy.stamp, copy.stamp, copy.is_new
+
+    # -- views
+
+    def aside(self) -> dict[int, bytes]:
+        """Return this node's announcement for the commit token."""
+        if not self.is_attached:
+            return {}
+        return {self.key: Announcement(self.stamp, self._is_new, self._has_disk).encode()}
+
+    def installed(self, view: View) -> None:
+        """A regular view has come. Reports of earlier ones no longer count (rule 3)."""
+        me = self._host.me.node
+        self.view = view if view.primary and all_store(view, self.key) else None
+        self.diskless = without_disks(view, self.key)
+        self._former = (self._former | set(view.nodes)) - announcements(view, self.key).keys()
+        self._others = tuple(node for node in view.nodes if node != me)
+        self._reports, self._listeners = {}, {}
+        self._problems = {node: text for node, text in self._problems.items() if node == me}
+        self.confirmed = self._expected = self._oldest = self._listens_until = 0
+        self.deadline, self.waits_for_copies = None, False
+
+    def allows_votes(self, votes: Mapping[int, int]) -> bool:
+        """True if the nodes may get these votes (rule 6).
+
+        The new voters need their copies too, or a crash right after the change would look like lost disks.
+        """
+        if self.view is None:
+            return True
+        lacking = [node for node in self.view.nodes if votes.get(node) and node not in self._reports]
+        is_majority = 2 * sum(votes.get(node, 0) for node in self._reports) > sum(votes.values())
+        return self.confirmed > 0 and (is_majority or not lacking)
+
+    # -- this node's disk
+
+    def write(self, stamp: Stamp, rows: Mapping[bytes, bytes], changed: Iterable[bytes] | None) -> None:
+        """Store the rows of this stamp (rule 1). ``changed``: the keys since the last write, or ``None`` for all.
+
+        The service may go on changing ``rows``.
+        """
+        assert not self.is_writing
+        self.rows, self.stamp, self.is_writing, self._writing_since = rows, stamp, True, self._host.now
+        if not self._has_disk:
+            self.written("")
+        elif changed is None:
+            self._host.write_rows(WriteRows(self.name, stamp, dict(rows), True))
+        else:
+            self._host.write_rows(WriteRows(self.name, stamp, {key: rows.get(key) for key in changed}, False))
+
+    def written(self, problem: str) -> None:
+        """The write is on the disk. With a ``problem`` it has failed, and the disk will repeat it."""
+        me, now = self._host.me.node, self._host.now
+        self._problems[me] = problem[:MAX_PROBLEM]
+        if problem:
+            return
+        self.stored, self.is_writing = self.stamp, False
+        if self.view is not None and self.stored is not None and self.stored.view == self.view.id:
+            is_first, self._reports[me] = me not in self._reports, self.stored.position
+            self._count()
+            if is_first:  # it may have missed reports that came before the view
+                self._report(self._others, asks=True)
+            else:
+                self._report(tuple(node for node, until in self._listeners.items() if now < until))
+        self.on_progress()
+
+    # -- the other members
+
+    def expect(self, position: int) -> None:
+        """Ask for reports until this position is confirmed."""
+        self._expected = max(self._expected, position)
+        if self.view is not None and not self._oldest and self._expected > self.confirmed:
+            self._oldest, self._oldest_at = self._expected, self._host.now
+            self.deadline = self._host.now + REPAIR_US
+
+    def listen(self) -> None:
+        """A client waits, or soon will: have the members report each write at once."""
+        if self.view is not None and self._listens_until < self._host.now + LISTEN_US // 2:
+            self._listens_until = self._host.now + LISTEN_US
+            self._report(self._others, asks=True, listens=True)
+
+    def ask(self) -> None:
+        """Ask all members how far they are."""
+        self._report(self._others, asks=True, listens=self._host.now < self._listens_until)
+
+    def fire(self, now: int) -> None:
+        """Ask again, if ``deadline`` has passed."""
+        if self.deadline is not None and now >= self.deadline:
+            self.deadline = now + REPAIR_US
+            self.ask()
+
+    def receive(self, sender: Member, report: Report) -> None:
+        """Take a member's report."""
+        view, node = self.view, sender.node
+        if view is None or view.id != (report.view_seq, report.view_rep):
+            return
+        if sender not in view.members or node == self._host.me.node:
+            return
+        self._problems[node] = report.problem
+        if report.stored > self._reports.get(node, 0):
+            self._reports[node] = report.stored
+        if report.listens:
+            self._listeners[node] = self._host.now + LISTEN_US
+        if self._count(report.confirmed):
+            self.on_progress()
+        if report.asks:
+            self._report((node,))
+
+    def _report(self, to: tuple[int, ...], *, asks: bool = False, listens: bool = False) -> None:
+        if to and self.view is not None:
+            me = self._host.me.node
+            positions = self._reports.get(me, 0), self.confirmed
+            report = Report(self.key, *self.view.id, *positions, asks, listens, self._problems.get(me, ""))
+            self._host.send_report(to, report)
+
+    def _count(self, told: int = 0) -> bool:
+        """Apply rule 2. A member may also have ``told`` a result. Return True if more is confirmed than before."""
+        assert self.view is not None
+        best, reports = max(self.confirmed, told), self._reports
+        for position in reports.values():
+            if position > best and is_quorum(self.view, [node for node in reports if reports[node] >= position]):
+                best = position
+        if best == self.confirmed:
+            return False
+        self.confirmed = best
+        if best >= self._oldest:
+            self._oldest, self.deadline = 0, None
+            self.expect(0)
+        return True
+
+    # -- for people
+
+    @property
+    def waited_us(self) -> int:
+        """How long the oldest unconfirmed change has been expected."""
+        return self._host.now - self._oldest_at if self._oldest else 0
+
+    @property
+    def is_stalled(self) -> bool:
+        """True if new changes should wait for the disks, instead of piling up with an unknown outcome."""
+        return self.waited_us >= STALL_US
+
+    def lagging(self) -> list[int]:
+        """Return the members that have not reported the oldest unconfirmed change, or nothing in this view."""
+        nodes = self.view.nodes if self.view is not None else ()
+        return [node for node in nodes if self._reports.get(node, 0) < max(self._oldest, 1)]
+
+    def obstacle(self) -> str:
+        """Name the members that are ``lagging``, with what they have said about their disks."""
+        names = [
+            self._host.config.name(node) + (f" ({text})" if (text := self._problems.get(node)) else "")
+            for node in self.lagging()
+        ]
+        return f"the disk of node {names[0]}" if len(names) == 1 else f"the disks of nodes {', '.join(names)}"
+
+    def status(self) -> StoreStatus:
+        """Return a snapshot for people and programs."""
+        host = self._host
+        return {
+            "rows": len(self.rows),
+            "has_disk": self._has_disk,
+            "has_copy": self.stored is not None,
+            "writing_us": host.now - self._writing_since if self.is_writing else 0,
+            "problem": self._problems.get(host.me.node, ""),
+            "waited_us": self.waited_us,
+            "lagging": self.lagging() if self._oldest else [],
+            "former_release": sorted(node for node in self._former if host.config.peer(node) is not None),
+            "without_disks": self.diskless,
+            "waits_for_copies": self.waits_for_copies,
+        }
