@@ -48,4 +48,4 @@ def asides(node: LockNode, attempts: Sequence[View]) -> dict[int, bytes]:
     features = {RULES_ASIDE: b""}
     features[GOODBYE_ASIDE] = GoodbyeReport(node.saving.goodbye, node.goodbye_wait.report(attempts)).encode()
     provisional = node.replica.provisional.report(attempts, node.replica.now)
-    return {ASIDE: lease, **features, SAVED_ASIDE: saved, **remote, **keep, **provisional}
+    return {ASIDE: lease, **features, SAVED_ASIDE: saved, **remote, **keep, **provisional, **node.store.aside()}

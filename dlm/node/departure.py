@@ -51,6 +51,7 @@ class Departure:
         node.graceful_stop.wait_for(node.kept.watching)
         self._stop.advance(Event.ANNOUNCE)
         node.kept.tell()
+        node.counts.review_stop()
         node.saving.stopping()  # before the pause that this stop may begin
         node.full_stop.begin()
         node.replica.backlog.start(node.drain.stop())
@@ -60,6 +61,8 @@ class Departure:
         node, stop = self._node, self._stop
         if not stop.deadline:
             return True
+        if node.counts.are_pending:
+            return False
         return node.graceful_stop.is_prepared() and stop.is_announced and node.full_stop.lets_leave()
 
     # -- the goodbye
@@ -68,6 +71,7 @@ class Departure:
         """Stop the lease, refuse new locks, and start to close all handles."""
         node, replica = self._node, self._node.replica
         self._stop.advance(Event.LEAVE)
+        node.counts.review_stop()
         node.fencing.leaving()
         self._holders_until = replica.lease.given_until
         replica.lease.new_generation()
@@ -110,7 +114,7 @@ class Departure:
 
     def may_leave(self) -> bool:
         """True if the node need not wait any longer for its goodbye, or for the other members."""
-        return self._is_goodbye_done() and not self._is_needed_by_members()
+        return self._is_goodbye_done() and not self._is_needed_by_members() and not self._owes_replies()
 
     def _is_goodbye_done(self) -> bool:
         """True if the goodbye is delivered, or the clients have their replies and no member can hear a goodbye."""
@@ -125,6 +129,11 @@ class Departure:
         if not len(replica.outbox):  # a view may have admitted this node again after its goodbye
             self._stop.advance(Event.NEED_GOODBYE)
         return False
+
+    def _owes_replies(self) -> bool:
+        """True while a client would never learn the outcome of a change that the disks are about to confirm."""
+        node = self._node
+        return bool(node.replies.deferred.unstored_writes) and node.replica.open and not node.store.is_stalled
 
     def _is_needed_by_members(self) -> bool:
         node = self._node

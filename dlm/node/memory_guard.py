@@ -80,7 +80,7 @@ class MemoryGuard:
 
     def check(self, account: int, size: int) -> None:
         """Raise ``BadArgument`` if this user gets no new locks of this size."""
-        if self._refuses(account, size):
+        if self.refuses(account, size):
             cause = f"user {user_of(account)} has too many locks: {self._cause()}"
             raise self._refusal(account, cause, "its new locks are refused")
 
@@ -105,7 +105,7 @@ class MemoryGuard:
         if not self.is_short():
             return []
         cause = self._cause()
-        if users := sorted(user_of(each) for each in self._shares.sizes().used if self._refuses(each, NAME_BYTES)):
+        if users := sorted(user_of(each) for each in self._shares.sizes().used if self.refuses(each, NAME_BYTES)):
             cause += f", so new locks of user {', '.join(map(str, users))} are refused"
         if self._limits_values():
             cause += f"; value blocks cannot grow beyond {SMALL_VALUE} bytes"
@@ -127,7 +127,8 @@ class MemoryGuard:
         full = sum(names[name] * space.value_limit for name, space in table.spaces.by_name.items())
         return BLOCK_COPIES * full > self._use.limit * (100 - self._use.percent) // 100
 
-    def _refuses(self, account: int, size: int) -> bool:
+    def refuses(self, account: int, size: int) -> bool:
+        """True if this user gets no new locks of this size."""
         load = self._load() + size
         exceeded = [threshold for threshold, ceiling in self.ceilings.items() if load > ceiling]
         if not exceeded:

@@ -105,6 +105,7 @@ class OrderedInputs:
         lease.installed(view, lease.running and replica.me in decision.full, now)
         if view.primary and not view.quorum.chained:  # nodes that no member knows of may have just given leases
             lease.wait_for_all(lease.all_over(now), now, "the lock table began empty, and locks may still be held")
+        replica.store.waits_for_copies = decision.facts.waits
         replica.keep.installed(view, decision, now)
         replica.provisional.installed(view, decision, now + replica.keep.empty_wait(now))
 

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 
 from dlm.modes import NL
+from dlm.node.facts.access import ACCEPT, doubt_text
 from dlm.node.node import LockNode
 from dlm.node.restarts.origin import origin_of
 from dlm.replication.backlog import Delivered, Installed
@@ -19,6 +20,7 @@ from dlm.replication.forecast import Forecast
 from dlm.replication.replica import State
 from dlm.replication.saved_goodbyes import goodbyes_in
 from dlm.replication.state_transfer import Donor
+from dlm.replication.stored_facts import load_names, load_spaces
 from dlm.replication.surviving_state import (
     HeldMessage,
     Recovered,
@@ -64,7 +66,8 @@ class Transitions:
         node = self._node
         replica, me, said = node.replica, node.replica.me, summaries_of(view)
         replica.entered(view, decision, said)
-        leads = me == min(decision.with_table or said)
+        leads = me == min(decision.sources or said)
+        node.storing.wake()
         node.lockspaces.entered(view)
         node.default_answer.entered(view, is_restored=leads and me in decision.restored)
         node.goodbye_wait.entered(view)
@@ -72,7 +75,7 @@ class Transitions:
         node.fencing.entered(decision, {member: summary.agents for member, (_, summary) in said.items()})
         if leads and decision.full and said.keys() - decision.full and not replica.former_holders.waits:
             node.report_no_holders(bodies.Cause(0, *view.id, 0))
-        if leads and decision.with_table and said.keys() - decision.continuing - decision.restored:
+        if leads and decision.sources and said.keys() - decision.continuing - decision.sources:
             replica.donor = Donor(view.id, replica.table, replica.now, node.parked.note_for)
         if replica.complete and replica.state is State.JOINING:
             self._run()
@@ -106,18 +109,23 @@ class Transitions:
                 node.private.note_use(key)
 
     def _start_over(self, view: View, decision: ViewDecision) -> None:
-        """Start a new membership with the table of other nodes, this node's saved table, or an empty one."""
+        """Start a new membership with the table of other nodes, this node's saved table, or one without locks."""
         node = self._node
-        replica, saved, is_empty = node.replica, node.saving.table, not decision.with_table
+        replica, saved, is_lost = node.replica, node.saving.table, not decision.with_table
         node.recorders.over("the node has begun a new life")
         self._report_origin(view, decision)
         node.saving.table, node.saving.problem = None, ""
-        table = empty_view(replica.me, view) if is_empty else Table(replica.me)
+        builds = is_lost and decision.is_complete(replica.me)
+        rows = node.store.rows if decision.facts.source else {}
+        spaces = partial(load_spaces, rows=rows, configured=node.configured) if decision.facts.source else None
+        table = empty_view(replica.me, view, spaces) if builds else Table(replica.me)
         table.now = replica.now
-        self._end_membership("evicted", view, table, "table_lost" if is_empty else "")
+        self._end_membership("evicted", view, table, "table_lost" if is_lost else "")
         replica.state = State.JOINING
         replica.join(view, full=decision.is_complete(replica.me))
-        if replica.me in decision.restored:
+        if builds:
+            replica.backlog.start(load_names(table, rows, decision.facts.doubt))
+        elif replica.me in decision.restored:
             assert saved is not None, "this node has announced it, and has not been in a primary view since"
             replica.backlog.start(replica.restore(view, saved))
 
@@ -126,8 +134,10 @@ class Transitions:
         origin = node.table_origin = origin_of(view, decision, node.host.config.name, node.saving.problem)
         if decision.restored:
             node.host.event("dlm.table_restored", what=f"the lock table {origin['text']}")
-        elif not decision.full and origin["code"] != "new" and node.replica.keep.setting:
+        elif not decision.full and origin["code"] != "new" and (node.replica.keep.setting or decision.facts.waits):
             node.host.event("dlm.table_lost", code=origin["code"], what=f"the lock table {origin['text']}")
+        if decision.facts.doubt:
+            node.host.event("dlm.facts_outdated", what=doubt_text(decision.facts.doubt), remedy=ACCEPT)
 
     def _end_membership(self, reason: str, view: View | None, table: Table, cause: str = "") -> None:
         """All held locks are lost. Waiting requests will be sent again.
@@ -137,6 +147,7 @@ class Transitions:
         node = self._node
         node.replica.start_over(view.id if view is not None else NO_RING, table)
         node.replies.drop_all()
+        node.counts.start_over()
         node.cached.gone()
         node.recovery.start_over()
         node.fencing.start_over()
@@ -148,6 +159,7 @@ class Transitions:
         """This node is a member, and its table is complete: send the requests that wait."""
         node = self._node
         node.memory.table_arrived()
+        node.storing.wake()
         node.replica.state = State.RUNNING
         node.lockspaces.ask_again()
         node.replica.backlog.start(node.operations.ask_again())

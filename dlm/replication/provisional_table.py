@@ -12,6 +12,7 @@ from typing import Any
 
 from dlm.replication.lease import Lease
 from dlm.replication.provisional import PROVISIONAL_ASIDE, Provisional
+from dlm.replication.schedule import NEVER
 from dlm.replication.surviving_state import ViewDecision, decide_view
 from dlm.table import bodies
 from dlm.table.messages import Kind
@@ -51,9 +52,10 @@ class ProvisionalTable:
         A grant needs both a lease and the end of that period, so a lease that stops there rules it out.
         """
         if view.primary:
+            wait_ends = NEVER if decision.facts.waits else wait_ends  # there is no table that could become final
             self.state, self._until = _state_in(view, decision), wait_ends
             self._lease.limit_to(None if self.state is None else wait_ends)
-        self.reform_at = self._until if view.primary and self.state is not None else 0
+        self.reform_at = self._until if view.primary and self.state is not None and self._until != NEVER else 0
 
     def run(self, now: int) -> None:
         """Form a new ring if the wait is over. If one is being formed already, its view sets the time again."""

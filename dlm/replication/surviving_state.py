@@ -8,7 +8,7 @@ state is the newest.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
@@ -17,6 +17,7 @@ import msgpack
 from dlm.replication.provisional import may_yield, newest_table_view
 from dlm.replication.saved_goodbyes import goodbyes_in
 from dlm.replication.saved_table import newest_saved
+from dlm.replication.stored_facts import FACTS_ASIDE
 from dlm.table.budget import ITEM_COST, Start
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.table.messages import TAG, Message
@@ -24,9 +25,11 @@ from dlm.table.table import Effects, Membership, Table
 from vsync.helpers.shapes import PAIR, unpacked
 from vsync.quorum.manual import is_guest, was_guest
 from vsync.quorum.policy import PolicyFlags, newest_primary
+from vsync.store.copies import Choice, all_store, choose
 from vsync.types import NO_RING, Entry, Member, RingId, View
 
 NOTHING = 1 << 62  #: a position that no state reaches: this member can replay nothing
+_NO_FACTS = Choice()
 _SUMMARY = (PAIR, int, bool, PAIR, bool, [PAIR], int, (bool, int, bool, bool), bool, [int], [int])
 
 HeldMessage = tuple[Member, Message]  #: a message with its sender, held back while a view is installed
@@ -100,6 +103,7 @@ class ViewDecision:
     source: int = 0
     restored: frozenset[int] = frozenset()
     displaced: RingId = NO_RING  #: if the table is provisional: the view whose table may still return
+    facts: Choice = _NO_FACTS  #: if no table continues: whose stored facts the new one begins with
 
     @property
     def is_provisional(self) -> bool:
@@ -108,12 +112,20 @@ class ViewDecision:
 
     @property
     def with_table(self) -> frozenset[int]:
-        """The nodes that bring the table into the view. If there are none, all begin with an empty one."""
+        """The nodes that bring the table into the view. If there are none, it begins without locks.
+
+        A table that is built from stored facts does not count: it knows no locks either, so it must wait (M9).
+        """
         return self.full or self.restored
+
+    @property
+    def sources(self) -> frozenset[int]:
+        """The nodes that can send the table to the others."""
+        return self.with_table or frozenset({self.facts.source} - {0})
 
     def is_complete(self, node: int) -> bool:
         """True if this node has the whole table at the view, so that it needs nothing from the others."""
-        return node in self.with_table or not self.with_table
+        return node in self.sources or not (self.sources or self.facts.waits)
 
     @property
     def continuing(self) -> frozenset[int]:
@@ -123,7 +135,7 @@ class ViewDecision:
 
 def decide_view(view: View) -> ViewDecision:
     """Decide whose state and memberships continue in this primary view. If nobody's do, a saved table
-    continues, or all begin with an empty one.
+    continues, or a new one begins with the stored facts.
 
     The state with the highest primary view wins, then the one with the highest position. Members that come
     directly from that primary ring count together and all continue: recovery brings all of them to the highest
@@ -137,7 +149,7 @@ def decide_view(view: View) -> ViewDecision:
     no other (M22).
     """
     if view.primary and not view.quorum.chained:
-        return ViewDecision()
+        return ViewDecision(facts=choose(view, FACTS_ASIDE))
     summaries = summaries_of(view)
     states = {node: pair for node, pair in summaries.items() if pair[1].complete}
     rings = {summary.ring for _, summary in states.values()}
@@ -152,14 +164,18 @@ def decide_view(view: View) -> ViewDecision:
         return _longest_copy(states, newest)
     if is_proven and (saved := newest_saved(view)):
         return ViewDecision(restored=frozenset(saved))
-    empty = _longest_copy(states, best_ring) if is_current else ViewDecision()
+    facts = choose(view, FACTS_ASIDE) if view.primary and not is_current else _NO_FACTS
+    empty = _longest_copy(states, best_ring) if is_current else ViewDecision(facts=facts)
     is_awaited = is_proven and may_yield(view) and bool(_absent_nodes(view))
     return replace(empty, displaced=newest) if is_awaited else empty
 
 
 def _absent_nodes(view: View) -> set[int]:
-    configured = {node for _, summary in summaries_of(view).values() for node in summary.nodes}
-    return configured - {member.node for member in view.members}
+    return _configured_nodes(view) - {member.node for member in view.members}
+
+
+def _configured_nodes(view: View) -> set[int]:
+    return {node for _, summary in summaries_of(view).values() for node in summary.nodes}
 
 
 def _longest_copy(states: Mapping[int, tuple[Entry, StateSummary]], best_ring: RingId) -> ViewDecision:
@@ -297,19 +313,27 @@ def _replay(table: Table, held: Sequence[HeldMessage], done: Recovered) -> Itera
         yield ITEM_COST
 
 
-def empty_view(me: int, view: View) -> Table:
-    """Return a new table that admits every member, as nobody has a usable state."""
+def empty_view(me: int, view: View, load_spaces: Callable[[Table], None] | None = None) -> Table:
+    """Return a new table that admits every member, as nobody has a usable state. It may get stored lockspaces."""
     table = Table(me)
     every = [summary for _, summary in summaries_of(view).values()]
     for lowest in every[:1]:
         table.spaces.set_options(table.spaces.by_name["default"], lowest.options)
+    if load_spaces is not None:
+        load_spaces(table)
     table.begin_epoch(view.id)
+    table.facts.arrived(table.applied)
+    for space in table.spaces:
+        table.facts.space_changed(space, table.applied, is_new=True)
     admit_members(table, view, [])
     absent = _absent_nodes(view) | {
         n for n, (_, summary) in summaries_of(view).items() if summary.complete and is_guest(view.entries, n)
     }
     split = any(summary.split for summary in every)
     table.failures.started_without(table.spaces, absent, table.applied, table.now, split)
+    had_table = load_spaces is not None or newest_primary(view.entries.values()) != NO_RING
+    if had_table and all_store(view, FACTS_ASIDE):  # a node of 0.6.0 builds its table without these failures
+        table.failures.table_lost(table.spaces, sorted(_configured_nodes(view)), table.applied, table.now)
     return table
 
 

@@ -11,8 +11,8 @@ from typing import Any, NamedTuple, TypeVar
 
 __all__ = [
     "KEY", "MODE", "Answer", "Batch", "Break", "Broken", "CancelAll", "CatchUp", "Cause", "Chunk", "Cleared",
-    "ClearedUpTo", "End", "FenceTried", "GiveBack", "Goodbye", "LockAll", "Look", "Mark", "Operation", "Ownership",
-    "Pin", "Publish", "Purge", "Question", "RefillSome", "SpaceAnswer", "SpaceChange", "SpaceCreate",
+    "ClearedUpTo", "Count", "End", "FenceTried", "GiveBack", "Goodbye", "LockAll", "Look", "Mark", "Operation",
+    "Ownership", "Pin", "Publish", "Purge", "Question", "RefillSome", "SpaceAnswer", "SpaceChange", "SpaceCreate",
     "SpaceRelease", "SpaceSet", "Stop", "UnlockAll", "read",
 ]  # fmt: skip
 
@@ -106,7 +106,21 @@ class Pin(NamedTuple):
 
     key: bytes
     on: bool
+    account: int
+    view_seq: int
+    view_rep: int
+
+
+class Count(NamedTuple):
+    """COUNT: add to a counter, or read it (``dlm.table.counters``)."""
+
+    key: bytes
+    ticket: int
+    amount: int | None  #: ``None``: only read
+    start: int  #: the value of a counter that does not exist
     uid: int
+    is_operator: bool
+    quota: int  #: how many counters this user may have
     view_seq: int
     view_rep: int
 

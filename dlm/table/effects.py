@@ -75,6 +75,14 @@ class LockspaceEnded(NamedTuple):
     space: str
 
 
+class Counted(NamedTuple):
+    """The outcome of a COUNT: the counter's value block, or a word that says why nothing was done."""
+
+    node: int
+    ticket: int
+    result: bytes | str
+
+
 class FailureStarted(NamedTuple):
     """Nodes have failed at a view: for the log."""
 
@@ -95,4 +103,6 @@ FailureEvent = FailureStarted | FailureResolved
 
 LockspaceEvent = LockspaceReply | AskForLocks | KeptInTheWay | TicketsInTheWay | LockspaceEnded
 
-Effects = list[Effect | SendContents | ReviewName | PurgeOrphans | Expired | LockspaceEvent | FailureEvent]
+Effects = list[
+    Effect | SendContents | ReviewName | PurgeOrphans | Expired | Counted | LockspaceEvent | FailureEvent
+]

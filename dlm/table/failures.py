@@ -17,7 +17,8 @@ Two cases affect more than single names:
   of every lockspace (``EVERYWHERE``) until the other part is fenced: it may have granted anything.
 * If a table begins empty, nobody knows which locks were held before. Configured nodes that are absent then may
   still hold locks, on a host that hangs. Under those policies, and in each lockspace with fencing,
-  they count as failed (with incarnation 0), and every name is affected.
+  they count as failed (with incarnation 0), and every name is affected. In each lockspace with recovery all
+  configured nodes do, because a holder at any of them may have left its work half done.
 
 Failures are part of the replicated state, except ``since``, ``recently_lost`` and ``to_free``.
 """
@@ -181,6 +182,14 @@ class Failures:
             self._add([Failure(EVERYWHERE, node, 0, position, FENCING, now) for node in self.absent_at_start])
         for space in spaces:
             self.lockspace_created(space, position, now)
+
+    def table_lost(self, spaces: Spaces, nodes: Sequence[int], position: int, now: int) -> None:
+        """After ``started_without``: there was an earlier table, in a cluster of these nodes."""
+        for space in [space for space in spaces if space.options.recovery]:
+            fenced = {each.node: each for each in self._whole.get(space.prefix, ())}
+            for failure in fenced.values():
+                failure.needs |= RECOVERY
+            self._add(Failure(space.name, node, 0, position, RECOVERY, now) for node in nodes if node not in fenced)
 
     def lockspace_created(self, space: Space, position: int, now: int) -> list[FailureStarted]:
         """A lockspace was created, or got fencing. Absent nodes may hold locks in an earlier one of its name."""

@@ -26,6 +26,7 @@ def on_create(table: TableState, sender: Membership, body: tuple[Any, ...], out:
     space = Space(name, uid, gid, permissions, value_limit, table.applied, Options(*options))
     out.append(LockspaceReply(sender.node, session, ticket, name, table.spaces.create(space, how)))
     if table.spaces.get(name) is space:
+        table.facts.space_changed(space, table.applied, is_new=True)
         table.spaces.note_change(space, table.applied)
         out.extend(table.failures.lockspace_created(space, table.applied, table.now))
 
@@ -44,6 +45,7 @@ def on_set(table: TableState, sender: Membership, body: tuple[Any, ...], out: Ef
             if options.settles and not space.options.settles:
                 space.watermark = table.highest_token
             table.spaces.set_options(space, options)
+            table.facts.space_changed(space, table.applied)
             table.spaces.note_change(space, table.applied)
         freed = table.failures.relax(name, space.options.needs)
         out.extend([freed] if freed is not None else [])
@@ -189,6 +191,7 @@ def _end(table: TableState, space: Space, out: Effects) -> None:
         if key.startswith(space.prefix):
             table.find(key)
     table.spaces.remove(space)
+    table.facts.space_removed(space, table.applied, has_names=space.name in table.spaces.names)
     table.failures.relax(space.name, 0)
     out.append(LockspaceEnded(space.name))
 

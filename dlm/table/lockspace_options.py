@@ -2,8 +2,8 @@
 
 They are part of the replicated registry (``dlm.table.lockspaces``), so that all members defer the same answers.
 They are given when a lockspace is created, or changed by an ordered message. The defaults come from
-``[dlm.lockspace.NAME]`` in the configuration: of the node that creates the lockspace, and for ``default`` of the
-lowest member when a table begins empty. If the file names no answer, the cluster's setting ``locks.answer`` counts
+``[dlm.lockspace.NAME]`` in the configuration of the node that creates the lockspace. What that section sets also
+wins at each start of all nodes. If the file names no answer, the cluster's setting ``locks.answer`` counts
 (docs/lockspaces.md).
 """
 
@@ -110,18 +110,16 @@ class Configured:
 
     def __init__(self, config: ClusterConfig) -> None:
         section = Section("", SECTION, config.sections.get(SECTION, {}))
-        self._by_name: dict[str, Options] = {}
         self.owners: dict[str, Ownership] = {}  #: of the lockspaces for which the file names one
-        self.with_answer: set[str] = set()  #: the lockspaces for which the file names an answer
+        self._set: dict[str, Changes] = {}
         spaces = section.table("lockspace")
         for name, table in spaces.named():
             if not 1 <= len(name.encode()) <= MAX_SPACE_NAME or "\0" in name:
                 spaces.fail(name, f"a lockspace name must have 1..{MAX_SPACE_NAME} bytes")
             if owner := _read_owner(name, table):
                 self.owners[name] = owner
-            self._by_name[name] = _read(table)
-            if "answer" in table.values:
-                self.with_answer.add(name)
+            _check(table)
+            self._set[name] = given(table.values)
         if len(self.names) > MAX_SPACES:
             section.fail("lockspace", f"a cluster can have {MAX_SPACES} lockspaces, including default; remove some")
         section.know("fencing")  # dlm.node.failures.node_fencing reads it
@@ -130,12 +128,15 @@ class Configured:
     @property
     def names(self) -> list[str]:
         """The lockspaces whose options come from the file: ``default``, and those that it names."""
-        return sorted({"default", *self._by_name})
+        return sorted({"default", *self._set})
 
     def options(self, space: str, answer: str = "delivery") -> Options:
         """Return the defaults of a lockspace. ``answer`` is the cluster's setting."""
-        options = self._by_name.get(space, PLAIN)
-        return options if space in self.with_answer else options._replace(stable=answer == "stable")
+        return Options(stable=answer == "stable").changed(self.changes(space))
+
+    def changes(self, space: str) -> Changes:
+        """Return the options that the file sets for a lockspace."""
+        return self._set.get(space, (None, None, None, None))
 
 
 def _read_owner(name: str, table: Section) -> Ownership | None:
@@ -162,9 +163,9 @@ def _id(table: Section, key: str, kind: str) -> int:
     return table.integer(key, 0, (1 << 32) - 2, default=0)
 
 
-def _read(table: Section) -> Options:
-    answer = table.choice("answer", ANSWERS, ANSWERS[0])
-    delay = table.integer("lock_delay_ms", 0, MAX_DELAY_MS, default=0)
-    options = Options(answer == "stable", delay, table.yes_or_no("fencing"), table.yes_or_no("recovery"))
+def _check(table: Section) -> None:
+    table.choice("answer", ANSWERS, ANSWERS[0])
+    table.integer("lock_delay_ms", 0, MAX_DELAY_MS, default=0)
+    table.yes_or_no("fencing")
+    table.yes_or_no("recovery")
     table.end()
-    return options

@@ -10,8 +10,8 @@ the stream, piece by piece. It encodes again what it has built: if the sums are 
 was sent.
 
 A copy may have *notes*: what its node knows beyond the replicated state. They are extra fields at the end of a row,
-and are not part of the sum. The row of a lockspace has its watermark (M23). The row of a name may have a note of
-the caller's choice (M25).
+and are not part of the sum. The row of a lockspace has its watermark (M23), and whether its creation is confirmed.
+The row of a name may have a note of the caller's choice (M25).
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ MODULUS = 1 << 64
 NoteFor = Callable[[Resource], object]  #: returns the note for a name; something false if it has none
 
 _NAME_FIELDS = 8  #: in the row of a name, without a note
+_IS_CONFIRMED = 9  #: where that note is in the row of a lockspace
 _PACK: Callable[[Any], bytes] = msgpack.Packer().pack
 
 
@@ -80,6 +81,8 @@ def _head(table: TableState, with_watermarks: bool = False) -> bytes:
     members = tuple(table.members[node].encode() for node in sorted(table.members))
     state = tuple(table.ring), table.applied, table.last_fence, members, tuple(table.vacant)
     spaces = table.spaces.encode(with_watermarks)
+    if with_watermarks:
+        spaces = tuple((*row, row[0] not in table.facts.created) for row in spaces)
     return _PACK((table.snapshot_format, *state, spaces, table.failures.encode(), table.history.rolling.value))
 
 
@@ -248,6 +251,11 @@ def _put_head(table: TableState, row: tuple[Any, ...], now: int) -> None:
     for member in map(Membership.decode, members):
         table.members[member.node] = member
     table.spaces, table.vacant = lockspaces.Spaces.decode(registry, table.highest_token), dict.fromkeys(vacant)
+    table.facts.arrived(applied)
+    # Clients must be able to open the confirmed ones, and resume their locks there, even if most disks are full.
+    confirmed = {row[0] for row in registry if row[_IS_CONFIRMED:][:1] == (True,)}
+    for space in table.spaces:
+        table.facts.space_changed(space, applied, is_new=space.name not in confirmed)
     table.failures = Failures.decode(failures, now)
     table.history.began, table.history.rolling = applied, RollingChecksum(chain)
 
@@ -266,3 +274,5 @@ def _put(table: TableState, row: tuple[Any, ...]) -> None:
     table.spaces.count(key, entry.owner, 1)
     if entry.placement is Placement.HANDOVER:
         table.handovers[key] = None
+    elif entry.resource is not None:
+        table.facts.put_name(entry.resource)

@@ -129,7 +129,7 @@ class FailureRecovery:
     def recoveries(self, space: str) -> list[Failure]:
         """What applications have to recover from, in one lockspace."""
         every = self._replica.table.failures.all
-        return [each for each in every if each.space == space and each.needs & RECOVERY and each.keys]
+        return [each for each in every if each.space == space and each.needs & RECOVERY and each.affects_any]
 
     def ready(self, failure: Failure) -> bool:
         """True if the failed node cannot use its locks any more, and no goodbye can withdraw the failure."""

@@ -2,6 +2,7 @@
 
 A node may deliver its own message before any other has received it, and the message is lost if the others continue
 without this node. So these replies wait until all members have the change. They leave in the order of the table.
+A reply about a fact then also waits for a quorum of disks, in a queue of its own, so that it delays no other.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from dlm.node.locks.handles import BY_NODE, Handle, Sessions
 from dlm.replication.replica import Replica
 from vsync.types import RingId
 
-_UNCONFIRMED = "this node dropped out of the cluster before it could reply, so the result is unknown"
+UNCONFIRMED = "this node dropped out of the cluster before it could reply, so the result is unknown"
 
 
 class Confirmations:
@@ -42,15 +43,31 @@ class Confirmations:
         self._host.ask_receipts()
         self.send_stable()
 
-    def confirm_sent(self, jobs: PacedJobs, session: int, rid: int, result: Callable[[], Confirmation]) -> None:
-        """Reply as soon as all members have everything that this node has sent so far."""
+    def reply_when_stored(self, session: int, rid: int, result: Confirmation, position: int | None = None) -> None:
+        """The same, but a quorum must also have stored the facts up to a position; by default all so far."""
+        needed = self._replica.table.facts.last if position is None else position
+
+        def on_stable(is_stable: bool) -> None:
+            if is_stable and not self._replica.is_stored(needed):
+                self._deferred.unstored_writes.append((needed, session, rid, result))
+            else:
+                self._send(session, rid, result, is_stable)
+
+        if not self._replica.is_stored(needed):
+            self._replica.store.listen()
+        self.reply_when_stable(session, rid, on_stable)
+
+    def confirm_sent(
+        self, jobs: PacedJobs, session: int, rid: int, result: Callable[[], Confirmation], *, is_fact: bool = False
+    ) -> None:
+        """Reply as soon as all members have everything that this node has sent so far. A fact is stored first."""
 
         def job(membership: RingId) -> Iterator[int]:
             yield from jobs.delivered()
             if self._replica.outbox.ring == membership:
-                self.reply_when_stable(session, rid, result())
+                (self.reply_when_stored if is_fact else self.reply_when_stable)(session, rid, result())
             else:
-                self._host.refuse(session, rid, "lost", _UNCONFIRMED)
+                self._host.refuse(session, rid, "lost", UNCONFIRMED)
 
         if rid:
             jobs.start(job(self._replica.outbox.ring))
@@ -66,13 +83,30 @@ class Confirmations:
                 else:
                     self._host.reply(session, rid, result)
 
+    def send_stored(self) -> None:
+        """Send the replies whose facts a quorum has stored by now."""
+        if self._replica.may_reply:
+            waiting, self._deferred.unstored_writes = self._deferred.unstored_writes, []
+            for each in waiting:
+                if self._replica.is_stored(each[0]):
+                    self._send(*each[1:], True)
+                else:
+                    self._deferred.unstored_writes.append(each)
+
     def drop_all(self) -> None:
         """This node's membership has ended, so the results are unknown."""
-        for session, rid, result in self._deferred.take_writes(None):
-            if callable(result):
-                result(False)
-            elif rid != BY_NODE:
-                self._host.refuse(session, rid, "lost", _UNCONFIRMED)
+        unstored, self._deferred.unstored_writes = self._deferred.unstored_writes, []
+        for session, rid, result in (*(each[1:] for each in unstored), *self._deferred.take_writes(None)):
+            if callable(result) or rid != BY_NODE:
+                self._send(session, rid, result, False)
+
+    def _send(self, session: int, rid: int, result: Confirmation, is_confirmed: bool) -> None:
+        if callable(result):
+            result(is_confirmed)
+        elif is_confirmed:
+            self._host.reply(session, rid, result)
+        else:
+            self._host.refuse(session, rid, "lost", UNCONFIRMED)
 
     # -- kept locks
 
@@ -122,7 +156,10 @@ class Confirmations:
         """Reply to a release. If it has written a value block, wait until all members have that."""
         table = self._replica.table
         wrote = handle.writes and table.history.last_write == table.applied
-        if wrote and table.applied > self._replica.replay_log.stable:
+        if handle.writes and (needed := table.facts.needed(handle.key)) > table.facts.confirmed:
+            reply = partial(self._confirm_write, handle.session, handle.unlock_rid)
+            self.reply_when_stored(handle.session, handle.unlock_rid, reply, needed)
+        elif wrote and table.applied > self._replica.replay_log.stable:
             reply = partial(self._confirm_write, handle.session, handle.unlock_rid)
             self._deferred.wrote(table.applied, handle.session, handle.unlock_rid, self._replica.now, reply)
             self._host.ask_receipts()
@@ -133,7 +170,7 @@ class Confirmations:
         """Reply to a release whose value was refused. Like a success, that says that the lock is free."""
 
         def refuse(is_stable: bool) -> None:
-            code, text = (refusal.code, str(refusal)) if is_stable else ("lost", _UNCONFIRMED)
+            code, text = (refusal.code, str(refusal)) if is_stable else ("lost", UNCONFIRMED)
             self._host.refuse(session, rid, code, text)
 
         self.confirm_sent(jobs, session, rid, lambda: refuse)

@@ -3,7 +3,7 @@
 A session has lockspaces *open*. The permission is checked once, when it opens one; after that a lock request costs
 one look into the session's dictionary. Changes of the registry are ordered messages (``dlm.table.lockspaces``). The
 node remembers each request under a *ticket* until it can reply. It reports a success only when all members have
-the change. A refusal promises nothing, so it does not wait.
+the change, and a quorum has stored it. A refusal promises nothing, so it does not wait.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any
 
 from dlm import arguments
+from dlm.node.facts.access import ACCEPT, doubt_text
 from dlm.node.jobs import PacedJobs
 from dlm.node.locks.cached_locks import CachedLocks
 from dlm.node.locks.deferred_replies import is_changing
@@ -44,7 +45,7 @@ from dlm.table.effects import (
 )
 from dlm.table.lockspace_messages import KEPT, TICKETS, VOID
 from dlm.table.lockspace_options import PLAIN, Changes, Configured, Options
-from dlm.table.lockspaces import CREATE, DEFAULT, EXCLUSIVE, FORCE_OTHERS, Space
+from dlm.table.lockspaces import CREATE, DEFAULT, EXCLUSIVE, FORCE_OTHERS, OPEN, Space
 from dlm.table.messages import Kind
 from vsync.types import RingId, View
 
@@ -138,7 +139,7 @@ class LockspaceAccess:
         """
         space = self._replica.table.spaces.get(name)
         is_settled = space is not None and space.release is None and not is_changing(self._replica, space.prefix)
-        if space is not None and is_settled and how != EXCLUSIVE:
+        if space is not None and is_settled and how != EXCLUSIVE and self._is_stored(name):
             self._opened(session, rid, space, space.row())
             return
         if how == EXCLUSIVE and name in self._configured.owners:
@@ -152,6 +153,11 @@ class LockspaceAccess:
         body = body or (how, who.uid, who.gid, *made)
         again = how != EXCLUSIVE  # the refusal of an exclusive creation would hide whether it has taken effect
         self._start(Pending(session, rid, name, Kind.SPACE_CREATE, body, again, fails=fails and again))
+
+    def _is_stored(self, name: str) -> bool:
+        """True if the creation of a lockspace is confirmed. Like a lock, an opening waits for no later change."""
+        created, replica = self._replica.table.facts.created.get(name), self._replica
+        return created is None or (replica.may_reply and replica.is_stored(created))
 
     def close(self, session: int, rid: int, name: str) -> None:
         """Free the session's locks in a lockspace as if the session had ended, and forget that it was open."""
@@ -253,6 +259,13 @@ class LockspaceAccess:
             self._send(self._ticket, pending)
 
     def _send(self, ticket: int, pending: Pending) -> None:
+        table, name = self._replica.table, pending.name
+        creates = pending.kind is Kind.SPACE_CREATE and pending.body[0] != OPEN and table.spaces.get(name) is None
+        if creates and table.facts.doubt and name not in self._configured.owners:  # it may have had another owner
+            del self._pending[ticket]
+            text = f"cannot create lockspace {name!r}: {doubt_text(table.facts.doubt)}: {ACCEPT}"
+            self._replica.host.refuse(pending.session, pending.rid, "outdated", text, space=name)
+            return
         pending.sent = True
         kind = pending.kind if pending.view is None else _IN_VIEW[pending.kind]
         self._replica.send(kind, (pending.name, pending.session, ticket, *pending.body, *(pending.view or ())))
@@ -314,7 +327,8 @@ class LockspaceAccess:
             self._pending[effect.ticket] = pending
             row = {} if space is None or kind is Kind.SPACE_RELEASE else space.row()
             confirm = partial(self._confirm, effect.ticket, space, row)
-            self._replies.confirmations.reply_when_stable(pending.session, pending.rid, confirm)
+            created = self._replica.table.facts.created.get(effect.space, 0) if kind is Kind.SPACE_CREATE else None
+            self._replies.confirmations.reply_when_stored(pending.session, pending.rid, confirm, created)
 
     def _repeat(self, pending: Pending) -> None:
         if pending.kind is Kind.SPACE_RELEASE:
@@ -414,7 +428,7 @@ class LockspaceAccess:
             if name not in self._configured.owners:
                 made = (CREATE, old.uid, old.gid, old.permissions, old.value_limit, old.options)
                 self._replica.send(Kind.SPACE_CREATE, bodies.SpaceCreate(name, 0, 0, *made))
-        for ticket, pending in self._pending.items():
+        for ticket, pending in list(self._pending.items()):
             self._send(ticket, pending)
 
     def _bound(self, name: str, space: Space | None) -> None:

@@ -14,9 +14,9 @@ from dlm.node.lockspaces.access import TICKETS_PATIENCE_US, LockspaceAccess
 from dlm.replication.replica import Replica
 from dlm.table.effects import LockspaceEvent, LockspaceReply
 from dlm.table.lockspace_messages import TICKETS, VOID
-from dlm.table.lockspace_options import Configured, Options, given
+from dlm.table.lockspace_options import PLAIN, Configured, Options, given
 from dlm.table.lockspaces import DEFAULT
-from dlm.table.messages import Kind
+from dlm.table.messages import Kind, prefix_of
 from vsync.quorum.counted_node_list import node_list_of
 from vsync.types import View
 
@@ -36,7 +36,7 @@ class DefaultAnswer:
 
     @property
     def options(self) -> Options:
-        """What this node proposes for ``default`` if the table begins empty."""
+        """What this node proposes for ``default`` if the table begins without stored facts."""
         return self._configured.options(DEFAULT.name, self._answer)
 
     def entered(self, view: View, *, is_restored: bool = False) -> None:
@@ -44,27 +44,29 @@ class DefaultAnswer:
 
         A node that gets the table from others stays silent: an operator may have set the option since the change.
         ``is_restored``: this node leads those that have loaded a saved table. Operators rely on the file's options
-        for ``default`` taking effect whenever the whole cluster starts, so it sets them.
+        taking effect whenever the whole cluster starts, so it sets them.
         """
         self._follow_setting(view)
-        if is_restored and self._replica.table.spaces.by_name[DEFAULT.name].options != self.options:
-            self._repeat_until = self._replica.now + TICKETS_PATIENCE_US
-            self._jobs.start(self._set_options())
+        for name in self._configured.names if is_restored else ():
+            space = self._replica.table.spaces.get(name)
+            if space is not None and space.options.changed(self._configured.changes(name)) != space.options:
+                self._repeat_until = self._replica.now + TICKETS_PATIENCE_US
+                self._jobs.start(self._set_options(name))
 
     def outcome(self, effect: LockspaceEvent) -> None:
         """Set the options again if tickets were in the way, or a view made the message void while nodes start."""
-        if effect == LockspaceReply(self._replica.me, 0, 0, DEFAULT.name, VOID):
-            self._jobs.start(self._set_options())
-        is_delayed = effect == LockspaceReply(self._replica.me, 0, 0, DEFAULT.name, TICKETS)
+        if effect == LockspaceReply(self._replica.me, 0, 0, effect.space, VOID):
+            self._jobs.start(self._set_options(effect.space))
+        is_delayed = effect == LockspaceReply(self._replica.me, 0, 0, effect.space, TICKETS)
         if is_delayed and self._replica.now < self._repeat_until:
-            self._lockspaces.repeat_later(TICKETS, lambda: self._jobs.start(self._set_options()))
+            self._lockspaces.repeat_later(TICKETS, lambda: self._jobs.start(self._set_options(effect.space)))
 
-    def _set_options(self) -> Iterator[int]:
+    def _set_options(self, name: str) -> Iterator[int]:
         """A job: overdue locks must not keep the lockspace from getting ``fencing`` or ``recovery``."""
-        replica = self._replica
-        if not self.options.keeps:
-            yield from self._parked.expire_lockspace(DEFAULT.prefix)
-        replica.send(Kind.SPACE_SET_IN_VIEW, (DEFAULT.name, 0, 0, tuple(self.options), *replica.table.ring))
+        replica, changes = self._replica, self._configured.changes(name)
+        if not PLAIN.changed(changes).keeps:
+            yield from self._parked.expire_lockspace(prefix_of(name))
+        replica.send(Kind.SPACE_SET_IN_VIEW, (name, 0, 0, changes, *replica.table.ring))
 
     def _follow_setting(self, view: View) -> None:
         node_list = node_list_of(view.entries)

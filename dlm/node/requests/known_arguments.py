@@ -24,6 +24,8 @@ DLM = {
     "unlock_all": Arguments(records={"locks": Arguments("h value", "valblk ivvalblk forceunlock keep")}),
     **dict.fromkeys(("cancel", "in_use", "unkeep", "confirm_break", "hold_left"), Arguments("h")),
     "pin": Arguments("h on"),
+    "count": Arguments("space name amount start", grants=True),
+    **dict.fromkeys(("confirm_facts", "accept_loss"), Arguments()),
     "purge": Arguments("node pid"),
     "keep": Arguments("h secret keep_us", "ticket_only"),
     "auto_keep": Arguments("secret"),

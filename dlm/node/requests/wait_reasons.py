@@ -19,7 +19,7 @@ from vsync.status.rows import WaitReason
 
 FOR = (
     "quorum", "catch-up", "transfer", "lease", "leaving", "draining", "horizon", "fencing", "recovery", "delay",
-    "stable",
+    "disks", "stable",
 )  # fmt: skip
 
 
@@ -30,7 +30,8 @@ def records(service: LockNode, space: str | None = None, key: bytes | None = Non
     waiting = failures.blocking(key) if key is not None else [each for each in failures.all if each.affects_any]
     wanted = [each for each in waiting if space is None or each.space in (space, EVERYWHERE)]
     found = [*_node(service), *_grace_period(service, key), *_fencing(service, wanted), *_recovery(service, wanted)]
-    return [*found, *_former_holders(service, key), *_delay(service, wanted), *_stable(service, key)]
+    found += [*_former_holders(service, key), *_delay(service, wanted), *_disks(service, key)]
+    return [*found, *_stable(service, key)]
 
 
 def _node(service: LockNode) -> Iterator[WaitReason]:
@@ -45,6 +46,12 @@ def _node(service: LockNode) -> Iterator[WaitReason]:
     elif state == "catching up":
         text = f"catching up for {_span(since)}: this node is still receiving the messages that it missed"
         yield _row("catch-up", text, "no action needed: the other nodes are sending them", since)
+    elif service.store.waits_for_copies:
+        text = f"no lock table for {_span(since)}: it was lost, and too few members have a copy of its facts"
+        remedy = (
+            f"start the missing nodes ({', '.join(_absent(service))}); if they are gone: vsync bootstrap --override"
+        )
+        yield _row("quorum", text, remedy, since)
     elif state == "joining":
         text = f"joining for {_span(since)}: this node is still receiving the lock table"
         yield _row("transfer", text, "no action needed: the other nodes are sending it", since)
@@ -125,6 +132,19 @@ def _delay(service: LockNode, failures: list[Failure]) -> Iterator[WaitReason]:
             remedy = f"wait for the delay to expire, or: {command}"
             row = _row("delay", f"{text} for {_span(since)}: {left / 1e6:.1f} s left", remedy, since, left)
             yield _about(row, each.node, each.space)
+
+
+def _disks(service: LockNode, key: bytes | None) -> Iterator[WaitReason]:
+    """Members whose disks do not keep up, if the others are no quorum. Only calls about facts wait for them."""
+    store, deferred = service.store, service.replies.deferred
+    is_concerned = key is None or key in service.table.facts.rows or key in service.table.facts.unconfirmed
+    is_awaited = store.is_stalled or deferred.unstored or deferred.unstored_writes
+    if store.waited_us and is_concerned and is_awaited:
+        text = f"job records, counters and changes of lockspaces wait for {store.obstacle()}"
+        remedy = "free or repair those disks; ordinary locks are not affected"
+        row = _row("disks", f"{text}, for {_span(store.waited_us)}", remedy, store.waited_us)
+        nodes = store.lagging()
+        yield {**row, "nodes": nodes, "node": nodes[0] if len(nodes) == 1 else None}
 
 
 def _stable(service: LockNode, key: bytes | None) -> Iterator[WaitReason]:

@@ -69,7 +69,7 @@ class FullStop:
         if view.primary:
             self.stopping &= set(view.members)
             self._members = frozenset(summaries_of(view))
-            self._with_table = set(decide_view(view).with_table or self._members)
+            self._with_table = set(decide_view(view).sources or self._members)
             self._review_pause()
 
     def deliver(self, origin: Member, message: Message) -> None:

@@ -23,8 +23,11 @@ def origin_of(view: View, decision: ViewDecision, name: Callable[[int], str], ow
         )
     if newest_primary(view.entries.values()) == NO_RING:
         return _origin("new", "started empty, because no node remembers an earlier primary view")
+    if decision.facts.waits:
+        return _origin("too_few_copies", "is lost, and too few members have a copy of its facts to begin another")
     code, why = _why_empty(view, name)
-    return _origin(code, f"started empty, because {why}" + (f"; {own_problem}" if own_problem else ""))
+    facts = f" but for the facts that {name(decision.facts.source)} had stored" if decision.facts.source else ""
+    return _origin(code, f"started empty{facts}, because {why}" + (f"; {own_problem}" if own_problem else ""))
 
 
 def _why_empty(view: View, name: Callable[[int], str]) -> tuple[str, str]:

@@ -1,12 +1,15 @@
 """Pins. A *pin* is an NL lock that belongs to no session and no node (L11).
 
-It keeps the name shared and its value block alive for as long as the table exists. An orphan cannot do that,
-because it is released when its node stops. To the rest of the table a pin is an ordinary lock, so a member that
-does not know the message PIN still preserves the pins that it receives with the table.
+It keeps the name shared and its value block alive, and makes that block a fact (``dlm.table.facts``). To the rest
+of the table a pin is an ordinary lock.
+
+The lock's ``owner`` field has the pin's *account*: its purpose and its user in one number, which a node of 0.6.0
+passes on unchanged. The index of waits thus counts the pins of each account.
 """
 
 from __future__ import annotations
 
+from enum import IntEnum
 from typing import TYPE_CHECKING
 
 from dlm.modes import NL
@@ -16,16 +19,40 @@ from dlm.table.grants.lock_counts import UNITS
 if TYPE_CHECKING:
     from dlm.table.deadlocks.waits import WaitIndex
     from dlm.table.grants.resource import Resource
+    from dlm.table.lockspaces import Space
 
 
 #: The key of a name's pin. Its session number is above that of any parked lock.
 PIN = NOBODY, 1 << 33, 0
 
+_USERS = 1 << 32
+_OTHERS_RW = 0o006
 
-def set_pin(resource: Resource, on: bool, uid: int, now: int) -> None:
-    """Add or remove the pin of a shared name. A new pin counts against the quota of ``uid``."""
+
+class Purpose(IntEnum):
+    """What a pin is for. Each purpose has a quota of its own."""
+
+    FORMER = 0  #: A node of 0.6.0 has made it. Its user 0 stands for all operators.
+    JOB = 1
+    COUNTER = 2
+    GROUP = 3  #: Of tooz. It has no owner, because services of several users join one group.
+
+    @classmethod
+    def of(cls, name: bytes) -> Purpose:
+        """Return the purpose for which the library pins this name, given without its lockspace."""
+        return (
+            cls.GROUP if name.startswith(b"tooz/group/") else cls.COUNTER if name.endswith(b"/counter") else cls.JOB
+        )
+
+    def account(self, uid: int) -> int:
+        """Return the account of a user's pins with this purpose."""
+        return self * _USERS + uid
+
+
+def set_pin(resource: Resource, on: bool, account: int, now: int) -> None:
+    """Add or remove the pin of a shared name."""
     if on and PIN not in resource.locks:
-        lock = Lock(PIN, NL, since=now, owner=uid)
+        lock = Lock(PIN, NL, since=now, owner=account)
         lock.mode, lock.state = NL, State.GRANTED
         resource.add(lock)
         resource.held += UNITS[NL]
@@ -33,6 +60,19 @@ def set_pin(resource: Resource, on: bool, uid: int, now: int) -> None:
         resource.remove(resource.locks[PIN])
 
 
-def count_pins(index: WaitIndex, uid: int) -> int:
-    """Return how many names a user has pinned."""
-    return len(index.locks.get((NOBODY, PIN[1], uid), ()))
+def count_pins(index: WaitIndex, account: int) -> int:
+    """Return how many pins an account has."""
+    return len(index.locks.get((NOBODY, PIN[1], account), ()))
+
+
+def other_owner(resource: Resource, space: Space, uid: int, is_operator: bool) -> int | None:
+    """Return the user who owns a name's pin, if that keeps this user from using it.
+
+    Only pins in a lockspace that is open to all have an owner. The users of any other lockspace trust each other.
+    """
+    pin = resource.locks.get(PIN)
+    if pin is None or space.permissions & _OTHERS_RW != _OTHERS_RW:
+        return None
+    purpose, owner = divmod(pin.requester.owner, _USERS)
+    is_shared = Purpose.of(resource.name[len(space.prefix) :]) is Purpose.GROUP
+    return None if is_shared or owner == uid or (is_operator and (purpose, owner) == (Purpose.FORMER, 0)) else owner
