@@ -160,7 +160,7 @@ class Cluster(ABC):
         """
         self._begin("kill", node, "running", "paused")
         self._was_killed = True
-        self._end(node, self._kill)
+        self._end(self._kill, node)
 
     def stop(self, node: str) -> None:
         """Stop ``node`` gracefully, as ``systemctl stop`` does.
@@ -170,7 +170,23 @@ class Cluster(ABC):
         """
         self._begin("stop", node, "running")
         self._was_killed = False
-        self._end(node, self._stop)
+        self._end(self._stop, node)
+
+    def cut_power(self) -> None:
+        """Crash all nodes simultaneously. Each disk keeps only the writes that it has finished.
+
+        The nodes stay down until you ``restart`` them. Held locks are lost, whereas the job records, counters and
+        lockspaces that a client has been told about survive.
+
+        Raises:
+            ClusterError: All nodes are already down.
+        """
+        self._check()
+        if not (nodes := [node for node in self.nodes if self._up(node)]):
+            raise ClusterError("cannot cut the power: all nodes are down")
+        self._note("cut_power")
+        self._was_killed = True
+        self._end(self._kill, *nodes)
 
     def restart(self, node: str) -> None:
         """Restart ``node``, killing it first unless it is down, and wait until clients can connect.
@@ -336,11 +352,12 @@ class Cluster(ABC):
         self._check()
         self._faults.append(f"{self.now:.3f} s  {text}")
 
-    def _end(self, node: str, end: Callable[[str], None]) -> None:
-        sessions = [client.connection.session for at, client in self._clients if at == node]
-        end(node)
-        self._paused.discard(node)
-        self._wait(lambda: all(s.closed for s in sessions if s), WAIT_S, f"the sessions of {node} did not close")
+    def _end(self, end: Callable[..., None], *nodes: str) -> None:
+        sessions = [client.connection.session for at, client in self._clients if at in nodes]
+        end(*nodes)
+        self._paused.difference_update(nodes)
+        failure = f"the sessions of {', '.join(nodes)} did not close"
+        self._wait(lambda: all(s.closed for s in sessions if s), WAIT_S, failure)
 
     def _close_clients(self) -> None:
         for _, client in self._clients:
@@ -404,7 +421,8 @@ class Cluster(ABC):
         """Let frames pass only within each of ``_sides``."""
 
     @abstractmethod
-    def _kill(self, node: str) -> None: ...
+    def _kill(self, *nodes: str) -> None:
+        """Kill the nodes so that none of them notices the death of another."""
 
     @abstractmethod
     def _stop(self, node: str) -> None: ...

@@ -69,8 +69,11 @@ class DaemonCluster(Cluster):
                 with path.open("r+b") as file:  # never shorter, as the daemon has mapped it
                     file.write(bytes([0, *(other not in side for other in self.nodes)]))
 
-    def _kill(self, node: str) -> None:
-        self._local.kill(node)
+    def _kill(self, *nodes: str) -> None:
+        for node in nodes:
+            self._local.stop(node)
+        for node in nodes:
+            self._local.kill(node)
 
     def _stop(self, node: str) -> None:
         self._local.leave(node)

@@ -7,6 +7,7 @@ from it for a moment. No event is ever skipped or late, so a busy machine or a d
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import select
 import threading
@@ -223,11 +224,12 @@ class MemoryCluster(Cluster):
         with self._control():
             self._network.partition({self._hosts[node].id for node in side} for side in self._sides)
 
-    def _kill(self, node: str) -> None:
+    def _kill(self, *nodes: str) -> None:
         with self._control():
-            dead = self._hosts[node]
-            dead.crash()
-            for host in self._hosts.values():
+            killed = [self._hosts[node] for node in nodes]
+            for dead in killed:
+                dead.crash()
+            for dead, host in itertools.product(killed, self._hosts.values()):
                 if host.up and self._network.connected(dead.id, host.id):
                     host.peer_gone(dead.id)
 
