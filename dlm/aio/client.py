@@ -59,7 +59,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
     that a service can start, and the calls in the block wait for the daemon. Like ``with`` on a
     :class:`~dlm.Client`, it releases the locks that were acquired in the block, and never closes the client.
 
-    Handles and open counters belong to their loop. A lock that is still held when its loop closes is lost when a
+    Handles belong to their loop. A lock that is still held when its loop closes is lost when a
     new loop uses the client. If a lock is released while its daemon restarts, ``asyncio.run`` waits for the
     release, for at most the keep time. A plain ``loop.close()`` cannot wait, so the lock stays blocked for that
     time.
@@ -251,10 +251,9 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
         return AsyncBarrier(self, name, parties, timeout)
 
     def counter(self, name: str | bytes, start: int = 0) -> AsyncCounter:
-        """Return a cluster-wide integer counter with the initial value ``start``.
+        """Return a cluster-wide counter, which lasts until it is deleted.
 
-        The counter keeps its value as long as any client has it open. See :meth:`dlm.Client.counter` for the
-        arguments.
+        See :meth:`dlm.Client.counter` for the arguments.
         """
         return AsyncCounter(self, name, start)
 

@@ -54,12 +54,13 @@ class AsyncCounter(CounterBase, AsyncBlock["AsyncCounter"]):
 
     value = property(async_call(CounterBase._read))
     add = async_call(CounterBase._add)
+    delete = async_call(CounterBase._delete)
 
     async def _enter(self, claims: Claims) -> AsyncCounter:
-        return await self._open(claims)
+        return self
 
     async def _exit(self, value: object, error: BaseException | None) -> None:
-        self.abandon()
+        pass
 
 
 class AsyncTermEnd(TermEndBase, AsyncLoss):

@@ -16,6 +16,7 @@ import click
 import dlm
 from dlm.cli.break_lock import break_lock
 from dlm.cli.ctdb_mutex import ctdb_mutex
+from dlm.cli.facts import accept_loss, delete_counter, reset_once
 from dlm.cli.failures import failures, fence_ack, fence_check, fences, recovered
 from dlm.cli.history import history
 from dlm.cli.ls import ls
@@ -24,7 +25,6 @@ from dlm.cli.output import fresh_option, in_space, json_option, print_json, prin
 from dlm.cli.recipe_hints import RecipeInUse, recipe_hints, recipes_in_use
 from dlm.cli.recipe_state import state_of
 from dlm.cli.record import record, replay
-from dlm.cli.reset_once import reset_once
 from dlm.cli.run.locked_command import UNREACHABLE
 from dlm.cli.space import space
 from dlm.cli.suspended import describe, suspended_locks
@@ -76,7 +76,7 @@ def program() -> None:
 
 for _command in (
     ls, space, history, failures, recovered, fences, fence_ack, fence_check, record, replay, break_lock,
-    ctdb_mutex, reset_once,
+    ctdb_mutex, reset_once, delete_counter, accept_loss,
 ):  # fmt: skip
     program.add_command(_command)
 

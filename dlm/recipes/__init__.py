@@ -83,11 +83,11 @@ class Recipes:
         return Barrier(self, name, parties, timeout)
 
     def counter(self: Any, name: str | bytes, start: int = 0) -> Counter:
-        """Return a cluster-wide counter, which keeps its value for as long as any program has it open.
+        """Return a cluster-wide counter, which lasts until it is deleted.
 
         Args:
             name: The name of the counter, up to 255 bytes.
-            start: The initial value.
+            start: The value before the first addition. It has no effect on a counter that exists.
 
         Raises:
             InvalidRequest: ``name`` is too long.

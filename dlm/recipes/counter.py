@@ -1,39 +1,43 @@
-"""A counter: a number in the value block of the lock ``NAME/counter``, which is changed under EX.
+"""A counter: a decimal number in the value block of the pinned name ``NAME/counter``.
 
-An open counter has an NL lock on that name, which keeps the block. If that lock is lost, it is taken again in the
-background, so that the number outlives restarts of one node after another.
-
-Meanwhile the number may have been forgotten, and somebody may have begun it again. So each *life* of the number has
-an id in the block of ``NAME/counter/life``, written with its first change. An open counter keeps that block, too.
+The verb ``count`` adds to it or reads it without a lock (``dlm.table.counters``). Where the node says that this is
+not possible, the counter is changed under EX, as the library of 0.6.0 always does.
 """
 
 from __future__ import annotations
 
-import contextlib
+import math
 import operator
 from contextlib import suppress
-from typing import Any, Self
+from typing import Any
 
-from dlm.errors import DLMError, InvalidRequest, LockLost, NotConnected, NotHeld
+from dlm.errors import InvalidRequest, LockLost, NotConnected, NotSupported
+from dlm.recipes import pins
 from dlm.recipes.copying import ProcessBound
 from dlm.recipes.mistakes import needs_client
-from dlm.recipes.queries import granted_to_query
-from dlm.session.any_handle import POLL_S
+from dlm.session import replies
 from dlm.session.blocks import Block
-from dlm.session.core.states import RESUMABLE_REASONS
-from dlm.session.deadline import FOREVER, TRY_PATIENCE_S, Deadline, Timeout
-from dlm.session.flows import Claims, blocking_call, run
+from dlm.session.deadline import FOREVER, GRACE_S, TRY_PATIENCE_S, Deadline, Timeout
+from dlm.session.flows import Claims, blocking_call
 from dlm.session.handle import LockHandle
 from dlm.session.lock_client import LockClient
-from dlm.session.replies import recipe_name, too_late
 from dlm.session.requests import LockRequest
 from dlm.session.session import Session
-from dlm.types.locks import NO_FLAGS, Flag, Mode
+from dlm.types.locks import Flag, Mode
 from dlm.types.names import name_bytes, name_text
+from vsync.errors import RequestFailed
+from vsync.ipc.reply import Reply
+
+SUFFIX = b"/counter"
+#: How long ``count`` is repeated while the lock is held. Callers that all queued for the lock would keep it held,
+#: and so would never return to ``count``.
+BUSY_S = 0.05
+_COUNTABLE = range(-(1 << 63), 1 << 63)
+_USE_LOCK = {"retry": "lock"}
 
 
 class OutcomeUnknown(LockLost, NotConnected):
-    """The lock or the daemon was lost during a change, which was made once or not at all."""
+    """A change was not confirmed. It is made once or not at all."""
 
 
 class CounterBase(ProcessBound):
@@ -41,98 +45,37 @@ class CounterBase(ProcessBound):
 
     @needs_client("counter(name)")
     def __init__(self, client: LockClient[Any], name: str | bytes, start: int = 0) -> None:
-        self.name: bytes = name_bytes(name) and recipe_name(name)  #: The name of the counter, as bytes.
-        self.start: int = _whole(start)  #: The value at which a new or forgotten counter starts.
+        self.name: bytes = name_bytes(name) and replies.recipe_name(name)  #: The name of the counter, as bytes.
+        self.start: int = _whole(start)  #: The value of the counter while it does not exist.
         self._client = client
-        self._key = self.name + b"/counter"
-        self._life_key = self._key + b"/life"
-        self._anchors: list[LockHandle] = []  #: the NL locks, in pairs for both names; the last pair counts
-        self._lost: LockLost | None = None  #: a pair was lost, and the number has not been compared since
-        self._life = b""  #: the id that this object has seen last
-
-    async def _open(self, claims: Claims) -> Self:
-        pair = await self._client.attempt(lambda s: self._pair(claims, s, FOREVER), claims, FOREVER, self._key)
-        claims.append(self)
-        self._hold(pair)
-        return self
-
-    async def _pair(self, claims: Claims, session: Session, deadline: Deadline) -> list[LockHandle]:
-        """Take the NL locks. That of the number comes first, so an id never outlives its number."""
-        anchor = await self._request(claims, session, Mode.NL, deadline)
-        pair = [anchor, await self._request(claims, session, Mode.NL, deadline, self._life_key)]
-        if anchor._record.keep:
-            await pair[0]._keep_now(deadline, *pair[1:])
-        return pair
-
-    def _hold(self, pair: list[LockHandle]) -> None:
-        self._anchors += pair
-        pair[0]._record.keeps_block = True
-        self._watch(pair[0])
-
-    def _watch(self, anchor: LockHandle) -> None:
-        session = anchor._session
-        if session.connection.reconnect:
-            session.watch.add(anchor, lambda *_: session.driver.spawn(lambda: self._open_again(anchor)))
-
-    async def _open_again(self, anchor: LockHandle) -> None:
-        """The NL lock is not valid. Wait for it, or for a daemon that gives another one."""
-        connection, claims = self._client.connection, Claims()
-        while self._anchors[-2:-1] == [anchor] and not connection.closed:
-            if (reason := anchor.loss_now()) is None:
-                self._watch(anchor)
-                return
-            if reason not in ("lease", *RESUMABLE_REASONS):  # somebody wants it gone
-                return
-            with suppress(DLMError):
-                if reason != "lease":
-                    await self._client.attempt(lambda session: self._renew(claims, session, FOREVER))
-                    claims.abandon()  # a restart may have kept the first lock of an interrupted attempt
-                    return
-            claims.abandon()
-            await connection.watch.driver.wait(lambda: connection.closed, connection.pause_s())
-
-    async def _renew(self, claims: Claims, session: Session, deadline: Deadline) -> None:
-        """Replace NL locks that are lost. A suspended one may turn out so, and any request would expire it."""
-        former = self._anchors[-2:]
-
-        def are_decided() -> bool:
-            return bool(session.closed) or True not in [each._is_undecided() for each in former]
-
-        if session.keeper.locks and not are_decided():
-            if not await session.wait(are_decided, deadline.patient().rest(), lambda: POLL_S):
-                raise too_late(self.name, deadline.timeout)
-            session.check_open()
-        if lost := [error for each in former if (error := each.loss_error()) and error.reason != "lease"]:
-            pair = await self._pair(claims, session, deadline)
-            self._lost = lost[0]
-            if self._anchors:  # else it was closed meanwhile
-                self._hold(pair)
-                claims[:] = [claim for claim in claims if claim not in pair]
-            for each in former[::-1] if self._anchors else pair:
-                if not each._session.foreign:
-                    each.abandon()
-            for each in former:  # one by one, as other threads change the list
-                with contextlib.suppress(ValueError):
-                    self._anchors.remove(each)
-
-    def abandon(self) -> None:
-        """Close the counter."""
-        Claims(self._anchors).abandon()
-        self._anchors.clear()
-        self._lost, self._life = None, b""
+        self._key = self.name + SUFFIX
 
     async def _read(self, claims: Claims) -> int:
-        """The current value, read from the cluster.
+        """The current value, read from the cluster, or ``start`` if the counter does not exist.
 
         Reading is a query, so it raises :exc:`~dlm.NotConnected` or :exc:`~dlm.NoQuorum` instead of waiting out an
         outage. Otherwise, it raises the same exceptions as :meth:`~dlm.Counter.add`.
         """
-        held, number = await self._number(claims, Mode.NL, FOREVER, is_query=True)
-        held.abandon()
-        return number
+
+        async def step(session: Session) -> bytes:
+            if _has_count(session):
+                reply = session.request("count", {"space": session.space, "name": self._key}, None, GRACE_S)
+                with suppress(NotSupported):
+                    if "value" in (result := await pins.answer_to_query(session, reply, self._key)):
+                        return bytes(result["value"])
+            held = LockHandle(session, self._key, Mode.NL)
+            asked = LockRequest(claims, held, FOREVER, Flag.EXPEDITE, no_quorum="fail", xid=0)
+            await asked.granted_to_query(pins.answer_to_query(session, asked.reply, self._key))
+            await pins.confirm(session, self._key)
+            held.abandon()
+            return held.value
+
+        return self._number(await self._client.attempt(step, claims, name=self._key, no_quorum="fail", waits=False))
 
     async def _add(self, claims: Claims, amount: int = 1, timeout: Timeout = None) -> int:
-        """Atomically add to the counter, and return the new value.
+        """Atomically add to the counter, and return the new value. The first addition creates the counter.
+
+        When the call returns, a majority of the nodes have the value on disk.
 
         Args:
             amount: The whole number to add. It may be negative.
@@ -140,86 +83,128 @@ class CounterBase(ProcessBound):
 
         Raises:
             LockTimeout: The timeout expired, and nothing was added.
-            LockLost: It is unknown whether ``amount`` was added. This is also raised once if the cluster forgot the
-                value while this client was disconnected.
-            NotHeld: The counter is not open.
-            InvalidRequest: The counter's value block contains something other than a number.
+            LockLost: The addition was not confirmed, because the node failed or the timeout expired. It is applied
+                once or not at all.
+            PermissionDenied: The counter belongs to another user.
+            InvalidRequest: The counter's value block contains something other than a number (code ``mismatch``),
+                the user has too many counters (``too_many``), the stored value may be old (``outdated``), or most
+                nodes have no state directory (``no_state_dir``).
             NotConnected: The daemon is unavailable.
             TypeError: ``amount`` is not a whole number.
         """
-        amount, deadline = _whole(amount), Deadline(timeout)
-        held, number = await self._number(claims, Mode.EX, deadline)
+        amount, deadline = _whole(amount), FOREVER if timeout is None else Deadline(timeout)
+
+        async def step(session: Session) -> int | OutcomeUnknown | tuple[LockHandle, int]:
+            result = await self._add_without_lock(session, amount, deadline)
+            return await self._lock(claims, session, deadline) if result is None else result
+
+        # The step returns ``OutcomeUnknown``, because ``attempt`` would repeat it after such an exception.
+        result = await pins.naming_disks(self._client, self._client.attempt(step, claims, deadline, self._key))
+        if isinstance(result, int):
+            return result
+        if isinstance(result, OutcomeUnknown):
+            raise result
+        held, number = result
         held.value = b"%d" % (number + amount)
         rest = deadline.rest()  # a known outcome is worth some seconds more
         try:
-            await held._released_by(
-                *held._release(True, False), None if rest is None else max(rest, TRY_PATIENCE_S)
-            )
+            await pins.release_within(held, Deadline(None if rest is None else max(rest, TRY_PATIENCE_S)))
         except (LockLost, NotConnected) as error:
-            text = f"counter {name_text(self.name)!r}: it is not known whether {amount} was added: {error}"
-            raise OutcomeUnknown(text, name=self.name, reason=getattr(error, "reason", "daemon_gone")) from error
+            raise self._unknown(amount, error, getattr(error, "reason", "daemon_gone")) from error
         return number + amount
 
-    async def _number(
-        self, claims: Claims, mode: Mode, deadline: Deadline, is_query: bool = False
-    ) -> tuple[LockHandle, int]:
-        """Lock the counter, and return that lock and the number. Open it again if its NL lock was lost."""
-        if not self._anchors:
-            raise NotHeld(f"counter {name_text(self.name)!r} is not open", name=self.name)
+    async def _delete(self, claims: Claims, timeout: Timeout = None) -> bool:
+        """Delete the counter, so that its next addition begins at ``start``.
 
-        async def step(session: Session) -> tuple[LockHandle, bytes]:
-            if not is_query:  # that may wait for a quorum; the second call below replaces lost locks, too
-                await self._renew(claims, session, deadline)
-            held = await self._request(claims, session, mode, deadline, is_query=is_query)
-            await self._renew(claims, session, deadline.patient())
-            known = self._life and held.value and self._lost is None
-            return held, self._life if known else await self._life_of(claims, held, deadline.patient())
+        Only its owner and operators may do that. The call can raise the exceptions of :meth:`dlm.Client.acquire`.
+        After a timeout or a lost connection, the counter may have been deleted, so repeat the call.
 
-        held, life = await self._client.attempt(
-            step, claims, deadline, self._key, no_quorum="fail" if is_query else "wait", waits=not is_query
-        )
-        lost, self._lost, before, self._life = self._lost, None, self._life, life
-        if lost is not None and lost.reason != "forked" and (not held.value or before not in (b"", life)):
-            begins = "may have restarted" if held.value else "restarts"
-            lost.add_note(f"no other client had the counter open, so it {begins} at {self.start}")
-            raise lost
-        return held, self._number_in(held)
+        Args:
+            timeout: How many seconds to wait. ``None`` waits forever.
 
-    async def _life_of(self, claims: Claims, held: LockHandle, deadline: Deadline) -> bytes:
-        """Return the id of the present life. Who holds the counter in EX gives it one, if it is new or has none."""
-        session, writes = held._session, held.mode is Mode.EX
-        if not held.value and not writes:
-            return b""
-        life = await self._request(claims, session, held.mode, deadline, self._life_key)
-        if writes and not (held.value and life.value):
-            life.value = held.fence.to_bytes(8, "big")[-session.value_limit :]
-        life.abandon()
-        return life.value
+        Returns:
+            Whether the counter existed.
+        """
+        return await pins.delete(self._client, claims, self._key, timeout, lambda value: int(value or 0))
 
-    def _number_in(self, held: LockHandle) -> int:
+    async def _add_without_lock(
+        self, session: Session, amount: int, deadline: Deadline
+    ) -> int | OutcomeUnknown | None:
+        """Return ``None`` if nothing was added, and the caller has to take the lock."""
+        if amount not in _COUNTABLE or self.start not in _COUNTABLE:
+            return None
+        args = {"space": session.space, "name": self._key, "amount": amount, "start": self.start}
+        busy, pause = None, None
+        while not isinstance(result := await self._count(session, args, deadline), OutcomeUnknown):
+            if "value" in result:
+                return int(result["value"])
+            if result["retry"] == "busy":
+                busy = busy or Deadline(deadline.within(BUSY_S))
+                if busy.over:
+                    return None
+                await pins.sleep(session, pins.FIRST_PAUSE_S)
+            elif result["retry"] == "disks":
+                if deadline.over:
+                    await pins.raise_if_disks(session, self._key, deadline)
+                pause = pause or pins.pauses()
+                await pins.sleep(session, deadline.within(next(pause)) or pins.FIRST_PAUSE_S)
+            else:
+                return None
+        return result
+
+    async def _count(self, session: Session, args: dict[str, Any], deadline: Deadline) -> Any:
+        """Send one addition. Return the node's result, or ``OutcomeUnknown``. If it raises, nothing was added."""
+        reply, wait_s = Reply(), None if deadline.timeout is None else deadline.patient().rest()
         try:
-            return int(held.value) if held.value else self.start
+            session.counts.add(reply)  # before ``_has_count``, so that no other thread closes the session under it
+            if not _has_count(session):
+                return _USE_LOCK
+            if session.channel.end_reason:
+                raise session.gone()
+            session.request("count", args, reply, math.inf if wait_s is None else wait_s)
+            if not reply.settled and not await session.driver.wait(
+                reply.done, 0 if reply.is_overdue else wait_s, reply
+            ):
+                trouble = await session.disk_trouble()
+                if not reply.settled:
+                    why = trouble or "the node has not replied in time"
+                    return self._unknown(args["amount"], why, "disks" if trouble else "lease")
+        finally:
+            session.counts.discard(reply)
+            if session.root.phase:  # the client may be waiting to leave this node
+                session.changed.notify()
+        if reply.error is None:
+            return reply.result
+        code = reply.error.code if isinstance(reply.error, RequestFailed) else None
+        if code == "lost":
+            return self._unknown(args["amount"], reply.error, "evicted")
+        if code is None and not session.root.counts_ended:
+            return self._unknown(args["amount"], reply.error, "daemon_gone")
+        return _USE_LOCK if code == "unknown_verb" else replies.result(reply, self._key)
+
+    async def _lock(self, claims: Claims, session: Session, deadline: Deadline) -> tuple[LockHandle, int]:
+        """Lock and pin the counter. Return the lock and the number."""
+        held = LockHandle(session, self._key, Mode.EX)
+        try:
+            await LockRequest(claims, held, deadline, xid=0).granted()
+            number = self._number(held.value)
+            await pins.set_pin(held, True, deadline)
+        except LockLost as lost:
+            if session.closed:  # nothing has been added
+                raise NotConnected(str(lost)) from lost
+            raise
+        return held, number
+
+    def _number(self, value: bytes) -> int:
+        try:
+            return int(value) if value else self.start
         except ValueError:
             text = f"counter {name_text(self.name)!r} is not a number: another program has written its value block"
             raise InvalidRequest(text, code="mismatch") from None
 
-    async def _request(
-        self,
-        claims: Claims,
-        session: Session,
-        mode: Mode,
-        deadline: Deadline,
-        key: bytes = b"",
-        is_query: bool = False,
-    ) -> LockHandle:
-        flags, held = Flag.EXPEDITE if mode is Mode.NL else NO_FLAGS, LockHandle(session, key or self._key, mode)
-        try:
-            asked = LockRequest(claims, held, deadline, flags, no_quorum="fail" if is_query else "wait", xid=0)
-            return await (granted_to_query(asked) if is_query else asked.granted())
-        except LockLost as lost:
-            if session.closed:  # just after the grant: nothing has been added
-                raise NotConnected(str(lost)) from lost
-            raise
+    def _unknown(self, amount: int, why: object, reason: str) -> OutcomeUnknown:
+        text = f"counter {name_text(self.name)!r}: it is not known whether {amount} was added: {why}"
+        return OutcomeUnknown(text, name=self.name, reason=reason)
 
     def __repr__(self) -> str:
         return f"<dlm.{type(self).__name__} {name_text(self.name)!r}>"
@@ -228,21 +213,24 @@ class CounterBase(ProcessBound):
 class Counter(CounterBase, Block["Counter"]):
     """An integer that is shared by all nodes, returned by :meth:`dlm.Client.counter`.
 
-    Open it with ``with locks.counter("jobs") as counter``. When no program has the counter open any more, its value
-    is forgotten, and it begins at ``start`` the next time. If you need numbers that never repeat, use fencing
-    tokens instead.
-
-    If a process or node dies during an update, the update is applied either completely or not at all.
+    It lasts until :meth:`delete`, and survives a crash of all nodes. If a process or node dies during an update,
+    the update is applied either completely or not at all. A ``with`` block is allowed, but has no effect.
     """
 
     value = property(blocking_call(CounterBase._read))
     add = blocking_call(CounterBase._add)
+    delete = blocking_call(CounterBase._delete)
 
     def _enter(self, claims: Claims) -> Counter:
-        return run(self._open(claims))
+        return self
 
     def _exit(self, value: object, error: BaseException | None) -> None:
-        self.abandon()
+        pass
+
+
+def _has_count(session: Session) -> bool:
+    """False if the node stops or drains, or is of 0.6.0. An unanswered request would have an unknown outcome."""
+    return not (session.root.phase or session.channel.welcome.get("version", "").startswith("0.6."))
 
 
 def _whole(number: Any) -> int:

@@ -32,7 +32,6 @@ from dlm.errors import (
 from dlm.recipes.copying import ProcessBound
 from dlm.recipes.mistakes import ExplainsMissing, needs_client
 from dlm.recipes.notifier import Notifier
-from dlm.recipes.queries import granted_to_query
 from dlm.recipes.summary import summary_of
 from dlm.recipes.term import LEADER_HEAD, Term, TermBase, TermEnd, TermEndBase
 from dlm.session import inspection
@@ -267,7 +266,7 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
                 held = LockHandle(session, self._key, Mode.NL)
                 asked = LockRequest(claims, held, FOREVER, Flag.EXPEDITE, no_quorum="fail")
                 with suppress(LockLost):  # then read again
-                    return await granted_to_query(asked)
+                    return await asked.granted_to_query()
 
         return await self._client.attempt(look, no_quorum="fail")
 

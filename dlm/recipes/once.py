@@ -15,21 +15,22 @@ import logging
 import os
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from datetime import timedelta
 from types import FunctionType, MethodType
 from typing import Any, TypeVar, cast
 
-from dlm.errors import DLMError, InvalidRequest, LockTimeout, NotConnected, NotHeld
+from dlm.errors import DLMError, InvalidRequest, LockTimeout
+from dlm.recipes import pins
 from dlm.recipes.deferred_bodies import body_in, discard, exhaust, is_deferred, result_of, wrapped_code
-from dlm.session import inspection, replies
-from dlm.session.deadline import TRY_PATIENCE_S, Deadline, Keep, Timeout, checked_timeout
+from dlm.recipes.pins import write_and_release
+from dlm.session import inspection
+from dlm.session.deadline import TRY_PATIENCE_S, Deadline, Keep, Timeout
 from dlm.session.flows import Claims
 from dlm.session.handle import H, LockHandle
 from dlm.session.held import Held
 from dlm.session.lock_client import LockClient
 from dlm.types.locks import Flag, Mode
-from dlm.types.names import name_text
+from dlm.types.names import name_bytes, name_text
 from dlm.types.periods import (
     RECORD_SIZE,
     UNFINISHED,
@@ -43,7 +44,6 @@ from vsync.helpers.text import one_line
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-PIN_PAUSE_S = 0.01  #: between requests for a pin
 #: The environment variable in which an in-memory test cluster says by how many seconds it has advanced the time.
 CLOCK_SHIFT = "DLM_TEST_CLOCK_SHIFT"
 
@@ -79,7 +79,7 @@ class Attempt:
         if held._session.value_limit < needed:
             text = f"this periodic job needs a lockspace with a value_limit of at least {needed} bytes"
             raise InvalidRequest(text, rule="E7")
-        await _set_pin(held, True)
+        await pins.set_pin(held, True, Deadline(None))
         if self._at_most_once:
             self._previous_record = held.value
             # The reply comes only when all members have the value block, so no crash can undo the record.
@@ -182,41 +182,6 @@ class Attempt:
                 code="clock",
             )
         return self._periods.is_due(last_run, self._started)
-
-
-async def _set_pin(held: LockHandle, on: bool) -> None:
-    """Repeat the request until it has taken effect, or until the lock is lost. A kept lock may move meanwhile."""
-    is_done = False
-    while True:
-        await held._wait_for_lease(Deadline(TRY_PATIENCE_S))
-        if is_done:
-            return
-        session = held._session
-        with suppress(NotConnected, NotHeld):
-            reply = session.request("pin", {"h": held.serial, "on": on})
-            if await session.driver.wait(reply.done, TRY_PATIENCE_S, reply):
-                is_done = replies.result(reply, held.name)["pinned"] == on
-        if not is_done:
-            await session.driver.wait(lambda: False, PIN_PAUSE_S)
-
-
-async def write_and_release(held: LockHandle, timeout: Timeout = None) -> None:
-    """Release the lock, and wait until all members have its value block. Without a quorum that wait is limited.
-
-    A job whose record is lost runs again. So for a lock that can be resumed late, the client's patience counts too,
-    or else the ``timeout`` that the caller has given for the lock.
-    """
-    session, limit = held._session, held._write_limit_s()
-    patience = checked_timeout(timeout) if session.connection.patience is None else session.connection.patience
-    deadline = Deadline(None if patience is None else max(patience, session.root.keep_us / 1e6))
-    await held._wait_for_verdict(deadline.rest())
-    lost, unlocks = held._release(True, False)
-    if lost is None and (kept := held._record.kept) is not None and kept.has_proof:
-        await session.driver.wait(lambda: kept.is_released is not None, deadline.rest(), session.changed)
-        if kept.is_released:
-            return
-        limit = max(limit - (deadline.timeout or 0), 0)
-    await held._released_by(lost, unlocks, limit)
 
 
 class _JobRequired(functools.partial[Any]):
@@ -395,15 +360,6 @@ async def once_per_in_thread(
     return await _offer(self, claims, attempt, name, job, period, timeout, keep, max_hold, awaits=False)
 
 
-async def _has_foreign_value(client: LockClient[Any], held: LockHandle) -> bool:
-    """True if the value block holds other data than a record, and no periodic job has pinned the name."""
-    try:
-        decode_record(held.value)
-    except ValueError:
-        return not any(each.pinned for each in await inspection.holders(client, held.name) or ())
-    return False
-
-
 async def reset_once(self: Any, claims: Claims, name: str | bytes, timeout: Timeout = None) -> bool:
     """Remove the record of a periodic job's last run, so that the next attempt runs the job.
 
@@ -417,12 +373,4 @@ async def reset_once(self: Any, claims: Claims, name: str | bytes, timeout: Time
     Returns:
         Whether there was a record.
     """
-    held = await self._acquire(claims, name, Mode.EX, timeout, cache=False)
-    if await _has_foreign_value(self, held):
-        held.abandon()
-        return False
-    existed = bool(held.value)
-    await _set_pin(held, False)
-    held.value = b""
-    await write_and_release(held, timeout)
-    return existed
+    return await pins.delete(self, claims, name_bytes(name), timeout, decode_record)

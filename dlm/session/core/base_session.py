@@ -240,6 +240,12 @@ class BaseSession:
             probe = self._probes[self.space] = self.request("waiting", {"space": self.space})
         return probe
 
+    async def disk_trouble(self) -> str:
+        """Return the node's words about the disks that it waits for; empty if it waits for none, or is silent."""
+        probe = self.root.probe()
+        await self.driver.wait(probe.done, GRACE_S, probe)
+        return "".join([replies.reason_text(row) for row in probe.result or () if row["for"] == "disks"])
+
     async def wait(self, ready: Callable[[], object], timeout: Timeout, poll: Callable[[], float]) -> bool:
         """Wait until ``ready()``. It is checked after each change, and after ``poll()`` seconds: for the lease."""
         deadline = Deadline(0 if isinstance(timeout, int | float) and timeout < 0 else timeout)

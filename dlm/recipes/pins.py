@@ -1,0 +1,183 @@
+"""What job records, counters and tooz groups share. Each is a pinned name, which a quorum of disks stores.
+
+A node lets such a call wait for as long as the disks take. So the waits here ask for the node's reason when the
+caller's time is over, and give up if it is the disks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Any, TypeVar
+
+from dlm.errors import LockTimeout, NoQuorum, NotConnected, NotHeld, NotSupported
+from dlm.session import inspection, replies
+from dlm.session.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Timeout, checked_timeout
+from dlm.session.flows import Claims, Flow
+from dlm.session.handle import LockHandle
+from dlm.session.lock_client import LockClient
+from dlm.session.session import Session
+from dlm.types.locks import Mode
+from dlm.types.names import name_text
+from vsync.ipc.reply import Reply, Signal
+
+R = TypeVar("R")
+
+FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.002, 0.25  #: before a request is repeated
+
+
+def pauses() -> Iterator[float]:
+    """Yield growing pauses. Most reasons to repeat a request pass in milliseconds, but a full disk stays."""
+    seconds = FIRST_PAUSE_S
+    while True:
+        yield seconds
+        seconds = min(2 * seconds, LONGEST_PAUSE_S)
+
+
+async def sleep(session: Session, seconds: float) -> None:
+    """Let the caller's thread or task pause."""
+    await session.driver.wait(lambda: False, seconds)
+
+
+async def raise_if_disks(session: Session, name: bytes, deadline: Deadline) -> None:
+    """Raise ``LockTimeout`` if the node waits for disks. The caller's time is over."""
+    if trouble := await session.disk_trouble():
+        raise replies.disks_too_late(name, deadline.timeout, trouble)
+
+
+async def naming_disks(client: LockClient[Any], request: Flow[R]) -> R:
+    """Run a flow that locks a pinned name. The grant waits for the disks, so they may be the cause of a timeout."""
+    try:
+        return await request
+    except LockTimeout as late:
+        if late.reason == "held" and not (late.holders or late._was_taken):
+            await raise_if_disks(client.session, late.name, Deadline(late.timeout))
+        raise
+
+
+async def answer_to_query(session: Session, reply: Reply, name: bytes) -> Any:
+    """Return the result of a request without a timeout. Like any query, it does not wait out an outage."""
+    while not await session.driver.wait(reply.done, 0 if reply.is_overdue else GRACE_S, reply):
+        reply.is_overdue, probe = False, session.probe()
+        if not await session.driver.wait(probe.done, TRY_PATIENCE_S - GRACE_S, probe) and not reply.settled:
+            raise NotConnected(replies.SILENT)
+        for row in () if reply.settled else probe.result or ():
+            if row["for"] == "quorum":
+                raise NoQuorum(replies.reason_text(row))
+            if row["for"] == "disks" and row["since_us"] >= TRY_PATIENCE_S * 1e6:
+                raise replies.disks_too_late(name, None, replies.reason_text(row))
+    return replies.result(reply, name, blocks=session.driver.blocks)
+
+
+async def confirm(session: Session, name: bytes = b"") -> None:
+    """Wait until all pins and pinned values that the node has shown are stored. Raises if some may be lost."""
+    limit, pause = Deadline(TRY_PATIENCE_S), pauses()
+    with suppress(NotSupported):  # a daemon of 0.6.0 stores nothing
+        while not (await answer_to_query(session, session.request("confirm_facts", {}), name))["confirmed"]:
+            if limit.over:
+                await raise_if_disks(session, name, limit)
+            await sleep(session, next(pause))
+
+
+async def accept_loss(session: Session) -> bool:
+    """Let the facts count as they are, and return whether any were in doubt. Only operators may."""
+    had_loss, pause = False, pauses()
+    while True:
+        accepted = (await answer_to_query(session, session.request("accept_loss", {}), b""))["accepted"]
+        had_loss = had_loss or accepted is not None
+        if accepted is not False:
+            return had_loss
+        await sleep(session, next(pause))
+
+
+async def set_pin(held: LockHandle, on: bool, deadline: Deadline, *, only_asks: bool = False) -> None:
+    """Repeat the request until it has taken effect, or until the lock is lost. A kept lock may move meanwhile.
+
+    ``only_asks`` is for a caller that will write nothing. It needs only to know that the node does not refuse it.
+    """
+    is_done, limit, pause = False, deadline.patient(), pauses()
+    while True:
+        await held._wait_for_lease(Deadline(TRY_PATIENCE_S))
+        if is_done:
+            return
+        session = held._session
+        with suppress(NotConnected, NotHeld):
+            reply = session.request("pin", {"h": held.serial, "on": on})
+            if await session.driver.wait(reply.done, limit.within(TRY_PATIENCE_S) or GRACE_S, reply):
+                is_done = replies.result(reply, held.name)["pinned"] == on or only_asks
+        if not is_done:
+            if limit.over:
+                await raise_if_disks(session, held.name, deadline)
+            await sleep(session, next(pause))
+
+
+async def _wait_for_write(
+    held: LockHandle, ready: Callable[[], object], limit: Deadline, for_disks: Deadline, signal: Signal
+) -> None:
+    """Wait until ``ready()`` or until the limit. Raises ``NotConnected`` if the disks take longer than they may."""
+    session, seconds = held._session, for_disks.rest()
+    while not await session.driver.wait(ready, limit.rest() if seconds is None else limit.within(seconds), signal):
+        if (trouble := await (session.connection.session or session).disk_trouble()) and not ready():
+            text = f"it is not known whether the value of {name_text(held.name)!r} will be stored: {trouble}"
+            raise NotConnected(text)
+        if limit.over:
+            return
+        seconds = GRACE_S
+
+
+async def release_within(held: LockHandle, limit: Deadline) -> None:
+    """Release the lock, and wait until its value block is stored, but not beyond the limit."""
+    lost, unlocks = held._release(True, False)
+    for reply, _ in () if lost else unlocks:
+        await _wait_for_write(held, reply.done, limit, limit, reply)
+    await held._released_by(lost, unlocks, 0)
+
+
+async def write_and_release(held: LockHandle, timeout: Timeout = None) -> None:
+    """Release the lock, and wait until its value block is stored. Without a quorum that wait is limited.
+
+    A job whose record is lost runs again. So for a lock that can be resumed late, the client's patience counts too,
+    or else the ``timeout`` that the caller has given for the lock. That also limits the wait for the disks.
+    """
+    session, limit = held._session, held._write_limit_s()
+    patience = checked_timeout(timeout) if session.connection.patience is None else session.connection.patience
+    deadline = Deadline(None if patience is None else max(patience, session.root.keep_us / 1e6))
+    await held._wait_for_verdict(deadline.rest())
+    lost, unlocks = held._release(True, False)
+    for_disks = Deadline(timeout).patient()
+    if lost is None and (kept := held._record.kept) is not None and kept.has_proof:
+        await _wait_for_write(held, lambda: kept.is_released is not None, deadline, for_disks, session.changed)
+        if kept.is_released and not replies.refused_value(kept.freed.error, held.name):
+            return
+        limit = max(limit - (deadline.timeout or 0), 0)
+    rest = Deadline(limit)
+    for reply, _ in () if lost else unlocks:
+        await _wait_for_write(held, reply.done, rest, for_disks, reply)
+    await held._released_by(lost, unlocks, rest.rest())
+
+
+async def is_pinned(client: LockClient[Any], name: bytes) -> bool:
+    """True if this client's node shows a pin on the name."""
+    return any(each.pinned for each in await inspection.holders(client, name) or ())
+
+
+async def delete(
+    client: LockClient[Any], claims: Claims, name: bytes, timeout: Timeout, decode: Callable[[bytes], object]
+) -> bool:
+    """Remove the pin and the value of a name, and return whether it had a value.
+
+    A name without a pin is left alone if ``decode`` raises ``ValueError``, because another program uses its block.
+    """
+    deadline = Deadline(timeout)
+    held = await naming_disks(client, client._acquire(claims, name, Mode.EX, timeout, cache=False))
+    try:
+        decode(held.value)
+    except ValueError:
+        if not await is_pinned(client, name):
+            held.abandon()
+            return False
+    existed = bool(held.value)
+    await set_pin(held, False, deadline)  # first: an operator may not write while another user's pin is there
+    held.value = b""
+    await write_and_release(held, timeout)
+    return existed
