@@ -130,6 +130,11 @@ def test_what_is_not_a_page_is_refused(tmp_path: Path, content: bytes | None, sa
         LeasePageReader(tmp_path / "p")
 
 
+def test_a_path_with_a_nul_byte_is_refused():
+    with pytest.raises(LeasePageError):
+        LeasePageReader("page\0")
+
+
 # ---------------------------------------------------------------- clients with another clock
 
 NOW = 1_000_000_000  #: by the daemon's clock
