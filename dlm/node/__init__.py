@@ -36,6 +36,7 @@ Each part imports only those above it:
 ``stop_phase``      how far a graceful stop has come, and which requests are still accepted
 ``jobs``            runs long work in the background, a little in each turn
 ``locks/``          handles, operations, replies, private names, cached locks, and how locks end
+``facts/``          storing job records, counters and lockspaces; who may use them; counting
 ``failures/``       recovery and node fencing
 ``lockspaces/``     who may use which lockspace
 ``inspection/``     lists, questions to other nodes, recordings

@@ -112,7 +112,7 @@ class Pin(NamedTuple):
 
 
 class Count(NamedTuple):
-    """COUNT: add to a counter, or read it (``dlm.table.counters``)."""
+    """COUNT: add to a counter, or read it (``dlm.table.facts.counters``)."""
 
     key: bytes
     ticket: int

@@ -41,7 +41,7 @@ from vsync.transport.key_change import Fingerprints, Keys, encode_notice
 from vsync.transport.link_monitor import LinkTiming
 from vsync.transport.udp_encryption import Decryptor, Encryptor
 from vsync.types import Member, RingId
-from vsync.wire import call_frame, frames, membership_frames
+from vsync.wire import call_frame, frames, membership_frames, report_frame
 from vsync.wire.frames import HEADER_SIZE, FrameType, PacketFlag
 
 TAG = frames.cluster_tag(NAME)
@@ -76,6 +76,7 @@ DECODERS = {
     FrameType.CALL: call_frame.decode_call,
     FrameType.RECEIPT: frames.decode_receipt,
     FrameType.FORWARD: _forward,
+    FrameType.REPORT: report_frame.decode_report,
 }
 
 
@@ -88,7 +89,7 @@ def ordered_messages() -> list[bytes]:
         Kind.CLEARED: (3, SECOND, "*", 1, "root", 5), Kind.FENCE_TRIED: (3, SECOND, 1, 1, "no", False),
         Kind.PIN: (b"\0a", True, 0, 1, 1), Kind.STOP: (*RING, True, True, False),
         Kind.BATCH: ([messages.encode(Kind.KEEP, RING, serial, (b"\0a", 1, 1, 0, 0, None)) for serial in (1, 2)],),
-        Kind.REFILL_SOME: (b"\0a", 1, 192),
+        Kind.REFILL_SOME: (b"\0a", 1, 192), Kind.COUNT: (b"\0a/counter", 1, -2, 0, 1000, False, 9, *RING),
         Kind.LOOK: ((b"\0a",),), Kind.CHECK: (*RING, 0, 1), Kind.VOTE: (*RING, 0, None), Kind.YIELD: (b"\0a", 1),
         Kind.REFILL: (b"\0a", 1), Kind.GIVE_BACK: (((b"\0a", 1),),), Kind.SPACE_ANSWER: ("wéb", 1, False),
         Kind.CATCH_UP: (*RING, 0, 1, b""), Kind.CANCEL_ALL: (1, 0, ((b"\0b", 2),)),
@@ -118,6 +119,8 @@ class Frames(Target):
         self.seeds.append(frames.encode_receipt(engine.headers[FrameType.RECEIPT], receipt))
         body = frames.pack_forwarded(engine.me.node, 3, [b"\x01a", b"\x01b"])
         self.seeds.append(frames.encode_forward(engine.headers[FrameType.FORWARD], engine.ring.id, 48, body))
+        report = report_frame.Report(0x1701, *engine.ring.id, 9, 8, True, False, "disk I/O error")
+        self.seeds.append(report_frame.encode_report(engine.headers[FrameType.REPORT], report))
 
     def take(self, data):
         frames.claimed_sender(data)

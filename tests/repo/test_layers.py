@@ -15,7 +15,7 @@ ROOT = Path(__file__).parents[2]
 #: What each package may import of its own distribution, besides itself. ``base``: the other files at the top.
 BASE = "base"
 VSYNC = (
-    "errors", "helpers", "status", BASE, "formats", "wire", "quorum", "health",
+    "errors", "helpers", "status", BASE, "formats", "wire", "quorum", "store", "service", "health",
     "ring", "services", "core", "transport", "keystore", "config", "ipc", "client", "replication",
     "management", "runtime", "config_check", "daemon",
     "metrics", "web", "testing", "demo", "install", "setup", "report", "cli",
@@ -65,7 +65,7 @@ TOP = {"testing", "cli", "demo"}
 
 #: No socket, clock, randomness, thread, file or process: the same inputs always give the same outputs.
 PURE = (
-    "vsync.wire", "vsync.quorum", "vsync.ring", "vsync.services", "vsync.core", "vsync.config.table",
+    "vsync.wire", "vsync.quorum", "vsync.store", "vsync.ring", "vsync.services", "vsync.core", "vsync.config.table",
     "vsync.errors", "vsync.node_list", "vsync.service", "vsync.settings", "vsync.helpers.text", "vsync.timing",
     "vsync.types", "vsync.limits", "vsync.helpers.shapes", "vsync.manual_membership", "vsync.health",
     "vsync.status", "vsync.helpers.lately", "vsync.transport.quality.loss", "vsync.transport.quality.size_probe",
@@ -146,8 +146,8 @@ def test_imports_run_downwards(path: Path) -> None:
 
 #: The parts of ``dlm.node``. Each imports only those before it.
 NODE = (
-    "stop_phase", "jobs", "holders", "locks", "hold_limits", "failures", "lockspaces", "inspection", "operators",
-    "restarts", "memory_guard", "notices", "node", "transitions", "ordered_inputs", "departure",
+    "stop_phase", "jobs", "holders", "locks", "facts", "hold_limits", "failures", "lockspaces", "inspection",
+    "operators", "restarts", "memory_guard", "notices", "node", "transitions", "ordered_inputs", "departure",
     "announcements", "requests", "service",
 )  # fmt: skip
 

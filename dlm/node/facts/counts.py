@@ -1,4 +1,4 @@
-"""The ``count`` requests of this node's clients (``dlm.table.counters``).
+"""The ``count`` requests of this node's clients (``dlm.table.facts.counters``).
 
 Each gets the counter's value, an error, or ``retry``, which promises that nothing was added. The outcome is unknown
 only if the node fails or drops out meanwhile. A node that stops finishes what it has sent, and then tells all
@@ -17,8 +17,8 @@ from dlm.node.locks.orphan_permissions import administers
 from dlm.node.stop_phase import Stop
 from dlm.replication.replica import Replica
 from dlm.table import bodies
-from dlm.table.counters import NEEDS_LOCK
 from dlm.table.effects import Counted
+from dlm.table.facts.counters import NEEDS_LOCK
 from dlm.table.grants.pins import Purpose
 from dlm.table.messages import Kind
 

@@ -16,6 +16,7 @@ from dlm.table.lockspace_options import DELAY, FENCING, RECOVERY
 from dlm.table.messages import split_key
 from vsync.helpers.text import as_word, shell_words
 from vsync.status.rows import WaitReason
+from vsync.store.store import REPAIR_US
 
 FOR = (
     "quorum", "catch-up", "transfer", "lease", "leaving", "draining", "horizon", "fencing", "recovery", "delay",
@@ -139,7 +140,7 @@ def _disks(service: LockNode, key: bytes | None) -> Iterator[WaitReason]:
     store, deferred = service.store, service.replies.deferred
     is_concerned = key is None or key in service.table.facts.rows or key in service.table.facts.unconfirmed
     is_awaited = store.is_stalled or deferred.unstored or deferred.unstored_writes
-    if store.waited_us and is_concerned and is_awaited:
+    if store.waited_us >= REPAIR_US and is_concerned and is_awaited:
         text = f"job records, counters and changes of lockspaces wait for {store.obstacle()}"
         remedy = "free or repair those disks; ordinary locks are not affected"
         row = _row("disks", f"{text}, for {_span(store.waited_us)}", remedy, store.waited_us)

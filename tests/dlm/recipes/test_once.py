@@ -1,4 +1,4 @@
-"""``once_per`` of both clients. Restarts and crashes are in ``tests/dlm/node/requests/test_pin_requests.py``."""
+"""``once_per`` of both clients. Restarts and crashes are in ``tests/dlm/node/requests/test_fact_requests.py``."""
 
 import asyncio
 import contextlib

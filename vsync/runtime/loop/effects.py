@@ -19,7 +19,7 @@ from vsync.errors import NotConnected
 from vsync.helpers.clock import boot_us
 from vsync.helpers.logs import get_logger
 from vsync.ring.outputs import LogEvent, Persist, StoreKeep, StoreLease
-from vsync.runtime.event_levels import EventLevels
+from vsync.runtime.loop.event_levels import EventLevels
 from vsync.runtime.recordings import Recordings
 from vsync.runtime.state_directory import StateDirectory, Storage
 from vsync.runtime.subprocesses import Subprocesses

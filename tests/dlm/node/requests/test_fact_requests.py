@@ -5,7 +5,8 @@ from collections import Counter
 import pytest
 
 import dlm
-from dlm.node.requests import pin_requests
+from dlm.node.facts import access
+from dlm.node.requests import verbs
 from dlm.table.grants import pins
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 from tests.lab.locks.swarm.run import run_seed
@@ -38,12 +39,12 @@ def test_the_record_survives_a_restart_of_each_node_without_any_client(how, keep
     assert runs(stage, 2, period=1) is True
 
 
-def test_a_restart_of_all_nodes_repeats_the_period():
+def test_a_crash_of_all_nodes_does_not_repeat_the_period():
     stage = KeepStage()
     assert runs(stage, 1) is True
     stage.crash(1, 2, 3)
     stage.start(1, 2, 3)
-    assert [runs(stage, node) for node in (1, 2, 3)] == [True, False, False]
+    assert [runs(stage, node) for node in (1, 2, 3)] == [False] * 3
 
 
 def test_after_a_crash_a_waiter_takes_over_and_the_previous_record_still_counts():
@@ -69,17 +70,18 @@ def test_a_job_that_finishes_while_its_daemon_restarts_is_recorded(remote):
     assert [stage.result(first), stage.result(second)] == [True, False]
 
 
-def test_all_users_and_remote_clients_share_one_record_and_one_pin():
+def test_only_the_local_and_remote_clients_of_one_user_share_a_record():
     stage = KeepStage()
-    clients = [{"uid": 1000}, {"uid": 1001, "remote": True}, {"uid": 0}]
-    for period in range(3):
-        assert [runs(stage, 1 + i, period, **clients[i - period]) for i in range(3)] == [True, False, False]
+    for period in range(2):
+        assert [runs(stage, node, period, uid=1000, remote=node == 2) for node in (1, 2, 3)] == [True, False, False]
+    for uid in (0, 1001):
+        assert isinstance(runs(stage, 1, 2, uid=uid), dlm.PermissionDenied)
     stage.cluster.advance(LEASE_S)
     assert list(stage.locks.lockers[2].table.find(b"\0r").resource.locks) == [pins.PIN]
 
 
 def test_a_user_has_a_quota_and_a_reset_frees_it(monkeypatch):
-    monkeypatch.setattr(pin_requests, "PINS_PER_USER", 1)
+    monkeypatch.setitem(access.QUOTAS, pins.Purpose.JOB, 1)
     stage = KeepStage()
     assert runs(stage, 1, uid=1000) is True
     assert runs(stage, 2, name="s", uid=1000).code == "too_many"
@@ -107,7 +109,9 @@ def test_a_pin_from_an_earlier_view_is_void():
 
 @pytest.mark.long
 def test_the_swarm_notices_a_record_without_a_pin(monkeypatch):
-    monkeypatch.setattr(pin_requests, "_is_pinned", lambda service, key: True)
+    monkeypatch.setitem(
+        verbs.VERBS, "pin", lambda node, session, rid, _: node.host.reply(session, rid, {"pinned": True})
+    )
     assert any(run_seed(seed, kept=True).rule == "ONCE" for seed in range(4, 200, 4))
 
 
@@ -124,7 +128,7 @@ def test_the_job_does_not_begin_before_all_members_have_the_pin():
 
     replica.send = send_pin_to_nobody
     call = begin(stage, program, work_s=LEASE_S, keep=True)
-    stage.until(lambda: pin_requests._is_pinned(stage.locks.lockers[1], b"\0r"))
+    stage.until(lambda: b"\0r" in replica.table.facts.rows)
     stage.cluster.advance(LEASE_S / 10)
     program.goes_to = 2
     stage.crash(1)

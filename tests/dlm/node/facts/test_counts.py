@@ -1,0 +1,88 @@
+"""``count`` adds in one message, and leaves all that is not plain to a lock."""
+
+from __future__ import annotations
+
+import pytest
+
+from dlm.modes import EX, NL
+from tests.dlm.disks import COUNTER, DiskStage
+from tests.dlm.keeping import LEASE_S
+from tests.dlm.raw_sessions import Raw
+
+
+def test_additions_of_all_nodes_share_their_writes():
+    stage = DiskStage()
+    stage.hang(1, 2, 3)
+    sent = [
+        (client, client.send("count", name=COUNTER, amount=2, start=10))
+        for client in map(Raw, [stage] * 9, (1, 2, 3) * 3)
+    ]
+    stage.cluster.advance(LEASE_S / 4)
+    stage.repair()
+    assert sorted(int(client.result(rid)["value"]) for client, rid in sent) == list(range(12, 30, 2))
+    assert len({locker.table.digest() for locker in stage.locks.lockers.values()}) == 1
+
+
+def test_a_read_creates_nothing():
+    stage = DiskStage()
+    assert Raw(stage, 1).call("count", name=COUNTER) == {"value": b""}
+    assert stage.locks.lockers[1].table.find(b"\0" + COUNTER) is None
+
+
+def test_a_holder_is_not_overtaken_and_its_write_counts():
+    stage = DiskStage()
+    stage.add(1, 5)
+    holder, other = Raw(stage, 2), Raw(stage, 3)
+    assert holder.lock(1, COUNTER, EX, valblk=True)["value"] == b"5"
+    assert other.call("count", name=COUNTER, amount=1) == {"retry": "busy"}
+    assert other.call("count", name=COUNTER) == {"value": b"5"}
+    holder.call("unlock", h=1, valblk=True, value=b"7")
+    assert stage.add(3) == 8
+
+
+@pytest.mark.parametrize(("value", "limit"), [(b"text", 64), (b"99", 2), (b"9" * 40, 64)])
+def test_a_value_that_is_not_plain_is_left_to_a_lock(value, limit):
+    stage = DiskStage()
+    client = Raw(stage, 1)
+    client.call("space_create", space="s", value_limit=limit)
+    stage.add(1, space="s")
+    client.lock(1, COUNTER, space="s")
+    client.call("unlock", h=1, valblk=True, value=value)
+    assert client.call("count", space="s", name=COUNTER, amount=1) == {"retry": "lock"}
+
+
+def test_the_private_name_of_an_open_counter_of_the_last_release_is_not_begun_again():
+    stage = DiskStage()
+    Raw(stage, 1).lock(1, COUNTER, NL)
+    replies = [Raw(stage, 2).call("count", name=COUNTER, amount=amount) for amount in (1, None)]
+    assert replies == [{"retry": "lock"}] * 2
+
+
+def test_a_count_from_an_earlier_view_is_void():
+    stage = DiskStage()
+    client, let_go = Raw(stage, 1), stage.delay_messages(1)
+    rid = client.send("count", name=COUNTER, amount=1)
+    stage.stop(3)
+    stage.until(lambda: len(stage.cluster[1].core.view.members) == 2)
+    let_go()
+    assert client.result(rid) == {"retry": "busy"}
+    assert stage.add(2) == 1
+
+
+def test_a_node_that_stops_answers_what_it_has_added_and_then_says_so():
+    stage = DiskStage()
+    stage.hang(2, 3)
+    client = Raw(stage, 1)
+    rid = client.send("count", name=COUNTER, amount=1)
+    stage.cluster[1].leave()
+    stage.cluster.advance(LEASE_S / 4)
+    assert client.call("count", name=COUNTER, amount=1) == {"retry": "lock"}
+    assert not client.pushes("counts_ended")
+    stage.repair()
+    stage.until(lambda: not stage.cluster[1].up)
+    assert (client.results[rid], client.pushes("counts_ended")) == ({"value": b"1"}, [{}])
+
+
+@pytest.mark.parametrize("args", [{"amount": 1 << 63}, {"amount": 1.0}, {"start": None}, {"name": b"n"}])
+def test_wrong_arguments_are_refused(args):
+    assert Raw(DiskStage(), 1).call("count", **{"name": COUNTER, **args}) == "invalid"
