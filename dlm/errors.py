@@ -15,7 +15,7 @@
     ├── NotConnected         also ConnectionError: the daemon is unavailable
     │   ├── NoQuorum         the node is not in the primary view
     │   └── SessionLost      the daemon has restarted, and the caller still relies on a lock that is lost
-    ├── PermissionDenied     also PermissionError: the lockspace or lock belongs to a different user
+    ├── PermissionDenied     also PermissionError: the lockspace, lock, job or counter belongs to a different user
     ├── SpaceExists          the lockspace already exists
     ├── SpaceBusy            the lockspace has locks, or is being released
     ├── InvalidRequest       also ValueError: a name, mode, flag or value that is not valid
@@ -88,15 +88,13 @@ class LockTimeout(LockError, TimeoutError):
 
     If the timeout expires while the client cannot connect, the exception is also a :exc:`~dlm.NotConnected`.
 
-    Attributes:
-        timeout (float | None): The timeout in seconds. 0 means that the call did not wait and the lock was not
-            free.
-        reason (str): Why the lock was not granted. ``held`` means that another owner holds it, ``no_quorum`` that
-            the node has no quorum or no lease, ``recovery`` that grants are delayed after a failure, and
-            ``no_daemon`` that the daemon is unavailable or overloaded.
-        holders (tuple[dlm.Holder, ...]): Up to three locks that were held on the name when the request was refused.
-            The message also names them. For a semaphore, this is the holder of one of its permits. Empty for
-            barriers, and if the node reported no holders, for example because it has no quorum or is overloaded.
+    Attributes: timeout (float | None): The timeout in seconds. 0 means that the call did not wait and the lock was
+    not free. reason (str): Why the lock was not granted. ``held`` means that another owner holds it, ``no_quorum``
+    that the node has no quorum or no lease, ``recovery`` that grants are delayed after a failure, ``disks`` that
+    most nodes cannot store a job record, counter or lockspace, and ``no_daemon`` that the daemon is unavailable or
+    overloaded. holders (tuple[dlm.Holder, ...]): Up to three locks that were held on the name when the request was
+    refused. The message also names them. For a semaphore, this is the holder of one of its permits. Empty for
+    barriers, and if the node reported no holders, for example because it has no quorum or is overloaded.
     """
 
     holders: tuple[Holder, ...] = ()
@@ -199,6 +197,15 @@ class NoDaemon(LockTimeout, NotConnected):
 NoDaemon.__name__ = LockTimeout.__name__  # programs report it to their users, who can look up only the public name
 
 
+class NotStored(NotConnected):
+    """The disks have not confirmed a value in time. A change may still take effect when they are repaired."""
+
+    reason = "disks"
+
+
+NotStored.__name__ = NotConnected.__name__
+
+
 class NoQuorum(NotConnected):
     """The node is not in the primary view, and the call does not wait for a quorum."""
 
@@ -250,7 +257,7 @@ class _SpaceError(DLMError):
 
 
 class PermissionDenied(_SpaceError, PermissionError):
-    """The user lacks permission for a lockspace, or for the locks or orphans of a different user.
+    """The user lacks permission for a lockspace, or for a different user's locks, orphans, jobs or counters.
 
     Opening a lockspace requires both read and write permission. Only its owner and root can release it.
 

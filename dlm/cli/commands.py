@@ -28,6 +28,7 @@ from dlm.cli.record import record, replay
 from dlm.cli.run.locked_command import UNREACHABLE
 from dlm.cli.space import space
 from dlm.cli.suspended import describe, suspended_locks
+from dlm.errors import NotStored
 from dlm.session.replies import suggest_demo
 from vsync import __version__
 from vsync.helpers.habits import url_option, with_habits
@@ -52,6 +53,8 @@ def main(arguments: Sequence[str]) -> int:
         return 130
     except dlm.NoQuorum as error:
         return _fail(str(error), NO_QUORUM)
+    except NotStored as error:
+        return _fail(str(error), 1)
     except dlm.NotConnected as error:
         suggest_demo(error)
         return _fail(str(error), UNREACHABLE)

@@ -48,7 +48,8 @@ def recipe_hints(recipes: list[RecipeInUse], nodes: Mapping[int, str]) -> str:
 
     def hint(recipe: RecipeInUse) -> str:
         leaders = recipe.state.holders if recipe.state and recipe.kind == "election" else ()
-        state = f"is led by {leaders[0][1].who_with(nodes)}" if leaders else "is in use"
+        state = "exists" if recipe.kind == "counter" else "is in use"
+        state = f"is led by {leaders[0][1].who_with(nodes)}" if leaders else state
         command = recipe.command("ls", recipe.name + _SUFFIXES[recipe.kind])
         return f"the {recipe.kind} {recipe.name!r} {state}; see {command}"
 

@@ -7,6 +7,7 @@ from typing import Any, Literal, TypeVar
 
 from dlm.arguments import MAX_DELAY_MS, PERMISSIONS, VALUE_LIMIT
 from dlm.errors import InvalidRequest, SpaceBusy
+from dlm.session.deadline import TRY_PATIENCE_S, Deadline
 from dlm.session.lock_client import LockClient
 from dlm.session.requests import WhenNoQuorum
 from dlm.types.lockspaces import SpaceInfo
@@ -30,6 +31,7 @@ async def space(self: C, name: str, *, create: bool = True, no_quorum: WhenNoQuo
         ~dlm.NoSuchSpace: The lockspace does not exist and ``create`` is false.
         ~dlm.PermissionDenied: The user may not open the lockspace.
         ~dlm.NoQuorum: The node is not in the primary view and ``no_quorum`` is ``"fail"``.
+        ~dlm.NotConnected: The lockspace is new, and most disks have not stored it within five seconds.
     """
     view = copy.copy(self)
     view._session = await self.attempt(
@@ -81,7 +83,7 @@ async def create_space(
     """
     args = {"permissions": permissions, "value_limit": value_limit, "exclusive": bool(exclusive)}
     args |= _options(answer, lock_delay, fencing, recovery)
-    return SpaceInfo.from_row(await self.call("space_create", {"space": name, **args}, repeat=False))
+    return SpaceInfo.from_row(await _change(self, "space_create", {"space": name, **args}))
 
 
 async def set_space(
@@ -113,7 +115,7 @@ async def set_space(
         ~dlm.NoQuorum: The node is not in the primary view.
     """
     args = _options(answer, lock_delay, fencing, recovery)
-    return SpaceInfo.from_row(await self.call("space_set", {"space": name, **args}, repeat=False))
+    return SpaceInfo.from_row(await _change(self, "space_set", {"space": name, **args}))
 
 
 async def release_space(self: LockClient[Any], name: str, force: int = 0) -> None:
@@ -123,10 +125,9 @@ async def release_space(self: LockClient[Any], name: str, force: int = 0) -> Non
     that are still held in the lockspace are lost with the reason ``released``, and waiting requests raise
     :exc:`~dlm.NoSuchSpace`.
 
-    Args:
-        name: The name of the lockspace.
-        force: With 0, the lockspace must contain no locks and must not be waiting for STONITH or recovery. With 1,
-            only locks on this client's node prevent the release. With 2, those locks are ignored too.
+    Args: name: The name of the lockspace. force: With 0, the lockspace must contain no locks, job records, counters
+    or tooz groups, and must not be waiting for STONITH or recovery. With 1, only locks on this client's node
+    prevent the release. With 2, those locks are ignored too.
 
     Raises:
         ~dlm.SpaceBusy: The lockspace is in use, and ``force`` does not override that.
@@ -136,17 +137,24 @@ async def release_space(self: LockClient[Any], name: str, force: int = 0) -> Non
         ~dlm.NotConnected: The outcome may be unknown. Call :meth:`dlm.Client.spaces` to find out what happened.
     """
     try:
-        await self.call("space_release", {"space": name, "force": force}, repeat=False)
+        await _change(self, "space_release", {"space": name, "force": force})
     except SpaceBusy:
         # Other nodes take back the idle locks of shared names when somebody looks at them.
         if force or await self.call("ls", {"space": name, "limit": 1}):
             raise
-        await self.call("space_release", {"space": name, "force": force}, repeat=False)
+        await _change(self, "space_release", {"space": name, "force": force})
 
 
 async def spaces(self: LockClient[Any]) -> list[SpaceInfo]:
     """Return all lockspaces that this client's node knows of, sorted by name."""
     return [SpaceInfo.from_row(row) for row in await self.call("space_ls", {})]
+
+
+async def _change(client: LockClient[Any], verb: str, args: dict[str, Any]) -> Any:
+    """Send a change, which is not repeated. These calls have no timeout, so they do not wait long for bad disks."""
+    return await client.attempt(
+        lambda session: session.call(verb, args, b"", Deadline(TRY_PATIENCE_S)), repeat=False
+    )
 
 
 def _options(answer: Answer | None, delay: float | None, fencing: bool | None, recovery: bool | None) -> Any:

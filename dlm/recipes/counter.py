@@ -58,15 +58,16 @@ class CounterBase(ProcessBound):
         """
 
         async def step(session: Session) -> bytes:
+            limit = Deadline(TRY_PATIENCE_S)  # for the disks
             if _has_count(session):
                 reply = session.request("count", {"space": session.space, "name": self._key}, None, GRACE_S)
                 with suppress(NotSupported):
-                    if "value" in (result := await pins.answer_to_query(session, reply, self._key)):
+                    if "value" in (result := await session.answer(reply, self._key, limit, is_query=True)):
                         return bytes(result["value"])
             held = LockHandle(session, self._key, Mode.NL)
             asked = LockRequest(claims, held, FOREVER, Flag.EXPEDITE, no_quorum="fail", xid=0)
-            await asked.granted_to_query(pins.answer_to_query(session, asked.reply, self._key))
-            await pins.confirm(session, self._key)
+            await asked.granted_to_query(limit)
+            await pins.confirm(session, limit)
             held.abandon()
             return held.value
 
@@ -106,9 +107,8 @@ class CounterBase(ProcessBound):
             raise result
         held, number = result
         held.value = b"%d" % (number + amount)
-        rest = deadline.rest()  # a known outcome is worth some seconds more
         try:
-            await pins.release_within(held, Deadline(None if rest is None else max(rest, TRY_PATIENCE_S)))
+            await pins.release_within(held, deadline.patient())
         except (LockLost, NotConnected) as error:
             raise self._unknown(amount, error, getattr(error, "reason", "daemon_gone")) from error
         return number + amount
@@ -144,8 +144,8 @@ class CounterBase(ProcessBound):
                     return None
                 await pins.sleep(session, pins.FIRST_PAUSE_S)
             elif result["retry"] == "disks":
-                if deadline.over:
-                    await pins.raise_if_disks(session, self._key, deadline)
+                if deadline.over and (trouble := await session.disk_trouble()):
+                    raise replies.disks_too_late(self._key, deadline.timeout, trouble)
                 pause = pause or pins.pauses()
                 await pins.sleep(session, deadline.within(next(pause)) or pins.FIRST_PAUSE_S)
             else:
@@ -159,8 +159,7 @@ class CounterBase(ProcessBound):
             session.counts.add(reply)  # before ``_has_count``, so that no other thread closes the session under it
             if not _has_count(session):
                 return _USE_LOCK
-            if session.channel.end_reason:
-                raise session.gone()
+            session.check_open()
             session.request("count", args, reply, math.inf if wait_s is None else wait_s)
             if not reply.settled and not await session.driver.wait(
                 reply.done, 0 if reply.is_overdue else wait_s, reply

@@ -1,7 +1,7 @@
 """A job that runs once per period in the whole cluster (docs/run.md).
 
-The job holds its name in EX. The value block records the last successful run, and a pin keeps it while no client
-is connected. The release writes the record, so the next holder sees either the old record or the new one. That is
+The job holds its name in EX. The value block records the last successful run, and a pin keeps it on the nodes'
+disks. The release writes the record, so the next holder sees either the old record or the new one. That is
 why a value block that a crashed holder has left invalid can still be trusted.
 
 An at-most-once job writes the record before it starts, marked as unfinished, and again when it has succeeded.
@@ -19,12 +19,12 @@ from datetime import timedelta
 from types import FunctionType, MethodType
 from typing import Any, TypeVar, cast
 
-from dlm.errors import DLMError, InvalidRequest, LockTimeout
+from dlm.errors import DLMError, InvalidRequest, LockTimeout, PermissionDenied
 from dlm.recipes import pins
 from dlm.recipes.deferred_bodies import body_in, discard, exhaust, is_deferred, result_of, wrapped_code
 from dlm.recipes.pins import write_and_release
 from dlm.session import inspection
-from dlm.session.deadline import TRY_PATIENCE_S, Deadline, Keep, Timeout
+from dlm.session.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Keep, Timeout
 from dlm.session.flows import Claims
 from dlm.session.handle import H, LockHandle
 from dlm.session.held import Held
@@ -70,22 +70,37 @@ class Attempt:
     def _now(self) -> int:
         return round(self._clock() * 1e6)
 
-    async def begin(self, held: LockHandle) -> bool:
+    async def begin(self, held: LockHandle, deadline: Deadline) -> bool:
         """Return whether the job is due. If so, make sure first that its success can be recorded."""
         if not self._is_due(held):
+            await pins.set_pin(held, True, deadline, only_asks=True)  # the record may be another user's, or old
             self._warn_if_unfinished(held)
             return False
         needed = RECORD_SIZE + (len(f" {UNFINISHED}") if self._at_most_once else 0)
         if held._session.value_limit < needed:
             text = f"this periodic job needs a lockspace with a value_limit of at least {needed} bytes"
             raise InvalidRequest(text, rule="E7")
-        await pins.set_pin(held, True, Deadline(None))
+        await pins.set_pin(held, True, deadline)
         if self._at_most_once:
-            self._previous_record = held.value
-            # The reply comes only when all members have the value block, so no crash can undo the record.
-            await held._convert(Mode.EX, held._write_limit_s(), value=self._record(held, f"{UNFINISHED} "))
-            await held._wait_for_lease(Deadline(TRY_PATIENCE_S))
+            await self._record_start(held, deadline)
         return True
+
+    async def _record_start(self, held: LockHandle, deadline: Deadline) -> None:
+        """The reply to the conversion comes only when the record is stored, so no crash can undo it.
+
+        If a restart loses that reply, the conversion is sent again, because the lock's mode cannot show its
+        outcome.
+        """
+        self._previous_record = held.value
+        try:
+            seconds = deadline.patient().within(held._write_limit_s())
+            await held._convert(Mode.EX, seconds, value=self._record(held, f"{UNFINISHED} "))
+            await held._wait_for_lease(Deadline(TRY_PATIENCE_S))
+        except LockTimeout as late:
+            self.did_not_start(held)  # or a slow disk would cost the job its period
+            late.holders = ()  # only this lock
+            await held._session.blame_disks(late)
+            raise
 
     def succeeded(self, held: LockHandle) -> None:
         """Let the release of the lock record this run."""
@@ -106,27 +121,36 @@ class Attempt:
         has_holder = late.reason == "held" and (late._was_taken or late.holders)
         if not has_holder:
             return False
-        claims = Claims()
+        claims, trouble = Claims(), await client.session.disk_trouble()
         try:
-            return await self._inspect(client, claims, late)
-        except DLMError:
-            return False  # the caller reports the timeout
+            if await self._inspect(client, claims, late, GRACE_S if trouble else TRY_PATIENCE_S):
+                return True
+        except DLMError as error:
+            if isinstance(error, PermissionDenied) or getattr(error, "code", "") in ("outdated", "no_state_dir"):
+                raise
         finally:
             claims.abandon()
+        if trouble := await client.session.disk_trouble():  # the holder probably waits for them
+            late.args = (f"{late}; {trouble}",)
+        return False  # the caller reports the timeout
 
-    async def _inspect(self, client: LockClient[Any], claims: Claims, late: LockTimeout) -> bool:
+    async def _inspect(self, client: LockClient[Any], claims: Claims, late: LockTimeout, seconds: float) -> bool:
         """Look with an NL lock. It reads the record, and its time of request shows the node's clock."""
         claims.in_block = True
         probe = await client._acquire(
             claims,
             late.name,
             Mode.NL,
-            TRY_PATIENCE_S,
+            seconds,
             no_quorum="fail",
             flags=Flag.EXPEDITE,
             cache=False,
             keep=False,
         )
+        if not await _gets_pinned(client, late.name):
+            late.args = (f"{late}. No run of the job has begun under that lock",)
+            return False
+        await pins.set_pin(probe, True, Deadline(seconds), only_asks=True)  # as in ``begin``
         now, is_due = self._now(), self._is_due(probe)
         if not is_due and not is_unfinished(probe.value):
             return True
@@ -182,6 +206,16 @@ class Attempt:
                 code="clock",
             )
         return self._periods.is_due(last_run, self._started)
+
+
+async def _gets_pinned(client: LockClient[Any], name: bytes) -> bool:
+    """True if the name has a pin. A job's first run sets it just after its grant, and only then has an owner."""
+    limit, pause = Deadline(GRACE_S), pins.pauses()
+    while not await pins.is_pinned(client, name):
+        if limit.over:
+            return False
+        await pins.sleep(client.session, next(pause))
+    return True
 
 
 class _JobRequired(functools.partial[Any]):
@@ -256,13 +290,15 @@ async def _offer(
         raise TypeError(f"job must be a function that takes the lock's handle, not {job!r}")
     claims.in_block = True
     wait = period if timeout is None else timeout
+    deadline = Deadline(wait)
     try:
-        held = await client._acquire(claims, name, Mode.EX, wait, cache=False, keep=keep, max_hold=max_hold)
+        request = client._acquire(claims, name, Mode.EX, wait, cache=False, keep=keep, max_hold=max_hold)
+        held = await pins.naming_disks(client, request)
     except LockTimeout as late:
         if not await attempt.may_skip(client, late):
             raise
     else:
-        if await attempt.begin(held):
+        if await attempt.begin(held, deadline):
             await _run(attempt, held, job, timeout, awaits)
             return True
         held.abandon()
@@ -332,8 +368,8 @@ async def once_per_in_thread(
             it returns a lazy iterator such as ``map``, but no cursor or file, the call exhausts it. A failure of
             either is a failure of the job.
         offset: Periods are counted from 1970-01-01 00:00 UTC plus this offset, in seconds or as a ``timedelta``.
-        timeout: How many seconds to wait for the lock. ``None`` waits for one period. In an outage, a number also
-            limits the wait for the record of the run, but not to less than the keep time.
+        timeout: How many seconds to wait for the lock and the disks. ``None`` waits for one period. A number also
+            limits the wait for the record of the run, but in an outage not to less than the keep time.
         keep: See :meth:`dlm.Client.acquire`.
         clock: A function to use in place of ``time.time``.
         at_most_once: Record the run before the job starts, so that nobody repeats it in this period if it fails.
@@ -347,12 +383,15 @@ async def once_per_in_thread(
 
     Raises:
         LockTimeout: The lock was not granted, and this period's run is not known to be in progress. For example,
-            the holder has lost its connection, or its run has outlasted its period.
+            the holder has lost its connection, or its run has outlasted its period. With the reason
+            ``disks``, most nodes cannot store a record, so the job was not started.
         LockLost: The lock was lost, so the run may not have been recorded. Or the program has seen the lock
             invalid and ``wait_valid`` has not succeeded since, so the run counts as failed.
-        NotConnected: The daemon is unavailable. If the job has run, the run may not have been recorded.
+        NotConnected: The daemon or most disks are unavailable. If the job has run, that may not be recorded.
+        PermissionDenied: The job belongs to another user.
         InvalidRequest: The last recorded run is in the future (code ``clock``), the value block contains other data
-            (code ``mismatch``), or the lockspace's ``value_limit`` is too small for the record.
+            (code ``mismatch``), the record may be old (``outdated``), most nodes have no state directory
+            (``no_state_dir``), or the lockspace's ``value_limit`` is too small for the record.
         TypeError: ``job`` is not callable, or has returned a coroutine, generator or context manager instead of
             running it. The job remains due, unless it may have begun and runs ``at_most_once``.
     """
@@ -363,8 +402,9 @@ async def once_per_in_thread(
 async def reset_once(self: Any, claims: Claims, name: str | bytes, timeout: Timeout = None) -> bool:
     """Remove the record of a periodic job's last run, so that the next attempt runs the job.
 
-    A name that no periodic job has used is left unchanged. The call can raise the exceptions of
-    :meth:`dlm.Client.acquire`.
+    Only the job's owner and operators may do that. A name that no periodic job has used is left unchanged. After a
+    timeout or a lost connection, the record may have been removed, so repeat the call. The call can raise the
+    exceptions of :meth:`dlm.Client.acquire`.
 
     Args:
         name: The name of the job.

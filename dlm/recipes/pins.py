@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, TypeVar
 
-from dlm.errors import LockTimeout, NoQuorum, NotConnected, NotHeld, NotSupported
+from dlm.errors import LockTimeout, NotConnected, NotHeld, NotSupported
 from dlm.session import inspection, replies
 from dlm.session.deadline import GRACE_S, TRY_PATIENCE_S, Deadline, Timeout, checked_timeout
 from dlm.session.flows import Claims, Flow
@@ -18,8 +18,7 @@ from dlm.session.handle import LockHandle
 from dlm.session.lock_client import LockClient
 from dlm.session.session import Session
 from dlm.types.locks import Mode
-from dlm.types.names import name_text
-from vsync.ipc.reply import Reply, Signal
+from vsync.ipc.reply import Signal
 
 R = TypeVar("R")
 
@@ -39,43 +38,23 @@ async def sleep(session: Session, seconds: float) -> None:
     await session.driver.wait(lambda: False, seconds)
 
 
-async def raise_if_disks(session: Session, name: bytes, deadline: Deadline) -> None:
-    """Raise ``LockTimeout`` if the node waits for disks. The caller's time is over."""
-    if trouble := await session.disk_trouble():
-        raise replies.disks_too_late(name, deadline.timeout, trouble)
-
-
 async def naming_disks(client: LockClient[Any], request: Flow[R]) -> R:
     """Run a flow that locks a pinned name. The grant waits for the disks, so they may be the cause of a timeout."""
     try:
         return await request
     except LockTimeout as late:
-        if late.reason == "held" and not (late.holders or late._was_taken):
-            await raise_if_disks(client.session, late.name, Deadline(late.timeout))
+        if (session := client.connection.session) is not None:
+            await session.blame_disks(late)
         raise
 
 
-async def answer_to_query(session: Session, reply: Reply, name: bytes) -> Any:
-    """Return the result of a request without a timeout. Like any query, it does not wait out an outage."""
-    while not await session.driver.wait(reply.done, 0 if reply.is_overdue else GRACE_S, reply):
-        reply.is_overdue, probe = False, session.probe()
-        if not await session.driver.wait(probe.done, TRY_PATIENCE_S - GRACE_S, probe) and not reply.settled:
-            raise NotConnected(replies.SILENT)
-        for row in () if reply.settled else probe.result or ():
-            if row["for"] == "quorum":
-                raise NoQuorum(replies.reason_text(row))
-            if row["for"] == "disks" and row["since_us"] >= TRY_PATIENCE_S * 1e6:
-                raise replies.disks_too_late(name, None, replies.reason_text(row))
-    return replies.result(reply, name, blocks=session.driver.blocks)
-
-
-async def confirm(session: Session, name: bytes = b"") -> None:
+async def confirm(session: Session, limit: Deadline) -> None:
     """Wait until all pins and pinned values that the node has shown are stored. Raises if some may be lost."""
-    limit, pause = Deadline(TRY_PATIENCE_S), pauses()
+    pause = pauses()
     with suppress(NotSupported):  # a daemon of 0.6.0 stores nothing
-        while not (await answer_to_query(session, session.request("confirm_facts", {}), name))["confirmed"]:
-            if limit.over:
-                await raise_if_disks(session, name, limit)
+        while not (await session.answer(session.request("confirm_facts", {}), b"", limit, True))["confirmed"]:
+            if limit.over and (trouble := await session.disk_trouble()):
+                raise replies.not_stored(b"", trouble)
             await sleep(session, next(pause))
 
 
@@ -83,7 +62,7 @@ async def accept_loss(session: Session) -> bool:
     """Let the facts count as they are, and return whether any were in doubt. Only operators may."""
     had_loss, pause = False, pauses()
     while True:
-        accepted = (await answer_to_query(session, session.request("accept_loss", {}), b""))["accepted"]
+        accepted = (await session.call("accept_loss", {}, b"", Deadline(TRY_PATIENCE_S)))["accepted"]
         had_loss = had_loss or accepted is not None
         if accepted is not False:
             return had_loss
@@ -93,7 +72,8 @@ async def accept_loss(session: Session) -> bool:
 async def set_pin(held: LockHandle, on: bool, deadline: Deadline, *, only_asks: bool = False) -> None:
     """Repeat the request until it has taken effect, or until the lock is lost. A kept lock may move meanwhile.
 
-    ``only_asks`` is for a caller that will write nothing. It needs only to know that the node does not refuse it.
+    ``only_asks`` is for a caller that will write nothing. If the disks are in trouble, it is enough for that caller
+    that the node does not refuse it.
     """
     is_done, limit, pause = False, deadline.patient(), pauses()
     while True:
@@ -103,33 +83,37 @@ async def set_pin(held: LockHandle, on: bool, deadline: Deadline, *, only_asks: 
         session = held._session
         with suppress(NotConnected, NotHeld):
             reply = session.request("pin", {"h": held.serial, "on": on})
-            if await session.driver.wait(reply.done, limit.within(TRY_PATIENCE_S) or GRACE_S, reply):
-                is_done = replies.result(reply, held.name)["pinned"] == on or only_asks
+            seconds = limit.within(GRACE_S if only_asks else TRY_PATIENCE_S) or GRACE_S
+            if await session.driver.wait(reply.done, seconds, reply):
+                is_done = replies.result(reply, held.name)["pinned"] == on
+        if not is_done and (only_asks or limit.over) and (trouble := await session.disk_trouble()):
+            if not only_asks:
+                raise replies.disks_too_late(held.name, deadline.timeout, trouble)
+            is_done = True
         if not is_done:
-            if limit.over:
-                await raise_if_disks(session, held.name, deadline)
             await sleep(session, next(pause))
 
 
 async def _wait_for_write(
     held: LockHandle, ready: Callable[[], object], limit: Deadline, for_disks: Deadline, signal: Signal
 ) -> None:
-    """Wait until ``ready()`` or until the limit. Raises ``NotConnected`` if the disks take longer than they may."""
+    """Wait until ``ready()`` or until the limit. Raises ``NotStored`` if the disks take longer than they may."""
     session, seconds = held._session, for_disks.rest()
     while not await session.driver.wait(ready, limit.rest() if seconds is None else limit.within(seconds), signal):
         if (trouble := await (session.connection.session or session).disk_trouble()) and not ready():
-            text = f"it is not known whether the value of {name_text(held.name)!r} will be stored: {trouble}"
-            raise NotConnected(text)
+            raise replies.not_stored(held.name, trouble)
         if limit.over:
             return
         seconds = GRACE_S
 
 
-async def release_within(held: LockHandle, limit: Deadline) -> None:
-    """Release the lock, and wait until its value block is stored, but not beyond the limit."""
+async def release_within(held: LockHandle, for_disks: Deadline) -> None:
+    """Release the lock, and wait until its value block is stored. Bad disks get no more time than ``for_disks``."""
     lost, unlocks = held._release(True, False)
+    rest = for_disks.rest()  # in any other case, a known outcome is worth some seconds more
+    limit = Deadline(None if rest is None else max(rest, TRY_PATIENCE_S))
     for reply, _ in () if lost else unlocks:
-        await _wait_for_write(held, reply.done, limit, limit, reply)
+        await _wait_for_write(held, reply.done, limit, for_disks, reply)
     await held._released_by(lost, unlocks, 0)
 
 
@@ -179,5 +163,5 @@ async def delete(
     existed = bool(held.value)
     await set_pin(held, False, deadline)  # first: an operator may not write while another user's pin is there
     held.value = b""
-    await write_and_release(held, timeout)
+    await write_and_release(held, deadline.patient().rest())
     return existed

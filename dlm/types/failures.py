@@ -38,9 +38,10 @@ class Recovery(Row):
 
     space: str  #: The lockspace in which the failed node held locks.
     node: int  #: The ID of the failed node.
-    incarnation: int  #: The incarnation (run) of the node that failed.
+    incarnation: int  #: The incarnation (run) of the node that failed, or 0 if that is unknown.
     position: int  #: The position, in the cluster-wide order, of the view that removed the node.
-    names: int  #: How many names are waiting for the recovery.
+    #: How many names are waiting for the recovery, or ``None`` if all names are, as after a crash of all nodes.
+    names: int | None
     #: Whether it is certain that the failed node can no longer act under its locks. Do not start the recovery
     #: before this is true.
     ready: bool = True

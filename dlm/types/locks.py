@@ -140,7 +140,7 @@ class Holder(Row):
 
     @property
     def pinned(self) -> bool:
-        """Whether this is the ``NL`` lock that preserves a periodic job's record, and has no node or process."""
+        """Whether this is the ``NL`` lock that keeps a job record, counter or tooz group. It has no node."""
         return self.node == 0 and self.mode is Mode.NL and not self.kept
 
     def __str__(self) -> str:
@@ -162,7 +162,7 @@ class Holder(Row):
     def who_with(self, nodes: Mapping[int, str]) -> str:
         """Describe its process for a message. ``nodes`` has the names of nodes by their ids."""
         if self.pinned:
-            return "the pin of a periodic job"
+            return "the pin of a stored value"
         process = f"process {self.pid or '?'} ({as_word(self.program or '?')})"
         if self.parked:
             return f"{process} (disconnected; its lock is kept)"

@@ -40,7 +40,7 @@ class Party(Row):
         """The same with the names of nodes, which ``nodes`` has by their ids."""
         is_pin = self.mode is Mode.NL and not self.node and not self.fence
         if is_pin:
-            return "the pin of a periodic job"
+            return "the pin of a stored value"
         node = nodes.get(self.node, self.node)
         xid = f", transaction {self.xid}" if self.xid else ""
         orphan = ", an orphan" if self.orphan else ""

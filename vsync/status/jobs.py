@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from vsync.status.rows import NameRow
 
 MAX_NAME = 300  #: bytes, as for any lock
+JOB = "periodic job"
 _RECORD = re.compile(rb"ran ([-\d]{10}T[:.\d]{15}Z)( \(unfinished\))?")
 
 
@@ -21,13 +22,16 @@ class Run(NamedTuple):
 
 
 def is_pin(lock: Mapping[str, Any]) -> bool:
-    """True for the lock that preserves a job's record. A parked lock has no node either, but it has a fence."""
+    """True for the lock that keeps a stored value. A parked lock has no node either, but it has a fence."""
     return (lock["node"], lock.get("mode"), lock.get("fence")) == (0, "NL", 0)
 
 
-def is_job(row: NameRow) -> bool:
-    """True if a periodic job uses this name."""
-    return any(map(is_pin, row["holders"] or ()))
+def pinned_for(row: NameRow) -> str | None:
+    """Return what uses this name, if it is pinned. The rule is that of ``dlm.table.grants.pins.Purpose``."""
+    if not any(map(is_pin, row["holders"] or ())):
+        return None
+    name = row["name"]
+    return "tooz group" if name.startswith(b"tooz/group/") else "counter" if name.endswith(b"/counter") else JOB
 
 
 def last_run(row: NameRow) -> Run | None:

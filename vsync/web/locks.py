@@ -9,7 +9,7 @@ from vsync.errors import RequestFailed
 from vsync.helpers.clock import boot_us
 from vsync.helpers.text import duration
 from vsync.ipc.channel import Channel
-from vsync.status.jobs import is_job, is_pin
+from vsync.status.jobs import is_pin, pinned_for
 from vsync.status.recipes import (
     MAX_PERMITS,
     SEMAPHORE,
@@ -219,7 +219,7 @@ class LockReader:
         holders = [*granted, *(row["converting"] or ())]
         holders.sort(key=lambda lock: lock["node"] != node)
         since = min((each["since_us"] for each in granted), default=None)
-        mode, name = _recipe_in(row) or ("periodic job" if is_job(row) else row["mode"], row["name"])
+        mode, name = _recipe_in(row) or (pinned_for(row) or row["mode"], row["name"])
         return {
             "space": row["space"],
             "name": name,

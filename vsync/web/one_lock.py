@@ -10,7 +10,7 @@ from urllib.parse import quote, unquote_to_bytes
 
 from vsync.helpers.clock import boot_us
 from vsync.helpers.text import duration
-from vsync.status.jobs import is_job, is_pin, last_run
+from vsync.status.jobs import JOB, is_pin, last_run, pinned_for
 from vsync.status.rows import Explained, LockRow, NameRow, WaitReason
 from vsync.web.cluster import Row
 
@@ -66,7 +66,7 @@ def permit(lock: Mapping[str, Any]) -> Row:
 
 def job(row: NameRow | None) -> Row:
     """Return the field that describes a periodic job, if one uses this name."""
-    if row is None or not is_job(row):
+    if row is None or pinned_for(row) != JOB:
         return {}
     if (run := last_run(row)) is None:
         return {"job": {"succeeded": False, "started": None, "text": "no success is recorded"}}

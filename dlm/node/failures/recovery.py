@@ -142,7 +142,7 @@ class FailureRecovery:
         """A recovery, for clients."""
         space, node, incarnation, position = failure.name
         row = {"space": space, "node": node, "incarnation": incarnation, "position": position}
-        return {**row, "names": len(failure.keys), "ready": self.ready(failure)}
+        return {**row, "names": None if failure.affects_all else len(failure.keys), "ready": self.ready(failure)}
 
     def watch(self, session: int, space: str) -> None:
         """The session is told of recoveries in this lockspace from now on, and of those that are due now."""

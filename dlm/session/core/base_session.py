@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Self, cast
 
 from dlm.arguments import VALUE_LIMIT
-from dlm.errors import DLMError, ForkedProcess, InvalidRequest, NotConnected
+from dlm.errors import DLMError, ForkedProcess, InvalidRequest, LockTimeout, NoQuorum, NotConnected
 from dlm.session import replies
 from dlm.session.core.lock_cache import CachedLocks
 from dlm.session.core.states import DAEMON_GONE, EVICTED, FORKED, RESUMABLE_REASONS, SUSPENDED
@@ -84,12 +84,24 @@ class BaseSession:
         view.space, view.value_limit = space, value_limit
         return view
 
-    async def open_space(self, name: str, create: bool, no_quorum: str, deadline: Deadline | None = None) -> Self:
-        """Open a lockspace and return the view for it. ``default`` is always open."""
+    async def open_space(
+        self, name: str, create: bool, no_quorum: str, deadline: Deadline | None = None, waits: bool = True
+    ) -> Self:
+        """Open a lockspace and return the view for it. ``default`` is always open.
+
+        A new lockspace needs the disks. A caller without a timeout waits for them forever only if it ``waits``.
+        """
         if name == "default":
             return self.root
         reply = self.request("space_create" if create else "space_open", {"space": name, "no_quorum": no_quorum})
-        row = await (self.answer(reply) if deadline is None else self.outcome(reply, name.encode(), deadline))
+        if deadline is None or (deadline.timeout is None and not waits):
+            row = await self.answer(reply, for_disks=Deadline(TRY_PATIENCE_S))
+        else:
+            try:
+                row = await self.outcome(reply, name.encode(), deadline)
+            except LockTimeout as late:
+                await self.blame_disks(late)
+                raise
         return self.within(name, int(row.get("value_limit", VALUE_LIMIT)))
 
     @property
@@ -193,21 +205,35 @@ class BaseSession:
         writes = [row for row in args.get("locks", (args,)) if "valblk" in row or "ivvalblk" in row]
         return [(self.request(verb, args), bool(writes))]
 
-    async def call(self, verb: str, args: Mapping[str, Any], name: bytes = b"") -> Any:
+    async def call(
+        self, verb: str, args: Mapping[str, Any], name: bytes = b"", for_disks: Deadline | None = None
+    ) -> Any:
         """Send a request and return its result; see ``answer``."""
         self.check_process()
         try:
             reply = self.request(verb, args)
         except OverflowError:
             raise InvalidRequest(f"numeric arguments of {verb} must be at least 0, and below 2**63") from None
-        return await self.answer(reply, name)
+        return await self.answer(reply, name, for_disks)
 
-    async def answer(self, reply: Reply, name: bytes = b"") -> Any:
-        """Wait for a reply as long as the daemon runs. Return its result, or raise the exception for a refusal."""
+    async def answer(
+        self, reply: Reply, name: bytes = b"", for_disks: Deadline | None = None, is_query: bool = False
+    ) -> Any:
+        """Wait for a reply as long as the daemon runs. Return its result, or raise the exception for a refusal.
+
+        A reply that needs the disks raises ``NotStored`` if they delay it beyond ``for_disks``. With ``is_query``,
+        a node that loses its quorum meanwhile raises ``NoQuorum``.
+        """
         while not await self.driver.wait(reply.done, GRACE_S, reply):
             probe = self.probe()
             if not await self.driver.wait(probe.done, TRY_PATIENCE_S - GRACE_S, probe) and not reply.settled:
                 raise NotConnected(replies.SILENT)
+            if for_disks is None or reply.settled:
+                continue
+            if is_query and (text := replies.reason_for(probe, "quorum")):
+                raise NoQuorum(text)
+            if for_disks.over and (text := replies.reason_for(probe, "disks")):
+                raise replies.not_stored(name, text)
         return replies.result(reply, name, blocks=self.driver.blocks)
 
     async def outcome(self, reply: Reply, name: bytes, deadline: Deadline) -> Any:
@@ -244,7 +270,13 @@ class BaseSession:
         """Return the node's words about the disks that it waits for; empty if it waits for none, or is silent."""
         probe = self.root.probe()
         await self.driver.wait(probe.done, GRACE_S, probe)
-        return "".join([replies.reason_text(row) for row in probe.result or () if row["for"] == "disks"])
+        return replies.reason_for(probe, "disks")
+
+    async def blame_disks(self, late: LockTimeout) -> None:
+        """A request that needs the disks has timed out. Raise an exception that names them, if they are why."""
+        is_unexplained = late.reason == "held" and not (late.holders or late._was_taken)
+        if is_unexplained and (trouble := await self.disk_trouble()):
+            raise replies.disks_too_late(late.name, late.timeout, trouble) from None
 
     async def wait(self, ready: Callable[[], object], timeout: Timeout, poll: Callable[[], float]) -> bool:
         """Wait until ``ready()``. It is checked after each change, and after ``poll()`` seconds: for the lease."""
