@@ -31,8 +31,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is not granting locks, although its latest view has quorum."
           description: >-
-            The node has no lease, or has not received the lock table. Run "vsync check" on its host, and look for
-            an overloaded member.
+            The node has no lease, or has not received the lock table or stored its first copy. Run "vsync check" on
+            its host, and look for an overloaded member.
 
       - alert: VsyncFencingUnfinished
         expr: max by (job) (dlm_cluster_unfenced_nodes and on (job, instance) vsync_primary == 1) > 0

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
+from dlm.node.facts.access import doubt_text
 from dlm.node.locks.losses import LOST, RecentLosses
 from dlm.node.lockspaces.owners import other_owners, without_room
 from dlm.node.operators.restart_size import restart_warnings
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
 
 KEEP_LEASES = 4  #: a move needs two for the silence of the former node, one for the grace period, and some spare
 LEASES, OPTIONS, AGENTS = EVENTS = "dlm.leases_differ", "dlm.options_differ", "dlm.no_fence_agent"
+_ACCEPT = "dlm accept-loss"
 _REMEDIES = {
     "leases_differ": "set the same lease_ms in all configuration files, and restart the nodes one at a time",
     "no_fence_agent": "add [dlm.fencing.NODE] to the configuration files, and restart the nodes one at a time",
@@ -60,6 +62,10 @@ def findings(service: LockNode) -> list[ServiceFinding]:
     if not quorum.excludes and (nodes := ", ".join(service.fencing.uncovered())):
         cause = f"all locks are refused: policy {quorum.policy} needs STONITH, and there is no agent for {nodes}"
         rows.append(_finding("critical", Problem("no_fence_agent", cause)))
+    if service.replica.complete and (doubt := service.table.facts.doubt):
+        cause = f"{doubt_text(doubt)}; jobs and counters are refused until you have checked them"
+        problem = Problem("facts_outdated", cause, _ACCEPT)
+        rows.append({**_finding("critical", problem), "check": "locks", "command": _ACCEPT})
     timing = service.host.config.timing
     if 0 < service.replica.keep.setting < KEEP_LEASES * timing.lease:
         cause = f"[timing] keep_ms = {timing.keep // 1000} is too short for clients to fail over from a silent node"
@@ -90,14 +96,12 @@ def _finding(level: str, problem: Problem) -> ServiceFinding:
 
 
 def _other_options(service: LockNode) -> Iterator[Problem]:
-    """What this node's file says about lockspaces, and is not in force."""
+    """What this node's file sets for lockspaces, and is not in force. The options that it omits are stored."""
     for name in service.configured.names:
         space = service.table.spaces.get(name)
         if space is None:
             continue
-        # Without an answer in the file, a cluster with ``stable`` leaves the choice to each lockspace.
-        usual = ANSWERS[space.options.stable and service.host.config.settings.is_stable]
-        rows = list(_differences(service.configured.options(name, usual), space.options))
+        rows = list(_differences(space.options.changed(service.configured.changes(name)), space.options))
         if rows:
             file, force = (", ".join(f"{row[0]} = {row[at]}" for row in rows) for at in (1, 2))
             command = "dlm space set " + shell_words(name, " ".join(row[3] for row in rows))

@@ -134,6 +134,8 @@ def bootstrap(url: str | None, as_json: bool, override: bool, yes: bool) -> int:
     A node that has no record of being in a primary view (a view with quorum) cannot vote, because it may have lost
     that record with its disk. A new cluster therefore normally waits for all configured nodes. This command lets a
     majority of them start without the rest. All nodes log its use.
+
+    With --override, it also lets a primary view continue although too few members have a copy of the stored facts.
     """
     if override:
         _warn_of_running_nodes(url)
@@ -149,11 +151,12 @@ def bootstrap(url: str | None, as_json: bool, override: bool, yes: bool) -> int:
     if as_json:
         print_json({"needed": needed})
     else:
-        click.echo(
-            "Bootstrap accepted: the next view may become primary"
-            if needed
-            else "Nothing to do: the view is primary"
+        accepted = (
+            "Override accepted: the members continue by themselves; vsync check shows what remains to do"
+            if override
+            else "Bootstrap accepted: the next view may become primary"
         )
+        click.echo(accepted if needed else "Nothing to do: the view is primary")
     return 0
 
 

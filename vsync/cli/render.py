@@ -8,7 +8,7 @@ from typing import Any, cast
 from vsync.cli import render_facts
 from vsync.cli.render_facts import matrix
 from vsync.client.events import ClusterView
-from vsync.health import finding
+from vsync.health import finding, stores
 from vsync.health.network import reached_by_tcp_only
 from vsync.helpers.text import as_word, duration, setting
 from vsync.helpers.text_table import say, show
@@ -84,6 +84,20 @@ def _kept(locks: Mapping[str, Any]) -> None:
         say(f"Table   {origin['text']}")
 
 
+def _facts(status: Status) -> None:
+    """Say whether the guarantee is in force. Only a primary view shows which nodes it depends on."""
+    store = stores.facts_of(status)
+    if store is None or not finding.is_primary(status):
+        return
+    why = stores.why_not_durable(status, store)
+    say(f"Facts   {stores.FACTS} {f'can be lost in a crash {why}' if why else 'survive a crash of all nodes'}")
+    if not store["has_copy"]:
+        say("Facts   this node has no copy yet")
+    for row in status["services"]["dlm"].get("findings", ()):
+        if row.get("code") == "facts_outdated":
+            say(f"Facts   {row['cause']}: {row.get('remedy')}")
+
+
 def _key_store(store: Mapping[str, Any], answer: Mapping[str, Any]) -> None:
     changing = "; a key rotation is not finished: run vsync keys rotate" * store["changing_key"]
     say(f"Keys    managed by the cluster{changing}")
@@ -108,6 +122,7 @@ def _complaints(answer: Mapping[str, Any]) -> None:
         _remote(answer["remote"])
     if (locks := answer["services"].get("dlm", {})).get("keep_ms") or locks.get("kept"):
         _kept(locks)
+    _facts(cast(Status, answer))
     if remedy := answer["services"].get("nodes", {}).get("remedy"):
         say(f"Nodes   {remedy}")
     for row in answer["services"].get("nodes", {}).get("settings", ()):

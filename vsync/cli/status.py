@@ -9,7 +9,7 @@ import click
 from vsync.cli import render
 from vsync.cli.options import EXIT_NOT_PRIMARY, daemon_options, print_json, seconds
 from vsync.client.probe import Probe, Trouble, probe
-from vsync.client.readiness import why_not_live, why_not_ready
+from vsync.client.readiness import missing_copies, why_not_live, why_not_ready
 from vsync.errors import NotConnected
 from vsync.helpers.text_table import say
 from vsync.helpers.url import parse
@@ -23,7 +23,9 @@ AGAIN_S = 0.1
 @click.command()
 @daemon_options
 @click.option(
-    "--wait", type=seconds, help="Wait up to this long, such as 5s, for the daemon to respond and have quorum."
+    "--wait",
+    type=seconds,
+    help="Wait up to this long, such as 5s, until the daemon has quorum and a copy of the facts.",
 )
 @click.option("--ready", is_flag=True, help="Succeed only if the node is ready, as /readyz does.")
 @click.option("--live", is_flag=True, help="Fail only if the local daemon has exited or hangs, as /livez does.")
@@ -50,7 +52,8 @@ def status(url: str | None, as_json: bool, wait: float | None, ready: bool, live
         render.status(found.status, verbose)
     if ready and (why := why_not_ready(found)):
         say(f"vsync: the node is not ready: {why}", err=True)
-    return 0 if live or _succeeds(found, ready) else EXIT_NOT_PRIMARY
+    has_waited = ready or wait is not None
+    return 0 if live or (_succeeds(found, ready) if has_waited else _is_primary(found)) else EXIT_NOT_PRIMARY
 
 
 def _wait(url: str | None, brief: bool, deadline: float, ready: bool) -> Probe:
@@ -69,4 +72,8 @@ def _say_busy(trouble: Trouble) -> None:
 def _succeeds(found: Probe, ready: bool) -> bool:
     if ready:
         return why_not_ready(found) is None
+    return _is_primary(found) and not missing_copies(found.status or {})
+
+
+def _is_primary(found: Probe) -> bool:
     return bool(found.status and found.status["view"] and found.status["view"]["primary"])

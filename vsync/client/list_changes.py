@@ -34,11 +34,14 @@ def change_list(channel: Channel, verb: str, args: Mapping[str, Any], timeout: f
 
     before = machines()
     while True:
+        asked = time.monotonic()
         try:
             return dict(channel.call("nodes", verb, args, time_left()))
         except RequestFailed as error:
             if error.code not in _COLLISIONS:
                 raise
             time.sleep(_PAUSE_S)
-            if time_left() == 0 or machines() != before:
+            # A node holds a change while disks lag. A timeout in the next attempt would hide which ones they are.
+            left = time_left()
+            if (left is not None and left <= time.monotonic() - asked) or machines() != before:
                 raise

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 from vsync.client.probe import Probe
 from vsync.status.locks import LockStatus
 
@@ -35,11 +38,19 @@ def why_not_ready(seen: Probe) -> str | None:
     view, locks = seen.status["view"], seen.status["services"].get("dlm")
     if not (view and view["primary"]):
         return "no quorum"
-    if locks and (why := _why_no_locks(locks)):
+    if why := missing_copies(seen.status) or (locks and _why_no_locks(locks)):
         return why
     store = seen.status.get("key_store")
     autopilot = store.get("autopilot") if store else None
     return "the votes are still changing" if autopilot and autopilot.get("awaits_votes") else None
+
+
+def missing_copies(status: Mapping[str, Any]) -> str:
+    """Return why the next step of an operator or a rollout must wait: it may wipe another disk."""
+    stores = status.get("stores", {}).values()
+    if any(store["waits_for_copies"] for store in stores):
+        return "too few members have a copy of the facts"
+    return "" if all(store["has_copy"] for store in stores) else "the node has not stored its copy of the facts yet"
 
 
 def _why_no_locks(locks: LockStatus) -> str | None:

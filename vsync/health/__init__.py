@@ -17,6 +17,7 @@ from vsync.health import (
     remote,
     services,
     sick_hosts,
+    stores,
     versions,
     votes,
 )
@@ -47,11 +48,25 @@ _EFFECTS_OF_OLD_NODE = ("absent_apart", "kept_out", "on_probation", "ring_unstab
 
 def findings(status: Status, site: Site | None = None, local: Sequence[Diagnosis] = ()) -> list[Finding]:
     """Return all that needs an operator now, the worst first. ``local``: what the files of the host show."""
-    checks = (sick_hosts, membership, votes, join_ports, network, hosts, services, remote, declared, versions)
+    checks = (
+        sick_hosts,
+        membership,
+        votes,
+        join_ports,
+        network,
+        hosts,
+        stores,
+        services,
+        remote,
+        declared,
+        versions,
+    )
     found = _without_effects([*local, *(each for module in checks for each in module.check(status))])
     found = [_explained_by_loss(each, status) for each in found]
     if any(each.code == "file_unusable" for each in local):  # it tells what the daemon only hints at
         found = [each for each in found if (each.code, each.node) != ("next_start_fails", status["node"]["name"])]
+    if any(each.code == "copy_not_written" for each in found):  # likewise
+        found = [each for each in found if (each.code, each.node) != ("disk_slow", status["node"]["name"])]
     site = site or Site.of(status)
     distinct = dict.fromkeys(with_remedy(each, site) for each in found)
     return sorted(distinct, key=lambda each: (-each.level, each.code not in _OWN_FAULTS, CHECKS.index(each.check)))

@@ -44,6 +44,7 @@ _BY_HAND = {
     "address_unusable": ("repair_network", "correct the address, or repair the name server or the route"),
     "bad_frame": ("look", "correct the configuration of the sender, or stop it"),
     "clock_differs": ("set_clock", "synchronize the clocks with NTP; leases do not depend on them"),
+    "copy_not_written": ("repair_disk", "free space on that disk, or repair it (dmesg on {nodes})"),
     "corosync_timers": ("look", "raise the timers as shown, or lower those of corosync"),
     "corosync_unusable": ("look", "read the corosync log, or restart corosync"),
     "descriptors_short": (
@@ -53,7 +54,7 @@ _BY_HAND = {
     "disk_full": ("free_space", "free space on {nodes}: vsyncd cannot start with a full disk"),
     "disk_hung": ("repair_disk", "repair that disk or its mount (dmesg on {nodes})"),
     "disk_no_inodes": ("free_space", "delete unneeded files from that disk on {nodes} (df -i)"),
-    "disk_slow": ("look", "move state_dir to a disk that is faster or less busy"),
+    "disk_slow": ("look", "move state_dir to a disk that is faster or less busy, or repair it (dmesg on {nodes})"),
     "disk_unwritable": (
         "repair_disk",
         "if that disk is read-only, repair it (dmesg on {nodes}) and mount it read-write; "
@@ -76,8 +77,10 @@ _BY_HAND = {
     "key_lists_differ": ("edit_file", "copy the newest list to all nodes (vsync clients ls shows its fingerprint)"),
     "key_store_unwritable": ("repair_disk", "make the state directory of {nodes} writable, and free space there"),
     "link_down": ("repair_network", "check the cable, interface and switch port of link {link} at {nodes}"),
+    "no_copy": ("wait", "replace no other disk until vsync status --ready succeeds on {nodes}"),
     "no_quorum_here": ("wait", "see the other finding about this host"),
     "no_quorum_lossy": ("wait", _REPAIR_PATH),
+    "no_state_dir": ("look", "give each of {nodes} its own state_dir, and restart them one at a time"),
     "no_view": ("wait", "wait a moment; if this persists, read the log ({log})"),
     "replica_awaited": (
         "look",
@@ -352,6 +355,13 @@ def _no_quorum(found: Diagnosis, site: Site) -> list[Step]:
         all_gone = f"if {ALL_OTHERS}, are permanently gone"
         steps += only_if("gone", all_gone, [keep_off, override, *_removals(found, site)])
     return steps or [Step("wait", "wait a moment, and run vsync check again")]
+
+
+@_remedy_of("waits_for_copies")
+def _waits_for_copies(found: Diagnosis, site: Site) -> list[Step]:
+    """The members have the quorum, so an override risks no second holder, but only the newest facts."""
+    override = site.at_daemon(site.node, "vsync bootstrap --override", "to continue with what the members have")
+    return [Step("wait", f"start {found.names}, or restore contact"), *_if_gone(found, [override])]
 
 
 def _finish_join(name: str, override: Step) -> list[Step]:

@@ -30,6 +30,7 @@ _WAITS = {
     "fencing": ("fencing", Level.CRITICAL, 0),
     "recovery": ("recovery", Level.CRITICAL, 0),
     "lease": ("ring", Level.CRITICAL, 2),
+    "disks": ("disk", Level.CRITICAL, 2),
     "catch-up": ("locks", Level.WARNING, 5),
     "transfer": ("locks", Level.WARNING, 5),
     "draining": ("locks", Level.WARNING, 0),

@@ -113,4 +113,11 @@ class Follower:
             return None
         states = await self._members.ask_all(standing.members, "state")
         ready = all(state["view"] == standing.view and state["has_state"] for state in states.values())
-        return draft if ready and standing.has_state else None
+        if not ready or not standing.has_state:
+            return None
+        # Only the node that gains a vote needs its copies: one bad disk must not hold up a handover to another node.
+        has_copies = {peer.node: state.get("has_copies", True) for peer, state in states.items()}  # not in 0.6.0
+        has_copies[self._node.id], change = standing.has_copies, draft.beside
+        assert change is not None
+        gains = (change.votes or 0) > standing.node_list.votes[change.node]
+        return None if gains and not has_copies[change.node] else draft

@@ -41,6 +41,7 @@ class Standing(NamedTuple):
     added_since: tuple[Peer, ...] = ()  #: nodes of a newer list, which this node has heard of but not stored
     stopping: tuple[int, ...] = ()  #: the members that have begun a graceful stop
     may_be_outdated: bool = False  #: the next view is being formed, although this one still delivers
+    has_copies: bool = True  #: of all stores, on its disk
 
     @property
     def members(self) -> list[Peer]:
@@ -74,6 +75,7 @@ def standing_of(core: Core) -> Standing:
         tuple(peer for peer in core.config.peers if core.node_list.peer(peer.node) is None),
         tuple(node for service in core.services for node in service.stopping_members()),
         core.engine.state is not OPERATIONAL,
+        all(store.stored is not None for store in core.stores.values()),
     )
 
 

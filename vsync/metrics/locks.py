@@ -8,7 +8,7 @@ from vsync.status.locks import LockStatus
 STATES = ("running", "no_quorum", "catching_up", "joining")
 REASONS = (
     "quorum", "catch-up", "transfer", "lease", "leaving", "draining", "horizon", "fencing", "recovery", "delay",
-    "stable",
+    "disks", "stable",
 )  # fmt: skip
 
 

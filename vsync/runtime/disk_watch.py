@@ -20,6 +20,7 @@ from vsync.ipc.framing import encode
 from vsync.ipc.listener import listen, second_socket
 from vsync.runtime.state_directory import SLOW_US
 from vsync.status.node import Disk
+from vsync.status.stores import STALLED_US
 
 HUNG_US = 1_000_000  #: other nodes are told of a write that lasts this long
 SLOW_SHOWN_US = 300_000_000  #: for this time after a slow write the disk counts as slow
@@ -82,9 +83,14 @@ class DiskWatch:
             self._slow_writes += 1
             self._slow_us, self._slow_at = took, began + took
 
-    def facts(self, free_bytes: int | None, now: int, lacks_inodes: bool = False) -> Disk:
-        """Return ``disk`` of the status."""
-        ago = now - self._slow_at if self._slow_writes else None
+    def facts(self, free_bytes: int | None, now: int, lacks_inodes: bool = False, storing_us: int = 0) -> Disk:
+        """Return ``disk`` of the status. ``storing_us`` is the age of the oldest unfinished write of a store.
+
+        Such a write only makes the disk ``slow``: to the other nodes, ``hung`` means that this one reads no frames.
+        """
+        slow_us, ago = self._slow_us, now - self._slow_at if self._slow_writes else None
+        if storing_us >= STALLED_US:
+            slow_us, ago = storing_us, 0
         states = {
             "none": self._state_dir is None,
             "hung": self._since is not None,
@@ -96,7 +102,7 @@ class DiskWatch:
             "state": next((state for state, holds in states.items() if holds), "ok"),
             "free_bytes": free_bytes,
             "slow_writes": self._slow_writes,
-            "slow_us": self._slow_us if self._since is None else now - self._since,
+            "slow_us": slow_us if self._since is None else now - self._since,
             "slow_ago_us": ago if self._since is None else 0,
         }
 

@@ -34,7 +34,6 @@ from vsync.store.store import WriteRows
 FORMAT = 1
 RETRY_S = 0.5  #: after a write has failed
 CLOSE_S = 2.0  #: how long a stop waits for a disk that hangs
-SUFFIXES = (".db-wal", ".db", ".db.unusable", ".written")
 
 _HEAD = b""
 _HEAD_SHAPE = (int, str, int, COUNT, STAMP_SHAPE, bool, COUNT)

@@ -154,6 +154,7 @@ class Vitals:
         core, view, links = self._core, self._view, self._links
         members = list(view.nodes) if view else []
         others = [peer.node for peer in core.config.peers if peer.node != core.me.node]
+        storing_us = max((store.status()["writing_us"] for store in core.stores.values()), default=0)
         return {
             "version": vsync.__version__,
             "incarnation": core.me.incarnation,
@@ -165,7 +166,7 @@ class Vitals:
             "hears": [node for node in others if (self._exchange.hears(node, now) if links else node in members)],
             "links_down": links.links_down() if links else [],
             "pauses": {**self._pauses, "last_ago_us": self._paused_at and now - self._paused_at},
-            "disk": self.disk.facts(self._gauges.free_bytes, now, self._gauges.lacks_inodes),
+            "disk": self.disk.facts(self._gauges.free_bytes, now, self._gauges.lacks_inodes, storing_us),
             **({"no_inodes": True} if self._gauges.lacks_inodes else {}),
             **({"unwritable": True} if self._gauges.unwritable else {}),
             **({"runtime_full": True} if self._gauges.runtime_full else {}),

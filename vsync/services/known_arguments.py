@@ -7,6 +7,7 @@ from vsync.helpers.arguments import Arguments
 NODE = {
     **dict.fromkeys(("members", "groups", "watch", "window", "record", "invitations", "clients"), Arguments()),
     "status": Arguments(flags="brief"),
+    "rows": Arguments("store"),
     "bootstrap": Arguments(flags="override"),
     "reload_keys": Arguments(flags="force"),
     "adopt": Arguments(flags="anew"),

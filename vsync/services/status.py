@@ -14,6 +14,7 @@ from vsync.service import Service
 from vsync.services.host import NodeHost, check_administrator
 from vsync.services.known_arguments import NODE
 from vsync.services.nodes import OUTSIDE
+from vsync.services.row_pages import RowPages
 from vsync.services.view_history import ViewHistory
 from vsync.status.node import MemberRow, NodeRow, Quorum, Services, Status, ViewRow
 from vsync.status.problem import Problem
@@ -25,7 +26,14 @@ MANAGEMENT_VERBS = (
     "adopt", "invite", "invitations", "revoke_invitation", "rotate_key", "clients", "add_client", "revoke_client",
     "backup", "autopilot", "set_autopilot", "resign", "keep_quorum", "conflict", "withhold_vote",
 )  # fmt: skip
-VERBS = ("status", "members", "groups", "watch", "window", "bootstrap", "record", "reload_keys", *MANAGEMENT_VERBS)
+VERBS = (
+    "status", "members", "groups", "watch", "window", "bootstrap", "record", "reload_keys", "rows",
+    *MANAGEMENT_VERBS,
+)  # fmt: skip
+TOO_FEW_COPIES = (
+    "the view is primary, but too few members have a copy of the stored facts: start the absent nodes, or if they "
+    "are permanently gone, add --override"
+)
 TOO_EARLY = (
     "this node has just started and does not know yet which nodes are absent: check vsync status, and try again"
 )
@@ -47,6 +55,7 @@ class StatusService(Service):
         self._watchers: set[int] = set()  #: sessions that are sent every view
         self.since = 0  #: when the current view was installed
         self.history = ViewHistory()
+        self._pages = RowPages()
         #: Takes session, request id, verb and arguments of a command on the key store, and replies later.
         self.manage: Callable[[int, int, str, Mapping[str, Any]], None] = _no_management
 
@@ -62,6 +71,7 @@ class StatusService(Service):
     def close(self, session: int, now: int) -> None:
         """A client has gone."""
         self._watchers.discard(session)
+        self._pages.close(session)
 
     def request(self, session: int, rid: int, verb: str, args: Mapping[str, Any], now: int) -> None:
         """Handle one of ``VERBS``."""
@@ -92,6 +102,9 @@ class StatusService(Service):
         elif verb == "record":
             check_administrator(host, session)
             host.record(session, rid)
+        elif verb == "rows":
+            check_administrator(host, session)
+            host.reply(session, rid, self._pages.page(host, session, args))
         else:
             check_administrator(host, session)
             self.manage(session, rid, verb, args)
@@ -102,7 +115,9 @@ class StatusService(Service):
     def _bootstrap(self, session: int, rid: int, override: bool) -> None:
         """An operator decides what the nodes cannot know: that no other part of the cluster is alive."""
         host, view = self.host, self.host.view
-        lacks_copies = override and any(store.waits_for_copies for store in host.stores.values())
+        lacks_copies = any(store.waits_for_copies for store in host.stores.values())
+        if lacks_copies and not override:
+            raise RequestFailed("invalid", TOO_FEW_COPIES)
         if view is not None and view.primary and not lacks_copies:
             host.reply(session, rid, {"needed": False})
             return

@@ -199,7 +199,7 @@ def _check_ready(place: Place, host: Host, seconds: float) -> None:
             f"run vsync start{place.option}, and repeat the command; or {by_force}"
         )
     try:
-        Daemon(place).wait(readiness.for_work, seconds)
+        Daemon(place).wait(readiness.for_settled_votes, seconds)
     except VsyncError as e:
         raise VsyncError(f"{e}; or {by_force}") from None
 

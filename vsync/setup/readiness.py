@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from vsync.client.readiness import missing_copies
 from vsync.keystore import ports
 
 _UNSETTLED = "the votes have not been assigned yet; run vsync check on the first node"
@@ -27,11 +28,20 @@ def for_a_primary_view(status: Mapping[str, Any]) -> str:
     )
 
 
-def for_first_votes(status: Mapping[str, Any]) -> str:
-    return _UNSETTLED if status.get("key_store", {}).get("autopilot", {}).get("awaits_votes") else ""
+def for_its_copies(status: Mapping[str, Any]) -> str:
+    return (why := missing_copies(status)) and f"{why}; run vsync check"
+
+
+def for_the_next_stop(status: Mapping[str, Any]) -> str:
+    awaits_votes = status.get("key_store", {}).get("autopilot", {}).get("awaits_votes")
+    return for_its_copies(status) or (_UNSETTLED if awaits_votes else "")
 
 
 def for_work(status: Mapping[str, Any]) -> str:
+    return for_a_primary_view(status) or for_its_copies(status) or for_settled_votes(status)
+
+
+def for_settled_votes(status: Mapping[str, Any]) -> str:
     if why := for_a_primary_view(status):
         return why
     store = status.get("key_store")

@@ -22,7 +22,7 @@ from vsync.node_list import NodeList, Peer, parse_address
 from vsync.ring.membership.admission import HIGHEST_LEAP, RING_MARGIN
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.seeds.lookup import resolve
-from vsync.runtime.state_directory import StateDirectory
+from vsync.runtime.state_directory import STORES, StateDirectory
 from vsync.settings import Settings
 from vsync.setup import readiness
 from vsync.setup.former import own_listen
@@ -32,12 +32,16 @@ from vsync.setup.service import Daemon
 from vsync.setup.survey import Host, survey
 from vsync.setup.survivors import survivors
 from vsync.status.lifecycle import Action, Command, HostState, decide
+from vsync.store.copies import Copy, Stamp
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.key_change import Keys
+from vsync.types import RingId
 
 _HALF_ID_BYTES = 4
 _FIRST_SERIAL = 1  #: of the key store, until the first invitation or client key is made
 _START_S = 60.0
+#: Above an empty copy, and below every view of the restored cluster. Programs may have been told of later changes.
+_RESTORED = Stamp(RingId(0, 1), 0, is_binding=False)
 
 
 def restore(
@@ -170,8 +174,13 @@ def _mark(backup: Backup) -> bytes:
 
 
 def _write_past(backup: Backup, directory: StateDirectory) -> None:
-    """Make the node wait for the old cluster's locks, and continue above its fencing tokens."""
+    """Make the node wait for the old cluster's locks, and continue above its fencing tokens and with its rows.
+
+    A store that the backup lacks has lost its rows, so it must not look like that of a new cluster.
+    """
     timing = backup.settings.timing
     directory.write(StateRecord(first_ring(backup, first_ring_seq())).encode())
     directory.former_lease(timing.lease)
     directory.store_keep(timing.keep)
+    for name in STORES:
+        directory.open_store(name, Copy(_RESTORED, backup.stores.get(name, {}), is_new=False))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TypedDict
 
+STALLED_US = 2_000_000  #: An older write shows that the disk is slow or hangs.
+
 
 class StoreStatus(TypedDict):
     """What one node knows about the copies of a store."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import zlib
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -11,7 +12,7 @@ import click
 
 from vsync.cli.host.common import listen_option, node_options, opened_place, report_invitations, report_node, tell
 from vsync.cli.options import daemon_options, manage, print_json
-from vsync.client.client import connect
+from vsync.client.client import Client, connect
 from vsync.errors import ConfigError
 from vsync.helpers.files import replace_file
 from vsync.helpers.text_table import say
@@ -20,34 +21,45 @@ if TYPE_CHECKING:
     from vsync.keystore.backup import Backup
     from vsync.setup.place import Place
 
+_ACCEPT = (
+    "Job records, counters and lockspaces are {state}, so a job could run again and a number could repeat. Jobs "
+    "and counters raise an error until you have checked that and run: dlm accept-loss"
+)
+
 
 @click.command()
 @click.argument("file")
 @click.option("--dir", "folder", metavar="DIR", help="Connect to the node whose files are in this directory.")
 @daemon_options
 def backup(file: str, folder: str | None, url: str | None, as_json: bool) -> int:
-    """Save the client keys and settings of a managed cluster in FILE.
+    """Save a managed cluster's client keys, settings, lockspaces, job records and counters in FILE.
 
-    Keep the file secret, and store it somewhere other than on the nodes. Make a new backup after each change to
-    client keys, settings or nodes. The command overwrites an earlier backup of the same cluster, but no other file.
+    Keep the file secret, and store it somewhere other than on the nodes. Make a new backup regularly, and after
+    each change to client keys, settings or nodes. The command overwrites an earlier backup of the same cluster,
+    but no other file.
     """
-    from vsync.keystore.backup import Backup
+    from vsync.keystore.backup import MAX_MIB, Backup
     from vsync.setup.place import Place, writing
 
     with connect(url if folder is None else Place.of(folder).configured().socket, "vsync") as client:
         reply = manage(client, "backup")
+        stores = {name: _rows(client, name) for name in client.status(brief=True).get("stores", ())}
     try:
         saved = Backup.unpack(zlib.decompress(reply["zlib"])) if "zlib" in reply else Backup.parse(reply["text"])
     except (ValueError, zlib.error) as e:
         raise ConfigError(f"the daemon's backup cannot be checked: {e}") from None
-    target = Path(os.path.realpath(file))
+    target, text = Path(os.path.realpath(file)), (saved := replace(saved, stores=stores)).text()
+    if len(text) > MAX_MIB << 20:
+        raise ConfigError(f"vsync restore cannot read more than {MAX_MIB} MiB; delete unused counters first")
     with writing(target):
         _check_replaceable(target, saved)
-        replace_file(target, (reply["text"] or saved.text()).encode(), 0o600)
+        replace_file(target, text.encode(), 0o600)
     if as_json:
         print_json({"file": target, **_summary(saved)})
     else:
         say(f"Wrote {file} (cluster {saved.cluster}, client keys: {len(saved.clients)}). Keep it secret.")
+    if not stores:
+        tell("The backup has no lockspaces, job records or counters, because this daemon does not store them.")
     return 0
 
 
@@ -69,7 +81,8 @@ def restore(
     """Recreate a cluster from a backup after all disks have been lost.
 
     Like "vsync init", this command starts one node and prints invitations for more hosts. Programs can connect with
-    their existing client keys. All nodes of the old cluster must stay powered off.
+    their existing client keys. All nodes of the old cluster must stay powered off. Job records and counters are
+    refused until you run "dlm accept-loss", because they may have changed after the backup.
 
     If FILE is "-", the backup is read from standard input. A pipe then requires --yes.
 
@@ -98,8 +111,21 @@ def restore(
         if missing:
             words = " ".join(f"{key}={str(value).lower()}" for key, value in missing.items())
             tell(f"When all hosts have joined, restore the remaining settings: vsync config set {words}")
+        tell(_ACCEPT.format(state="as old as the backup" if saved.stores else "not in this backup"))
         report_invitations(place, invitations)
     return 0
+
+
+def _rows(client: Client, store: str) -> dict[bytes, bytes]:
+    """A node lacks a current copy for a moment after each view change."""
+    from vsync.management.changes import persist
+
+    rows: dict[bytes, bytes] = {}
+    page = persist(lambda: manage(client, "rows", store=store))["rows"]
+    while page:
+        rows.update(page)
+        page = manage(client, "rows")["rows"]
+    return rows
 
 
 def _check_replaceable(path: Path, saved: Backup) -> None:
@@ -126,7 +152,8 @@ def _summary(saved: Backup) -> dict[str, Any]:
     from vsync.management.admission import time_text
 
     clients = [ClientKey(*client).row() for client in saved.clients]
-    return {"cluster": saved.cluster, "made": time_text(saved.made), "clients": clients}
+    rows = {name: len(rows) for name, rows in saved.stores.items()}
+    return {"cluster": saved.cluster, "made": time_text(saved.made), "clients": clients, "rows": rows}
 
 
 def _describe(saved: Backup) -> None:

@@ -57,7 +57,7 @@ def start(folder: str | None, wait: float | None, as_json: bool) -> int:
         daemon.wait(readiness.for_a_primary_view, seconds)
         is_primary = True
         take_votes_back(place, tell)
-        daemon.wait(readiness.for_first_votes, seconds)
+        daemon.wait(readiness.for_the_next_stop, seconds)
     except NotReady as e:
         problem = e.why
     names = survey(place, ask=False).names if place.has_seeds else host.names  # it may have joined meanwhile

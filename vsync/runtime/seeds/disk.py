@@ -26,7 +26,7 @@ from vsync.keystore import sealed, wishes
 from vsync.keystore.folder import Folder, StoredNode
 from vsync.management.autopilot.greetings import Founding
 from vsync.management.autopilot.seeker import Pledge
-from vsync.runtime.state_directory import StateDirectory, delete_node, lock_directory, write_moves
+from vsync.runtime.state_directory import StateDirectory, delete_node, lock_directory, sync_parents, write_moves
 
 _PLEDGE, _WAITING, LOCK = "pledge", "waiting", "host.lock"
 FILES = (wishes.FILE, _PLEDGE, _WAITING, LOCK)
@@ -59,6 +59,7 @@ class Disk:
         if not os.path.exists(self.path / _PLEDGE):
             has_node_files = os.path.exists(self.path / "record")
             self.write_pledge(Pledge(former=former or has_node_files))
+            sync_parents(self.path)  # the directory may be new, and a pledge must outlast a power cut
 
     def read_pledge(self) -> Pledge:
         """A host that has lost its pledge may have lost a node with it."""
