@@ -110,6 +110,7 @@ LAST_REQUESTS = [
     *(("dlm", verb, {}) for verb in ("record", "record_read", "record_end")),
     ("nodes", "end_probation", {"node": 2}),
     ("node", "reload_keys", {"force": True}),
+    ("node", "rows", {"store": "facts"}),
     *(("node", verb, {}) for verb in MANAGEMENT_VERBS),  # these cores have no management, and refuse them
     ("node", "bootstrap", {"override": True}),
     *(("nodes", verb, {"node": 3, **_NODE}) for verb in ("set", "replace")),

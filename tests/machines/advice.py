@@ -18,6 +18,8 @@ PATIENCE_S = 60
 PAST = frozenset({"paused", "disk_slow", "dropped_out", "locks_lost", "ring_unstable"})
 #: Steps that change nothing.
 PASSIVE = ("look", "wait", "keep_off")
+#: After these, the manual has the operator accept a loss of facts. Nothing else may lead to one.
+_DISASTER = re.compile(r"# .*\b(restore \S+ --|bootstrap --override)")
 
 
 def findings(machine, ignored=PAST):
@@ -84,7 +86,10 @@ def healthy(machines):
 
     def remaining():
         """The same checks in this process, which saves a start of Python for each machine."""
-        return [row for each in machines for row in health.findings(each.status()) if row.code not in PAST]
+        rows = [row for each in machines for row in health.findings(each.status()) if row.code not in PAST]
+        if any(row.code == "facts_outdated" for row in rows) and _DISASTER.search("\n".join(last.rig.transcript)):
+            last.run("dlm accept-loss", typed="y\n")
+        return rows
 
     assert eventually(lambda: not remaining() and not findings(last), PATIENCE_S), remaining()
     with dlm.connect(last.url) as locks:

@@ -218,7 +218,7 @@ def test_the_answer_of_a_cluster_survives_a_restore_and_a_join(hosts, answer):
     hosts.init()
     hosts("a", "config", "set", "timing.keep_ms=0", *["locks.answer=delivery"] * (answer == "delivery"))
     hosts("a", "backup", "saved")
-    assert "BACKUP 1-" in (hosts.folder / "saved").read_text()
+    assert "BACKUP 2-" in (hosts.folder / "saved").read_text()
     lose_disk(hosts, "a")
     hosts("b", "join", restore(hosts, "a")["invitations"][0]["text"])
     with dlm.connect(hosts.url("b"), space="later") as locks:

@@ -1,4 +1,4 @@
-"""Checks of the copies of the facts. Disks that hold up calls are a reason to wait, so ``services`` reports them."""
+"""Checks of the copies of the facts. ``services`` reports disks that hold up calls."""
 
 from __future__ import annotations
 

@@ -115,7 +115,7 @@ class Follower:
         ready = all(state["view"] == standing.view and state["has_state"] for state in states.values())
         if not ready or not standing.has_state:
             return None
-        # Only the node that gains a vote needs its copies: one bad disk must not hold up a handover to another node.
+        # Only the node that gains a vote needs its copies: one bad disk must not hold up other handovers.
         has_copies = {peer.node: state.get("has_copies", True) for peer, state in states.items()}  # not in 0.6.0
         has_copies[self._node.id], change = standing.has_copies, draft.beside
         assert change is not None

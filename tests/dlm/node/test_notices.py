@@ -59,10 +59,12 @@ def test_an_option_that_came_with_a_rolling_restart_is_not_in_force(log, option,
     assert "this node's configuration" not in notice(bus, 2)
 
 
-def test_options_that_no_file_has_are_lost_with_the_lock_table():
-    bus = Told({})
-    assert notice(bus, 1) == ""
+def test_only_the_options_that_the_file_sets_can_differ():
+    bus = Told({node: {"default": {"recovery": False}} for node in (2, 3)})
+    done(bus, 1, "space_set", space="default", lock_delay_ms=1500, answer="stable")
+    assert [notice(bus, node) for node in (1, 2, 3)] == [""] * 3
     done(bus, 1, "space_set", space="default", recovery=True)
+    assert notice(bus, 1) == ""
     assert "has recovery = true, but this node's configuration says recovery = false" in notice(bus, 3)
 
 

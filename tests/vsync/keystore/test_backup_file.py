@@ -19,7 +19,8 @@ from vsync.setup.restore import first_ring
 
 CLOCK = 1_000_000
 NODES = (FormerNode("a", ("10.0.0.1:7410", "10.1.0.1:7410")),)
-BACKUP = Backup(EPOCH_2024_S + CLOCK, "shop", "udp", 1400, CLOCK, Settings(), NODES, PEM, FULL.clients)
+STORES = {"facts": {b"default": b"options", b"default\0job": b"record"}}
+BACKUP = Backup(EPOCH_2024_S + CLOCK, "shop", "udp", 1400, CLOCK, Settings(), NODES, PEM, FULL.clients, STORES)
 TEXT = BACKUP.text()
 
 
@@ -39,13 +40,24 @@ def test_every_changed_letter_and_every_cut_is_noticed():
 
 @pytest.mark.parametrize(
     ("text", "cause"),
-    [("", "not a backup"), (TEXT * 2, "several backups"), (TEXT.replace("BACKUP 1", "BACKUP 2"), "format 2")],
+    [("", "not a backup"), (TEXT * 2, "several backups"), (TEXT.replace("BACKUP 2", "BACKUP 3"), "format 3")],
     ids=["empty", "appended", "later release"],
 )
 def test_a_refusal_names_its_cause(tmp_path, text, cause):
     (tmp_path / "saved").write_text(text)
     with pytest.raises(ConfigError, match=cause):
         read_backup(tmp_path / "saved")
+
+
+def test_a_backup_without_rows_has_the_format_that_0_6_0_reads():
+    assert Backup.parse(REAL).stores == {}
+    assert Backup.parse(REAL).text() == REAL
+
+
+@pytest.mark.parametrize("rows", [{"text": b""}, {b"key": None}, {b"": b"head"}, [b"key"]])
+def test_rows_that_no_store_can_have_are_refused(rows):
+    with pytest.raises(ValueError, match="corrupt or incomplete"):
+        Backup.parse(replace(BACKUP, stores={"facts": rows}).text())
 
 
 def test_the_repr_has_no_secret():
@@ -100,6 +112,7 @@ def test_a_dash_is_standard_input_unless_it_is_a_file(tmp_path, monkeypatch):
 
 def test_endless_standard_input_is_refused(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("vsync.keystore.backup.MAX_MIB", 8)
     with open("/dev/zero") as zeros, pytest.raises(ConfigError, match="larger than the limit"):
         monkeypatch.setattr("sys.stdin", zeros)
         read_backup("-")

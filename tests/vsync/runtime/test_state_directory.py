@@ -6,12 +6,13 @@ import os
 import shutil
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from vsync.errors import StateDirectoryError
-from vsync.runtime.state_directory import StateDirectory
+from vsync.runtime.state_directory import StateDirectory, delete_node
 
 
 def test_a_record_survives_and_the_incarnation_grows(tmp_path: Path) -> None:
@@ -194,3 +195,25 @@ def test_only_a_longer_lease_must_be_stored(tmp_path: Path) -> None:
     with pytest.raises(StateDirectoryError, match="leases cannot be written"):
         directory.former_lease(80)
     directory.close()
+
+
+def test_a_python_without_sqlite_is_refused_with_the_remedy(tmp_path, monkeypatch):
+    monkeypatch.setitem(sys.modules, "sqlite3", None)
+    refusal = pytest.raises(StateDirectoryError, match="install a Python that was built with SQLite")
+    with closing(StateDirectory(tmp_path, "test", 1)) as directory, refusal:
+        directory.open_store("facts")
+
+
+@pytest.mark.long
+def test_nothing_but_a_store_needs_sqlite():
+    program = "import sys; sys.modules['sqlite3'] = None; import dlm, vsync.daemon, vsync.setup.restore"
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_deleting_a_node_leaves_none_of_its_facts(tmp_path):
+    with closing(StateDirectory(tmp_path, "test", 1)) as directory:
+        directory.open_store("facts")
+    for name in ("facts.db-wal", "facts.db.unusable", "facts.written"):
+        (tmp_path / name).touch()
+    delete_node(tmp_path)
+    assert [path.name for path in tmp_path.iterdir()] == ["lock"]
