@@ -147,10 +147,15 @@ class Attempt:
             cache=False,
             keep=False,
         )
+        if not await self._is_done_or_running(client, probe, late):
+            return False
         if not await _gets_pinned(client, late.name):
             late.args = (f"{late}. No run of the job has begun under that lock",)
             return False
         await pins.set_pin(probe, True, Deadline(seconds), only_asks=True)  # as in ``begin``
+        return True
+
+    async def _is_done_or_running(self, client: LockClient[Any], probe: LockHandle, late: LockTimeout) -> bool:
         now, is_due = self._now(), self._is_due(probe)
         if not is_due and not is_unfinished(probe.value):
             return True

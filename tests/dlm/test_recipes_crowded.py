@@ -6,6 +6,8 @@ import time
 import pytest
 
 from dlm.recipes import gate_watch
+from dlm.recipes.counter import BUSY_S
+from dlm.recipes.pins import FIRST_PAUSE_S
 from dlm.session.deadline import FOREVER
 from dlm.session.flows import Claims
 from dlm.session.handle import LockHandle
@@ -132,9 +134,12 @@ def test_the_users_of_a_counter_wait_without_requests(crowd, name):
         with crowd.bystander.acquire(f"{name}/counter"):
             crowd.start(blocking, asynchronous)
             crowd.wait_until_queued(f"{name}/counter", SIZE)
-            assert crowd.traffic.verbs == ["lock"] * 3 * SIZE
+            sent = len(crowd.traffic.verbs)
+            assert set(crowd.traffic.verbs) == {"count", "lock"}
+            assert crowd.traffic.count("lock") == SIZE
         assert sorted(crowd.results()) == list(range(1, SIZE + 1))
-    assert crowd.traffic.work() <= 6 * SIZE
+    assert sent <= (2 + BUSY_S / FIRST_PAUSE_S) * SIZE
+    assert crowd.traffic.work() <= sent + 4 * SIZE
 
 
 def test_the_callers_of_a_periodic_job_wait_without_requests(crowd, name):

@@ -110,6 +110,7 @@ def test_only_exit_code_0_completes_a_period(hosts):
 
 def test_while_the_job_runs_elsewhere_a_host_waits_or_skips_silently(cluster, hosts):
     a, b, _ = hosts
+    assert a.run(-1, "slow", "true") == (0, "")  # only a pinned name can have a run in progress
     with cluster.connect("c") as locks, locks.lock("slow"):
         b.start(0, "slow", "echo", "ran")
         for option in (["-n"], ["--wait", "500ms"]):
@@ -123,6 +124,14 @@ def test_a_run_that_outlasts_its_period_is_reported(cluster, hosts):
     with cluster.connect("c") as locks, locks.lock("hung"):
         code, output = hosts[0].run(0, "--once-per", "500ms", "hung", "echo", "ran")
     assert (code, "outlasted its period" in output) == (75, True)
+
+
+def test_the_commands_delete_a_counter_and_accept_a_loss(cluster):
+    with cluster.connect() as locks:
+        assert locks.counter("pages").add(5) == 5
+        assert [command("dlm", "delete-counter", "pages").returncode for _ in range(2)] == [0, 1]
+        assert command("dlm", "accept-loss").returncode == 0
+        assert locks.counter("pages").add() == 1
 
 
 def test_at_most_once_repeats_only_a_command_that_could_not_start(hosts):

@@ -201,11 +201,20 @@ def test_a_group_outlives_its_coordinators_and_leaves_nothing_when_deleted(at, l
         b = at("b")
         b.join_group_create(b"g")
         b.stop()
-        until(lambda: [one.orphan for one in locks.holders("tooz/group/g", fresh=True)] == [True])
+        until(lambda: [one.pinned for one in locks.holders("tooz/group/g", fresh=True)] == [True])
     at("a").delete_group(b"g").get()
     until(lambda: not locks.lock("tooz/group/g").locked())
     at("b").create_group(b"other").get()
     until(lambda: [info.name for info in locks.ls(fresh=True)] == [b"tooz/group/other"])
+
+
+def test_a_group_of_an_earlier_driver_is_pinned_when_it_is_joined(at, locks):
+    with locks.lock("tooz/group/g") as held:
+        held.convert("NL", value=b"exists")
+        (b := at("b")).join_group(b"g").get()
+    b.stop()
+    assert at("c").get_groups().get() == [b"g"]
+    assert any(one.pinned for one in locks.holders("tooz/group/g", fresh=True))
 
 
 def test_of_conflicting_changes_one_succeeds(at):

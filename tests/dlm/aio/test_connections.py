@@ -231,16 +231,13 @@ def test_closing_a_loop_keeps_the_lock_of_a_task_whose_thread_still_works(locks,
             task.get_coro().close()
 
 
-def test_an_open_counter_keeps_its_number_after_its_loop(locks, other):
+def test_a_counter_keeps_its_number_after_its_loop(locks, other):
     async def main():
-        await counter.__aenter__()
         await counter.add(5)
 
     counter = locks.counter(f"count-{id(locks)}")
     asyncio.run(main())
-    assert locks.state == "open"
-    with other.counter(counter.name) as reader:
-        assert reader.value == 5
+    assert other.counter(counter.name).value == 5
 
 
 def test_release_prefers_the_handle_of_its_own_loop(locks, elsewhere):

@@ -47,7 +47,7 @@ def test_show_points_to_the_other_recipes(three, name, show, in_thread):
         counter.add()
         party = in_thread(locks.barrier(name, 2).wait)
         until(lambda: f"the barrier '{name}' is in use" in show(name), "the first party")
-        assert f"the counter '{name}' is in use" in show(name)
+        assert f"the counter '{name}' exists" in show(name)
         three.client("c").barrier(name, 2).wait()
         party.outcome()
 

@@ -202,16 +202,6 @@ def test_a_lock_a_semaphore_and_an_election_of_one_name_are_independent(three, c
         assert [held.valid, permit.valid, term.valid] == [True] * 3
 
 
-def test_tokens_serve_as_ids_where_a_counter_starts_over(client, name):
-    def next_ids():
-        with client.counter(name) as counter, client.lock(name, cache=False) as held:
-            return counter.add(), held.fence
-
-    counts, tokens = zip(*[next_ids() for _ in range(3)], strict=True)
-    assert counts == (1, 1, 1)
-    assert tokens[0] < tokens[1] < tokens[2]
-
-
 def test_the_tokens_of_a_semaphore_are_checked_for_each_permit(client, name):
     semaphore, stored = client.semaphore(name, 2), {}
     for _ in range(2):

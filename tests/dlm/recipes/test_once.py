@@ -11,9 +11,11 @@ import pytest
 
 import dlm
 from dlm.session import flows
+from dlm.table.grants.pins import Purpose
 from dlm.testing.clusters import MemoryCluster
 from dlm.types.periods import Periods, decode_record
 from tests.in_loop import in_loop
+from vsync.status.jobs import pinned_for
 from vsync.web import one_lock
 
 HOUR, DAY = 3600, 86_400
@@ -174,11 +176,22 @@ def test_a_reset_repairs_a_record_that_another_program_has_overwritten(locks):
 
 def test_a_pin_is_not_described_as_a_process(locks):
     assert runs(locks, 0)
-    assert "the pin of a periodic job holds NL" in str(locks.why("job"))
-    assert [each.who_with({}) for each in locks.holders("job")] == ["the pin of a periodic job"]
+    assert "the pin of a stored value holds NL" in str(locks.why("job"))
+    assert [each.who_with({}) for each in locks.holders("job")] == ["the pin of a stored value"]
     assert not locks.lock("job").locked()
     on_web_page = one_lock.queue({}, flows.run(locks.call("show", {"name": b"job"})))
     assert on_web_page["holders"] == []
+
+
+@pytest.mark.parametrize(
+    ("name", "purpose"), [("job", "periodic job"), ("n/counter", "counter"), ("tooz/group/counter", "tooz group")]
+)
+def test_the_web_page_says_what_a_pin_is_for(locks, name, purpose):
+    assert locks.once_per(name, HOUR, id)
+    row = flows.run(locks.call("show", {"name": name.encode()}))
+    assert (pinned_for(row), bool(one_lock.job(row))) == (purpose, name == "job")
+    assert Purpose.of(name.encode()).name.lower() in purpose
+    locks.reset_once(name)
 
 
 def test_the_clock_error_shows_the_value_block_on_one_line(locks):
@@ -200,6 +213,7 @@ def test_the_clock_error_shows_the_value_block_on_one_line(locks):
     ],
 )
 def test_a_run_from_an_earlier_period_is_reported(locks, cluster, age, in_period, is_silent):
+    assert runs(locks, -DAY)  # only a pinned name can have a run in progress
     with cluster.connect("b").lock("job"):
         cluster.advance(age)
         with (

@@ -29,7 +29,7 @@ WAITERS = {
     "all": lambda locks: entered(locks.all("y", "z")),
     "semaphore": lambda locks: entered(locks.semaphore("s", 2)),
     "barrier": lambda locks: entered(locks.barrier("b", 1)),
-    "counter": lambda locks: entered(locks.counter("c")),
+    "counter": lambda locks: locks.counter("c").add(),
     "candidate": lambda locks: next(iter(locks.election("e"))),
     "observer": lambda locks: next(locks.election("none").changes()) is None,
     "once_per": lambda locks: locks.once_per("job", 86400, id),

@@ -1,11 +1,9 @@
 """Which locks are kept, and for how long."""
 
 import gc
-import math
 
 import pytest
 
-from dlm.session.flows import Claims
 from dlm.session.keeping.keeper import Keeper
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 
@@ -120,36 +118,6 @@ def test_so_does_keep_false():
     stage = KeepStage()
     dropped_handle(stage, remote=True, keep=False)
     assert not stage.kept()
-
-
-def test_a_counter_of_a_client_with_keep_true_survives_a_crash():
-    stage = KeepStage()
-    program = stage.program(1)
-    program.client.connection.keep = True
-    stage.call(program, program.client.open)
-    stage.cluster.advance(LEASE_S)
-    counter = stage.call(program, lambda: program.client.counter("jobs")._open(Claims()))
-    assert stage.call(program, lambda: counter.add(41)) == 41
-    stage.crash(1)
-    stage.start(1)
-    assert stage.call(program, counter.add) == 42
-
-
-def test_a_counter_that_reopens_during_a_graceful_stop_leaves_no_lock_behind():
-    stage = KeepStage()
-    program = stage.program(1)
-    program.client.connection.patience = math.inf
-    counter = stage.call(program, lambda: program.client.counter("jobs")._open(Claims()))
-    stage.crash(1)
-    stage.cluster.restart(1)
-    stage.until(lambda: any(frame[1] is True for _, frame in program.channel._down.frames if frame))
-    stage.stop(1)  # between the requests for its two NL locks
-    assert len(stage.kept()) == 1
-    stage.start(1)
-    stage.cluster.advance(KEEP_S)
-    counter.abandon()
-    stage.cluster.advance(LEASE_S)
-    assert not stage.locks.lockers[1].sessions[program.channel.end.number].handles
 
 
 def test_the_keeper_does_a_bounded_amount_of_work_for_each_lock(monkeypatch):

@@ -33,34 +33,26 @@ def counters_at(site, name, nodes):
 def test_a_counter_goes_on_after_a_rolling_restart(site):
     counters = counters_at(site, "invoices", "abc")
     assert [counter.add() for counter in counters] == [1, 2, 3]
-    observer = site.local("a", patience=LONG_S)
     for node in "abc":
         site.restart(node)
-        until(lambda: len(observer.show("invoices/counter/life", fresh=True).holders) == 3)
     assert [counter.add() for counter in counters] == [4, 5, 6]
 
 
-def test_each_program_hears_that_a_counter_has_begun_again(site):
+def test_a_counter_outlives_the_only_node_that_has_used_it(site):
     counters = counters_at(site, "orders", "aaa")
     assert [counter.add() for counter in counters] == [1, 2, 3]
     site.cluster.kill("a")
-    observer = site.local("b")
-    until(lambda: observer.show("orders/counter/life", fresh=True) is None)
     site.heal()
-    for counter in counters:
-        with pytest.raises(dlm.LockLost):
-            counter.add()
+    assert [counter.add() for counter in counters] == [4, 5, 6]
 
 
-def test_a_remote_client_does_not_leave_its_counter_behind(site):
-    counter = site.stack.enter_context(site.remote(patience=0).counter("tickets"))
-    assert counter.add() == 1
-    url = site.cluster[counter._client.session.channel.welcome["node"]["name"]].url
+def test_a_remote_client_counts_at_another_node_during_a_drain(site):
+    locks = site.remote(patience=LONG_S)
+    assert locks.counter("tickets").add() == 1
+    url = site.cluster[locks.session.channel.welcome["node"]["name"]].url
     assert site.start("vsync", "drain", url=url).wait(LONG_S) == 0
-    with pytest.raises(dlm.NotConnected):
-        counter.add()
+    assert locks.counter("tickets").add(timeout=LONG_S) == 2
     assert site.start("vsync", "drain", "--undo", url=url).wait(LONG_S) == 0
-    assert counter.add() == 2
 
 
 def test_a_stopped_waiter_costs_at_most_one_permit(site):

@@ -126,8 +126,7 @@ def test_a_counter_continues_and_a_lock_of_libdlm_ends_with_its_session(site, fa
     space.lock_wait(dlm.Mode.EX, name := f"libdlm/{fault.__name__}")
     with locks.counter(fault.__name__) as counter, locks.lock("younger") as held:
         counter.add(5)
-        # Tickets for different names arrive in any order.
-        until(lambda: all(each._record.may_resume_late() for each in (held, *counter._anchors)))
+        until(held._record.may_resume_late)
         end = fault(site)
         until(lambda: not rival.lock("younger").locked(), LONG_S)
         end()

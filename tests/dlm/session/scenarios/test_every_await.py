@@ -54,6 +54,7 @@ async def election(locks):
 async def counter(locks):
     async with locks.counter("x") as number:
         await number.add()
+        await number.add(1 << 70)  # under the lock
 
 
 async def barrier(locks):
@@ -95,7 +96,11 @@ async def test_22_a_cancellation_at_every_await(host, work, late):
         task = asyncio.create_task(awaited(cancelled_at(work(locks), number, late, cancels)))
         await asyncio.wait([task])
         async with locks:
-            while any(info.holders or info.waiters for info in await locks.ls("x")):
+            while any(
+                not one.pinned
+                for info in await locks.ls("x")
+                for one in (*(info.holders or ()), *(info.waiters or ()))
+            ):
                 await asyncio.sleep(0.002)
             await work(locks)
         if not cancels:
