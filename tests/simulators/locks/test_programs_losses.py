@@ -199,7 +199,7 @@ def test_the_releases_at_the_end_of_a_run_hide_no_break_that_hangs():
     assert stage.programs.met["broken"] == 1
 
 
-@fails_with(reverted(CounterBase._number_in, FIRST, "return 0"), raises=Violation)
+@fails_with(reverted(CounterBase._add_without_lock, FIRST, "return 1"), raises=Violation)
 def test_a_counter_must_rise():
     stage = JudgedStage()
     task = Counting(stage.program(1), b"c")

@@ -42,7 +42,8 @@ EXPECTED = (
     errors.LockCancelled, errors.NoSuchSpace, errors.PermissionDenied, errors.SpaceBusy, errors.NotSupported,
 )  # fmt: skip
 STAMP_BYTES = 8  #: of the value that a program writes
-REFUSALS = ("too_many", "draining")  #: the codes of ``InvalidRequest`` that are no mistake of the caller
+#: The codes of ``InvalidRequest`` that are no mistake of the caller. ``tests.lab.locks.facts`` judges the last one.
+REFUSALS = ("too_many", "draining", "outdated")
 CAMPAIGN = "campaign()"  #: the value block of a lockspace may be too short for the name of a leader
 MOST_HELD = 3
 PERMITS = 2

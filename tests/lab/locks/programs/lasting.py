@@ -1,19 +1,17 @@
 """Tasks that hold something for most of a run, so that restarts and faults find locks to keep.
 
-COUNTER  The sums that an open counter returns rise, unless it has reported that the number was forgotten.
+COUNTER  The sums that a counter returns rise, unless the table was lost. ``tests.lab.locks.facts`` judges that case.
 """
 
 from __future__ import annotations
 
-from dlm import errors
 from dlm.aio.held import AsyncHandle, AsyncHeld
 from dlm.aio.recipes import AsyncCounter
-from dlm.recipes.counter import OutcomeUnknown
-from dlm.session.flows import Claims
 from dlm.types.locks import Flag, Mode
 from tests.lab.locks.programs.calls import RandomCalls
 from tests.lab.locks.programs.process import SECOND
 from tests.lab.locks.programs.program import Program
+from tests.lab.locks.table_watch import Entered
 from vsync.testing.violation import Violation
 
 
@@ -105,47 +103,25 @@ class Hanging(RandomCalls):
 
 
 class Counting(RandomCalls):
-    """Keeps a counter open, and adds to it now and then."""
+    """Adds to a counter now and then. Each user has counters of their own."""
 
     slowness = 8
 
     def __init__(self, program: Program, name: bytes) -> None:
         super().__init__(program)
-        self._counter: AsyncCounter = program.client.counter(name)
-        self._sum = 0
+        self._counter: AsyncCounter = program.client.counter(b"%s.%d" % (name, program.uid))
+        self._sum = self._tables_begun = 0
+        self._world.on_entered.append(self._entered)
+
+    def _entered(self, seen: Entered) -> None:
+        if seen.empty:
+            self._sum, self._tables_begun = 0, self._tables_begun + 1
 
     async def _act(self) -> None:
-        counter, program = self._counter, self.program
-        if not counter._anchors:
-            await self._open()
-        try:
-            total = await self._make("counter.add()", counter.add())
-        except errors.LockLost as error:
-            if not isinstance(error, OutcomeUnknown):
-                self._sum = 0
-            raise
+        counter, program, tables_begun = self._counter, self.program, self._tables_begun
+        total = await self._make("counter.add()", counter.add())
         if total <= self._sum:
             raise Violation("COUNTER", f"{program}: {counter!r} has gone from {self._sum} to {total}")
         self._world.met["counter continued from a restored table"] += self._world.is_restored and self._sum > 0
-        self._sum = total
+        self._sum = total if tables_begun == self._tables_begun else 0
         self._world.met["counter with keep=True" if program.client.connection.keep else "counter"] += 1
-
-    async def run(self) -> None:
-        """Count until the faults end, and close the counter."""
-        await super().run()
-        self._counter.abandon()
-
-    async def release_all(self) -> None:
-        """Close the counter now, because the task's pause may outlast the run."""
-        if not self.call:
-            self._counter.abandon()
-
-    async def _open(self) -> None:
-        """Do what ``async with`` does, which needs an event loop. The rules watch the NL lock of the number."""
-        claims = Claims()
-        try:
-            await self._make("counter()", self._counter._enter(claims))
-        except BaseException:
-            claims.abandon()
-            raise
-        self.program.got(self._counter._anchors[0])

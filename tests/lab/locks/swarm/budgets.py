@@ -15,11 +15,14 @@ from inspect import getsource
 from random import Random
 from types import ModuleType
 
+from dlm.node.facts.access import QUOTAS
+from dlm.table.grants.pins import Purpose
 from vsync.limits import Limit
 
-Budgets = Mapping[str, float | Limit]
+Value = float | Limit | dict[Purpose, int]
+Budgets = Mapping[str, Value]
 
-TINY: dict[str, tuple[float | Limit, ...]] = {
+TINY: dict[str, tuple[Value, ...]] = {
     # work in portions
     "dlm.table.budget.TURN_BUDGET": (16, 16, 48),
     "dlm.replication.backlog.PORTION": (1, 16, 200),
@@ -108,7 +111,13 @@ TINY: dict[str, tuple[float | Limit, ...]] = {
     "dlm.table.protocol.MAX_PER_USER": (1,),
     "vsync.limits.LOCKS": (Limit("locks", 4, 6),),
     "vsync.limits.LOCK_MEMORY": (Limit("bytes of lock memory", 12_000, 20_000),),
-    "dlm.node.requests.pin_requests.PINS_PER_USER": (1,),
+    "dlm.node.facts.access.QUOTAS": (dict.fromkeys(QUOTAS, 1),),
+    # stored facts
+    "dlm.table.facts.MAX_NOTED": (0, 1),
+    "vsync.store.store.REPAIR_US": (5_000,),
+    "vsync.store.store.LISTEN_US": (2, 20_000),
+    "vsync.store.store.STALL_US": (10_000, 50_000),
+    "vsync.services.nodes.DISK_PATIENCE_US": (1, 100_000),
     # holders in a refusal
     "dlm.node.holders.MAX_NAMED": (1,),
     "dlm.node.holders.MAX_SCANNED": (1, 2),

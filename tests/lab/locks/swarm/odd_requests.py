@@ -18,7 +18,7 @@ _WORDS = (
     "h", "space", "name", "mode", "value", "xid", "owner", "timeout_us", "fences", "no_quorum", "locks", "keep",
     "node", "pid", "session", "fence", "position", "limit", "prefix", "after", "contains", "fresh", "local", "on",
     "force", "exclusive", "permissions", "value_limit", "answer", "lock_delay_ms", "fencing", "recovery", "parent",
-    "range", "secret", "move", "keep_us", "one_of", "in_order", *FLAGS, "max_hold_us",
+    "range", "secret", "move", "keep_us", "one_of", "in_order", *FLAGS, "max_hold_us", "amount", "start",
 )  # fmt: skip
 _ON_LOCKS = ("lock", "lock", "lock", "lock_all", "convert", "convert", "unlock", "unlock_all", "cancel")
 _MORE: dict[str, dict[str, Any]] = {
@@ -26,6 +26,7 @@ _MORE: dict[str, dict[str, Any]] = {
     "space_set": {"answer": "stable", "recovery": False, "lock_delay_ms": 0},
     "space_release": {"force": 0},
     "drain": {"on": None},
+    "count": {"name": b"odd/counter", "amount": 1},
     "purge": {"pid": 101},
     "keep": {"secret": bytes(16)},
     "resume": {"secret": bytes(16), "move": 1},

@@ -6,7 +6,7 @@ from dlm.node.inspection import listing
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.operators.breaks import Breaks
-from dlm.recipes import once
+from dlm.recipes import once, pins
 from dlm.replication import saved_table
 from dlm.replication.state_transfer import Donor
 from dlm.session.any_handle import AnyHandle
@@ -35,7 +35,7 @@ OF_OUTAGES = (
     Mutant("late: the end of a block ignores the verdict", "UNBROKEN",
         (AnyHandle._wait_at_end_of_block, FIRST, "return self.abandon()")),
     Mutant("late: the record of a job does not wait for the verdict", "VERDICT",
-        (once.write_and_release, "await held._wait_for_verdict(deadline.rest())", "pass")),
+        (pins.write_and_release, "await held._wait_for_verdict(deadline.rest())", "pass")),
     Mutant("late: a lock returns after on_lost", "FORSAKEN",
         (AnyHandle._watch, "self._end_at_suspension()", "pass")),
     Mutant("late: a lock returns after check() has raised outside a block", "FORSAKEN",

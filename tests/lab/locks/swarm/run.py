@@ -65,7 +65,7 @@ def run_plan(plan: Plan) -> Outcome:
         swarm = SwarmPlugin(plan)
         cluster = SimCluster(options=plan.ring, plugins=[swarm], keep_events=1)
         try:
-            with _watchdog(), _no_logged_errors():
+            with _watchdog(), no_logged_errors():
                 _run(cluster, swarm)
         except Violation as violation:
             rule, text = violation.rule, f"at {cluster.scheduler.now} µs: {violation}"
@@ -98,7 +98,7 @@ class _Raising(logging.Handler):
 
 
 @contextmanager
-def _no_logged_errors() -> Iterator[None]:
+def no_logged_errors() -> Iterator[None]:
     """CALL. The client library only logs an exception in a clean-up or a callback; here it raises ``Violation``."""
     log, handler = logging.getLogger("dlm"), _Raising(logging.ERROR)
     log.addHandler(handler)

@@ -14,6 +14,7 @@ from tests.lab.ring.simulator.confirmations import check_confirmed
 from tests.lab.ring.simulator.former_release import FormerCore
 from tests.lab.ring.simulator.machine import SimMachine
 from tests.lab.ring.simulator.message_service import NOTE, MessageService
+from tests.lab.ring.simulator.sick_ports import is_report
 from tests.lab.ring.simulator.slow_cpu import CpuOptions, SlowCpu
 from tests.lab.ring.trace import Frame
 from vsync.core.core import Core
@@ -22,6 +23,7 @@ from vsync.limits import MemoryUse
 from vsync.ring.outputs import LogEvent, Persist, Send
 from vsync.service import Credentials, Kill, Service, SharedMemory, Spawn
 from vsync.services.groups.stored import StoreReplicas
+from vsync.store.store import WriteRows
 from vsync.testing.events import Crashed, Noted, Started
 from vsync.testing.violation import Violation
 from vsync.types import ClusterConfig, View
@@ -36,6 +38,11 @@ _ENTERED = {f"{state}_entered": state for state in (*STATES, "stopped")}  # note
 
 
 CoreFactory = Callable[[ClusterConfig, int, Sequence[Service], bytes | None, int], Core]
+
+
+def _is_of_store(output: Any) -> bool:
+    """``crash_soon`` does not count these outputs, so that a change of the store leaves other seeds as they are."""
+    return type(output) is WriteRows or (type(output) is Send and is_report(output.frame))
 
 
 class SimNode(SimMachine):
@@ -308,7 +315,7 @@ class SimNode(SimMachine):
     def _carry_out(self, output: Any) -> bool:
         """Carry out one output. False if the process died before it or with it."""
         kind = type(output)
-        if self._fuse is not None and (kind is Send or not self._fuse_counts_frames):
+        if self._fuse is not None and (kind is Send or not self._fuse_counts_frames) and not _is_of_store(output):
             if self._fuse == 0:
                 if kind is Send and (some := output.to[: self._rng.randrange(len(output.to) + 1)]):
                     self._send(some, output.frame)  # the last frame reaches only these

@@ -7,11 +7,19 @@ from collections.abc import Callable
 from random import Random
 from typing import NamedTuple
 
+from tests.lab.ring.frame_faults import TYPE_AT
 from vsync.testing.scheduler import Scheduler
+from vsync.wire.frames import FrameType
 
 Link = tuple[int, int]  #: from which node to which
 QUEUE = 50  #: frames that a link keeps while it repeats the first one
 QUICK_TRIES, DOUBLINGS = 5, 3  #: after so many tries, the time between two doubles so many times
+_REPORT = bytes([FrameType.REPORT])
+
+
+def is_report(frame: bytes) -> bool:
+    """True for the report of a store. Those have their own random numbers, so that they move no other frame."""
+    return frame[TYPE_AT : TYPE_AT + 1] == _REPORT
 
 
 class PortFault(NamedTuple):
@@ -36,6 +44,7 @@ class SickPorts:
         self.resend_after = 0
         self._scheduler, self._forward = scheduler, forward
         self._rng = Random(f"ports/{seed}")
+        self._report_rng = Random(f"ports/reports/{seed}")
         self._queues: dict[Link, deque[bytes]] = {}
 
     @property
@@ -56,7 +65,8 @@ class SickPorts:
         sender, receiver = (self.faults.get(node, WELL) for node in link)
         loss = 1.0 if self.has_outage else max(sender.loss_out, receiver.loss_in)
         while queue:
-            if len(queue[0]) <= min(sender.mtu, receiver.mtu) and self._rng.random() >= loss:
+            rng = self._report_rng if is_report(queue[0]) else self._rng
+            if len(queue[0]) <= min(sender.mtu, receiver.mtu) and rng.random() >= loss:
                 self._forward(link, queue[0], max(sender.delay, receiver.delay))
                 tries = 0
             elif self.resend_after:

@@ -1,0 +1,94 @@
+"""When facts must be true, and when they may raise ``outdated``. It knows only the faults and the simulated disks.
+
+FACT-OUTDATED  Facts raise ``outdated`` or ``no_state_dir`` only with a cause.
+
+Most losses must be reported, so the histories still count after them. A loss may be silent only in a *gap*: when an
+operator accepts it, when no disk remembers the cluster, when the table may be lost beside a node of 0.6.0, and under
+the policies that promise nothing. Each gap ends an *era*, and the programs then continue with other names.
+"""
+
+from __future__ import annotations
+
+from tests.lab.ring.simulator.cluster import SimCluster
+from tests.lab.ring.simulator.former_release import FormerCore
+from vsync.testing.violation import Violation
+
+
+class Guarantee:
+    """That of one run."""
+
+    def __init__(self, cluster: SimCluster) -> None:
+        self._cluster = cluster
+        self.era = 0
+        self.gaps: set[object] = set() if cluster.options.quorum.policy not in ("two_node", "none") else {"policy"}
+        self.cause = ""  #: why facts may be outdated
+        self.is_reported = False  #: a program has got ``outdated``, and the operator has not reacted yet
+        self.is_upgraded = True  #: a change has been confirmed since the last process of 0.6.0 has ended
+        self._has_lost_copies = False
+
+    def covers(self, era: int) -> bool:
+        """True if what a program is told now about a name of this era must be true."""
+        return era == self.era and not self.gaps
+
+    def open_gap(self, why: object) -> None:
+        """From now on facts may be lost silently."""
+        self.gaps.add(why)
+
+    def close_gap(self, why: object) -> None:
+        """Facts that are created from now on are safe again, as far as this gap is concerned."""
+        if why in self.gaps:
+            self.gaps.remove(why)
+            self.era += 1
+
+    # -- the faults
+
+    def disturbed(self) -> None:
+        """A fault begins that may cost the table."""
+        if not self.is_upgraded:
+            self.open_gap("upgrade")
+            self.cause = "the table may have been lost beside a node of 0.6.0"
+
+    def upgraded(self) -> None:
+        """A change that was asked for after the last upgrade has been confirmed."""
+        self.is_upgraded = True
+        self.close_gap("upgrade")
+
+    @property
+    def has_former_nodes(self) -> bool:
+        """True while a host runs 0.6.0, or will start it."""
+        return any(
+            node.former or (node.up and type(node.core) is FormerCore) for node in self._cluster.nodes.values()
+        )
+
+    def copy_lost(self) -> None:
+        """A host has lost its copy or its whole disk, or has joined without one."""
+        self._has_lost_copies = True
+        self.review()
+
+    def review(self) -> None:
+        """Look at the disks, after a process has ended or lost its disk."""
+        nodes, node_list = self._cluster.nodes, self._cluster.checkers.quorum.node_list
+        if not self._has_lost_copies or node_list is None:
+            return
+        if not any(node.may_be_primary for node in nodes.values()):
+            self.era += 1
+        with_copy = [n for n in nodes.values() if any(copy.stamp for copy in n.copies.values())]
+        votes = node_list.votes
+        if 2 * sum(votes.get(node.id, 0) for node in with_copy) <= sum(votes.values()):
+            self.cause = "most copies were lost"
+        elif self._cluster.options.quorum.policy in ("last_man_standing", "manual"):
+            self.cause = "a copy was lost, and any view may have had few voters"
+
+    # -- the errors
+
+    def refused(self, code: str, text: str) -> None:
+        """A call has raised one of the two errors. Raises ``Violation``."""
+        if code == "outdated":
+            self.is_reported = True
+            has_cause = bool(self.cause)
+        else:
+            peers, nodes = next(iter(self._cluster.nodes.values())).config.peers, self._cluster.nodes
+            without = sum(peer.votes for peer in peers if peer.node in nodes and not nodes[peer.node].has_state_dir)
+            has_cause = len(peers) > 1 and 2 * without >= sum(peer.votes for peer in peers)
+        if not has_cause:
+            raise Violation("FACT-OUTDATED", f"no fault explains this error: {text}")

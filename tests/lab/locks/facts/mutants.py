@@ -1,0 +1,75 @@
+"""Bugs on purpose in the rules for stored facts (``vsync.store``). Do the seeds find them?
+
+python -m tests.lab.locks.facts.mutants --seeds 1..100   how many of these seeds find each
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+
+from dlm.node.locks import deferred_replies
+from dlm.node.transitions import Transitions
+from dlm.replication import surviving_state
+from dlm.replication.surviving_state import ViewDecision
+from dlm.table.facts import Facts
+from tests.lab.locks.facts.seeds import run_seed
+from tests.lab.ring.mutants import FIRST, Mutant
+from tests.lab.ring.tools.mutant_rates import print_rates
+from vsync.store import copies
+from vsync.store.store import Store
+
+MUTANTS = (
+    # rule 1
+    Mutant("a position is reported before its write is synced", "FACT-LOST",
+        (Store.write, "if not self._has_disk:",
+            "self._reports[self._host.me.node] = stamp.position; self.view and self._count()\n"
+            "    if not self._has_disk:")),
+    # rule 2
+    Mutant("one disk confirms a fact", "FACT-LOST",
+        (copies.is_quorum, FIRST, "return True")),
+    # rule 3
+    Mutant("a fact from one copy is told before it is stored again", "FACT-LOST",
+        (Facts.arrived, "self.base = self.last = position", "self.last = position")),
+    # rule 4
+    Mutant("the copy with the highest position continues, whatever its view", "FACT-LOST",
+        (copies.choose, "max(stamps.values(), default=EMPTY)",
+            "max(stamps.values(), default=EMPTY, key=lambda stamp: stamp.position)")),
+    Mutant("facts continue without a quorum of copies", "FACT-LOST",
+        (copies._have_all_changes, FIRST, "return True")),
+    Mutant("last_man_standing takes a majority of old copies", "FACT-LOST",
+        (copies._have_all_changes, "best.view == newest_primary(entries) and ", "")),
+    # rule 5
+    Mutant("a copy of the facts proves that no lock needs a recovery", "FACT-RECOVERY",
+        (surviving_state.empty_view, "if had_table and", "if False and")),
+    Mutant("stored facts count as a saved table", "GRANT-Q2",
+        (ViewDecision.with_table.fget, "self.full or self.restored",  # type: ignore[attr-defined]
+            "self.full or self.restored or frozenset({self.facts.source} - {0})")),
+    # rule 6
+    Mutant("votes change before the facts are stored", "FACT-LOST",
+        (Store.allows_votes, FIRST, "return True")),
+    Mutant("a refused RESUME proves that a fact was written", "FACT-LOST",
+        (deferred_replies._why_no_proof, FIRST, "return ''")),
+    Mutant("all nodes with the highest stamp build the table", "TABLE",
+        (Transitions._start_over, FIRST,
+            "me, facts = self._node.replica.me, decision.facts\n"
+            "    said = {node: entry.announcements.get(self._node.store.key) for node, entry in view.entries.items()}\n"
+            "    if facts.source and said[me] == said[facts.source]:\n"
+            "        decision = ViewDecision(displaced=decision.displaced, facts=facts._replace(source=me))")),
+)  # fmt: skip
+
+
+def broken_rule(index: int, seed: int) -> str:
+    """Return the rule that this seed breaks because of ``MUTANTS[index]``; else empty."""
+    with MUTANTS[index].alive():
+        rule = run_seed(seed).rule
+    return rule if rule and not run_seed(seed).rule else ""
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Print which seeds find each mutant. Return 0 if all were found."""
+    return print_rates("tests.lab.locks.facts.mutants", __doc__, argv, MUTANTS, broken_rule, 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
