@@ -3,8 +3,8 @@
 FACT-OUTDATED  Facts raise ``outdated`` or ``no_state_dir`` only with a cause.
 
 Most losses must be reported, so the histories still count after them. A loss may be silent only in a *gap*: when an
-operator accepts it, when no disk remembers the cluster, when the table may be lost beside a node of 0.6.0, and under
-the policies that promise nothing. Each gap ends an *era*, and the programs then continue with other names.
+operator accepts it, when no disk remembers the cluster, when the table may be lost beside a node of 0.6.0, and
+under the policies that promise nothing. Each gap ends an *era*, and the programs then continue with other names.
 """
 
 from __future__ import annotations

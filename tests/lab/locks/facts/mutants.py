@@ -53,7 +53,7 @@ MUTANTS = (
     Mutant("all nodes with the highest stamp build the table", "TABLE",
         (Transitions._start_over, FIRST,
             "me, facts = self._node.replica.me, decision.facts\n"
-            "    said = {node: entry.announcements.get(self._node.store.key) for node, entry in view.entries.items()}\n"
+            "    said = {node: e.announcements.get(self._node.store.key) for node, e in view.entries.items()}\n"
             "    if facts.source and said[me] == said[facts.source]:\n"
             "        decision = ViewDecision(displaced=decision.displaced, facts=facts._replace(source=me))")),
 )  # fmt: skip

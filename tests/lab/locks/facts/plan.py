@@ -9,7 +9,8 @@ from tests.lab.locks.swarm.budgets import SHORT_PAUSES, TINY, Budgets
 from tests.lab.ring.simulator.options import LinkOptions, Options, scaled
 from vsync.types import QuorumConfig
 
-TIMING = replace(scaled(0.2), hold=44_000, lease=300_000)
+#: An idle ring and a stalled one send as few frames as the timers allow.
+TIMING = replace(scaled(0.2), hold=44_000, join=20_000, lease=300_000)
 CALLS = ("count", "job", "group", "space", "hold", "recover")
 #: Methods of ``Episodes``, with the share of the seeds that have them. Each seed has power cuts.
 EPISODES = {
@@ -80,7 +81,7 @@ def draw(seed: int) -> Plan:
 
 def _options(seed: int, rng: Random) -> Options:
     (policy,) = rng.choices(list(_POLICIES), list(_POLICIES.values()))
-    nodes = 2 if policy == "two_node" else rng.choice([1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5])
+    nodes = 2 if policy == "two_node" else rng.choice([1, 2, 2, *[3] * 12, 4, 5])
     if policy in ("two_node", "none"):
         quorum = QuorumConfig(policy, unsafe=True)
     elif policy == "manual":

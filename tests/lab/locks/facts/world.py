@@ -69,9 +69,8 @@ class World(Plugin):
     def started(self, node: SimNode) -> None:
         """Watch its disk."""
         node.on_store = self._step
-        self.say(
-            f"node {node.id} starts{' 0.6.0' if node.former else ''}, with {[each.stamp for each in node.copies.values()]}"
-        )
+        stamps = [each.stamp for each in node.copies.values()]
+        self.say(f"node {node.id} starts with {'0.6.0' if node.former else stamps}")
 
     def stopped(self, node: SimNode) -> None:
         """A node without a state directory has lost its copy."""

@@ -1,6 +1,6 @@
 """Tasks that hold something for most of a run, so that restarts and faults find locks to keep.
 
-COUNTER  The sums that a counter returns rise, unless the table was lost. ``tests.lab.locks.facts`` judges that case.
+COUNTER  The sums that a counter returns rise, unless the table was lost. ``tests.lab.locks.facts`` judges that.
 """
 
 from __future__ import annotations
