@@ -1,6 +1,7 @@
 """What happens to the cluster. Procedures follow the manual, and fixed times are the lengths of faults."""
 
 import contextlib
+import itertools
 import json
 import os
 import signal
@@ -14,7 +15,7 @@ from tests.machines.rig import COMMAND_S, at_once, eventually
 from tests.released.cluster import LAST, version_of
 from tests.trial.control_group import cpu_limit
 from tests.trial.monitor import say
-from tests.trial.verdict import OUTAGE, RESTART, STALL
+from tests.trial.verdict import FULL_CRASH, OUTAGE, RESTART, STALL
 
 SICK_S = (8, 25)  #: shorter and longer than the keep time
 STALL_S = (3, 5)  #: longer than the lease, and shorter than the keep time
@@ -137,6 +138,20 @@ def crash(site, chance):
         site.start_daemon(host)
 
 
+def full_crash(site, chance):
+    """All daemons stand still first, so that none sees another one die. A majority returns before the others."""
+    hosts, majority = chance.sample(site.hosts, len(site.hosts)), len(site.hosts) // 2 + 1
+    with site.disturbing(FULL_CRASH, *hosts):
+        pids = [_daemon_pid(host) for host in hosts]
+        for number, pid in itertools.product((signal.SIGSTOP, signal.SIGKILL), pids):
+            os.kill(pid, number)
+        assert eventually(lambda: not any(host.has_daemon() for host in hosts), COMMAND_S), "vsyncd does not end"
+        site.record("", "starting")
+        at_once(site.start_daemon, hosts[:majority])
+        assert eventually(hosts[0].is_primary, COMMAND_S), "no quorum"
+        at_once(site.start_daemon, hosts[majority:])
+
+
 def key_rotation(site, chance):
     host = chance.choice(site.hosts)
 
@@ -248,6 +263,7 @@ REPEATED = (
     full_restart,
     outage,
     crash,
+    full_crash,
     key_rotation,
     answer_change,
     replacement,

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import dlm
 import vsync
-from tests.trial.records import DICTIONARY, PERIOD_S, Recorder
+from tests.trial.records import COUNTER, DICTIONARY, FACTS, ONCE, ONCE_PERIOD_S, PERIOD_S, Recorder
 
 SAMPLE_S = 0.1
 RETRY_S = 0.5
@@ -81,7 +81,7 @@ class Application:
             is_finished = self._watch("leader", term.held, TERM_S)
         self._require("leader", is_finished)
 
-    def offer_job(self):
+    def offer_job(self, facts):
         time.sleep(JOB_S)
         now = time.monotonic()
         period = int(now // PERIOD_S)
@@ -91,9 +91,28 @@ class Application:
             self.record("job", "run", period=period)
             results.append(self._watch("job", held, JOB_S))
 
-        has_run = self.locks.once_per("job", PERIOD_S, job, clock=lambda: now)
+        has_run = facts.once_per("job", PERIOD_S, job, clock=lambda: now)
         self._require("job", all(results))
         self.record("job", "offered", period=period, has_run=has_run)
+
+    def offer_once(self, facts):
+        time.sleep(JOB_S)
+        now = time.monotonic()
+
+        def job(held):
+            self.record(ONCE, "began", period=int(now // ONCE_PERIOD_S))
+
+        facts.once_per(ONCE, ONCE_PERIOD_S, job, clock=lambda: now, timeout=CALL_S, at_most_once=True)
+        self.record(ONCE, "answered")
+
+    def count(self, facts):
+        """The last release forgets a counter that nobody has open."""
+        with facts.counter(COUNTER) as counter:
+            while True:
+                with self._recording_errors(COUNTER):
+                    before = time.monotonic()
+                    self.record(COUNTER, "added", value=counter.add(timeout=CALL_S), before=before)
+                time.sleep(WRITE_PAUSE_S)
 
     def replicate(self):
         with vsync.connect() as client, vsync.ReplicatedDict(client, DICTIONARY) as counters:
@@ -121,7 +140,14 @@ def main(directory, name, is_old, holds):
     assert Path(dlm.__file__).is_relative_to(directory) == is_old, f"the wrong library: {dlm.__file__}"
     application = Application(Path(directory), name, dlm.Client(name=name))
     steps = {lock: functools.partial(application.hold, lock, seconds) for lock, seconds in holds.items()}
-    steps |= {"leader": application.lead, "job": application.offer_job, DICTIONARY: application.replicate}
+    steps |= {"leader": application.lead, DICTIONARY: application.replicate}
+    facts = dlm.Client(name=name, space=FACTS, create=False)
+    for task, step in (
+        ("job", application.offer_job),
+        (ONCE, application.offer_once),
+        (COUNTER, application.count),
+    ):
+        steps[task] = functools.partial(step, facts)
     for task, step in steps.items():
         threading.Thread(target=application.repeat, args=(task, step)).start()
     threading.Event().wait()

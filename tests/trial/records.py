@@ -6,8 +6,11 @@ import time
 from typing import NamedTuple
 
 PERIOD_S = 20  #: of the periodic job; longer than a failed holder can block its lock
+ONCE_PERIOD_S = 300  #: of the at-most-once job; most crashes are over before the period is
 REMOTE = "remote"  #: the host of the remote programs
 DICTIONARY = "dictionary"
+COUNTER, ONCE = "counter", "once"  #: the tasks, and the names of the counter and of the at-most-once job
+FACTS = "facts"  #: the private lockspace in which local and remote users share jobs and the counter
 UNCONTENDED = "uncontended"  #: the lockspace of the locks that have no rival, and the prefix of their names
 GREEDY = "greedy"  #: the task of the greedy program, and the prefix of its names
 OPERATOR = "operator"
@@ -19,7 +22,7 @@ class Record(NamedTuple):
 
     time: float
     program: str
-    task: str  #: "job", "leader", or the name of a lock or a dictionary
+    task: str  #: "job", "leader", or the name of a lock, a counter or a dictionary
     event: str
     details: dict
 

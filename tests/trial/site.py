@@ -14,7 +14,7 @@ import time
 from tests.machines.rig import COMMAND_S, PRIORITIZE, ROOT, eventually
 from tests.released.cluster import LAST, Package
 from tests.trial.monitor import say
-from tests.trial.records import DICTIONARY, GREEDY, OPERATOR, REMOTE, UNCONTENDED, Recorder
+from tests.trial.records import COUNTER, DICTIONARY, FACTS, GREEDY, ONCE, OPERATOR, REMOTE, UNCONTENDED, Recorder
 from tests.trial.storm import Storm
 from tests.trial.verdict import CALMING_S, HANG_S
 
@@ -69,6 +69,7 @@ class Site:
             host.prioritize_daemon()
         self.wait_for_cluster()
         remote.env["VSYNC_URL"] = self._add_client("trial", "nobody")
+        remote.must(f"dlm space create {FACTS}")  # the local programs are root, which may open any lockspace
         for library, user in GREEDY_USERS.items():
             self._greedy_urls[library] = self._add_client(f"{GREEDY}-{library}", user)
         for directory in (self.rig.folder, self.directory):
@@ -142,7 +143,8 @@ class Site:
             self._start_program(machine, name, library, {f"own-{place}-{library}": math.inf})
 
     def _start_program(self, machine, name, library, holds):
-        tasks = ["turns", "job", DICTIONARY, *(lock for lock, seconds in holds.items() if seconds == math.inf)]
+        tasks = ["turns", "job", ONCE, COUNTER, DICTIONARY]
+        tasks += [lock for lock, seconds in holds.items() if seconds == math.inf]
         is_old = library == "old"
         self.record("", "started", name=name, host=machine.name, is_old=is_old, tasks=tasks)
         arguments = json.dumps([str(self.directory), name, is_old, holds | {"turns": TURN_S}])

@@ -4,8 +4,19 @@ import io
 
 import pytest
 
-from tests.trial.records import DICTIONARY, GREEDY, OPERATOR, PERIOD_S, REMOTE, UNCONTENDED, Record, new_records
-from tests.trial.verdict import CALMING_S, HANG_S, OUTAGE, RESTART, STALL, Verdict
+from tests.trial.records import (
+    COUNTER,
+    DICTIONARY,
+    GREEDY,
+    ONCE,
+    OPERATOR,
+    PERIOD_S,
+    REMOTE,
+    UNCONTENDED,
+    Record,
+    new_records,
+)
+from tests.trial.verdict import CALMING_S, FULL_CRASH, HANG_S, OUTAGE, RESTART, STALL, Verdict
 
 HOSTS = {"a": "a", "old": "a", "b": "b", "far": REMOTE}  #: by program
 
@@ -121,8 +132,9 @@ def test_a_failure_may_only_suspend_a_lock_without_a_rival(cause, reason, violat
     assert judged(operator("disturbed", hosts=["a"], cause=cause), invalid).violations == violations
 
 
-def test_progress_is_due_again_when_the_daemons_start_after_an_outage():
-    down = operator("created"), operator("disturbed", hosts=["a", "b"], cause=OUTAGE)
+@pytest.mark.parametrize("cause", [OUTAGE, FULL_CRASH])
+def test_progress_is_due_again_when_the_daemons_start_after_an_outage(cause):
+    down = operator("created"), operator("disturbed", hosts=["a", "b"], cause=cause)
     start = Record(3 * PERIOD_S, OPERATOR, "", "starting", {})
     assert judged(*down, now=start.time).violations == {}
     assert judged(*down, start, now=start.time + HANG_S).violations == {}
@@ -163,6 +175,34 @@ def test_a_read_must_see_the_writes_that_were_confirmed_before_it_began():
     assert judged(write, read({"a": 6}, 6)).violations == {"lost write": 1}
     assert judged(write, read({}, 6)).violations == {"lost write": 1}
     assert judged(read({}, 1), read({}, 2, "second")).violations == {"lost state": 1}
+
+
+CRASH = operator("disturbed", hosts=["a", "b"], cause=FULL_CRASH)
+
+
+@pytest.mark.parametrize("program", HOSTS)
+@pytest.mark.parametrize("task", ["turns", f"{UNCONTENDED}-a"])
+def test_a_crash_of_all_nodes_excuses_every_lost_lock(program, task):
+    loss = Record(1, program, task, "invalid", {"reason": "table_lost", "node": "a", "kept": True})
+    assert judged(CRASH, loss).violations == {}
+    assert judged(CRASH, operator("recovered"), loss).violations.total() == 1
+
+
+def test_a_crash_of_all_nodes_excuses_no_second_run():
+    first, second, later = (Record(1, "a", ONCE, "began", {"period": period}) for period in (1, 1, 2))
+    assert judged(first, CRASH, later).violations == {}
+    assert judged(first, CRASH, second).violations == {"repeated job": 1}
+    assert judged(*run("a", 1), CRASH, run("b", 1)[0]).violations == {"doubled period": 1}
+
+
+@pytest.mark.parametrize(
+    ("value", "before", "violations"),
+    [(8, 6, {}), (6, 4, {}), (6, 6, {"lost addition": 1}), (7, 4, {"repeated number": 1})],
+)
+def test_an_addition_exceeds_all_that_were_confirmed_before_it_began(value, before, violations):
+    first = Record(5, "a", COUNTER, "added", {"value": 7, "before": 3})
+    second = Record(9, "old", COUNTER, "added", {"value": value, "before": before})
+    assert judged(first, CRASH, second).violations == violations
 
 
 BURST = (

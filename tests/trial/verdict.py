@@ -15,9 +15,12 @@ OVERLOAD_FACTOR = 2  #: a burst must make at least so many calls for each grant
 RESTART = "restart"  #: the only disturbance that is not a failure
 STALL = "stalled"  #: of a majority, so that no node can renew its lease
 OUTAGE = "in an outage"  #: of all nodes, for longer than the keep time
+FULL_CRASH = "in a crash of all nodes"  #: It ends every lock, but no job record and no counter.
 ANYONE = "any program"
 #: The exceptions that the manual announces for a program whose node fails.
-FAILURE_ERRORS = {"NotConnected", "TimeoutError", "NoQuorum", "LockTimeout", "LockLost", "LockSuspended"}
+FAILURE_ERRORS = {
+    "NotConnected", "TimeoutError", "NoQuorum", "LockTimeout", "LockLost", "LockSuspended", "OutcomeUnknown",
+}  # fmt: skip
 
 
 class Program(NamedTuple):
@@ -41,6 +44,9 @@ class Verdict:
         self._running = {}  # by program: the period of its unconfirmed run
         self._finished_periods, self._uncertain_periods = set(), set()
         self._first_period = None
+        self._begun_periods = set()  # of the at-most-once job
+        self._numbers = set()  # that the counter has returned
+        self._highest = [(-math.inf, 0)]  # the time of each confirmed addition, and the highest number until then
         self._down_since = None  # in an outage, until the daemons are started
         self._calm_from = -math.inf  # from when no call of the greedy program may time out
         self._burst = Counter()  # the results of its calls
@@ -89,7 +95,7 @@ class Verdict:
 
     def _on_disturbed(self, record, hosts, cause):
         self._disturbed, self._cause = hosts, cause
-        if cause == OUTAGE:
+        if cause in (OUTAGE, FULL_CRASH):
             self._down_since = record.time
 
     def _on_starting(self, record):
@@ -147,12 +153,12 @@ class Verdict:
         is_uncontended = record.task.startswith(UNCONTENDED)
         if is_uncontended:
             what = f"uncontended {what}"
-        if is_uncontended and reason != "lease":
+        if is_uncontended and reason != "lease" and self._cause != FULL_CRASH:
             self.violation("loss without a rival", f"{_where(record)}: {what} at node {node}, {kept=}")
         elif self._is_on_failed_host(record.program):
             self.excused[f"{what} on a host that is {self._cause}"] += 1
-        elif self._cause == OUTAGE:
-            self.excused[f"remote {what} {OUTAGE}"] += 1
+        elif self._cause in (OUTAGE, FULL_CRASH):
+            self.excused[f"remote {what} {self._cause}"] += 1
         elif node in self._failed_hosts and not kept:
             self.excused[f"ordinary remote {what} at a node that is {self._cause}"] += 1
         elif self._cause == STALL and not kept and (reason == "lease" or is_remote):
@@ -166,7 +172,7 @@ class Verdict:
         if may_use_node and self._failed_hosts and kind in FAILURE_ERRORS:
             side = "remote" if program.host == REMOTE else "local"
             self.excused[f"{kind} in a {side} program while a node is {self._cause}"] += 1
-        elif self._cause == STALL and kind == "LockSuspended":
+        elif self._cause == STALL and kind in ("LockSuspended", "OutcomeUnknown"):  # the latter: of an addition
             self.excused[f"{kind} in a local program while a majority is stalled"] += 1
         else:
             self.violation("unexpected error", f"{_where(record)}: {kind}: {text}")
@@ -228,6 +234,29 @@ class Verdict:
         for period in range(self._first_period, int(now // PERIOD_S) - 1):  # a run may begin one period late
             if period not in served:
                 self.violation("skipped period", f"the job has not run in period {period}")
+
+    # The at-most-once job and the counter. No operation excuses anything here.
+
+    def _on_began(self, record, period):
+        if period in self._begun_periods:
+            self.violation("repeated job", f"{_where(record)}: it has already begun in period {period}")
+        self._begun_periods.add(period)
+        self.counts["runs of the at-most-once job"] += 1
+
+    def _on_answered(self, record):
+        self._succeeded(record)
+
+    def _on_added(self, record, value, before):
+        _, confirmed = self._highest[bisect.bisect_left(self._highest, (before,)) - 1]
+        if value in self._numbers:
+            self.violation("repeated number", f"{_where(record)}: {value}")
+        elif value < confirmed:
+            self.violation("lost addition", f"{_where(record)}: {value} after {confirmed}")
+        self._numbers.add(value)
+        latest, highest = self._highest[-1]
+        self._highest.append((max(latest, record.time), max(highest, value)))
+        self.counts[f"additions, {'old' if self._programs[record.program].is_old else 'new'} library"] += 1
+        self._succeeded(record)
 
     # The dictionaries, in which each program increments a counter of its own
 
