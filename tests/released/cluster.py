@@ -154,6 +154,14 @@ class Cluster:
         process.terminate()
         assert process.wait(LIMIT_S) == 0, self.logs()
 
+    def crash(self) -> None:
+        """Kill all nodes. They stand still first, so that none sees another one die."""
+        for number in (signal.SIGSTOP, signal.SIGKILL):
+            for process in self._processes.values():
+                process.send_signal(number)
+        while self._processes:
+            self._processes.popitem()[1].wait()
+
     @contextlib.contextmanager
     def paused(self, name: str) -> Iterator[None]:
         """A node stands still inside the block."""

@@ -63,6 +63,9 @@ at ``managed/standby``, a host of ``vsync up --no-vote``.
 
 ``recordings/roll-call.rec`` is a flight recording from the simulator of 62f31b4c.
 
+No folder has a sample of ``facts.db``, of the file ``stores``, or of a backup with facts yet. Kill the nodes for
+the first two: a graceful stop leaves no ``facts.db-wal``, and a saved table would take the place of the facts.
+
 To add a release, store samples of its new formats with its own programs, and append it to ``VERSIONS`` in
 ``cluster.py``. Run the scripts with ``python -P -m``, with the release's package in ``PYTHONPATH`` and its programs
 in ``PATH``. Delete the wheel, ``documented.json`` and ``examples/`` of its predecessor. Stored data never changes,

@@ -1,7 +1,7 @@
 """What this release reads in the binary files of a release: ``python -m tests.released.contents DIRECTORY``.
 
-It covers every state directory, with its key store, replica records and seeds, the backup, the recorded value
-blocks, and the snapshot files. ``test_saved_state.py`` checks what is in the saved lock tables.
+It covers every state directory, with its key store, replica records, facts and seeds, the backup, the recorded
+value blocks, and the snapshot files. ``test_saved_state.py`` checks what is in the saved lock tables.
 """
 
 from __future__ import annotations
@@ -14,12 +14,16 @@ import shutil
 import sys
 import tempfile
 import tomllib
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 from unittest import mock
 
 from dlm.replication.recording import Replay, read
+from dlm.replication.stored_facts import STORE, load_names, load_spaces
+from dlm.table.grants.pins import PIN
+from dlm.table.lockspace_options import Configured
+from dlm.table.table import Table
 from vsync import ClusterKey
 from vsync.keystore.backup import read_backup
 from vsync.keystore.folder import Folder
@@ -29,6 +33,7 @@ from vsync.replication.snapshot.file import SnapshotFile
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.seeds.disk import Disk
 from vsync.runtime.state_directory import StateDirectory
+from vsync.types import ClusterConfig, Peer
 
 SNAPSHOTS = {
     "dict": "sample/dict",
@@ -40,7 +45,7 @@ def contents(release: Path) -> dict[str, Any]:
     """Return the decoded contents by path, as plain JSON values."""
     found: dict[str, Any] = {}
     for state, cluster, node in _state_directories(release):
-        found[str(state.relative_to(release))] = _read_state_directory(state, cluster, node)
+        found[str(state.relative_to(release))] = read_state_directory(state, cluster, node)
     for file in sorted(release.glob("managed/*/state/seeds")):
         found[str(file.relative_to(release))] = Wishes.read(file.parent)
         found[str(file.with_name("pledge").relative_to(release))] = Disk(file.parent).read_pledge()
@@ -63,21 +68,36 @@ def _state_directories(release: Path) -> Iterator[tuple[Path, str, int]]:
             yield state, stored.cluster, stored.node
 
 
-def _read_state_directory(state: Path, cluster: str, node: int) -> dict[str, Any]:
+def read_state_directory(state: Path, cluster: str, node: int) -> dict[str, Any]:
+    """The facts have a stamp only if the file ``stores`` is understood too."""
     with tempfile.TemporaryDirectory() as temporary:
         # Opening a directory writes to it.
         directory = StateDirectory(shutil.copytree(state, Path(temporary) / "state"), cluster, node)
         try:
             with mock.patch("os.getpgid"):  # or the result would depend on which pids exist on this machine
                 replicas = directory.former_replicas()
+            copy = directory.open_store(STORE)
             return {
                 "record": StateRecord.decode(directory.record),
                 "keep": directory.former_keep(),
                 "replicas": replicas,
                 "key_store": Folder(state).read(),
+                "facts": {"stamp": copy.stamp, **_facts_in(copy.rows)},
             }
         finally:
             directory.close()
+
+
+def _facts_in(rows: Mapping[bytes, bytes]) -> dict[str, Any]:
+    """Build a table from the rows, as a node does after a crash of all nodes."""
+    table = Table(1)
+    load_spaces(table, rows, Configured(ClusterConfig("released", 1, (Peer(1, "a", ("127.0.0.1:1",)),))))
+    list(load_names(table, rows, ""))
+    pinned = {key: entry.resource for key, entry in table.names.items()}
+    return {
+        "spaces": {name: space.row() for name, space in table.spaces.by_name.items() if name.encode() in rows},
+        "pins": {key: (each.locks[PIN].requester.owner, each.value) for key, each in pinned.items()},
+    }
 
 
 def _read_snapshot(path: Path) -> dict[str, Any]:
@@ -109,7 +129,7 @@ def _plain(value: Any) -> Any:
     if hasattr(value, "_asdict"):
         return _plain(value._asdict())
     if isinstance(value, dict):
-        return {key: _plain(each) for key, each in value.items()}
+        return {_plain(key): _plain(each) for key, each in value.items()}
     if isinstance(value, set | frozenset):
         return _plain(sorted(value))
     if isinstance(value, list | tuple):

@@ -28,6 +28,7 @@ OTHERS = {
     "dlm.replication.remote_holders:REMOTE_ASIDE": (0x301, TOKEN_KEY),
     "dlm.replication.saved_goodbyes:GOODBYE_ASIDE": (0x1601, TOKEN_KEY),
     "dlm.replication.saved_table:SAVED_ASIDE": (0xE01, TOKEN_KEY),
+    "dlm.replication.stored_facts:FACTS_ASIDE": (0x1701, TOKEN_KEY),
     "dlm.table.grants.kept_locks:SEALED": (1 << 32, "every member stores it in a kept lock that is being broken"),
     "vsync.keystore.contents:MAX_BYTES": (2 << 20, "every node must accept the largest key store of the others"),
     "vsync.management.messages:MAX_REQUEST": (8192, "a join port refuses a longer request"),

@@ -15,6 +15,7 @@ import vsync
 from dlm.replication.saved_table import SavedTable
 from dlm.table.messages import key_of
 from dlm.table.table import Table
+from tests.live.facts import add
 from tests.released.cluster import (
     FIFTH,
     LIMIT_S,
@@ -26,8 +27,9 @@ from tests.released.cluster import (
     for_releases,
     version_of,
 )
-from tests.released.contents import contents, differences
+from tests.released.contents import contents, differences, read_state_directory
 from tests.released.facts import facts
+from tests.timers import LiveCluster
 from vsync.core import flight_recorder
 from vsync.core.saved_state import stamp_and_content
 from vsync.testing import replay
@@ -47,6 +49,27 @@ def test_every_field_of_the_state_record_is_read(release: Path) -> None:
 def test_everything_in_the_binary_files_is_read(release: Path) -> None:
     """State records, key stores, replica records, the backup, records of periodic jobs, seeds and snapshots."""
     assert list(differences(json.loads((release / "contents.json").read_text()), contents(release))) == []
+
+
+@pytest.mark.live
+@pytest.mark.long
+def test_the_contents_of_a_state_directory_include_its_facts() -> None:
+    """So the sample of the next release pins their format."""
+    with LiveCluster(1) as cluster, dlm.connect(cluster["a"].url) as locks:
+        locks.create_space("vault", permissions=0o640)
+        assert add(locks) == 1
+        cluster.kill("a")
+        found = read_state_directory(cluster.folder / "a", cluster.name, 1)["facts"]
+    assert found["stamp"].is_binding
+    assert found["spaces"]["vault"]["permissions"] == 0o640
+    assert [value for _, value in found["pins"].values()] == [b"1"]
+
+
+@for_releases(*RELEASES[3:7])
+def test_a_state_directory_from_before_the_facts_is_an_empty_copy_and_not_a_lost_one(release: Path) -> None:
+    found = [each["facts"] for path, each in contents(release).items() if path.endswith("state")]
+    assert found
+    assert all(each["stamp"]["position"] == 0 and not each["pins"] for each in found)
 
 
 def test_only_new_fields_are_no_difference() -> None:
