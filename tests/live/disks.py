@@ -12,11 +12,11 @@ import pytest
 
 
 @contextlib.contextmanager
-def small_disk(folder: Path) -> Iterator[Path]:
-    """Mount a file system of 256 KiB at a new directory."""
+def small_disk(folder: Path, kib: int = 256) -> Iterator[Path]:
+    """Mount a file system of this size at a new directory."""
     folder.mkdir()
     mounted = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", "size=256k", "tmpfs", folder], capture_output=True, check=False
+        ["mount", "-t", "tmpfs", "-o", f"size={kib}k", "tmpfs", folder], capture_output=True, check=False
     )
     if mounted.returncode:
         pytest.skip("no file system can be mounted: that takes root")
@@ -27,9 +27,9 @@ def small_disk(folder: Path) -> Iterator[Path]:
 
 
 def fill(folder: Path) -> Path:
-    """Use up the space with a file."""
+    """Use up the space with a file, or with more of that file."""
     path = folder / "fill"
-    with path.open("wb", buffering=0) as file, pytest.raises(OSError, match="No space") as full:
+    with path.open("ab", buffering=0) as file, pytest.raises(OSError, match="No space") as full:
         while True:
             file.write(bytes(4096))
     assert full.value.errno == errno.ENOSPC

@@ -183,7 +183,7 @@ def test_a_longer_stop_expires_the_locks_but_not_the_record_of_a_period(nodes):
         until(lambda: any(log_lines(node, EXPIRED) for node in site.cluster.nodes))
 
 
-def test_a_lockspace_outlasts_a_restart_unless_the_files_are_deleted():
+def test_a_lockspace_outlasts_a_restart_even_without_the_saved_table():
     def names_after_restart():
         start(site, "a")
         with contextlib.closing(dlm.connect(site.cluster["a"].url)) as locks:
@@ -195,7 +195,7 @@ def test_a_lockspace_outlasts_a_restart_unless_the_files_are_deleted():
         assert names_after_restart() == ["billing", "default"]
         stop_together(site.cluster)
         saved_file(site, "a").unlink()
-        assert names_after_restart() == ["default"]
+        assert names_after_restart() == ["billing", "default"]
 
 
 # -- files that cannot be used
