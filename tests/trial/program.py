@@ -142,12 +142,8 @@ def main(directory, name, is_old, holds):
     steps = {lock: functools.partial(application.hold, lock, seconds) for lock, seconds in holds.items()}
     steps |= {"leader": application.lead, DICTIONARY: application.replicate}
     facts = dlm.Client(name=name, space=FACTS, create=False)
-    for task, step in (
-        ("job", application.offer_job),
-        (ONCE, application.offer_once),
-        (COUNTER, application.count),
-    ):
-        steps[task] = functools.partial(step, facts)
+    with_facts = {"job": application.offer_job, ONCE: application.offer_once, COUNTER: application.count}
+    steps |= {task: functools.partial(step, facts) for task, step in with_facts.items()}
     for task, step in steps.items():
         threading.Thread(target=application.repeat, args=(task, step)).start()
     threading.Event().wait()
