@@ -86,6 +86,8 @@ def test_a_rolling_upgrade_keeps_records_and_locks_and_then_a_crash_keeps_the_re
                 assert fresh.status("a")["stores"]["facts"]["former_release"] == behind
         numbers.append(former("counter.add()"))
         assert numbers == list(range(1, 10))
+        former("held.release(), counter.__exit__(None, None, None)")
+        held.release()
 
         fresh.crash()
         start(fresh, dict.fromkeys("ab", today))

@@ -135,7 +135,8 @@ def test_votes_change_only_after_the_repair(cluster, disks):
     cluster.restart("a")
     cluster.settle()
     with vsync.connect(cluster.url("a")) as operator:
-        refusal = failure(cluster, operator.change_nodes, "set", "c", votes=0)
+        change = {"node": "c", "name": "", "addresses": [], "votes": 0}  # ``change_nodes`` would repeat it
+        refusal = failure(cluster, operator.channel.call, "nodes", "set", change, 60)
         assert (refusal.code, named_nodes(refusal)) == ("busy", "bc")
         disks.repair()
         assert [row["votes"] for row in operator.change_nodes("set", "c", votes=0)["nodes"]] == [1, 1, 0]
