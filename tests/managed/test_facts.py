@@ -40,7 +40,7 @@ def add(url, name="ids"):
 
 def runs(url):
     with dlm.connect(url) as locks:
-        return locks.once_per("job", 10**9, lambda held: None, timeout=WAIT)
+        return locks.once_per("job", 3600, lambda held: None, timeout=WAIT, clock=lambda: 1e9)
 
 
 def lose_disk(hosts, name):
@@ -72,14 +72,14 @@ def test_a_restore_has_the_facts_of_the_backup_once_they_are_accepted(hosts):
     url = hosts.url("a")
     with dlm.connect(url) as locks:
         locks.create_space("private", permissions=0o600, lock_delay=1.5)
-        spaces = locks.spaces()
     assert [add(url), add(url), runs(url)] == [1, 2, True]
     hosts("a", "backup", "saved")
     assert add(url) == 3
     restore_and_accept(hosts)
     assert [add(url), runs(url)] == [3, False]
     with dlm.connect(url) as locks:
-        assert locks.spaces() == spaces
+        (space,) = (each for each in locks.spaces() if each.name == "private")
+    assert (space.permissions, space.lock_delay_ms) == (0o600, 1500)
 
 
 def test_a_backup_of_format_1_does_not_pass_for_a_cluster_without_facts(hosts):
@@ -97,8 +97,8 @@ def test_a_backup_has_a_full_quota_of_counters(hosts):
     hosts("a", "backup", "saved")
     saved = read_backup(hosts.folder / "saved")
     rows = saved.stores["facts"]
-    counter = rows[b"default\0ids/counter"]
-    rows |= {b"default\0%d/counter" % number: counter for number in range(QUOTAS[Purpose.COUNTER] - 1)}
+    counter = rows[b"\0ids/counter"]
+    rows |= {b"\0%d/counter" % number: counter for number in range(QUOTAS[Purpose.COUNTER] - 1)}
     (hosts.folder / "saved").write_text(saved.text())
     restore_and_accept(hosts)
     hosts("b", "join", hosts.invite("a"))
