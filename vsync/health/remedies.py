@@ -361,7 +361,8 @@ def _no_quorum(found: Diagnosis, site: Site) -> list[Step]:
 def _waits_for_copies(found: Diagnosis, site: Site) -> list[Step]:
     """The members have the quorum, so an override risks no second holder, but only the newest facts."""
     override = site.at_daemon(site.node, "vsync bootstrap --override", "to continue with what the members have")
-    return [Step("wait", f"start {found.names}, or restore contact"), *_if_gone(found, [override])]
+    if_lost = only_if("gone", f"if the disks of {found.names} are permanently gone", [override])
+    return [Step("wait", f"start {found.names}, or restore contact"), *if_lost]
 
 
 def _finish_join(name: str, override: Step) -> list[Step]:

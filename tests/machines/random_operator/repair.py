@@ -130,7 +130,8 @@ def _alternative(site, machine, row):
     if "moved" in offered and machine not in site.old_addresses:
         return "all_moved" if site.all_moved and "all_moved" in offered else "moved"
     if "gone" in offered:
-        cannot_be_replaced = row["code"] in ("no_quorum", "waits_for_all", "overridden", "key_change_unfinished")
+        stuck = "no_quorum", "waits_for_all", "waits_for_copies", "overridden", "key_change_unfinished"
+        cannot_be_replaced = row["code"] in stuck
         lost = site.gone | {each.name for each in site.unusable if cannot_be_replaced}
         given_up = _removed_by(row) or set(machine.votes()).difference(machine.members())
         if given_up and given_up <= lost:
