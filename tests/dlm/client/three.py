@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -30,13 +31,15 @@ class Three:
     def __init__(self) -> None:
         self.hub = MemoryHub()
         self.nodes: dict[str, vsync.Node] = {}
+        self._folder = tempfile.TemporaryDirectory(prefix="three-")  # jobs and counters need state directories
         self._clients: list[dlm.Client] = []
         self._first = ClusterConfig("test", 1, PEERS, timing=timers(keep=0))
 
     def start(self) -> None:
         for peer in PEERS:
             config = replace(self._first, node=peer.node)
-            node = vsync.Node(config=config, transport=self.hub.transport(peer.node), services=[service(config)])
+            transport, state_dir = self.hub.transport(peer.node), f"{self._folder.name}/{peer.name}"
+            node = vsync.Node(config=config, transport=transport, services=[service(config)], state_dir=state_dir)
             self.nodes[peer.name] = node.start()
         skip_first_grace_period(*self.nodes.values())
 
@@ -69,6 +72,7 @@ class Three:
         self.end_clients()
         for node in self.nodes.values():
             node.stop(graceful=False)
+        self._folder.cleanup()
 
     @classmethod
     @contextmanager
