@@ -237,7 +237,8 @@ def test_a_counter_keeps_its_number_after_its_loop(locks, other):
 
     counter = locks.counter(f"count-{id(locks)}")
     asyncio.run(main())
-    assert other.counter(counter.name).value == 5
+    assert int(other.show(counter.name + b"/counter", fresh=True).value) == 5  # it may be another user
+    assert other.counter(counter.name).delete()
 
 
 def test_release_prefers_the_handle_of_its_own_loop(locks, elsewhere):

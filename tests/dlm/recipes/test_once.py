@@ -30,7 +30,7 @@ def cluster():
 
 @pytest.fixture
 def locks(cluster):
-    with cluster.connect() as client:
+    with contextlib.closing(cluster.connect()) as client:  # each open session slows ``advance``
         yield client
         client.reset_once("job")
 

@@ -104,6 +104,7 @@ def test_a_refused_addition_leaves_the_counter_usable(host, amount):
         with pytest.raises(dlm.InvalidRequest if isinstance(amount, int) else TypeError):
             counter.add(amount)
         assert other.add(1, LONG_S) == 1
+        assert other.delete(LONG_S)
 
 
 @pytest.mark.timing
@@ -153,6 +154,7 @@ async def test_tasks_have_barriers_counters_and_reentrant_locks(host):
 
     async with dlm.AsyncClient(host.address()) as locks, locks.counter("n") as counter:
         assert await asyncio.gather(party(), party(), party()) == [3, 3, 3]
+        assert await counter.delete(LONG_S)
 
 
 def test_tasks_have_all_methods_of_threads():
