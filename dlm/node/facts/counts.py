@@ -74,7 +74,9 @@ class Counts:
 
     def outcome(self, effect: Counted) -> None:
         """The table has applied a COUNT of this node."""
-        asked, facts = self._asked[effect.ticket], self._replica.table.facts
+        asked, facts = self._asked.get(effect.ticket), self._replica.table.facts
+        if asked is None:
+            return
 
         def reply(is_confirmed: bool) -> None:
             if is_confirmed:  # else ``start_over`` follows

@@ -17,6 +17,8 @@ from tests.lab.lock_bench.peers.etcd import LEASE_S, RETRY_S, Etcd
 from vsync.errors import VsyncError
 
 _CREATE = 1  # Compare.target: the revision that created the key, which is 0 if the key does not exist
+_VALUE = 3  # another target
+_NUMBER_BYTES = 8
 _TRANSACTION, _DELETE = "/etcdserverpb.KV/Txn", "/etcdserverpb.KV/DeleteRange"
 _OPTIONS = [("grpc.enable_http_proxy", 0)]
 
@@ -38,7 +40,21 @@ class EtcdGrpc:
             self._channel = grpc.insecure_channel(address, _OPTIONS)
         self._transaction = self._channel.unary_unary(_TRANSACTION)
         self._delete = self._channel.unary_unary(_DELETE)
+        self._range = self._channel.unary_unary("/etcdserverpb.KV/Range")
         self._lease = new_lease(port, tls=tls)
+
+    def add(self, name: str) -> int:
+        """Add 1 to a number: read it, write it unless it has changed, and repeat that if it has."""
+        key = name.encode()
+        while True:
+            found = self._range(_field(1, key))
+            # The value is the last field of the only pair. The count, 1, follows in two bytes.
+            before = found[-2 - _NUMBER_BYTES : -2] if len(found) > 2 + found[1] else b""
+            after = int.from_bytes(before) + 1
+            expected = _field(2, _VALUE) + _field(3, key) + _field(7, before) if before else _is_absent(key)
+            put = _field(2, _field(1, key) + _field(2, after.to_bytes(_NUMBER_BYTES)))
+            if _succeeded(self._transaction(_field(1, expected) + _field(2, put))):
+                return after
 
     def acquire(self, name: str) -> Held:
         """Wait for the lock."""
@@ -104,8 +120,11 @@ def keep_alive(port: int, lease: int, seconds: int) -> None:
 
 def _creation(key: bytes, lease: int) -> bytes:
     """Return the transaction that creates a key unless it exists."""
-    is_absent = _field(2, _CREATE) + _field(3, key) + _field(5, 0)
-    return _field(1, is_absent) + _field(2, _field(2, _field(1, key) + _field(3, lease)))
+    return _field(1, _is_absent(key)) + _field(2, _field(2, _field(1, key) + _field(3, lease)))
+
+
+def _is_absent(key: bytes) -> bytes:
+    return _field(2, _CREATE) + _field(3, key) + _field(5, 0)
 
 
 def _leader(ports: Sequence[int], tls: Tls | None) -> int:
