@@ -33,6 +33,7 @@ from dlm.node.lockspaces.revocation import Revocation
 from dlm.node.stop_phase import Stop
 from dlm.replication.replica import Replica
 from dlm.replication.schedule import Stage
+from dlm.replication.stored_facts import FACTS_ASIDE
 from dlm.table import bodies
 from dlm.table.budget import ITEM_COST
 from dlm.table.effects import (
@@ -47,6 +48,7 @@ from dlm.table.lockspace_messages import KEPT, TICKETS, VOID
 from dlm.table.lockspace_options import PLAIN, Changes, Configured, Options
 from dlm.table.lockspaces import CREATE, DEFAULT, EXCLUSIVE, FORCE_OTHERS, OPEN, Space
 from dlm.table.messages import Kind
+from vsync.store.copies import all_store
 from vsync.types import RingId, View
 
 Made = tuple[int, int, Options]  #: permissions, value limit, options
@@ -156,8 +158,8 @@ class LockspaceAccess:
 
     def _is_stored(self, name: str) -> bool:
         """True if the creation of a lockspace is confirmed. Like a lock, an opening waits for no later change."""
-        created, replica = self._replica.table.facts.created.get(name), self._replica
-        return created is None or (replica.may_reply and replica.is_stored(created))
+        view = self._replica.primary
+        return name not in self._replica.table.facts.created or not (view is None or all_store(view, FACTS_ASIDE))
 
     def close(self, session: int, rid: int, name: str) -> None:
         """Free the session's locks in a lockspace as if the session had ended, and forget that it was open."""

@@ -21,12 +21,12 @@ def origin_of(view: View, decision: ViewDecision, name: Callable[[int], str], ow
         return _origin(
             "saved", f"continued from the copy that {_names(decision.restored, name)} saved in view {view_id}"
         )
+    facts = f" but for the facts that {name(decision.facts.source)} had stored" if decision.facts.source else ""
     if newest_primary(view.entries.values()) == NO_RING:
-        return _origin("new", "started empty, because no node remembers an earlier primary view")
+        return _origin("new", f"started empty{facts}, because no node remembers an earlier primary view")
     if decision.facts.waits:
         return _origin("too_few_copies", "is lost, and too few members have a copy of its facts to begin another")
     code, why = _why_empty(view, name)
-    facts = f" but for the facts that {name(decision.facts.source)} had stored" if decision.facts.source else ""
     return _origin(code, f"started empty{facts}, because {why}" + (f"; {own_problem}" if own_problem else ""))
 
 

@@ -286,7 +286,7 @@ def test_d10_a_goodbye_makes_nobody_wait() -> None:
     assert bus.granted(a)
     bus[1].service.leaving(bus.now)
     assert bus[1].queue == []  # first the pages have to be written
-    assert [kind for _, kind, _ in bus[1].pushes] == ["lost"]
+    assert [kind for _, kind, _ in bus[1].pushes if kind != "counts_ended"] == ["lost"]
     bus[1].confirm()
     assert bus[1].service.next_deadline() == bus.now
     assert not bus[1].service.may_leave()

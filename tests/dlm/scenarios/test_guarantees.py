@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from copy import deepcopy
 from dataclasses import replace
 
 import pytest
@@ -239,14 +240,14 @@ def test_two_holders_if_an_operator_says_that_running_nodes_are_off() -> None:
 @pytest.mark.parametrize("restored", [False, True])
 def test_two_holders_if_a_state_directory_comes_back_from_a_backup(restored: bool) -> None:
     desk = Desk(5, "last_man_standing")
-    backup = desk.sim[3].disk
+    backup = desk.sim[3].disk, deepcopy(desk.sim[3].copies)
     for nodes in ((4, 5), (3,)):
         for node in nodes:
             desk.sim[node].crash()
         desk.sim.advance(4)
     desk.sim.partition({1, 2}, {3, 4, 5})
     if restored:
-        desk.sim[3].disk = backup
+        desk.sim[3].disk, desk.sim[3].copies = backup
     for node in (3, 4, 5):
         desk.sim[node].start()
     desk.sim.advance(6)

@@ -15,6 +15,7 @@ EXAMPLES = [
     (Kind.UNLOCK_ALL, bodies.UnlockAll(1, ((b"\0x", 2, 0, None),))),
     (Kind.CANCEL_ALL, bodies.CancelAll(1, 0, ((b"\0x", 2),))),
     (Kind.PURGE, bodies.Purge(1, 2)),
+    (Kind.COUNT, bodies.Count(b"\0x/counter", 3, -2, 0, 1000, False, 10, 4, 1)),
     (Kind.PIN, bodies.Pin(b"\0x", True, 1000, 4, 1)),
     (Kind.REFILL_SOME, bodies.RefillSome(b"\0x", 1, 192)),
     (Kind.YIELD, bodies.Ownership(b"\0x", 1)),

@@ -168,6 +168,13 @@ def test_a_write_that_fails_is_reported_and_repeated(tmp_path, monkeypatch, erro
     assert found_in(tmp_path).rows == {b"\0job": b"ran", b"new": b"1"}
 
 
+def test_a_new_node_ignores_the_copy_that_the_last_release_has_left_behind(tmp_path):
+    for path in list(filled(tmp_path).iterdir()):
+        if not path.name.startswith(("facts", "stores")):
+            path.unlink()
+    assert found_in(tmp_path) == Copy()
+
+
 def test_a_deleted_node_leaves_no_rows(tmp_path):
     delete_node(filled(tmp_path))
     assert [path.name for path in tmp_path.iterdir()] == ["lock"]

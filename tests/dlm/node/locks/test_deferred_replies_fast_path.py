@@ -3,7 +3,7 @@
 from random import Random
 from types import SimpleNamespace
 
-from dlm.modes import EX, NONE, PR
+from dlm.modes import EX, NONE, PR, VALBLK
 from dlm.node.locks.deferred_replies import nothing_waits, stable_after, why_deferred
 from dlm.node.locks.handles import Handle, Request
 from dlm.table.grants.lock import GRANTED, Effect, EffectKind
@@ -19,6 +19,7 @@ CONDITIONS = {
     "lease.grace_until <= ": "",
     " < lease.deadline": "",
     "table.spaces.last_change > replica.replay_log.stable": "False",
+    "not replica.is_stored(table.facts.last)": "False",
     "table.failures.all": "False",
     "table.history.written": "False",
     "replica.former_holders.waits": "False",
@@ -43,13 +44,14 @@ def draw_replica(rng):
     def seldom():
         return rng.random() < 0.15
 
-    changed_at = STABLE + seldom()
+    changed_at, stored_at = STABLE + seldom(), STABLE + seldom()
     table = SimpleNamespace(
         applied=STABLE + 1,
         own=lambda key: None,
         spaces=SimpleNamespace(
             last_change=changed_at, changed_at=lambda key: changed_at, options=lambda key: PLAIN
         ),
+        facts=SimpleNamespace(last=stored_at, confirmed=STABLE, needed=lambda key: stored_at),
         failures=SimpleNamespace(all=seldom(), affects=lambda key: True),
         history=SimpleNamespace(written={KEY: STABLE + 1} if seldom() else {}),
     )
@@ -60,6 +62,7 @@ def draw_replica(rng):
         lease=SimpleNamespace(grace_until=NOW + seldom(), deadline=NOW + 1 - seldom()),
         replay_log=SimpleNamespace(stable=STABLE),
         former_holders=SimpleNamespace(waits=seldom(), may_hold=lambda key: True),
+        is_stored=lambda position: position <= STABLE,
         table=table,
     )
 
@@ -70,7 +73,7 @@ def reasons(replica):
     for held, asked in (NONE, EX), (PR, EX), (EX, PR):
         for what in GRANTED, EffectKind.REFUSED:
             handle = Handle(
-                1, 1, KEY, Request(Kind.LOCK if held == NONE else Kind.CONVERT, 1, asked, 0, None, False, 0)
+                1, 1, KEY, Request(Kind.LOCK if held == NONE else Kind.CONVERT, 1, asked, VALBLK, None, False, 0)
             )
             effect = Effect(what, (1, 1, 1), mode=asked, value=b"")
             handle.mode = held
@@ -93,5 +96,5 @@ def test_the_fast_path_reads_all_that_the_general_path_reads():
     fast, general = set(), set()
     assert nothing_waits(Watched(calm, fast))
     reasons(Watched(calm, general))
-    # The first matters only after a write, and the caller of the fast path has checked the second.
-    assert general - fast == {"table.applied", "table.spaces.options"}
+    # The first matters only after a write, the caller checks the second, and ``is_stored`` reads the third.
+    assert general - fast == {"table.applied", "table.spaces.options", "table.facts.confirmed"}

@@ -84,5 +84,7 @@ def test_an_answer_in_the_table_of_a_lockspace_takes_precedence():
     stage.edit_files(sections={"dlm": {"lockspace": {"default": {"answer": "delivery"}, "owned": {"owner": 0}}}})
     stage.choose("stable")
     assert stage.answers() == {"delivery"}
+    stage.cluster[2].request(SESSION, 0, "dlm", "space_release", {"space": "owned"})  # the file creates it again
+    stage.cluster.advance(LEASE_S)
     stage.reboot(1, 2, 3)
     assert (stage.answers(), stage.answers("owned")) == ({"delivery"}, {"stable"})

@@ -1,5 +1,7 @@
 """Which saved table continues, and what it waits for (M17 to M21)."""
 
+from dataclasses import replace
+
 import pytest
 
 from dlm.node.failures.node_fencing import STARTUP_US
@@ -133,16 +135,19 @@ def test_a_single_node_waits_for_kept_locks_after_an_empty_start(loses_disk):
     stage.takes_over(stage.waiter(node=1), held)
 
 
-def test_lockspaces_continue_but_default_gets_the_options_of_the_file_again():
+@pytest.mark.parametrize("how", ["stop_together", "crash"])
+def test_lockspaces_continue_but_what_the_file_sets_wins(how):
     stage = KeepStage()
     program = stage.program(1)
-    stage.call(program, lambda: program.client.create_space("billing", lock_delay=0.25))
+    stage.call(program, lambda: program.client.create_space("billing", lock_delay=0.25, answer="stable"))
     stage.call(program, lambda: program.client.set_space("default", lock_delay=0.5))
-    stage.stop_together(1, 2, 3)
+    getattr(stage, how)(1, 2, 3)
+    for node in stage.cluster:
+        node.config = replace(node.config, sections={"dlm": {"lockspace": {"billing": {"lock_delay_ms": 100}}}})
     stage.start(2, 3)
     stage.until(stage.grants)
-    spaces = stage.locks.lockers[3].table.spaces.by_name
-    assert {name: space.options.lock_delay_ms for name, space in spaces.items()} == {"default": 0, "billing": 250}
+    options = {space.name: space.options[:2] for space in stage.locks.lockers[3].table.spaces}
+    assert options == {"default": (False, 500), "billing": (True, 100)}
 
 
 def test_default_gets_the_options_of_the_file_although_a_node_joins_while_the_table_is_loaded():
