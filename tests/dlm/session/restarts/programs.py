@@ -17,6 +17,8 @@ class Programs:
         nodes = site.cluster.names
         pairs = [(site.cluster[name].url, site.url(*nodes[n:], *nodes[:n])) for n, name in enumerate(nodes)]
         self.urls = itertools.cycle(itertools.chain(*pairs))
+        # Local and remote programs are different users, who share a counter only in a private lockspace.
+        site.remote(nodes).create_space("numbers", exclusive=False)
         self.count = 0
         self.running = []
         self.handles = []
@@ -79,6 +81,6 @@ class Programs:
                 self.inside.release()
 
     def draw(self, locks):
-        with locks.counter("numbers") as counter:
+        with locks.space("numbers").counter("numbers") as counter:
             while self.goes_on(locks):
                 self.numbers.append(counter.add())
