@@ -225,6 +225,7 @@ class Call:
 
         async def job(held: AsyncHeld) -> None:
             self._judge(history.read, (None,), self.now if held.valid else self.began, self.now, early)
+            self._facts.met["job began"] += 1
             runs.append(early or history.change(RAN, self.now))
             if early is not None:
                 self._confirmed(early)
@@ -331,7 +332,12 @@ class Call:
     async def hold(self) -> None:
         """Hold a kept lock that others want. The rules for holders watch it."""
         self.name = "contested"
-        await self.lock(self._rng.randint(1, 2 * self._lease))
+        await self.lock(self._rng.randint(1, self._lease))
+
+    async def hold_long(self) -> None:
+        """Hold it for longer than any keep time."""
+        self.name = "contested"
+        await self.lock(4 * self._lease)
 
     async def lock(self, micros: int = 0) -> None:
         """Take an ordinary lock, and write its value block."""

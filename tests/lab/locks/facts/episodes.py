@@ -76,11 +76,16 @@ class Episodes(Operator):
             world.met["a majority must continue"] += 1
             self.probe(rng.choice(running))
         else:
-            lost = 1.5 + 1.1 * world.timing.keep / world.timing.lease
-            world.wait(leases or rng.choice([0.1, 0.6, lost + 1, lost + 1]), lambda: not world.calls)
+            world.wait(leases or rng.choice([0.1, 0.6, self._recovery, self._recovery]), lambda: not world.calls)
         if rng.random() < 0.7:
+            world.audit(rng.choice(running), 2)
             world.burst()
             world.wait(0.1)
+
+    @property
+    def _recovery(self) -> float:
+        """The leases after which a lost table usually serves again."""
+        return 2.2 + 1.1 * self.world.timing.keep / self.world.timing.lease
 
     def _some(self) -> list[SimNode]:
         return self.hosts[: self.rng.choice([1, self.rng.randint(1, len(self.cluster.nodes))])]
@@ -289,20 +294,51 @@ class Episodes(Operator):
         self.start(returning)
         self._work()
 
+    def _attempt(self, host: SimNode, leases: float) -> None:
+        """Add to a counter, which need not be possible."""
+        call = self.world.call(Call.probe, host, USERS[0])
+        self.world.wait(leases, lambda: call.outcome)
+
+    def cut_short(self) -> None:
+        """The power fails while a job's record is being written, and returns within the job's keep time."""
+        self.mend()
+        world, begun = self.world, self.world.met["job began"]
+        world.facts.round += 1
+        world.call(Call.job, self.hosts[0], USERS[0])
+        world.wait(1, lambda: world.met["job began"] > begun)
+        self.spoil(self.hosts, self.rng.choice([HUNG, FULL]))
+        world.wait(self.rng.uniform(0, 0.05))
+        self._restart_all(self.rng.choice([self.hosts, self.majority()]))
+
+    def abandon(self) -> None:
+        """The power fails while a program holds a kept lock. Its node stays away, and a rival waits at another."""
+        self.mend()
+        home, *rest = self.hosts
+        self.world.call(Call.hold_long, home, USERS[0])
+        self.world.wait(0.3)
+        for host in rest[:2]:
+            self.world.call(Call.hold, host, USERS[0])
+        self._restart_all(rest)
+
     def split_disks(self) -> None:
         """Changes reach one disk only. After a crash that node returns with others, and after the next one not."""
         self.mend()
         lucky, *rest = self.hosts
+        self._work(0.1)
         self.spoil(rest, FULL)
         self.world.burst()
-        self.world.wait(0.1)
+        self._attempt(self.hosts[0], 0.1)
         self.kill(self.hosts)
-        if self.rng.random() < 0.4:
-            self._restart_all(rest)
-            self._restart_all(self.hosts)
+        if self.rng.random() < 0.5:  # the others continue with lower positions
+            self.repair(rest)
+            self.start(rest)
+            self._attempt((rest or [lucky])[0], self._recovery + 1)
+            self._restart_all([lucky, *rest])
         else:
             self.start(self.majority([lucky]))
-            self._work()
+            self.world.wait(self._recovery)
+            self.world.audit(lucky, 6)
+            self.world.wait(0.1)
             self._restart_all(rest)
 
     def outvote(self) -> None:
@@ -310,6 +346,7 @@ class Episodes(Operator):
         self.mend()
         good = self.majority()
         self.spoil(bad := self.others(good), FULL)
+        self._attempt(good[0], 0.3)
         self._work(0.3)
         for _ in range(4 if bad else 0):
             if not self.is_majority(bad):
@@ -324,6 +361,7 @@ class Episodes(Operator):
         for host in gone:
             self.kill([host])
             self.world.wait(1)
+        self._attempt(self.cluster[min(self.cluster.nodes)], 0.5)
         self._work(0.5)
         self.spoil(gone, FULL)
         self.start(gone)
@@ -333,12 +371,13 @@ class Episodes(Operator):
     def strand(self) -> None:
         """One node applies changes that no disk takes, and is cut off. The others crash, and all meet again."""
         self.mend()
-        self.spoil(self.hosts, self.rng.choice([HUNG, FULL]))
-        self.world.burst()
-        self.world.wait(0.05)
-        self.split(alone := self.hosts[:1])
-        self.world.burst(alone)
-        self.world.burst(rest := self.others(alone))
+        rest = self.others(alone := self.hosts[:1])
+        self.spoil(alone, HUNG)
+        self._attempt(alone[0], 0.1)
+        self.spoil(rest, self.rng.choice([HUNG, FULL]))
+        self._attempt(alone[0], 0.05)
+        self.split(alone)
+        self.world.burst(self.rng.choice([alone, rest]))
         self.world.wait(1)
         self.kill(self.rng.choice([rest, rest, self.hosts]))
         self.repair(self.hosts)

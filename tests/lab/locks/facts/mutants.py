@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dlm.node.locks import deferred_replies
 from dlm.node.transitions import Transitions
 from dlm.replication import surviving_state
-from dlm.replication.surviving_state import ViewDecision
+from dlm.replication.keep_time import KeepTime
 from dlm.table.facts import Facts
 from tests.lab.locks.facts.seeds import run_seed
 from tests.lab.ring.mutants import FIRST, Mutant
@@ -21,7 +21,7 @@ from vsync.store.store import Store
 
 MUTANTS = (
     # rule 1
-    Mutant("a position is reported before its write is synced", "FACT-LOST",
+    Mutant("a position is reported before its write is synced", "FACT-FALSE",
         (Store.write, "if not self._has_disk:",
             "self._reports[self._host.me.node] = stamp.position; self.view and self._count()\n"
             "    if not self._has_disk:")),
@@ -38,13 +38,12 @@ MUTANTS = (
     Mutant("facts continue without a quorum of copies", "FACT-LOST",
         (copies._have_all_changes, FIRST, "return True")),
     Mutant("last_man_standing takes a majority of old copies", "FACT-LOST",
-        (copies._have_all_changes, "best.view == newest_primary(entries) and ", "")),
+        (copies._have_all_changes, "if not any(", "if True or not any(")),
     # rule 5
     Mutant("a copy of the facts proves that no lock needs a recovery", "FACT-RECOVERY",
         (surviving_state.empty_view, "if had_table and", "if False and")),
     Mutant("stored facts count as a saved table", "GRANT-Q2",
-        (ViewDecision.with_table.fget, "self.full or self.restored",  # type: ignore[attr-defined]
-            "self.full or self.restored or frozenset({self.facts.source} - {0})")),
+        (KeepTime._wait_in, "if decision.with_table:", "if decision.sources:")),
     # rule 6
     Mutant("votes change before the facts are stored", "FACT-LOST",
         (Store.allows_votes, FIRST, "return True")),
