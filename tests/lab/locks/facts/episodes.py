@@ -380,7 +380,7 @@ class Episodes(Operator):
         self.world.burst(self.rng.choice([alone, rest]))
         self.world.wait(1)
         self.kill(self.rng.choice([rest, rest, self.hosts]))
-        self.repair(self.hosts)
+        self.repair(rest)
         self.heal()
         self.start(self.hosts)
         self._work()

@@ -58,7 +58,7 @@ class SimMember(Process):
         """What a probe finds."""
         standing = self.standing
         report = self.management.duties.report(standing, self._stored.store)
-        return standing.primary and standing.has_state and not report.awaits_votes
+        return standing.primary and standing.has_state and standing.has_copies and not report.awaits_votes
 
     def observe(self, view: View, node_list: NodeList) -> None:
         """The core has installed a regular view."""
