@@ -24,12 +24,15 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Protocol
 
+import msgpack
+
 from dlm.modes import COMPATIBLE, MODES, NAMES, NONE, NOORDER, NOQUEUE, PW
 from dlm.replication.backlog import HeldBack, Installed
 from dlm.replication.provisional import PROVISIONAL_ASIDE
 from dlm.table import bodies, multilock
 from dlm.table.deadlocks import breaking as deadlock
 from dlm.table.grants.lock import Key, Lock, LockEffects, State, Step
+from dlm.table.grants.pins import PIN
 from dlm.table.grants.resource import Resource
 from dlm.table.messages import Kind, key_of
 from dlm.table.multilock import keys_of
@@ -369,6 +372,17 @@ class ChainRules:
                 raise Violation("CHAIN-K8", f"primary view {later} {text}")
 
 
+def _check_facts(node: int, table: Table) -> None:
+    """The rows for the disks are exactly the lockspaces and the pinned values."""
+    known = {key: each for key in table.names if (each := contents_of(table, key)) and PIN in each.locks}
+    wanted = {key: [each.locks[PIN].requester.owner, each.value] for key, each in known.items()}
+    for space in table.spaces:
+        wanted[space.name.encode()] = [space.uid, space.gid, space.permissions, space.value_limit, [*space.options]]
+    if (rows := {key: msgpack.unpackb(row) for key, row in table.facts.rows.items()}) != wanted:
+        odd = {key: (rows.get(key), wanted.get(key)) for key in rows | wanted if rows.get(key) != wanted.get(key)}
+        raise Violation("TABLE", f"node {node}: these rows of facts differ from the table: {odd}")
+
+
 class TableRules:
     """TABLE: all copies are equal."""
 
@@ -398,6 +412,8 @@ class TableRules:
             service.table.invariants()
         except AssertionError as error:
             raise Violation("TABLE", f"node {node}: {error}") from error
+        if service.replica.complete and not service.table.deferred and not self.damaged:
+            _check_facts(node, service.table)
 
     def forget(self, node: int) -> None:
         """The process of this node has ended."""

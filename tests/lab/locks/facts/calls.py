@@ -303,7 +303,10 @@ class Call:
         self._confirmed(claim)
 
     async def _release_space(self) -> None:
+        """A node that misses the release creates the lockspace again for a session that has it open."""
         history = self._register()
+        for owner in sorted({each.value for each in history.changes} - {None}, key=str):
+            history.change(owner, self.now)
         release = history.change(None, self.now)
         try:
             await self._client.release_space(self.name)

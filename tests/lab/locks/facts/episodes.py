@@ -7,6 +7,7 @@ FACT-SILENT  Ordinary locks cause no write of a store, and no report.
 
 from __future__ import annotations
 
+from dlm.replication.stored_facts import STORE
 from tests.lab.locks.facts.calls import Call
 from tests.lab.locks.facts.operator import Operator
 from tests.lab.locks.facts.world import Way
@@ -47,6 +48,7 @@ class Episodes(Operator):
         world.audit(self.hosts[0])
         world.insist("the last result", lambda: not world.calls, self.help_out)
         world.compare_tables()
+        world.insist("the last write", world.have_disks_all_rows)
 
     def _relent(self) -> None:
         """Repair some of what is broken."""
@@ -160,7 +162,7 @@ class Episodes(Operator):
         for _ in range(self.rng.randint(1, 3)):
             self._busy()
             node, votes = self.rng.choice(sorted(self.votes.items()))
-            self.change_nodes("set", node, votes=max(votes + self.rng.choice([-1, 1]), 0))
+            self.change_nodes("set", node=node, votes=max(votes + self.rng.choice([-1, 1]), 0))
 
     def resize(self) -> None:
         """A node is added or removed."""
@@ -169,10 +171,32 @@ class Episodes(Operator):
         if node_list is not None and len(self.cluster.nodes) < 5 and self.rng.random() < 0.6:
             node = 1 + max([*self.cluster.nodes, *node_list.nodes, *node_list.removed_ids])
             self.enlist(peer := Peer(node, f"n{node}", (f"127.0.0.1:{7000 + node}",), self.rng.choice([0, 1, 1])))
-            self.change_nodes("add", node, name=peer.name, addresses=list(peer.addresses), votes=peer.votes)
+            self.change_nodes("add", node=node, name=peer.name, addresses=list(peer.addresses), votes=peer.votes)
         elif len(self.votes) > 2:
-            self.change_nodes("remove", self.rng.choice(sorted(self.votes)))
+            self.change_nodes("remove", node=self.rng.choice(sorted(self.votes)))
         self._work(0.6)
+
+    def replace(self) -> None:
+        """A host is destroyed, and a new one takes its place. Its disk may be full from the start."""
+        self.mend()
+        host = self.hosts[0]
+        if self.is_majority(self.others([host])):
+            self._busy()
+            self.kill([host])
+            host.lose_disk()
+            self.guarantee.copy_lost()
+            self.spoil([host], self.rng.choice(["", FULL]))
+            self.world.wait(1)
+            self.change_nodes("replace", node=host.id)
+            self.start([host])
+            self._work(0.6)
+
+    def configure(self) -> None:
+        """The quorum policy changes."""
+        self._busy()
+        policy, breaks_ties = self.rng.choice(["majority", "last_man_standing"]), self.rng.random() < 0.5
+        self.guarantee.has_few_voters |= policy != "majority"
+        self.change_nodes("configure", settings={"quorum.policy": policy, "quorum.auto_tie_breaker": breaks_ties})
 
     def override(self) -> None:
         """Most hosts are destroyed, and an operator continues with the rest. The others return with new disks."""
@@ -192,7 +216,7 @@ class Episodes(Operator):
 
         def is_primary() -> bool:
             return all(
-                each.view and each.view.primary and not each.core.stores["facts"].waits_for_copies for each in rest
+                each.view and each.view.primary and not each.core.stores[STORE].waits_for_copies for each in rest
             )
 
         self.guarantee.cause = "an operator has overridden the quorum"
@@ -351,7 +375,7 @@ class Episodes(Operator):
         for _ in range(4 if bad else 0):
             if not self.is_majority(bad):
                 host, step = self.rng.choice([(bad[0], 1), (max(good, key=lambda e: self.votes.get(e.id, 0)), -1)])
-                self.change_nodes("set", host.id, votes=max(self.votes.get(host.id, 0) + step, 0))
+                self.change_nodes("set", node=host.id, votes=max(self.votes.get(host.id, 0) + step, 0))
         self._restart_all(self.majority(bad))
 
     def shrink(self) -> None:

@@ -24,6 +24,8 @@ class Guarantee:
         self.cause = ""  #: why facts may be outdated
         self.is_reported = False  #: a program has got ``outdated``, and the operator has not reacted yet
         self.is_upgraded = True  #: a change has been confirmed since the last process of 0.6.0 has ended
+        #: The policy may count only the members of the last view.
+        self.has_few_voters = cluster.options.quorum.policy in ("last_man_standing", "manual")
         self._has_lost_copies = False
 
     def covers(self, era: int) -> bool:
@@ -76,7 +78,7 @@ class Guarantee:
         votes = node_list.votes
         if 2 * sum(votes.get(node.id, 0) for node in with_copy) <= sum(votes.values()):
             self.cause = "most copies were lost"
-        elif self._cluster.options.quorum.policy in ("last_man_standing", "manual"):
+        elif self.has_few_voters:
             self.cause = "a copy was lost, and any view may have had few voters"
 
     # -- the errors

@@ -113,12 +113,12 @@ class Operator:
             self.cluster.disturbed()
             desk.request(SESSION, RID, service, verb, args)
 
-    def change_nodes(self, verb: str, node: int, **args: Any) -> None:
+    def change_nodes(self, verb: str, **args: Any) -> None:
         """Change the node list, and wait a while for that."""
         quorum, self.has_changed_nodes = self.cluster.checkers.quorum, True
         self.guarantee.disturbed()
         before = quorum.node_list
-        self.command("nodes", verb, node=node, **args)
+        self.command("nodes", verb, **args)
         if self.world.wait(1, lambda: any(e.core.node_list != before for e in self.world.running())):
             self.world.met[f"nodes: {verb}"] += 1
             self.world.wait(self.rng.choice([0.01, 0.1]))

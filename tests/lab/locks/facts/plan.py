@@ -17,9 +17,10 @@ EPISODES = {
     "crash": 0.4, "stop": 0.3, "partition": 0.4, "sicken": 0.6, "lose": 0.3, "vote": 0.2, "resize": 0.15,
     "override": 0.12, "downgrade": 0.06, "probe_disks": 0.2, "probe_silence": 0.1, "split_disks": 0.2,
     "outvote": 0.12, "shrink": 0.1, "strand": 0.12, "cut_short": 0.15, "abandon": 0.1,
+    "replace": 0.1, "configure": 0.1,
 }  # fmt: skip
 _POLICIES = {"majority": 12, "last_man_standing": 4, "manual": 2, "two_node": 1, "none": 1}
-_NODE_CHANGES = {"vote", "resize", "outvote"}
+_NODE_CHANGES = {"vote", "resize", "outvote", "replace", "configure"}
 #: The simulated timers are shorter than the real ones.
 _SHORT: Budgets = {
     **SHORT_PAUSES,

@@ -11,6 +11,7 @@ from dataclasses import replace
 from random import Random
 
 from dlm.node.service import DlmService
+from dlm.replication.stored_facts import STORE
 from dlm.session.flows import Flow
 from tests.lab.locks.facts.calls import Call, Facts
 from tests.lab.locks.facts.guarantee import Guarantee
@@ -102,17 +103,17 @@ class World(Plugin):
             self.met["table lost"] += 1
 
     def compare_tables(self) -> None:
-        """Check that tables at the same position are equal, and have equal facts. Raises ``Violation``."""
-        rows: dict[object, dict[bytes, bytes]] = {}
+        """Check that tables at the same position are equal, and that their rows are right. Raises ``Violation``."""
         for node in self.running():
             locker = self.lockers[node.id]
             if locker.replica.open and not locker.replica.backlog.busy:
                 self._tables.check(node.id, locker)
-                table = locker.table
-                if rows.setdefault((table.ring, table.applied), table.facts.rows) != table.facts.rows:
-                    raise Violation(
-                        "TABLE", f"node {node.id} has other facts than another member: {table.facts.rows}"
-                    )
+                self._tables.invariants(node.id, locker)
+
+    def have_disks_all_rows(self) -> bool:
+        """True if each disk has exactly the rows of its node's table."""
+        disks = [node for node in self.running() if node.has_state_dir]
+        return all(node.copies[STORE].rows == self.lockers[node.id].table.facts.rows for node in disks)
 
     # -- calls
 

@@ -69,7 +69,7 @@ _OF_MEMORY = (
 _OF_KEPT_LOCKS = (
     Mutant("a change of a lockspace is confirmed on delivery", "OPTION",
         (LockspaceAccess._tell,
-            "self._replies.confirmations.reply_when_stable(pending.session, pending.rid, confirm)",
+            "self._replies.confirmations.reply_when_stored(pending.session, pending.rid, confirm, created)",
             "confirm(True)")),
     Mutant("kept: an operation behind a SAFE packet is confirmed too early", "CONFIRMED",
         (RingWindow.confirmable, "not self.alone", "False")),
