@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import nullcontext
+from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -13,6 +14,7 @@ from vsync.management.autopilot.seeker import Pledge
 from vsync.node_list import NodeList
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.seeds.disk import Disk
+from vsync.store.copies import Copy
 
 if TYPE_CHECKING:
     from tests.lab.ring.autopilot.host import Host
@@ -30,6 +32,7 @@ class NodeFiles:
     leases: list[list[int]] = field(default_factory=list)
     keep: int = 0
     drafts: dict[bytes, KeyStore] = field(default_factory=dict)  #: of the management, by digest
+    copies: dict[str, Copy] = field(default_factory=dict)  #: of the stores
 
 
 @dataclass(eq=False, slots=True)
@@ -50,6 +53,7 @@ class SimDisk:
     def copy(self) -> SimDisk:
         """Return the disk of a clone."""
         files = NodeFiles(self.files.record, self.files.leases, self.files.keep, dict(self.files.drafts))
+        files.copies = deepcopy(self.files.copies)
         return SimDisk(self.pledge, self.stored, files, self.has_history, is_copy=True)
 
 

@@ -101,6 +101,11 @@ class Daemon(SimNode):
         """A founder has one before it has a record."""
         return self.keep
 
+    def _restore(self) -> None:
+        self.copies = self.files.copies
+        super()._restore()
+        self.files.copies = self.copies
+
     def _carry_out(self, output: Any) -> bool:
         kind = type(output)
         if kind is SendOnce:
