@@ -112,12 +112,6 @@ TINY: dict[str, tuple[Value, ...]] = {
     "vsync.limits.LOCKS": (Limit("locks", 4, 6),),
     "vsync.limits.LOCK_MEMORY": (Limit("bytes of lock memory", 12_000, 20_000),),
     "dlm.node.facts.access.QUOTAS": (dict.fromkeys(QUOTAS, 1),),
-    # stored facts
-    "dlm.table.facts.MAX_NOTED": (0, 1),
-    "vsync.store.store.REPAIR_US": (5_000,),
-    "vsync.store.store.LISTEN_US": (2, 20_000),
-    "vsync.store.store.STALL_US": (10_000, 50_000),
-    "vsync.services.nodes.DISK_PATIENCE_US": (1, 100_000),
     # holders in a refusal
     "dlm.node.holders.MAX_NAMED": (1,),
     "dlm.node.holders.MAX_SCANNED": (1, 2),
@@ -137,6 +131,12 @@ TINY: dict[str, tuple[Value, ...]] = {
     # a stop of all nodes
     "dlm.node.restarts.pause.SETTLING": (1 / 12, 1 / 3),
     "dlm.replication.saved_table._READ_BYTES": (16, 100),
+    # stored facts
+    "dlm.table.facts.MAX_NOTED": (0, 1),
+    "vsync.store.store.REPAIR_US": (5_000,),
+    "vsync.store.store.LISTEN_US": (2, 20_000),
+    "vsync.store.store.STALL_US": (10_000, 50_000),
+    "vsync.services.nodes.DISK_PATIENCE_US": (1, 100_000),
 }
 
 #: Only for seeds with outages, and seldom, because they excuse losses.
