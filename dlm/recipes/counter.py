@@ -1,7 +1,7 @@
 """A counter: a decimal number in the value block of the pinned name ``NAME/counter``.
 
-The verb ``count`` adds to it or reads it without a lock (``dlm.table.counters``). Where the node says that this is
-not possible, the counter is changed under EX, as the library of 0.6.0 always does.
+The verb ``count`` adds to it or reads it without a lock (``dlm.table.facts.counters``). Where the node says that
+this is not possible, the counter is changed under EX, as the library of 0.6.0 always does.
 """
 
 from __future__ import annotations

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 
 from dlm.arguments import BadArgument
+from dlm.node.locks.handles import Handle, Sessions
 from dlm.node.locks.orphan_permissions import administers
 from dlm.replication.replica import Replica
 from dlm.table.grants.pins import Purpose, count_pins, other_owner
@@ -70,6 +71,12 @@ def owner_refusal(replica: Replica, who: Credentials, key: bytes) -> BadArgument
 def refusal(replica: Replica, who: Credentials, key: bytes) -> BadArgument | None:
     """Return the error if this session may not create, use or write a fact with this name."""
     return cluster_refusal(replica) or owner_refusal(replica, who, key)
+
+
+def may_write(replica: Replica, sessions: Sessions, handle: Handle) -> bool:
+    """False if a write to the value block of this pinned name would be refused now."""
+    caller = sessions.get(handle.session)
+    return caller is None or refusal(replica, caller.who, handle.key) is None
 
 
 def quota(replica: Replica, who: Credentials, purpose: Purpose) -> int:

@@ -12,7 +12,6 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from dlm.arguments import SMALL_VALUE
 from dlm.errors import NotConnected
 from dlm.idle_page import SLOTS
 from dlm.keep_secrets import secret_from
@@ -271,8 +270,8 @@ class Kept:
         self.parked_until = self.place.until = 0
         self.has_proof = False
         if self.unlock is not None:
-            # The lost reply may have refused a large value.
-            self.settle(was_released and len(self.unlock.get("value", b"")) <= SMALL_VALUE)
+            is_in_doubt = "value" in self.unlock and self.record.may_be_refused(self.unlock["value"])
+            self.settle(was_released and not is_in_doubt)  # the lost reply may have been a refusal
 
     def answered(self, error: Exception | None) -> None:
         """The reply to KEEP or RESUME has been applied."""

@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
+from dlm.arguments import SMALL_VALUE
 from dlm.errors import InvalidRequest, LockLost, NotHeld
 from dlm.idle_page import SLOTS
 from dlm.modes import COMPATIBLE
@@ -135,6 +136,7 @@ class Record:
     outcome = NO_OUTCOME
     value = b""  #: with the next default, that of a free name; only such a lock is cached
     value_valid = True
+    is_read_only = False  #: the node has said that it would refuse a write of the value block
     value_dirty = False  #: the program has assigned a value that is not written yet
 
     # -- the reader writes these
@@ -256,6 +258,8 @@ class Record:
         said = result.get("flags", 0) | (Outcome.DEMOTED if demoted else 0)
         if said or self.outcome is not NO_OUTCOME:
             self.outcome = Outcome(said)
+        if "read_only" in result:
+            self.is_read_only = True
         if written:
             self.value_valid = self.value_valid or self.value_dirty  # what was written is valid
             self.value_dirty = False
@@ -263,6 +267,10 @@ class Record:
             value, is_valid = result.get("value") or b"", bool(result.get("value_valid"))
             if value != self.value or is_valid != self.value_valid:
                 self.value, self.value_valid = bytes(value), is_valid
+
+    def may_be_refused(self, value: bytes) -> bool:
+        """True if the node may refuse this value: it is large and memory is short, or it is another user's fact."""
+        return self.is_read_only or len(value) > SMALL_VALUE
 
     def set_value(self, value: bytes | str) -> None:
         """Assign the value block, which the release or a conversion writes."""

@@ -156,3 +156,13 @@ def test_why_names_the_disks_for_a_job_and_an_ordinary_timeout_does_not(stage):
     assert names_the_disks(stage.once(offer(pytest.fail, timeout=1)))
     late = stage.once(lambda locks: locks.acquire("plain", timeout=0.1))
     assert (late.reason, names_the_disks(late)) == ("held", False)
+
+
+def test_a_block_that_writes_to_the_record_of_another_user_raises(stage):
+    async def overwrite(locks):
+        async with locks.lock("job") as held:
+            held.value = b"mine"
+
+    assert stage.once(offer(), 1, ANN) is True
+    assert isinstance(stage.once(overwrite, 2, BOB), dlm.PermissionDenied)
+    assert stage.once(offer(pytest.fail), 1, ANN) is False
