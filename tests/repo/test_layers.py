@@ -56,7 +56,7 @@ MAY_IMPORT = {
         "recipes": {"modes", "types", "errors", "arguments", "session"},
         "client": {"modes", "types", "errors", "arguments", "session", "recipes"},
         "aio": {"modes", "types", "errors", "arguments", "session", "recipes", "client"},
-        "tooz_driver": {"types", "errors", "arguments", "session", "client"},
+        "tooz_driver": {"types", "errors", "arguments", "session", "recipes", "client"},
         "libdlm": {"modes", "types", "errors", "arguments", "session", "client"},
     },
 }

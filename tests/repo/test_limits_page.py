@@ -6,9 +6,9 @@ import re
 from pathlib import Path
 from pkgutil import resolve_name
 
-from dlm.node.requests.pin_requests import PINS_PER_USER
-
+from dlm.node.facts.access import QUOTAS
 from dlm.node.locks.handles import LOCKS_PER_NAME
+from dlm.table.grants.pins import Purpose
 from dlm.table.protocol import MAX_PER_USER, MAX_SPACES
 from vsync import limits
 from vsync.ipc.room import OWN_DESCRIPTORS
@@ -34,7 +34,9 @@ def test_the_table_has_every_limit():
         "[Lock memory](#lock-memory)": (0, *shares.pop("LOCK_MEMORY"), 0),
         "Locks on one name": (0, 0, LOCKS_PER_NAME, 0),
         "Lockspaces, cluster-wide": (0, MAX_PER_USER, MAX_SPACES, 0),
-        "Names of [periodic jobs](run.md#periodic-jobs), cluster-wide": (0, PINS_PER_USER, 0, 0),
+        "Names of [periodic jobs](run.md#periodic-jobs), cluster-wide": (0, QUOTAS[Purpose.JOB], 0, 0),
+        "[Counters](recipes.md#counter), cluster-wide": (0, QUOTAS[Purpose.COUNTER], 0, 0),
+        "[tooz](tooz.md) groups, cluster-wide": (0, QUOTAS[Purpose.GROUP], 0, 0),
         "Waiting requests": (limits.FREE_REQUESTS, *shares.pop("REQUESTS"), 0),
         "Bytes of [group memberships](process-groups.md)": (0, *shares.pop("GROUPS"), MAX_MESSAGE),
         "Group watches": (0, *shares.pop("WATCHES"), 0),
@@ -77,7 +79,7 @@ SIZES = {
     "Client keys": ["vsync.ipc.remote.key_changes:MAX_KEYS"],
     "Configuration file": ["vsync.config.toml:MAX_MIB", "vsync.config.toml:MAX_DEPTH"],
     "Path of a socket": ["vsync.config.file:MAX_SOCKET_PATH"],
-    "Backup file": ["vsync.keystore.backup:_MAX_MIB"],
+    "Backup file": ["vsync.keystore.backup:MAX_MIB"],
     "Recordings": [
         "vsync.helpers.files:MAX_RECORDING_MIB",
         "dlm.node.inspection.recording:MOST",
