@@ -32,6 +32,7 @@ OTHERS = [
     "vsync record replay @",
     "vsync clients add @ --user @ -c @", "vsync clients ls -c @", "vsync clients revoke @ -c @",
     "dlm break @", "dlm reset-once @", "vsync drain --undo", "dlm ctdb-mutex @ --url @",
+    "dlm delete-counter @", "dlm accept-loss",
     "dlm run --@ a --", "vsync config diff", "vsync keys show", "vsync keys reload",
     "vsync init --dir @", "vsync join @ --dir @", "vsync invite --replace @", "vsync adopt", "vsync keys rotate",
     "vsync view", "vsync view set @ --off @", "vsync backup @", "vsync restore @ --dir @",
