@@ -139,7 +139,8 @@ def test_the_page_of_a_session_is_closed_with_its_client_or_the_cluster(secluded
     cluster.connect("b").close()
     cluster.kill("a")
     assert descriptors() == 1
-    cluster._sockets.pages.close()
+    with cluster._mutex:  # the cluster's thread updates the pages
+        cluster._sockets.pages.close()
     assert descriptors() == 0
 
 
