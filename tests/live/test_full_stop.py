@@ -103,10 +103,12 @@ def test_programs_lose_nothing(nodes):
         clients = [site.local(name, patience=LONG_S) for name in names] + [remote_client(site, n) for n in names]
         held = [locks.acquire(f"held/{number}") for number, locks in enumerate(clients)]
         term = clients[0].election("chair").campaign()
-        counters = [site.stack.enter_context(locks.counter("invoices")) for locks in (clients[0], clients[-1])]
+        clients[-1].create_space("shared")  # two users can share facts only in a private lockspace
+        sharing = [locks.space("shared") for locks in (clients[0], clients[-1])]
+        counters = [locks.counter("invoices") for locks in sharing]
         jobs = [site.job("job/local", site.cluster[names[-1]].url), site.job("job/remote", site.url(*names))]
         numbers = [counter.add() for counter in counters]
-        assert runs_daily_job(clients[0])
+        assert runs_daily_job(sharing[0])
         for stop in STOPS if nodes > 1 else STOPS[:1]:
             with Watch([*held, term]):
                 stop(site.cluster)
@@ -114,7 +116,7 @@ def test_programs_lose_nothing(nodes):
                 numbers += [counter.add() for counter in counters]
             assert origins(site) <= {"saved", "running"}
             assert clients[-1].election("chair").leader().term == term.fence
-            assert not runs_daily_job(clients[-1])
+            assert not runs_daily_job(sharing[-1])
             with dlm.connect(site.cluster["a"].url) as newcomer:
                 for name in "job/local", "job/remote", *(each.name for each in held):
                     assert newcomer.try_lock(name) is None
@@ -333,7 +335,7 @@ def test_no_busy_program_notices_restarts_of_all_nodes(transport):
         for _ in range(4):
             programs.start(programs.work, programs.client())
             programs.start(programs.draw, programs.client())
-            programs.start(run_periodically, programs, programs.client(), periods)
+            programs.start(run_periodically, programs, programs.client().space("numbers"), periods)
         until(lambda: programs.check() and len(programs.steps) == 12)
         with Watch(handles):
             for number in range(effort(len(STOPS), 20)):
