@@ -153,6 +153,7 @@ class Locker:
         self.table = SimpleNamespace(
             ring=RingId(5, 1), applied=applied, digest=lambda: digest, invariants=invariants, deferred=[]
         )
+        vars(self.table).update(names={}, spaces=(), facts=SimpleNamespace(rows={}))
 
 
 class TestTables:
