@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 from vsync.client import client
 from vsync.config.new_cluster import declaration
@@ -258,7 +258,7 @@ class LocalCluster:
                 raise ClusterError(f"{failure} within {timeout_s:g} s{self._logs(self.nodes)}")
             time.sleep(POLL_S)
 
-    def __enter__(self) -> LocalCluster:
+    def __enter__(self) -> Self:
         try:
             self.start()
         except BaseException:
