@@ -50,7 +50,7 @@ def _count(table: TableState, count: bodies.Count) -> bytes | str:
         return NEEDS_LOCK
     value = b"%d" % (int(resource.value or count.start) + count.amount)
     account = pins.Purpose.COUNTER.account(count.uid)
-    has_room = pins.PIN in resource.locks or pins.count_pins(table.waits, account) < count.quota
+    has_room = pins.PIN in resource.locks or _has_room(table, account, count.quota)
     if len(value) > space.value_limit or not has_room:
         return NEEDS_LOCK
     if entry is None:
@@ -61,3 +61,13 @@ def _count(table: TableState, count: bodies.Count) -> bytes | str:
     table.history.wrote(resource, VALBLK)
     table.history.rolling.add((key, value))
     return value
+
+
+def _has_room(table: TableState, account: int, quota: int) -> bool:
+    """All must decide alike, but each member removes the pins of a released lockspace at its own pace."""
+    if pins.count_pins(table.waits, account) < quota:
+        return True
+    if not (quota and table.deferred):
+        return False
+    pinned = table.waits.locks[*pins.PIN[:2], account].values()
+    return sum(resource.name in table.facts.rows for resource in pinned) < quota

@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 from dlm.modes import EX, NL
+from dlm.node.facts import access
+from dlm.table.table import Table
 from tests.dlm.disks import COUNTER, DiskStage
 from tests.dlm.keeping import LEASE_S
 from tests.dlm.raw_sessions import Raw
@@ -56,6 +58,20 @@ def test_the_private_name_of_an_open_counter_of_the_last_release_is_not_begun_ag
     Raw(stage, 1).lock(1, COUNTER, NL)
     replies = [Raw(stage, 2).call("count", name=COUNTER, amount=amount) for amount in (1, None)]
     assert replies == [{"retry": "lock"}] * 2
+
+
+def test_all_members_agree_on_the_quota_while_they_remove_a_released_lockspace(monkeypatch):
+    monkeypatch.setattr(access, "NO_QUOTA", 1)
+    stage = DiskStage()
+    client = Raw(stage, 1)
+    client.call("space_create", space="s")
+    stage.add(1, space="s")
+    assert client.call("count", name=COUNTER, amount=1) == {"retry": "lock"}
+    real = Table.pending_up_to.fget  # node 3 has no spare time
+    monkeypatch.setattr(Table, "pending_up_to", property(lambda table: 0 if table.me == 3 else real(table)))
+    assert client.call("space_release", space="s", force=2) == {}
+    assert client.call("count", name=COUNTER, amount=1) == {"value": b"1"}
+    assert stage.locks.lockers[3].table.facts.rows == stage.locks.lockers[1].table.facts.rows
 
 
 def test_a_count_from_an_earlier_view_is_void():
