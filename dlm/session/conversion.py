@@ -184,7 +184,11 @@ class Conversion(Reply):
             record.value_dirty = False  # others may write before this lock can again
         if was_demoted:
             self._old = mode
-        if is_granted:
+        if is_granted and self._args.get("value") is not None and not self._abandoned:
+            # RESUME does not wait until a pinned value is stored, but a conversion to the same mode does.
+            self._old, value = mode, self._args["value"] if mode in WRITERS else None
+            self.send(record, {**self._args, "value": value}, self._deadline)
+        elif is_granted:
             self._finish(kept.resumed, None)
         elif self._abandoned and may_wait:
             self._finish(None, error)

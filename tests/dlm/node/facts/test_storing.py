@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from dlm.modes import EX, PR
+from dlm.modes import EX, NL, PR
 from dlm.table import facts
 from tests.dlm.disks import COUNTER, DiskStage
 from tests.dlm.keeping import KEEP_S, LEASE_S
 from tests.dlm.raw_sessions import Raw, secret
+from tests.lab.ring.frame_faults import MESSAGE_FRAMES, TYPE_AT
 from tests.lab.ring.simulator.host import SESSION
 from vsync.store.copies import Copy
 
@@ -50,6 +51,38 @@ def test_a_value_that_one_disk_has_reaches_nobody_until_the_repair():
     assert [row["nodes"] for row in reader.call("waiting") if row["for"] == "disks"] == [[2, 3]]
     stage.repair()
     assert {adder.result(added)["value"], reader.result(read)["value"], locker.result(locked)["value"]} == {b"2"}
+
+
+def test_a_conversion_to_the_same_mode_reads_no_value_that_a_member_lacks():
+    """That member's table continues if the others crash, whatever their disks have."""
+    stage = DiskStage()
+    stage.add(1)
+    reader = Raw(stage, 2)
+    reader.lock(1, COUNTER, NL)
+    stage.cluster.network.drop = lambda src, dst, frame: dst == 3 and frame[TYPE_AT] in MESSAGE_FRAMES
+    Raw(stage, 1).send("count", name=COUNTER, amount=1)
+    stage.until(lambda: stage.locks.lockers[2].table.find(b"\0" + COUNTER).resource.value == b"2")
+    read = reader.send("convert", h=1, mode=NL, valblk=True)
+    stage.cluster.advance(LEASE_S / 8)
+    assert stage.cluster[1].copies["facts"].rows == stage.cluster[2].copies["facts"].rows
+    assert stage.cluster[1].copies["facts"].rows != stage.cluster[3].copies["facts"].rows
+    assert read not in reader.results
+    stage.cluster.network.drop = None
+    assert reader.result(read)["value"] == b"2"
+
+
+def test_a_grant_does_not_wait_for_additions_that_come_after_it():
+    stage = DiskStage()
+    stage.add(1)
+    for node in stage.cluster:
+        node._write_rows = lambda write, node=node: node.scheduler.after(5000, node._sync_rows, node.stops, write)
+    adder, reader = Raw(stage, 1), Raw(stage, 2)
+    for turn in range(60):
+        adder.send("count", name=COUNTER, amount=1)
+        stage.cluster.advance(0.002)
+        if turn == 10:
+            read = reader.send("lock", h=1, name=COUNTER, mode=NL, valblk=True)
+    assert read in reader.results
 
 
 def test_changes_do_not_pile_up_behind_stalled_disks():
@@ -241,3 +274,23 @@ def test_recovery_is_needed_for_every_node_after_a_lost_table():
         assert stage.is_unanswered(client, locked)
         assert client.call("recovered", space="s", node=node) == {}
     assert client.result(locked)["fence"]
+
+
+@pytest.mark.parametrize("mode", ["PW", "PR", "NL"])
+def test_a_resumed_conversion_returns_only_when_its_value_is_stored(mode):
+    stage = DiskStage()
+    program = stage.program(1, remote=True)
+    held = stage.call(program, lambda: program.client.acquire("r", keep=True))
+    pinner = Raw(stage, 2)
+    pinner.lock(mode=NL)
+    assert pinner.call("pin", h=1) == {"pinned": True}
+    stage.hang(1, 2, 3)
+    converted = stage.begin(program, lambda: held.convert(mode, value=b"new"))
+    stage.until(lambda: stage.locks.lockers[2].table.find(b"\0r").resource.value == b"new")
+    program.reset(goes_to=2)
+    stage.until(lambda: [lock.key[0] for lock in stage.kept()] == [2])
+    stage.cluster.advance(LEASE_S)
+    assert not converted.ended()
+    stage.repair()
+    assert stage.result(converted) is None
+    assert (held.valid, held.mode.name, held.value) == (True, mode, b"new")
