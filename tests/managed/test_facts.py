@@ -82,6 +82,19 @@ def test_a_restore_has_the_facts_of_the_backup_once_they_are_accepted(hosts):
     assert (space.permissions, space.lock_delay_ms) == (0o600, 1500)
 
 
+def test_outdated_facts_do_not_overwrite_an_earlier_backup(hosts):
+    init(hosts)
+    add(hosts.url("a"))
+    hosts("a", "backup", "saved")
+    earlier = (hosts.folder / "saved").read_text()
+    hosts.stop("a", signal.SIGKILL)
+    (hosts.folder / "a/state/facts.db").unlink()
+    hosts("a", "start")
+    assert "dlm accept-loss" in hosts.refusal("a", "backup", "saved")
+    assert (hosts.folder / "saved").read_text() == earlier
+    hosts("a", "backup", "other")
+
+
 def test_a_backup_of_format_1_does_not_pass_for_a_cluster_without_facts(hosts):
     init(hosts)
     assert add(hosts.url("a")) == 1

@@ -67,6 +67,15 @@ def test_when_the_guarantee_is_in_force(status, store, why):
     assert why_not_durable(status, SOUND | store) == why
 
 
+@pytest.mark.parametrize(
+    ("version", "why"), [(None, "if c still runs 0.6.0"), ("0.6.0", "if c still runs 0.6.0"), ("0.7.0", "")]
+)
+def test_the_guarantee_depends_on_an_absent_node_that_was_never_a_member_here(version, why):
+    status = cluster(absent="c")
+    status["facts"].append({"id": 3, "version": version})
+    assert why_not_durable(status, SOUND) == why
+
+
 class Disks(Nodes):
     """Nodes with the lock service and a socket. Their disks can hang, or be ``full``."""
 

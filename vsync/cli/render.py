@@ -93,9 +93,8 @@ def _facts(status: Status) -> None:
     say(f"Facts   {stores.FACTS} {f'can be lost in a crash {why}' if why else 'survive a crash of all nodes'}")
     if not store["has_copy"]:
         say("Facts   this node has no copy yet")
-    for row in status["services"]["dlm"].get("findings", ()):
-        if row.get("code") == "facts_outdated":
-            say(f"Facts   {row['cause']}: {row.get('remedy')}")
+    for row in stores.outdated(status):
+        say(f"Facts   {row['cause']}: {row.get('remedy')}")
 
 
 def _key_store(store: Mapping[str, Any], answer: Mapping[str, Any]) -> None:

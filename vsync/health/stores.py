@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from vsync.health.finding import Diagnosis, critical, is_primary, names, warning
 from vsync.helpers.text import duration
+from vsync.status.locks import ServiceFinding
 from vsync.status.node import Status
 from vsync.status.stores import STALLED_US, StoreStatus
 
@@ -17,6 +18,12 @@ FETCHING_US = 5_000_000  #: For this time after a view change, a new disk normal
 def facts_of(status: Status) -> StoreStatus | None:
     """Return the store of the lock table's facts. A daemon of 0.6.0 has none, nor has a node without locks."""
     return status.get("stores", {}).get(STORE)
+
+
+def outdated(status: Status) -> list[ServiceFinding]:
+    """Return the lock manager's finding about a loss that nobody has accepted, if there is one."""
+    rows = status["services"].get("dlm", {}).get("findings", ())
+    return [row for row in rows if row.get("code") == "facts_outdated"]
 
 
 def check(status: Status) -> Iterator[Diagnosis]:
@@ -52,4 +59,10 @@ def why_not_durable(status: Status, store: StoreStatus) -> str:
     if not store["has_disk"] and len(status["nodes"]) == 1:
         return "without a state_dir"
     policy = status["quorum"]["policy"]
-    return f"under the quorum policy {policy}" if policy in ("two_node", "none") else ""
+    if policy in ("two_node", "none"):
+        return f"under the quorum policy {policy}"
+    # The store knows only the members since this process started. A node of 0.6.0 would begin with an empty table.
+    versions = {row["id"]: str(version) for row in status["facts"] if (version := row.get("version"))}
+    upgraded = {node for node, version in versions.items() if not version.startswith("0.6.")}
+    unknown = [row["id"] for row in status["nodes"] if not row["member"] and row["id"] not in upgraded]
+    return f"if {names(status, unknown)} still {'runs' if len(unknown) == 1 else 'run'} 0.6.0" if unknown else ""

@@ -6,7 +6,7 @@ import os
 import zlib
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import click
 
@@ -20,6 +20,7 @@ from vsync.helpers.text_table import say
 if TYPE_CHECKING:
     from vsync.keystore.backup import Backup
     from vsync.setup.place import Place
+    from vsync.status.node import Status
 
 _ACCEPT = (
     "Job records, counters and lockspaces are {state}, so a job could run again and a number could repeat. Jobs "
@@ -36,14 +37,16 @@ def backup(file: str, folder: str | None, url: str | None, as_json: bool) -> int
 
     Keep the file secret, and store it somewhere other than on the nodes. Make a new backup regularly, and after
     each change to client keys, settings or nodes. The command overwrites an earlier backup of the same cluster,
-    but no other file.
+    unless a loss has yet to be accepted. It overwrites no other file.
     """
+    from vsync.health.stores import outdated
     from vsync.keystore.backup import MAX_MIB, Backup
     from vsync.setup.place import Place, writing
 
     with connect(url if folder is None else Place.of(folder).configured().socket, "vsync") as client:
         reply = manage(client, "backup")
         stores = {name: _rows(client, name) for name in client.status(brief=True).get("stores", ())}
+        is_outdated = bool(outdated(cast("Status", client.status(brief=True))))  # now: the rows wait for a view
     try:
         saved = Backup.unpack(zlib.decompress(reply["zlib"])) if "zlib" in reply else Backup.parse(reply["text"])
     except (ValueError, zlib.error) as e:
@@ -52,7 +55,7 @@ def backup(file: str, folder: str | None, url: str | None, as_json: bool) -> int
     if len(text) > MAX_MIB << 20:
         raise ConfigError(f"vsync restore cannot read more than {MAX_MIB} MiB; delete unused counters first")
     with writing(target):
-        _check_replaceable(target, saved)
+        _check_replaceable(target, saved, is_outdated)
         replace_file(target, text.encode(), 0o600)
     if as_json:
         print_json({"file": target, **_summary(saved)})
@@ -128,7 +131,7 @@ def _rows(client: Client, store: str) -> dict[bytes, bytes]:
     return rows
 
 
-def _check_replaceable(path: Path, saved: Backup) -> None:
+def _check_replaceable(path: Path, saved: Backup, is_outdated: bool) -> None:
     """The nodes' certificate identifies a cluster: it outlasts a restore, and names are often equal."""
     from vsync.keystore.backup import read_backup
 
@@ -144,6 +147,11 @@ def _check_replaceable(path: Path, saved: Backup) -> None:
     if earlier.node_pem != saved.node_pem:
         raise ConfigError(
             f"{path} is a backup of a different cluster, possibly its only one; choose a different file"
+        )
+    if is_outdated:
+        raise ConfigError(
+            f"{path} may have job records and counters that the cluster has lost; choose a different file, or run "
+            "dlm accept-loss first"
         )
 
 
