@@ -126,13 +126,14 @@ def set_options(url: str | None, name: str, as_json: bool, **options: Any) -> No
     "-f",
     count=True,
     help="Release the lockspace even if other nodes hold locks in it. -ff also ignores locks on this node. "
-    "The holders lose their locks.",
+    "The holders lose their locks, and job records, counters and tooz groups are deleted.",
 )
 @url_option
 def release(url: str | None, name: str, force: int) -> None:
     """Release (remove) lockspace NAME.
 
-    Only its owner and root may release a lockspace. Without --force, it must contain no locks.
+    Only its owner and root may release a lockspace. Without --force, it must contain no locks, job records,
+    counters or tooz groups.
     """
     with contextlib.closing(dlm.connect(url)) as locks:
         locks.release_space(name, min(force, 2))

@@ -125,9 +125,11 @@ async def release_space(self: LockClient[Any], name: str, force: int = 0) -> Non
     that are still held in the lockspace are lost with the reason ``released``, and waiting requests raise
     :exc:`~dlm.NoSuchSpace`.
 
-    Args: name: The name of the lockspace. force: With 0, the lockspace must contain no locks, job records, counters
-    or tooz groups, and must not be waiting for STONITH or recovery. With 1, only locks on this client's node
-    prevent the release. With 2, those locks are ignored too.
+    Args:
+        name: The name of the lockspace.
+        force: With 0, the lockspace must contain no locks, job records, counters or tooz groups, and must not be
+            waiting for STONITH or recovery. With 1, only locks on this client's node prevent the release. With 2,
+            those locks are ignored too. Both delete the job records, counters and tooz groups.
 
     Raises:
         ~dlm.SpaceBusy: The lockspace is in use, and ``force`` does not override that.

@@ -59,8 +59,9 @@ def owner_refusal(replica: Replica, who: Credentials, key: bytes) -> BadArgument
     if owner is None:
         return None
     purpose = Purpose.of(name)
-    shown = name_text(name.removesuffix(b"/counter") if purpose is Purpose.COUNTER else name)
-    words = shell_words(shown, "" if space == "default" else f"--space={shlex.quote(space)}")
+    name = name.removesuffix(b"/counter") if purpose is Purpose.COUNTER else name
+    options = "" if space == "default" else f"--space={shlex.quote(space)}"
+    shown, words = name_text(name), shell_words(name.decode(errors="surrogateescape"), options)
     text = (
         f"{_NOUNS[purpose]} {shown!r} belongs to user {owner}, not to user {who.uid}: use another name or your own "
         f"lockspace, or let its owner or an operator delete it with {_DELETES[purpose]} {words}"

@@ -8,7 +8,7 @@ from dlm.replication.replica import Replica
 _WORDS = {
     "no_space": "there is no lockspace {!r}: create it with dlm.Client(space=...) or `dlm space create`",
     "space_exists": "lockspace {!r} already exists",
-    "space_busy": "there are locks in lockspace {!r}",
+    "space_busy": "there are locks, job records, counters or tooz groups in lockspace {!r}",
     "space_waits": "lockspace {!r} is waiting for STONITH or recovery of a failed node: see `vsync status`",
     "space_kept": "lockspace {!r} has kept locks, which rule out STONITH and recovery: stop their programs first",
     "closing": "lockspace {!r} is being released: no new locks",

@@ -40,9 +40,9 @@ class Purpose(IntEnum):
     @classmethod
     def of(cls, name: bytes) -> Purpose:
         """Return the purpose for which the library pins this name, given without its lockspace."""
-        return (
-            cls.GROUP if name.startswith(b"tooz/group/") else cls.COUNTER if name.endswith(b"/counter") else cls.JOB
-        )
+        if name.startswith(b"tooz/group/") and name.count(b"/") == 2:  # the driver quotes the slashes of a group
+            return cls.GROUP
+        return cls.COUNTER if name.endswith(b"/counter") else cls.JOB
 
     def account(self, uid: int) -> int:
         """Return the account of a user's pins with this purpose."""

@@ -19,6 +19,15 @@ def test_a_private_lockspace_keeps_its_owner_and_options_after_a_power_cut(stage
     assert (found.uid, found.permissions, found.lock_delay_ms) == (made.uid, 0o600, 3000)
 
 
+def test_a_refused_release_mentions_counters_although_nobody_holds_a_lock(stage):
+    program = stage.user()
+    space = stage.open(program, "s")
+    assert stage.call(program, lambda: space.counter("n").add()) == 1
+    error = stage.once(lambda locks: locks.release_space("s"))
+    assert isinstance(error, dlm.SpaceBusy)
+    assert "counters" in str(error)
+
+
 def test_after_a_power_cut_a_lockspace_with_recovery_is_blocked_until_that_is_reported(stage):
     stage.once(lambda locks: locks.create_space("s", recovery=True))
     stage.power_cut(1, 2, 3)

@@ -73,6 +73,22 @@ def test_only_its_owner_uses_a_counter_and_an_operator_may_delete_it(stage, othe
         assert stage.once(add(), uid=ANN) == 2
 
 
+def test_the_command_in_the_refusal_has_the_bytes_of_the_name(stage):
+    def use(locks):
+        return locks.counter(b"n\xff").add()
+
+    assert stage.once(use, uid=ANN) == 1
+    assert str(stage.once(use, uid=BOB)).endswith(r"dlm delete-counter $'n\377'")
+
+
+def test_a_counter_may_be_named_after_a_tooz_group(stage):
+    def use(locks):
+        return locks.counter("tooz/group/workers").add()
+
+    assert stage.once(use, uid=ANN) == 1
+    assert isinstance(stage.once(use, uid=BOB), dlm.PermissionDenied)
+
+
 def test_after_a_loss_of_most_disks_a_counter_raises_until_that_is_accepted(stage):
     assert stage.once(add()) == 1
     stage.lose_most_copies()
