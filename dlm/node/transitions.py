@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import partial
+from itertools import chain
 
 from dlm.modes import NL
 from dlm.node.facts.access import ACCEPT, doubt_text
@@ -127,7 +128,7 @@ class Transitions:
             replica.backlog.start(load_names(table, rows, decision.facts.doubt))
         elif replica.me in decision.restored:
             assert saved is not None, "this node has announced it, and has not been in a primary view since"
-            replica.backlog.start(replica.restore(view, saved))
+            replica.backlog.start(chain(replica.restore(view, saved), load_names(table, {}, decision.facts.doubt)))
 
     def _report_origin(self, view: View, decision: ViewDecision) -> None:
         node = self._node

@@ -38,7 +38,7 @@ def load_names(table: Table, rows: Mapping[bytes, bytes], doubt: str) -> Iterato
         if 0 in key:
             _pin(table, key, *msgpack.unpackb(row))
             yield ITEM_COST
-    if doubt and DOUBT not in rows:
+    if doubt and DOUBT not in table.facts.rows:
         _pin(table, DOUBT, 0, doubt.encode())
 
 

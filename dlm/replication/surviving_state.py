@@ -25,7 +25,7 @@ from dlm.table.table import Effects, Membership, Table
 from vsync.helpers.shapes import PAIR, unpacked
 from vsync.quorum.manual import is_guest, was_guest
 from vsync.quorum.policy import PolicyFlags, newest_primary
-from vsync.store.copies import Choice, all_store, choose
+from vsync.store.copies import Choice, all_store, choose, doubt_of_saved
 from vsync.types import NO_RING, Entry, Member, RingId, View
 
 NOTHING = 1 << 62  #: a position that no state reaches: this member can replay nothing
@@ -103,7 +103,7 @@ class ViewDecision:
     source: int = 0
     restored: frozenset[int] = frozenset()
     displaced: RingId = NO_RING  #: if the table is provisional: the view whose table may still return
-    facts: Choice = _NO_FACTS  #: if no table continues: whose stored facts the new one begins with
+    facts: Choice = _NO_FACTS  #: whose stored facts a new table begins with, and why facts are in doubt
 
     @property
     def is_provisional(self) -> bool:
@@ -163,7 +163,7 @@ def decide_view(view: View) -> ViewDecision:
     if is_proven and newest in rings:
         return _longest_copy(states, newest)
     if is_proven and (saved := newest_saved(view)):
-        return ViewDecision(restored=frozenset(saved))
+        return ViewDecision(restored=frozenset(saved), facts=Choice(doubt=doubt_of_saved(view, FACTS_ASIDE)))
     facts = choose(view, FACTS_ASIDE) if view.primary and not is_current else _NO_FACTS
     empty = _longest_copy(states, best_ring) if is_current else ViewDecision(facts=facts)
     is_awaited = is_proven and may_yield(view) and bool(_absent_nodes(view))

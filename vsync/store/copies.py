@@ -12,6 +12,7 @@ from typing import NamedTuple
 import msgpack
 
 from vsync.helpers.shapes import COUNT, PAIR, either, unpacked
+from vsync.quorum.counted_node_list import node_list_of
 from vsync.quorum.policy import PolicyFlags, eligible, is_founder, newest_primary
 from vsync.types import NO_RING, RingId, View
 
@@ -127,6 +128,15 @@ def choose(view: View, key: int) -> Choice:
     return Choice(waits=True) if view.quorum.chained else Choice(source, doubt=DISKS_LOST)
 
 
+def doubt_of_saved(view: View, key: int) -> str:
+    """Return why a state that a member has saved at its stop may lack confirmed changes; empty if it has all.
+
+    Under ``manual`` an operator may let half of the voters continue. The other half may have done so meanwhile.
+    """
+    is_manual = any(entry.policy & PolicyFlags.MANUAL for entry in view.entries.values())
+    return OVERRIDDEN if is_manual and view.quorum.by_operator and all_store(view, key) else ""
+
+
 def _have_all_changes(view: View, copies: Collection[int], best: Stamp) -> bool:
     entries = view.entries.values()
     if _are_all_voters(view, copies):
@@ -139,6 +149,10 @@ def _have_all_changes(view: View, copies: Collection[int], best: Stamp) -> bool:
 
 
 def _are_all_voters(view: View, nodes: Collection[int]) -> bool:
+    """Under ``manual`` the view counts only the named nodes, but others may have confirmed changes before."""
+    node_list = node_list_of(view.entries)
+    if node_list is not None and node_list.word is not None:
+        return all(node in nodes for node, votes in node_list.votes.items() if votes)
     expected = max(entry.expected_votes for entry in view.entries.values())
     return sum(view.entries[node].votes for node in nodes) >= expected
 
