@@ -70,6 +70,7 @@ class Pending:
     body: tuple[Any, ...]
     again: bool = False  #: it may be made twice
     fails: bool = False  #: an error is better than to wait for quorum
+    may_create: bool = False
     sent: bool = False
     view: RingId | None = None  #: it counts only in this view
     until: int = 0  #: a change of options is repeated until then while tickets are in its way
@@ -152,9 +153,10 @@ class LockspaceAccess:
             return
         who = self._sessions[session].who
         body = creation(self._configured, name, self._replica.host.config.answer)
+        may_create = how != OPEN and body is None  # what the file declares is created in any case
         body = body or (how, who.uid, who.gid, *made)
         again = how != EXCLUSIVE  # the refusal of an exclusive creation would hide whether it has taken effect
-        self._start(Pending(session, rid, name, Kind.SPACE_CREATE, body, again, fails=fails and again))
+        self._start(Pending(session, rid, name, Kind.SPACE_CREATE, body, again, fails and again, may_create))
 
     def _is_stored(self, name: str) -> bool:
         """True if the creation of a lockspace is confirmed. Like a lock, an opening waits for no later change."""
@@ -262,8 +264,7 @@ class LockspaceAccess:
 
     def _send(self, ticket: int, pending: Pending) -> None:
         table, name = self._replica.table, pending.name
-        creates = pending.kind is Kind.SPACE_CREATE and pending.body[0] != OPEN and table.spaces.get(name) is None
-        if creates and table.facts.doubt and name not in self._configured.owners:  # it may have had another owner
+        if pending.may_create and table.spaces.get(name) is None and table.facts.doubt:  # it may have had an owner
             del self._pending[ticket]
             text = f"cannot create lockspace {name!r}: {doubt_text(table.facts.doubt)}: {ACCEPT}"
             self._replica.host.refuse(pending.session, pending.rid, "outdated", text, space=name)
@@ -413,17 +414,20 @@ class LockspaceAccess:
             pending.sent = False
 
     def ask_again(self) -> None:
-        """The table is complete: find the open lockspaces in it, or bring them back as they were.
+        """The table is complete: find the open lockspaces in it. The owners in the file go first.
 
-        They are missing if the cluster has lost its state; or if they were released while this node was away, which
-        it cannot tell from that. The owners in the file go first.
+        A missing one was released while this node was away. But if the cluster may have forgotten it instead, it is
+        brought back as it was.
         """
+        replica = self._replica
+        is_durable = replica.store.view is not None and not replica.store.diskless
+        may_be_forgotten = not (is_durable and replica.host.config.quorum.excludes) or replica.table.facts.doubt
         for name in sorted(self._configured.owners):
             self._create_configured(name)
         opened = {name: space for session in self._sessions.values() for name, space in session.spaces.items()}
         for name, old in sorted(opened.items()):
             space = self._replica.table.spaces.get(name)
-            if space is not None:
+            if space is not None or not (may_be_forgotten or name in self._configured.owners):
                 self._bound(name, space)
                 continue
             old.shut = False

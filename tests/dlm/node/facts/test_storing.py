@@ -198,6 +198,18 @@ def test_a_released_lockspace_stays_released_with_its_counters():
     assert stage.add(2, space="s") == 1
 
 
+def test_a_node_that_has_missed_the_release_of_a_lockspace_does_not_bring_it_back():
+    stage = DiskStage()
+    absent, present = Raw(stage, 3), Raw(stage, 1)
+    absent.call("space_create", space="s")
+    stage.cluster.partition({1, 2}, {3})
+    stage.until(lambda: stage.cluster[1].core.view.nodes == (1, 2))
+    assert present.call("space_release", space="s") == {}
+    stage.cluster.heal()
+    stage.until(lambda: stage.locks.lockers[3].replica.open and len(stage.cluster[3].core.view.nodes) == 3)
+    assert absent.lock(space="s") == present.call("space_open", space="s") == "no_space"
+
+
 def test_too_few_copies_wait_for_the_absent_node():
     stage = DiskStage()
     stage.hang(2)
