@@ -118,12 +118,12 @@ class Attempt:
         A timeout alone proves neither: the holder may be dead, or may hang since an earlier period, and even a free
         lock times out while the ring stalls. If the holder is the problem, that is added to the text of ``late``.
         """
-        has_holder = late.reason == "held" and (late._was_taken or late.holders)
-        if not has_holder:
+        if late.reason != "held":
             return False
         claims, trouble = Claims(), await client.session.disk_trouble()
+        has_holder = late._was_taken or late.holders  # if not, it has just released the lock, or the ring stalls
         try:
-            if await self._inspect(client, claims, late, GRACE_S if trouble else TRY_PATIENCE_S):
+            if await self._inspect(client, claims, late, TRY_PATIENCE_S if has_holder and not trouble else GRACE_S):
                 return True
         except DLMError as error:
             if isinstance(error, PermissionDenied) or getattr(error, "code", "") in ("outdated", "no_state_dir"):
