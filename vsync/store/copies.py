@@ -143,6 +143,8 @@ def _have_all_changes(view: View, copies: Collection[int], best: Stamp) -> bool:
         return True
     if not any(entry.policy & PolicyFlags.LAST_MAN_STANDING for entry in entries):
         return _is_majority(view, copies, {node: entry.votes for node, entry in view.entries.items()})
+    if all(map(is_founder, founders := eligible(entries))):  # no earlier view has confirmed anything
+        return all(_is_majority(view, copies, dict(base)) for entry in founders for _, base in entry.voter_sets)
     # Each view has other voters. A copy of the newest one has all that earlier views have confirmed.
     voters = next((dict(base) for entry in entries for ring, base in entry.voter_sets if ring == best.view), {})
     return best.view == newest_primary(entries) and _is_majority(view, copies, voters)

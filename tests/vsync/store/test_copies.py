@@ -76,6 +76,8 @@ def test_a_crash_before_the_first_write_of_a_new_cluster_is_no_loss():
     assert choose(founding, KEY) == chosen(NEW, NEW, cluster_id=name) == Choice()
     assert chosen(NEW, NEW, flags=MemberFlags.UNSURE) == Choice()
     assert chosen(NEW, LOST, cluster_id=name) == WAITS
+    assert chosen(NEW, NEW, cluster_id=name, policy=STANDING) == Choice()
+    assert chosen(NEW, LOST, cluster_id=name, policy=STANDING) == WAITS
 
 
 def test_last_man_standing_needs_a_copy_of_the_newest_view_or_all_copies():
