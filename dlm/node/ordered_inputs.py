@@ -123,4 +123,7 @@ class OrderedInputs:
         node.after_view = None
         node.questions.entered(view)
         node.breaks.entered(view)
+        if node.store.waits_for_copies:  # like a lost quorum, for the requests that must not wait
+            node.lockspaces.frozen()
+            node.replica.backlog.start(node.operations.freeze())
         node.log_notices()

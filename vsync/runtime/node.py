@@ -65,9 +65,9 @@ class Node:
         transport: A :class:`~vsync.TransportConfig`, or an open transport, which the node will close. The default
             comes from the configuration file. With a ``ClusterConfig``, the default is ZeroMQ without a key,
             which is accepted only for a single node.
-        state_dir: The directory in which ring IDs and incarnation numbers are stored. A node of a managed cluster
-            defaults to the state directory of its configuration file. Any other node stores nothing by default,
-            which is suitable only for tests and for nodes that hold nothing.
+        state_dir: The directory for ring IDs, job records, counters and lockspaces. A node of a managed cluster
+            defaults to the state directory of its configuration file. Any other node ignores that of the file, and
+            stores nothing by default, which is suitable only for tests and for nodes that hold nothing.
         services: The services to run. The default is all services installed as ``vsync.services`` entry points.
         socket: The path of a Unix socket on which to serve other processes, if any.
         runtime_dir: The directory for the files through which those processes read their lease. The default is the

@@ -148,7 +148,7 @@ class LockspaceAccess:
         if how == EXCLUSIVE and name in self._configured.owners:
             refuse(self._replica, session, rid, "space_exists", name)
             return
-        if fails and self._replica.frozen:
+        if fails and (self._replica.frozen or self._replica.store.waits_for_copies):
             refuse(self._replica, session, rid, "no_quorum", name)
             return
         who = self._sessions[session].who

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dlm import arguments
+from dlm.node.locks.operations import NO_TABLE
 from dlm.replication.replica import Replica
 
 _WORDS = {
@@ -16,11 +17,12 @@ _WORDS = {
     "permission": "no permission for lockspace {!r}",
     "lost": "this node dropped out of the cluster, so the result of the request for lockspace {!r} is unknown",
     "no_quorum": "this node is not in a primary view, so it cannot handle the request for lockspace {!r}",
+    "no_table": f"cannot use lockspace {{!r}}: {NO_TABLE}",
     "not_open": "lockspace {!r} is not open in this session: open it with dlm.Client(space=...) or space_open",
 }
 _RULES = {"no_space": "E11", "closing": "E11", "not_open": "E11"}
 #: What clients get instead.
-_CODES = {"not_open": "no_space", "space_waits": "space_busy", "space_kept": "space_busy"}
+_CODES = {"not_open": "no_space", "space_waits": "space_busy", "space_kept": "space_busy", "no_table": "no_quorum"}
 
 
 def refusal(code: str, name: str) -> arguments.BadArgument:
@@ -31,6 +33,6 @@ def refusal(code: str, name: str) -> arguments.BadArgument:
 
 def refuse(replica: Replica, session: int, rid: int, code: str, name: str) -> None:
     """Send the refusal of a request about this lockspace."""
-    refused = refusal(code, name)
+    refused = refusal("no_table" if code == "no_quorum" and replica.store.waits_for_copies else code, name)
     more = {"rule": refused.rule} if refused.rule else {}
     replica.host.refuse(session, rid, refused.code, str(refused), space=name, **more)

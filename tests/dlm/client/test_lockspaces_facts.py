@@ -3,7 +3,9 @@
 import pytest
 
 import dlm
+from tests.dlm.keeping import LEASE_S
 from tests.dlm.recipes.facts import ANN, BOB, FactStage, names_the_disks
+from vsync.store.copies import Copy
 
 
 @pytest.fixture
@@ -26,6 +28,45 @@ def test_a_refused_release_mentions_counters_although_nobody_holds_a_lock(stage)
     error = stage.once(lambda locks: locks.release_space("s"))
     assert isinstance(error, dlm.SpaceBusy)
     assert "counters" in str(error)
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda locks: locks.acquire("x", no_quorum="fail"),
+        lambda locks: locks.space("s", no_quorum="fail"),
+        lambda locks: locks.release_space("s"),
+    ],
+)
+def test_a_call_that_waits_for_no_quorum_does_not_wait_for_copies_either(stage, use):
+    stage.once(lambda locks: locks.create_space("s"))
+    stage.crash(1, 2, 3)
+    stage.cluster[2].copies["facts"] = Copy(is_new=False)
+    for node in 1, 2:
+        stage.cluster.restart(node)
+    stage.until(lambda: stage.cluster[1].core.stores["facts"].waits_for_copies, 30)
+    program = stage.user()
+    error = stage.result(stage.begin(program, lambda: use(program.client)))
+    assert isinstance(error, dlm.NoQuorum)
+    assert "too few members have a copy" in str(error)
+
+
+def test_such_calls_end_when_the_only_node_with_the_table_fails_during_its_transfer(stage):
+    stage.crash(2, 3)
+    stage.delay_messages(1)
+    for node in 2, 3:
+        stage.cluster[node].copies["facts"] = Copy(is_new=False)
+        stage.cluster.restart(node)
+    stage.cluster.advance(3 * LEASE_S)
+    one, other = stage.user(2), stage.user(2)
+    calls = [
+        stage.begin(one, lambda: one.client.acquire("x", no_quorum="fail")),
+        stage.begin(other, lambda: other.client.space("s", no_quorum="fail")),
+    ]
+    stage.cluster.advance(LEASE_S / 4)
+    assert not any(call.ended() for call in calls)
+    stage.crash(1)
+    assert [type(stage.result(call)) for call in calls] == [dlm.NoQuorum] * 2
 
 
 def test_after_a_power_cut_a_lockspace_with_recovery_is_blocked_until_that_is_reported(stage):
