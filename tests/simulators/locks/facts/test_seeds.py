@@ -39,7 +39,7 @@ def met_by(seeds):
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_the_first_seeds_break_no_rule_and_meet_all_that_matters():
-    met = met_by(range(1, 101))
+    met = met_by([*range(1, 101), 124])  # the first that replaces a node
     wanted = (
         "table lost", "job skipped", "stranger refused", "lockspace created", "recovery reported", "loss accepted",
         "call: outdated", "call: no_state_dir", "call: OutcomeUnknown", "a majority must continue", "nodes: set",
