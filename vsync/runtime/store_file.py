@@ -82,6 +82,12 @@ class StoreFile:
                 self._commit(db, WriteRows(self._stem.name, copy.stamp, copy.rows, True), copy.is_new)
         return copy
 
+    def distrust(self) -> None:
+        """Set the file aside, if there is one: it may be the only copy. Raises ``StateDirectoryError``."""
+        if self._path(".db").exists():
+            with self._translated():
+                self._set_aside(_Unusable("it may be outdated"))
+
     def put(self, write: WriteRows, done: Callable[[str], None]) -> None:
         """The thread calls ``done`` with the cause of each failure, and finally with an empty string."""
         if self._thread.ident is None:
@@ -146,6 +152,8 @@ class StoreFile:
         _log.error("copy_lost", path=str(self._path(".db")), error=str(error), remedy=remedy)
         with contextlib.suppress(FileNotFoundError):
             self._path(".db").replace(self._path(".db.unusable"))
+            self._path(".db.unusable-wal").unlink(missing_ok=True)
+            self._path(".db-wal").replace(self._path(".db.unusable-wal"))
 
     def _delete(self) -> None:
         for suffix in (".db", ".db-wal", ".written"):

@@ -36,7 +36,7 @@ def refused(path, why):
 
 def repaired(path, name, caplog):
     assert run(path) == run(path) == b"last"
-    assert caplog.text.count("state_repaired") == 1
+    assert caplog.text.count("state_repaired") == (2 if name == "incarnation" else 1)  # ``stores`` depends on it
     assert str(path / name) in caplog.text
 
 

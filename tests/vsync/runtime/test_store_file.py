@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import queue
 import shutil
@@ -141,6 +142,14 @@ def test_without_the_list_of_stores_no_copy_is_trusted(tmp_path, content):
     path = filled(tmp_path) / "stores"
     path.unlink() if content is None else path.write_bytes(content)
     assert found_in(tmp_path) == LOST
+
+
+@pytest.mark.parametrize("name", ["stores", "incarnation"])
+def test_a_copy_that_is_not_trusted_is_set_aside_as_it_may_be_the_only_one(tmp_path, name):
+    (filled(tmp_path) / name).unlink()
+    assert found_in(tmp_path) == found_in(tmp_path) == LOST
+    with contextlib.closing(sqlite3.connect(tmp_path / "facts.db.unusable")) as db:
+        assert ROWS.items() <= set(db.execute("SELECT key, value FROM rows"))
 
 
 def test_a_crash_between_the_list_and_the_incarnation_keeps_the_copy(tmp_path):
