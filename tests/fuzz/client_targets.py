@@ -206,7 +206,7 @@ class ValueBlocks(Target):
             barrier._STATE.pack(barrier._MAGIC, 2, 2**64 - 2): self._generation,
             semaphore._COUNT.pack(semaphore._MAGIC, 2): semaphore.Semaphore(None, "x", 2)._agree,
             term.LEADER_HEAD.pack(1, 2, 3) + "wéb".encode(): election.leader_in,
-            b"-12": counter.Counter(None, "x")._number_in,
+            b"-12": lambda held: counter.Counter(None, "x")._number(held.value),
             Record(1, 2, 3, b"x").pack(): lambda held: Record.read(held.value),
         }
         self.readers = list(readers.values())

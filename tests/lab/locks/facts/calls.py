@@ -195,7 +195,7 @@ class Call:
             return
         self.name = name = self._rng.choice(names)
 
-        def fail(_: object = None) -> None:
+        async def fail(_: object = None) -> None:
             if self._is_certain():
                 raise Violation("FACT-OWNER", f"{self._program}, of user {own}, has used {name}")
             self._guarantee.era += name in facts.audits  # a loss has come between, and the fact is the stranger's
@@ -205,7 +205,7 @@ class Call:
                 await self._client.counter(name).add(0)
             else:
                 await self._client.once_per(name, DAY, fail, clock=lambda: DAY)
-            fail()
+            await fail()
         except errors.PermissionDenied:
             facts.met["stranger refused"] += 1
 

@@ -173,10 +173,9 @@ class Operator:
         self.start(self.hosts)
 
         def is_calm() -> bool:
-            views = {
-                each.view and (each.view.id, each.view.primary, each.view.nodes) for each in cluster.nodes.values()
-            }
-            is_whole = len(views) == 1 and None not in views and views.pop()[1:] == (True, tuple(cluster.nodes))
+            views = [each.view for each in cluster.nodes.values()]
+            found = {(view.id, view.primary, view.nodes) for view in views if view}
+            is_whole = all(views) and len(found) == 1 and found.pop()[1:] == (True, tuple(cluster.nodes))
             return is_whole and all(each.state == "operational" for each in cluster.nodes.values())
 
         def tidy() -> None:

@@ -41,7 +41,8 @@ class World(Plugin):
     def __init__(self, plan: Plan, trace: Callable[[str], None] | None = None) -> None:
         self.plan, self.timing, self._trace = plan, plan.options.timing, trace
         self.rng = Random(f"facts/{plan.options.seed}")
-        self.programs = Programs(Habits(0, 1, remote=plan.remote), HolderRules(), FenceRules(), ValueRules(), id)
+        rules = HolderRules(), FenceRules(), ValueRules()
+        self.programs = Programs(Habits(0, 1, remote=plan.remote), *rules, lambda key: None)
         self.met: Counter[str] = Counter()
         self.calls: dict[Call, Program] = {}  #: those that have not ended
         self.steps: Counter[str] = Counter()  #: of the stores and the programs, by kind
@@ -84,7 +85,7 @@ class World(Plugin):
 
     def close(self) -> None:
         """End the calls that a violation has left, while the world still exists."""
-        self.facts.trace = len
+        self.facts.trace = lambda line: None
         for program in self._by_host.values():
             program.kill()
 
