@@ -306,3 +306,15 @@ def test_a_resumed_conversion_returns_only_when_its_value_is_stored(mode):
     stage.repair()
     assert stage.result(converted) is None
     assert (held.valid, held.mode.name, held.value) == (True, mode, b"new")
+
+
+def test_closing_the_lockspace_confirms_no_write_of_a_fact():
+    stage = DiskStage()
+    stage.add(1)
+    writer = Raw(stage, 1)
+    assert writer.lock(1, COUNTER, valblk=True)["fence"]
+    stage.hang(1, 2, 3)
+    written = writer.send("unlock", h=1, valblk=True, value=b"7")
+    writer.call("space_close")
+    stage.cluster.advance(LEASE_S)
+    assert writer.results[written] == "lost"
