@@ -94,6 +94,8 @@ class Operator:
         """Give disks a fault, or make them slow if it is empty. That outlasts their processes."""
         for host in hosts:
             self.world.say(f"the disk of node {host.id} is {fault or 'slow'}")
+            if not fault:
+                host.repair_store()  # a slow disk finishes the write that was stuck
             host.store_fault = fault
             host.sync_time = SYNC_US if fault else self.rng.choice([3_000, 30_000, self.world.timing.lease])
 
