@@ -7,6 +7,7 @@ import signal
 import ssl
 import stat
 import subprocess
+import sys
 from dataclasses import replace
 
 import msgpack
@@ -221,6 +222,7 @@ def test_the_answer_of_a_cluster_survives_a_restore_and_a_join(hosts, answer):
     assert "BACKUP 2-" in (hosts.folder / "saved").read_text()
     lose_disk(hosts, "a")
     hosts("b", "join", restore(hosts, "a")["invitations"][0]["text"])
+    subprocess.run([sys.executable, "-P", "-m", "dlm", "accept-loss", "--url", hosts.url("a")], check=True)
     with dlm.connect(hosts.url("b"), space="later") as locks:
         assert {space.name: space.answer for space in locks.spaces()} == {"default": answer, "later": answer}
 
