@@ -76,6 +76,12 @@ def test_the_guarantee_depends_on_an_absent_node_that_was_never_a_member_here(ve
     assert why_not_durable(status, SOUND) == why
 
 
+def test_a_status_without_the_facts_about_hosts_is_enough():
+    status = cluster()
+    del status["facts"]
+    assert why_not_durable(status, SOUND) == ""
+
+
 class Disks(Nodes):
     """Nodes with the lock service and a socket. Their disks can hang, or be ``full``."""
 

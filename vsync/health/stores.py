@@ -62,7 +62,7 @@ def why_not_durable(status: Status, store: StoreStatus) -> str:
     if policy in ("two_node", "none"):
         return f"under the quorum policy {policy}"
     # The store knows only the members since this process started. A node of 0.6.0 would begin with an empty table.
-    versions = {row["id"]: str(version) for row in status["facts"] if (version := row.get("version"))}
+    versions = {row["id"]: str(version) for row in status.get("facts", ()) if (version := row.get("version"))}
     upgraded = {node for node, version in versions.items() if not version.startswith("0.6.")}
     unknown = [row["id"] for row in status["nodes"] if not row["member"] and row["id"] not in upgraded]
     return f"if {names(status, unknown)} still {'runs' if len(unknown) == 1 else 'run'} 0.6.0" if unknown else ""
