@@ -13,7 +13,7 @@ import msgpack
 
 from vsync.helpers.shapes import COUNT, PAIR, either, unpacked
 from vsync.quorum.counted_node_list import node_list_of
-from vsync.quorum.policy import PolicyFlags, eligible, is_founder, newest_primary
+from vsync.quorum.policy import PolicyFlags, eligible, is_founder, known_cluster_id, newest_primary
 from vsync.types import NO_RING, RingId, View
 
 #: Why the rows may lack confirmed changes.
@@ -122,7 +122,9 @@ def choose(view: View, key: int) -> Choice:
     if not voters or _have_all_changes(view, copies, best):
         return Choice(source, doubt="" if best.is_binding else NOT_BINDING)
     if _are_all_voters(view, view.entries):
-        return Choice(source, doubt=DISKS_LOST)
+        # After a failed attempt to found the cluster, nobody knows of a view or of a copy, as at its first start.
+        is_first = not known_cluster_id(entries) and all(each.is_new and not each.stamp for each in said.values())
+        return Choice(source, doubt="" if is_first else DISKS_LOST)
     if view.quorum.by_operator or policy & PolicyFlags.MANUAL:
         return Choice(source, doubt=OVERRIDDEN)
     return Choice(waits=True) if view.quorum.chained else Choice(source, doubt=DISKS_LOST)

@@ -80,6 +80,17 @@ def test_a_crash_before_the_first_write_of_a_new_cluster_is_no_loss():
     assert chosen(NEW, LOST, cluster_id=name, policy=STANDING) == WAITS
 
 
+def test_a_first_view_that_only_a_minority_has_stored_is_no_loss():
+    def after_attempt(*said, flags=MemberFlags.UNSURE, **more):
+        view = view_of(*said, last_primary=NO_RING, cluster_id=0, voter_sets=(), **more)
+        view.entries[1] = view_of(said[0], flags=flags).entries[1]
+        return choose(view, KEY)
+
+    assert after_attempt(NEW, NEW, NEW) == Choice()
+    assert after_attempt(NEW, NEW, NEW, flags=0) == after_attempt(NEW, NEW, LOST) == Choice(doubt=DISKS_LOST)
+    assert after_attempt(NEW, NEW, quorum=QuorumResult(True, by_operator=True)) == Choice(doubt=OVERRIDDEN)
+
+
 def test_last_man_standing_needs_a_copy_of_the_newest_view_or_all_copies():
     assert chosen(copy(), copy(7), policy=STANDING) == Choice(1)
     assert chosen(copy(7), copy(7), policy=STANDING) == WAITS
