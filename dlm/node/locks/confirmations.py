@@ -156,7 +156,9 @@ class Confirmations:
         """Reply to a release. If it has written a value block, wait until all members have that."""
         table = self._replica.table
         wrote = handle.writes and table.history.last_write == table.applied
-        if handle.writes and (needed := table.facts.needed(handle.key)) > table.facts.confirmed:
+        facts = table.facts
+        needed = handle.writes and (facts.last if handle.ends_facts else facts.needed(handle.key))
+        if needed > facts.confirmed:
             reply = partial(self._confirm_write, handle.session, handle.unlock_rid)
             self.reply_when_stored(handle.session, handle.unlock_rid, reply, needed)
         elif wrote and table.applied > self._replica.replay_log.stable:

@@ -87,7 +87,7 @@ class MultiLocks:
         replica = self._replica
         rest: list[tuple[bytes, int, int, bytes | None]] = []
         last: Handle | None = None
-        writes = False
+        writes = ends_facts = False
         for handle, flags, value in _with_parts(asked):
             handle.ending, handle.writes = True, handle.mode >= PW and bool(flags & IVVALBLK or value is not None)
             handle.writes |= bool(self._sessions.keep_time(handle))  # as in ``Operations.unlock``
@@ -98,8 +98,9 @@ class MultiLocks:
                 rest.append((handle.key, handle.h, flags, value))
                 last = handle
             writes = writes or handle.writes
+            ends_facts = ends_facts or (handle.writes and handle.key in replica.table.facts.rows)
         if last is not None:
-            last.unlock_rid, last.writes = rid, writes
+            last.unlock_rid, last.writes, last.ends_facts = rid, writes, ends_facts
         for rows in split_by_size(rest, lambda row: len(row[3] or b"")):
             replica.send(Kind.UNLOCK_ALL, bodies.UnlockAll(session, tuple(rows)), [key for key, *_ in rows])
         if last is None or (replica.frozen and not writes):

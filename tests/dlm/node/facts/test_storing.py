@@ -318,3 +318,37 @@ def test_closing_the_lockspace_confirms_no_write_of_a_fact():
     writer.call("space_close")
     stage.cluster.advance(LEASE_S)
     assert writer.results[written] == "lost"
+
+
+@pytest.mark.parametrize("closes", [False, True])
+def test_a_release_of_several_locks_waits_for_a_fact_that_is_not_its_last(closes):
+    stage = DiskStage()
+    stage.add(1)
+    writer = Raw(stage, 1)
+    assert writer.lock(1, COUNTER, valblk=True)["fence"]
+    assert writer.lock(2, b"plain")["fence"]
+    Raw(stage, 2).lock(1, b"plain", NL)
+    stage.cluster.advance(LEASE_S / 4)
+    stage.hang(1, 2, 3)
+    written = writer.send("unlock_all", locks=[{"h": 1, "valblk": True, "value": b"7"}, {"h": 2}])
+    if closes:
+        writer.call("space_close")
+    stage.cluster.advance(LEASE_S)
+    assert writer.results.get(written) == ("lost" if closes else None)
+    stage.repair()
+    assert stage.add(1) == 8
+    assert writer.results[written] == ("lost" if closes else {})
+
+
+@pytest.mark.parametrize("other", [b"a", b"z"])
+def test_a_grant_of_several_locks_waits_for_a_fact_in_any_place(other):
+    stage = DiskStage()
+    stage.add(1)
+    stage.hang(1, 2, 3)
+    adder, locker = Raw(stage, 1), Raw(stage, 2)
+    assert stage.is_unanswered(adder, adder.send("count", name=COUNTER, amount=1))
+    locked = locker.send("lock_all", h=1, locks=[[COUNTER, PR], [other, EX]], valblk=True)
+    assert stage.is_unanswered(locker, locked)
+    stage.repair()
+    stage.until(lambda: locked in locker.results)
+    assert b"2" in [each["value"] for each in locker.results[locked]["locks"]]
