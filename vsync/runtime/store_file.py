@@ -83,10 +83,9 @@ class StoreFile:
         return copy
 
     def distrust(self) -> None:
-        """Set the file aside, if there is one: it may be the only copy. Raises ``StateDirectoryError``."""
-        if self._path(".db").exists():
-            with self._translated():
-                self._set_aside(_Unusable("it may be outdated"))
+        """Set the file aside, because it may be the only copy. Raises ``StateDirectoryError``."""
+        with self._translated():
+            self._set_aside(_Unusable("it may be outdated"))
 
     def put(self, write: WriteRows, done: Callable[[str], None]) -> None:
         """The thread calls ``done`` with the cause of each failure, and finally with an empty string."""
@@ -150,10 +149,14 @@ class StoreFile:
     def _set_aside(self, error: Exception) -> None:
         remedy = "this node fetches the content from the others"
         _log.error("copy_lost", path=str(self._path(".db")), error=str(error), remedy=remedy)
-        with contextlib.suppress(FileNotFoundError):
-            self._path(".db").replace(self._path(".db.unusable"))
+        if not self._path(".db").exists():
+            return
+        if self._path(".db.unusable").exists():  # a log without it is from an attempt that a crash has interrupted
             self._path(".db.unusable-wal").unlink(missing_ok=True)
+            self._path(".db.unusable").unlink()
+        with contextlib.suppress(FileNotFoundError):
             self._path(".db-wal").replace(self._path(".db.unusable-wal"))
+        self._path(".db").replace(self._path(".db.unusable"))
 
     def _delete(self) -> None:
         for suffix in (".db", ".db-wal", ".written"):

@@ -152,6 +152,20 @@ def test_a_copy_that_is_not_trusted_is_set_aside_as_it_may_be_the_only_one(tmp_p
         assert ROWS.items() <= set(db.execute("SELECT key, value FROM rows"))
 
 
+def test_a_start_that_fails_does_not_replace_the_copy_that_was_set_aside(tmp_path, monkeypatch):
+    def disk_is_full(*args):
+        raise sqlite3.OperationalError("database or disk is full")
+
+    (filled(tmp_path) / "stores").unlink()
+    with monkeypatch.context() as patch, contextlib.closing(StateDirectory(tmp_path, "c", 1)) as state:
+        patch.setattr(StoreFile, "_commit", disk_is_full)
+        with pytest.raises(StateDirectoryError, match="disk is full"):
+            state.open_store("facts")
+    assert found_in(tmp_path) == LOST
+    with contextlib.closing(sqlite3.connect(tmp_path / "facts.db.unusable")) as db:
+        assert ROWS.items() <= set(db.execute("SELECT key, value FROM rows"))
+
+
 def test_a_crash_between_the_list_and_the_incarnation_keeps_the_copy(tmp_path):
     before = (filled(tmp_path) / "incarnation").read_bytes()
     for _ in range(2):
