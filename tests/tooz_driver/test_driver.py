@@ -337,7 +337,7 @@ def test_a_restart_ends_locks_and_terms_and_members_come_back(cluster, at, threa
     assert not any([lock.is_still_owner(), lock.release(), lock.acquire(False), c.is_still_leader(b"g")])
     c.run_watchers()
     c.run_watchers()
-    assert (len(terms), c.get_groups().get()) == (2, [b"g"])
+    assert (len(terms), c.get_groups().get()) == (2, [b"g", b"left"])
 
 
 @pytest.mark.timing
