@@ -13,8 +13,6 @@
 
 from __future__ import annotations
 
-import atexit as _atexit
-import sys as _sys
 from typing import TYPE_CHECKING, Any
 
 from vsync.errors import (
@@ -32,7 +30,6 @@ from vsync.errors import (
     SnapshotError,
     StateDirectoryError,
     StateLost,
-    TransferFailed,
     TransportError,
     VsyncError,
 )
@@ -45,6 +42,7 @@ if TYPE_CHECKING:
     from vsync.client.group import Group
     from vsync.client.planned_restart import connect
     from vsync.client.watch import GroupWatch
+    from vsync.replication.admin import delete_state
     from vsync.replication.aio import AsyncReplica
     from vsync.replication.async_dictionary import AsyncReplicatedDict
     from vsync.replication.dictionary import ReplicatedDict
@@ -62,8 +60,8 @@ __all__ = [
     "Backpressure", "Client", "ClusterConfig", "ClusterKey", "ClusterView", "ConfigError", "Diverged",
     "ForkedProcess", "Group", "GroupWatch", "Message", "MessageTooLarge", "Node", "NodeLife", "NotConnected",
     "NotMember", "NotSafe", "OutdatedMember", "Part", "Peer", "Process", "Replica", "ReplicatedDict",
-    "RequestFailed", "ResultLost", "SnapshotError", "StateDirectoryError", "StateLost", "Timing", "TransferFailed",
-    "TransportConfig", "TransportError", "View", "VsyncError", "connect", "load_key",
+    "RequestFailed", "ResultLost", "SnapshotError", "StateDirectoryError", "StateLost", "Timing",
+    "TransportConfig", "TransportError", "View", "VsyncError", "connect", "delete_state", "load_key",
 ]  # fmt: skip
 
 _HOME = {
@@ -91,15 +89,9 @@ _HOME = {
     "TransportConfig": "vsync.transport.config",
     "View": "vsync.client.events",
     "connect": "vsync.client.planned_restart",
+    "delete_state": "vsync.replication.admin",
     "load_key": "vsync.transport.cluster_key",
 }
-
-
-@_atexit.register
-def _close_replicas() -> None:
-    """Exit handlers run in reverse order. This one is registered early, because others may still use a replica."""
-    if (at_exit := _sys.modules.get("vsync.replication.at_exit")) is not None:
-        at_exit.close_all()
 
 
 def __getattr__(name: str) -> Any:

@@ -8,7 +8,7 @@ from typing import Any
 __all__ = [
     "Backpressure", "ConfigError", "Diverged", "ForkedProcess", "FrameError", "MessageTooLarge", "NotConnected",
     "NotMember", "NotSafe", "OutdatedMember", "ProtocolError", "RecordingError", "RequestFailed", "ResultLost",
-    "SnapshotError", "StateDirectoryError", "StateLost", "TransferFailed", "TransportError", "VsyncError",
+    "SnapshotError", "StateDirectoryError", "StateLost", "TransportError", "VsyncError",
 ]  # fmt: skip
 
 OLDEST_RELEASE = "0.6.0"  #: with which the nodes, libraries and commands of this one work
@@ -27,9 +27,9 @@ class StateDirectoryError(VsyncError, OSError):
 
 
 class SnapshotError(VsyncError, OSError):
-    """A replica cannot use the path that was given as ``snapshot``. The file is left unchanged.
+    """A snapshot file of release 0.6.0 cannot be imported. The file is left unchanged.
 
-    The path is in use or unwritable, or the file belongs to another replicated state or has a newer format.
+    It is unreadable, belongs to another replicated state, or has a newer format.
     """
 
 
@@ -69,7 +69,7 @@ class StateLost(VsyncError):
 
 
 class ResultLost(VsyncError):
-    """A write was applied while this member was disconnected, but its result was not transferred with the state."""
+    """A write was applied, but its member was so far behind that it loaded a checkpoint instead of applying it."""
 
 
 class Diverged(VsyncError):
@@ -84,13 +84,6 @@ class OutdatedMember(VsyncError):
 
     All calls of a replica raise it if the state already contains a write above that replica's own ``version``. The
     replica has then stopped.
-    """
-
-
-class TransferFailed(VsyncError):
-    """This member cannot fetch the state, because ``save`` raises an exception at every member that has it.
-
-    The member keeps trying.
     """
 
 

@@ -34,6 +34,8 @@ GROUPS = Limit("bytes of group memberships", 700_000, 1_000_000)  #: all of a no
 WATCHES = Limit("group watches", 50_000, 100_000)
 MEMORY = Limit("bytes in the buffers of slow connections", 256 << 20, 1 << 30)
 
+#: The defaults of the table ``[states]``: MiB of one replicated state, and MiB and number of those of one user.
+STATE_SETTINGS = {"state_mb": 100, "user_mb": 1000, "user_states": 1000}
 MESSAGES = 256  #: of one user, operators too, that wait for the token; beyond that its sending sessions wait ..
 MESSAGE_BYTES = 4 << 20  #: .. and beyond so many bytes in them
 POSTPONED = 256  #: requests of one user, operators too, behind a long event; beyond that its sessions wait

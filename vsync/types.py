@@ -26,7 +26,8 @@ __all__ = [
 
 MAX_MESSAGE = 1 << 20  #: bytes; the largest message of a program
 MAX_PAYLOAD = MAX_MESSAGE + (1 << 14)  #: the largest that ``submit`` accepts: with what a service adds to it
-REPLICA_DATA = b"vsync replica 1"  #: the data of a group's member that is a replica; it names their format
+REPLICA_DATA = b"vsync replica 1"  #: the data of a group's member that is a replica of 0.6.0
+MEMBER_DATA = b"vsync replica 2"  #: how the data of a member of a stored state begins
 FILE_IDS = range(1 << 50, 1 << 51)  #: the random numbers that identify the snapshot files of replicas
 INDEX_BITS = 16  #: so a packet holds at most 65,536 messages
 
@@ -52,6 +53,11 @@ class RingId(NamedTuple):
 
 
 NO_RING = RingId(0, 0)
+
+
+def is_member_data(data: bytes | None) -> bool:
+    """True if a member of a group with this data is a member of the stored state of that name."""
+    return data is not None and data.startswith(MEMBER_DATA)
 
 
 def position(packet_seq: int, index: int) -> int:

@@ -27,6 +27,7 @@ from vsync.cli.nodes import nodes
 from vsync.cli.options import EXIT_NOT_PRIMARY, daemon_options, print_json
 from vsync.cli.record import record
 from vsync.cli.report import report
+from vsync.cli.states import states
 from vsync.cli.status import status
 from vsync.cli.top import top
 from vsync.cli.view import view as view_command
@@ -135,7 +136,7 @@ def bootstrap(url: str | None, as_json: bool, override: bool, yes: bool) -> int:
     that record with its disk. A new cluster therefore normally waits for all configured nodes. This command lets a
     majority of them start without the rest. All nodes log its use.
 
-    With --override, it also lets a primary view continue although too few members have a copy of the stored facts.
+    With --override, it also lets a primary view continue although too few members have a copy of the stored data.
     """
     if override:
         _warn_of_running_nodes(url)
@@ -180,6 +181,7 @@ cli.add_command(metrics)
 cli.add_command(config)
 cli.add_command(keys)
 cli.add_command(clients)
+cli.add_command(states)
 cli.add_command(drain)
 cli.add_command(record)
 

@@ -156,40 +156,11 @@ class Message(NamedTuple):
         return cls(data["group"], Process.from_dict(data["sender"]), data["seq"], data["data"])
 
 
-class Claim(NamedTuple):
-    """For replicas: a member has claimed to go on with its copy. ``epoch`` is the newest one after that.
+class StateEvent(NamedTuple):
+    """For replicas: a push of the service ``states``, or with the kind ``answer`` a function that takes a reply."""
 
-    ``last_write`` is an upper bound for the place of the last write, if the nodes know one. ``returning`` names the
-    nodes whose replicas are expected back after a restart, and ``absent`` the others that may have the state.
-    ``began_with`` is the data of the claim that began the newest epoch, if no copy has changed since.
-    ``last_change`` is an upper bound for the place of the last message that may have changed a copy.
-    ``cluster`` is the name and the id of the cluster.
-    ``last_claim`` stands in for the newest epoch when the nodes have forgotten that epoch in a crash. It is the end
-    of the ring if the node cannot prove which epoch was the last.
-    """
-
-    sender: Process
-    accepted: bool
-    epoch: tuple[int, int, int]
-    data: bytes
-    last_write: tuple[int, int, int] | None = None
-    returning: tuple[str, ...] = ()
-    absent: tuple[str, ...] = ()
-    began_with: bytes = b""
-    last_change: tuple[int, int, int] | None = None
-    cluster: str = ""
-    last_claim: tuple[int, int, int] = (0, 0, 0)
-
-    @classmethod
-    def from_dict(cls, data: Mapping[str, Any]) -> Claim:
-        """Read what a daemon sends."""
-        seq, rep, position = data["epoch"]
-        verdict = Process.from_dict(data["sender"]), data["accepted"], (seq, rep, position), data["data"]
-        last_write = tuple(data["last_write"]) if data.get("last_write") else None
-        last_change = tuple(data["last_change"]) if data.get("last_change") else None
-        nodes = tuple(data.get("returning", ())), tuple(data.get("absent", ()))
-        began_with, last_claim = data.get("began_with", b""), tuple(data.get("last_claim", (0, 0, 0)))
-        return cls(*verdict, last_write, *nodes, began_with, last_change, data.get("cluster", ""), last_claim)
+    kind: str
+    data: Any
 
 
 def batch_of(data: Mapping[str, Any]) -> list[bytes]:

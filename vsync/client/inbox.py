@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from queue import Empty, SimpleQueue
 from typing import Any
 
-from vsync.client.events import Claim, Message, View
+from vsync.client.events import Message, StateEvent, View
 from vsync.client.view_changes import ViewChange
 from vsync.errors import NotConnected, NotMember, RequestFailed, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.reply import Signal, wait_until
 
-Queued = ViewChange | Message | Claim | Iterator[Message] | VsyncError | None
+Queued = ViewChange | Message | StateEvent | Iterator[Message] | VsyncError | None
 
 MAX_UNREAD = 64 << 20  #: bytes of unread events, beyond which their stream ends with an error
 EVENT_BYTES = 500  #: counted for the Python objects of each push, and of each process that a view names
@@ -30,8 +30,6 @@ class Inbox:
         self.name = name  #: The name of the group.
         self.view: View | None = None  #: The view that was read most recently, or ``None`` before the first.
         self.arrived = Signal()
-        #: For replicas: replaces each event before it is queued, or drops it by returning ``None``.
-        self.admit: Callable[[Queued], Queued] | None = None
         self._events: SimpleQueue[tuple[Queued, int]] = SimpleQueue()  #: each with ``_added`` as of its arrival
         self._added = self._taken = 0  #: bytes. The session's reader writes the first, and the program the second
         self._has_overflowed = False
@@ -67,7 +65,7 @@ class Inbox:
         if self._events.empty():
             self._put(None)
 
-    def take(self, timeout: float | None) -> View | Message | Claim | None:
+    def take(self, timeout: float | None) -> View | Message | StateEvent | None:
         """Return the next event; ``None`` after ``timeout`` seconds or ``wake``. Raises the stream's end."""
         for message in self._batch:
             return message
@@ -80,7 +78,7 @@ class Inbox:
             event, self._taken = self._events.get_nowait()
         except Empty:
             return None
-        if event is None or isinstance(event, Message | Claim):
+        if event is None or isinstance(event, Message | StateEvent):
             return event
         if isinstance(event, ViewChange):
             self.view = event.view()
@@ -108,8 +106,6 @@ class Inbox:
         return TimeoutError(f"no event arrived in group {self.name!r} within {timeout} s")
 
     def _put(self, event: Queued, size: int = 0) -> None:
-        if event is not None and self.admit is not None and (event := self.admit(event)) is None:
-            return
         if size:
             if self._added - self._taken + size > MAX_UNREAD:
                 event = self._overflow()

@@ -5,11 +5,12 @@ from __future__ import annotations
 import contextlib
 import itertools
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Literal
 
-from vsync.client.events import Claim, Message, Process, batch_of, messages_of
+from vsync.client.events import Message, Process, StateEvent, batch_of, messages_of
 from vsync.client.inbox import EVENT_BYTES, Ended, Inbox
-from vsync.client.send_buffer import KINDS, SendBuffer, Way
+from vsync.client.send_buffer import KINDS, SendBuffer
 from vsync.client.view_changes import ViewChange
 from vsync.errors import ForkedProcess, NotConnected, NotMember, RequestFailed, VsyncError
 from vsync.ipc.channel import Channel, OnReply
@@ -23,11 +24,9 @@ MESSAGE_BYTES = 50  #: counted for each unread message besides its contents
 class Membership(Inbox):
     """What has come in a group, and what is on its way there."""
 
-    permissions: int | None = None  #: that a replica carries, as the reply to its join has named them
     gone: Reply | None = None  #: after an interrupted join or an overflow: comes when it has left
     me: Process  #: This member, as it appears in :attr:`vsync.View.members` and :attr:`vsync.Message.sender`.
     confirms = False  #: a replica tells of each write itself, so the end of the session need not
-    _reconnects = False
     _receives = True
 
     def __init__(self, channel: Channel, name: str, left: Callable[[Membership], None]) -> None:
@@ -37,7 +36,6 @@ class Membership(Inbox):
         self._channel = channel
         self._left = left
         self.reporter: Callable[[], bytes] | None = None  #: describes a replica for ``vsync groups``
-        self.size_of: Callable[[Sequence[bytes]], int] = _size_of  #: what the messages of one push count as
         self._is_left = False  #: the session may have joined the same name again
         self._data: dict[tuple[int, int], bytes] = {}  #: of the members by node and session; only views bring it
 
@@ -50,22 +48,6 @@ class Membership(Inbox):
         """For replicas: true once the session has ended, even if events are still unread."""
         return self._channel.end_reason is not None
 
-    def members_with_data(self) -> int:
-        """For replicas: count the members that have joined with data, as of the last view that has arrived."""
-        return len(self._data)
-
-    @property
-    def reconnects(self) -> bool:
-        """True for a replica that outlives its daemon. Setting it, once after the join, tells the daemon."""
-        return self._reconnects
-
-    @reconnects.setter
-    def reconnects(self, reconnects: bool) -> None:
-        self._reconnects = reconnects
-        if reconnects:
-            with contextlib.suppress(NotConnected):
-                self._channel.request("group", "reconnects", {"group": self.name}, lambda result, error: None)
-
     def on_push(self, kind: str, data: Mapping[str, Any]) -> None:
         """For the session: an event of this group."""
         if self._has_overflowed or not (self._receives or kind in ("view", "denied")):
@@ -74,11 +56,9 @@ class Membership(Inbox):
             data = {**data, "sender": {**sender, "data": self._data.get((sender["node"], sender["session"]))}}
         if kind == "messages":
             batch = batch_of(data)
-            self._put(messages_of(data, batch), self.size_of(batch))
+            self._put(messages_of(data, batch), _size_of(batch))
         elif kind == "message":
-            self._put(Message.from_dict(data), self.size_of((data["data"],)))
-        elif kind == "claim":
-            self._put(Claim.from_dict(data), EVENT_BYTES + len(data["data"]))
+            self._put(Message.from_dict(data), _size_of((data["data"],)))
         elif kind == "survey":
             self.report()
         elif kind == "view" and not self._receives:
@@ -103,17 +83,18 @@ class Membership(Inbox):
         self.send_buffer.end(error)
         super().on_fork(error)
 
-    def claim(self, ring: str, epoch: tuple[int, int, int], force: bool, data: bytes) -> None:
-        """For replicas: claim to go on. If the node has room for it, the result comes as an event."""
-        args = {"group": self.name, "ring": ring, "epoch": list(epoch), "force": bool(force), "data": data}
-        self._channel.post("group", "claim", args)
+    def ask_states(self, verb: str, args: Mapping[str, Any], on_reply: OnReply) -> None:
+        """For replicas: ask about the state of this name. The reply is an event, in its place among the pushes."""
 
-    def saves(self, file: int, is_newest: bool, on_reply: OnReply) -> None:
-        """For replicas: tell the node about the snapshot file, and whether it may get the newest copy."""
-        with contextlib.suppress(NotConnected):
-            self._channel.request(
-                "group", "saves", {"group": self.name, "file": file, "newest": is_newest}, on_reply
-            )
+        def replied(result: object, error: Exception | None) -> None:
+            self._put(StateEvent("answer", partial(on_reply, result, error)))
+
+        self._channel.request("states", verb, {"group": self.name, **args}, replied)
+
+    def on_state_push(self, kind: str, data: Mapping[str, Any]) -> None:
+        """For the session. The node sends only so much before the replica asks for more."""
+        if self._receives:
+            self._put(StateEvent(kind, data))
 
     def report(self) -> None:
         """For replicas: tell the node what ``reporter`` returns."""
@@ -160,10 +141,9 @@ class Membership(Inbox):
             if "data" in process:
                 self._data[process["node"], process["session"]] = process["data"]
 
-    def _transmit(self, batch: bytes, order: Way, on_reply: OnReply) -> None:
+    def _transmit(self, batch: bytes, order: str, on_reply: OnReply) -> None:
         if batch:
-            way = "order" if type(order) is str else "to"
-            self._channel.request("group", "sends", {"group": self.name, "batch": batch, way: order}, on_reply)
+            self._channel.request("group", "sends", {"group": self.name, "batch": batch, "order": order}, on_reply)
         else:
             self._channel.request("group", "accepted", {"group": self.name}, on_reply)
 

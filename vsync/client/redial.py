@@ -60,11 +60,6 @@ class Redial(ABC):
             self._start()
         return session
 
-    @property
-    def is_embedded(self) -> bool:
-        """True if the node stops together with this program."""
-        return not isinstance(self.target, str)
-
     def has_stopped(self) -> bool:
         """True if there will never be another session. A daemon may always come back."""
         return self.target is None or (not isinstance(self.target, str) and not self.target.is_running())
@@ -130,7 +125,6 @@ class Redial(ABC):
             self.failure = f"the daemon now belongs to the cluster {cluster!r}, not to {self._cluster!r}"
             channel.close()
             return
-        channel.is_replaceable = True
         self._session, self.failure = SessionGroups(channel, self.close_if_unused), ""
         self.close_if_unused()
         self.changed.notify()

@@ -26,8 +26,6 @@ BATCH = 48_000  #: bytes of messages in one request: less than a packet, unless 
 MOST = 4096  #: messages in one request
 ROOM = 1 << 20  #: bytes that may wait
 
-Way = str | tuple[int, int]  #: an order; or node and session of the one member that is to get it
-
 KINDS: dict[str, type[VsyncError]] = {
     "too_large": MessageTooLarge, "backpressure": Backpressure, "not_member": NotMember, "not_safe": NotSafe,
 }  # fmt: skip
@@ -43,7 +41,7 @@ class _Turn:
 class SendBuffer:
     """What one member sends, in order. Any thread and any signal handler may use it."""
 
-    def __init__(self, transmit: Callable[[bytes, Way, OnReply], None]) -> None:
+    def __init__(self, transmit: Callable[[bytes, str, OnReply], None]) -> None:
         """``transmit`` sends a request with a batch (msgpack, a list of bytes) and its order. With ``b""`` it asks
         whether the node has accepted all batches.
         """
@@ -51,12 +49,12 @@ class SendBuffer:
         self.dropped = False  #: messages may not have reached the node, and no call has raised that yet
         self._transmit = transmit
         self.changed = Signal()
-        self._waiting: deque[tuple[bytes, Way, int]] = deque()  #: each message with its order, and ``_added`` then
+        self._waiting: deque[tuple[bytes, str, int]] = deque()  #: each message with its order, and ``_added`` then
         self._added = self._taken = 0  #: bytes that were put into ``_waiting``, and taken from it
         self._turn: dict[None, _Turn] = {}  #: at most one: ``setdefault`` tests and takes it in one step
         self.failure: Exception | None = None
 
-    def add(self, data: bytes, order: Way, timeout: float | None, limited: bool = True) -> None:
+    def add(self, data: bytes, order: str, timeout: float | None, limited: bool = True) -> None:
         """Send a message when its turn comes; after an interrupt once or not at all. Waits for room.
 
         Raises ``MessageTooLarge``, ``Backpressure`` if there is no room within ``timeout`` seconds, and the error
@@ -77,7 +75,7 @@ class SendBuffer:
             self._resume()
             raise
 
-    def put(self, data: bytes, order: Way) -> None:
+    def put(self, data: bytes, order: str) -> None:
         """As ``add``, for a caller that limits its messages itself. It neither waits nor raises."""
         self.add(data, order, None, limited=False)
 
@@ -117,7 +115,7 @@ class SendBuffer:
 
     # -- threads of the program
 
-    def _send_alone(self, data: bytes, order: Way) -> bool:
+    def _send_alone(self, data: bytes, order: str) -> bool:
         """Send a message now. Return false if another request is under way."""
         turn = _Turn()
         turn.caller = threading.get_ident()
@@ -156,7 +154,7 @@ class SendBuffer:
             return wait_until(lambda: self.failure or ready(), timeout, self.changed)
         return True
 
-    def _send(self, batch: bytes, order: Way, on_reply: OnReply) -> None:
+    def _send(self, batch: bytes, order: str, on_reply: OnReply) -> None:
         try:
             self._transmit(batch, order, on_reply)
         except NotConnected as error:
@@ -187,7 +185,7 @@ class SendBuffer:
             self._send(*self._take(waiting), partial(self._accepted, turn))
         self.changed.notify()
 
-    def _take(self, waiting: deque[tuple[bytes, Way, int]]) -> tuple[bytes, Way]:
+    def _take(self, waiting: deque[tuple[bytes, str, int]]) -> tuple[bytes, str]:
         """Return the next batch and its order."""
         first, order, self._taken = waiting.popleft()
         messages, size = [first], len(first)

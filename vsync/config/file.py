@@ -43,6 +43,7 @@ DEFAULT_SOCKET = Path("/run/vsync/vsyncd.sock")
 _LOG_LEVELS = ("debug", "info", "warning", "error")
 _LOG_FORMATS = ("auto", "json", "text")
 _MAX_RECORDER_MB = 4096
+_MOST_OF_STATES = {"state_mb": 2000, "user_mb": 1_000_000, "user_states": 100_000}
 _MAX_HISTORY = 10_000_000
 _NEW_NODE = Peer(1, "new", ("localhost:7410",))  #: stands in for a node that does not exist yet
 # sockaddr_un holds 108 bytes with the final zero; the kernel's own message does not say so.
@@ -97,6 +98,11 @@ def load(
     Raises ``ConfigError`` if the file is missing, is no TOML, or is wrong in any key.
     """
     return _settings(_root(os.fspath(path)), node, any_owner, state_dir)
+
+
+def names_state_dir(path: str | os.PathLike[str]) -> bool:
+    """True if the file sets ``[daemon] state_dir`` itself. Raises ``ConfigError``."""
+    return "state_dir" in _root(os.fspath(path)).table("daemon").values
 
 
 def load_site(file: str, all_keys: bool = True) -> Site:
@@ -262,10 +268,11 @@ def _settings(
         peers = tuple(replace(peer, addresses=peer.addresses[: len(listen) or 1]) for peer in peers)
     shared, unset = _shared_of_node(root, stored)
     timing, quorum, answer = shared.timing, shared.quorum, shared.answer
-    groups = read_groups(root.table("group"))
+    groups, states = read_groups(root.table("group")), _states(root.table("states"))
     client_port = default_client_port((listen or me.addresses)[0], peers, transport.kind) if joined else ""
     remote = read_remote(root.table("remote"), client_port)
     sections = _sections(root) | ({"group": groups} if groups else {}) | ({"remote": remote} if remote else {})
+    sections |= {"states": states} if states else {}
     root.end()
     config = ClusterConfig(name, me.node, peers, timing, history=daemon.history, quorum=quorum, sections=sections)
     admitted_in = (stored and stored.node_list.added_in(stored.node)) or 0
@@ -280,6 +287,12 @@ def _settings(
     except ConfigError as e:
         cluster.fail("key", str(e))
     return Settings(config, daemon, transport, stored is not None)
+
+
+def _states(table: Section) -> dict[str, int]:
+    found = {key: table.integer(key, 1, most) for key, most in _MOST_OF_STATES.items() if key in table.values}
+    table.end()
+    return found
 
 
 def _named_settings(root: Section) -> set[str]:

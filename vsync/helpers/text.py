@@ -60,3 +60,9 @@ def duration(us: int) -> str:
 def setting(value: object) -> str:
     """Return a value as the configuration file has it, without quotes."""
     return str(value).lower() if isinstance(value, bool) else str(value)
+
+
+def size_text(size: int) -> str:
+    """Return a number of bytes for people, such as ``1.5 MiB``."""
+    unit, shift = ("MiB", 20) if size >= 1 << 20 else ("KiB", 10) if size >= 1 << 10 else ("bytes", 0)
+    return f"{round(size / (1 << shift), 1):g} {unit}"

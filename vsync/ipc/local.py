@@ -19,13 +19,13 @@ from typing import Any
 
 from vsync.errors import NotConnected
 from vsync.ipc.channel import Channel, ThreadChannel, check_client_name
-from vsync.ipc.sessions import MAX_UNSENT, LocalHost, Session
+from vsync.ipc.sessions import LocalHost, Session
 from vsync.service import Credentials, SharedMemory
 
 __all__ = ["LocalBase", "LocalChannel", "LocalHost", "LocalSession"]
 
 FRAME_BYTES = 128  #: counted for each push of a group besides its messages; about what it takes in a socket
-IRREPLACEABLE_UNSENT = 64 << 20  #: bytes; as much as a group may leave unread
+MAX_UNREAD = 64 << 20  #: bytes; as much as a group may leave unread
 
 
 class LocalSession(Session):
@@ -91,12 +91,11 @@ class LocalBase(Channel):
         """Count a frame that is about to wait for the reader, or close the session. For the node's thread."""
         if not (size := _size(frame)):
             return True
-        limit = MAX_UNSENT if self.is_replaceable else IRREPLACEABLE_UNSENT
-        if self._queued - self._read_bytes <= limit:
+        if self._queued - self._read_bytes <= MAX_UNREAD:
             self._queued += size
             return True
         loop, number = self._loop, self._session.number
-        self._session.cut_off(limit)
+        self._session.cut_off(MAX_UNREAD)
         with contextlib.suppress(NotConnected):  # the node is stopping
             loop.post(lambda: loop.session_closed(number, "slow"))
         return False

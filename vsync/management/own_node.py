@@ -75,7 +75,7 @@ def standing_of(core: Core) -> Standing:
         tuple(peer for peer in core.config.peers if core.node_list.peer(peer.node) is None),
         tuple(node for service in core.services for node in service.stopping_members()),
         core.engine.state is not OPERATIONAL,
-        all(store.stored is not None for store in core.stores.values()),
+        all(store.has_copy for store in core.stores.values()),
     )
 
 

@@ -1,12 +1,11 @@
-"""Replicated state: the members of a group apply the same writes in the same order, so their copies stay equal.
+"""Replicated state. The nodes store each state's log (``vsync.services.states``), and a member is a cache of it.
 
-``member`` is the protocol, without threads or a clock. Its parts share a ``link`` to the group and its ``peers``:
+``member`` has no thread and no clock. Its parts share a ``link`` to the node:
 
-* ``copy`` decides which writes count, ``applier`` applies them, and ``writers`` keeps their results.
-  ``verdicts`` records which of them have raised.
-* ``outbox`` has the member's own calls, and ``versions`` refuses those that another member is too old for.
-* ``recovery`` finds the copy that continues, ``transfer`` sends it to the others, and ``handover`` ends a member.
+* ``feed`` reads the checkpoint and the log, and ``applier`` applies the writes and compares their outcomes.
+* ``outbox`` has the member's own calls, and ``upload`` sends a checkpoint.
+* ``origin`` decides how a state begins, perhaps from a snapshot file of 0.6.0 (``importing``).
 
-``replica`` runs a member in a thread, ``aio`` in a task. ``entries`` and the two dictionaries are built on those.
-``docs/design/replication.md`` has the reasons.
+``driver`` runs a member: for ``replica`` in a thread, and for ``aio`` in a task. ``entries`` and the two
+dictionaries are built on those. ``admin`` lists, exports, imports and deletes states.
 """

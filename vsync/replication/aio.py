@@ -8,21 +8,17 @@ from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from typing import Any, Self
 
-from vsync.client.aio import AsyncClient, AsyncGroup, Embedded
+from vsync.client.aio import AsyncClient, Embedded
 from vsync.client.inbox import Inbox
 from vsync.client.session_groups import FINISH_S
-from vsync.errors import Diverged, NotConnected, NotMember, VsyncError
+from vsync.errors import Diverged, NotMember, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
-from vsync.ipc.channel import CLOSED_BY_PROGRAM
 from vsync.ipc.reply import Reply, Signal
-from vsync.replication.at_exit import close_at_exit, next_turn
-from vsync.replication.copy import Machine
-from vsync.replication.deferred_exit import defer_exit_on_sigterm
-from vsync.replication.driver.calls import Calls, check_version, plain
+from vsync.replication.driver.calls import Calls, Options, check_version, plain
 from vsync.replication.driver.flows import Driver
 from vsync.replication.driver.runtime import Event, ProcessRuntime
-from vsync.replication.driver.snapshot import Snapshot, SnapshotPath, snapshot_of
-from vsync.types import REPLICA_DATA
+from vsync.replication.importing.source import SnapshotPath
+from vsync.replication.link import Machine
 
 TURN_S = 0.005  #: after handling events for so long, the replica lets other tasks run
 
@@ -53,7 +49,6 @@ class _LoopRuntime(ProcessRuntime):
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        defer_exit_on_sigterm()
         self.tasks: list[asyncio.Task[object]] = []  #: the loop itself has only weak references to them
         self._turn_ends = 0.0
         self._is_drained = False  #: the last ``take`` has found no event, so no batch of messages is half read
@@ -62,30 +57,8 @@ class _LoopRuntime(ProcessRuntime):
         self.tasks.append(self._loop.create_task(flow, name="vsync-replica"))
 
     def post(self, function: Callable[[], None]) -> None:
-        try:
+        with contextlib.suppress(RuntimeError):  # the loop is closed, so no task can be woken
             self._loop.call_soon_threadsafe(function)
-        except RuntimeError:  # the loop is closed, so no task can be woken, but a save may wait for this
-            with contextlib.suppress(RuntimeError):
-                function()
-
-    async def close_on_exit(self, driver: Driver[AsyncGroup], deadline: float) -> None:
-        """Close a replica whose program exits without the shutdown of ``asyncio.run``."""
-        loop = self._loop
-        if loop.is_running():  # in a daemon thread
-            self.post(lambda: self.spawn(_close_quietly(driver)))
-        elif not loop.is_closed():  # as in that shutdown, no task of the program may simply continue
-            for task in asyncio.all_tasks(loop):
-                task.cancel()
-        while not all(task.done() for task in self.tasks) and self.now() < deadline:
-            await next_turn()  # first, so that no replica cancels the task in which another one closes
-            if loop.is_closed():
-                if driver.calls.cause is None:  # its task waits between two events, and will never run again
-                    driver.stop(NotConnected(CLOSED_BY_PROGRAM))
-                return
-            if not loop.is_running():
-                loop.call_soon(loop.stop)
-                with contextlib.suppress(SystemExit):
-                    loop.run_forever()
 
     async def wait(
         self, ready: Callable[[], object], timeout: float | None, signal: Signal,
@@ -130,9 +103,7 @@ class AsyncReplica:
     coroutine functions. If ``apply`` raises ``StopIteration``, the writer gets a ``RuntimeError``.
 
     Cancelling a write withdraws it. However, a write that has already left this program may still be applied, at
-    most once. If a shutdown cancels all tasks, as ``asyncio.run`` does, the replica closes with a handover.
-
-    The ``snapshot`` file is read and written in another thread, which also consumes the result of ``save`` then.
+    most once. If a shutdown cancels all tasks, as ``asyncio.run`` does, the replica finishes its writes.
     """
 
     def __init__(
@@ -150,11 +121,12 @@ class AsyncReplica:
     ) -> None:
         plain(apply=apply, save=save, load=load)
         check_version(version)
-        self.name = name  #: The name of the process group.
+        self.name = name  #: The name of the state.
         self._client = client
-        self._permissions, self._reconnect, self._version = permissions, reconnect, version
-        self._machine, self._path = Machine(apply, save, load), snapshot
-        self._running: Driver[AsyncGroup] | None = None
+        self._options = partial(
+            Options.of, name, Machine(apply, save, load), permissions, reconnect, version, snapshot
+        )
+        self._running: Driver | None = None
 
     async def open(self) -> Self:
         """Join the group, and return this replica. ``async with`` calls this method for you.
@@ -164,41 +136,21 @@ class AsyncReplica:
         """
         if self._running is not None:
             raise VsyncError("a replica can be opened only once; create a new one")
-        runtime, snapshot = _LoopRuntime(), snapshot_of(self._path, self.name, self._version)
-        with contextlib.ExitStack() as undo:
-            if snapshot is not None:
-                await _open_snapshot(runtime, snapshot)
-                undo.callback(snapshot.close)
-            await self._join(runtime, snapshot)
-            undo.pop_all()
-        return self
-
-    async def _join(self, runtime: _LoopRuntime, snapshot: Snapshot | None) -> None:
+        runtime, options = _LoopRuntime(), self._options()
         owned = isinstance(self._client, Embedded)  # then the replica has a session of its own
         client = self._client if not isinstance(self._client, Embedded) else await AsyncClient(self._client).open()
         try:
-            joiner = await client.for_reconnecting_replicas(is_private=owned) if self._reconnect else client
-            group = await joiner.join(self.name, REPLICA_DATA, permissions=self._permissions)
+            group = await client.join(self.name, options.data, permissions=options.permissions)
         except BaseException:
             if owned:
                 client.disconnect()
             raise
-        self._running = driver = Driver(
-            runtime,
-            group,
-            self._machine,
-            client.redial,
-            permissions=self._permissions,
-            reconnect=self._reconnect,
-            version=self._version,
-            snapshot=snapshot,
-        )
+        self._running = driver = Driver(runtime, group, client.redial, options)
         if owned:
             driver.ended.then(client.disconnect)
         runtime.spawn(driver.run())
         runtime.tasks[0].add_done_callback(partial(_stop_if_never_started, driver))
-        if snapshot is not None:
-            close_at_exit(snapshot, partial(runtime.close_on_exit, driver))
+        return self
 
     @property
     def generation(self) -> str:
@@ -207,7 +159,7 @@ class AsyncReplica:
 
     @property
     def handed_over(self) -> bool | None:
-        """Whether closing left the state with another member. See :attr:`vsync.Replica.handed_over`."""
+        """Whether all writes of this member were confirmed. See :attr:`vsync.Replica.handed_over`."""
         return self._calls.handed_over if self._running else None
 
     @property
@@ -232,7 +184,7 @@ class AsyncReplica:
     def submit(self, data: bytes, *, version: int = 0) -> asyncio.Future[Any]:
         """Start a write, like :meth:`vsync.Replica.submit`. Cancelling the returned future withdraws the write."""
         future = _Answer(loop=asyncio.get_running_loop())
-        future.on_cancel = self._calls.start(Calls.checked(data), future.settle, version).give_up
+        future.on_cancel = self._calls.start(Calls.checked(data), future.settle, version, is_submitted=True).give_up
         return future
 
     async def sync(self, timeout: float | None = None) -> None:
@@ -244,17 +196,17 @@ class AsyncReplica:
         _result(await self._driver.resume(seconds_to_wait(timeout)))
 
     async def close(self, *, timeout: float | None = FINISH_S) -> None:
-        """Hand over the state and leave the group, like :meth:`vsync.Replica.close`."""
+        """Finish the submitted writes and leave, like :meth:`vsync.Replica.close`."""
         seconds = seconds_to_wait(timeout)
         if self._running is not None:
             await self._running.close(seconds)
 
     @property
-    def _calls(self) -> Calls[AsyncGroup]:
+    def _calls(self) -> Calls:
         return self._driver.calls
 
     @property
-    def _driver(self) -> Driver[AsyncGroup]:
+    def _driver(self) -> Driver:
         if self._running is None:
             raise NotMember(
                 f"the replica of {self.name!r} is not open: use it in `async with`, or await its open()"
@@ -269,28 +221,13 @@ class AsyncReplica:
             await self.close()
 
 
-async def _open_snapshot(runtime: _LoopRuntime, snapshot: Snapshot) -> None:
-    opened = runtime.offload(snapshot.open)
-    try:
-        await runtime.wait(opened.done, None, opened)
-    except BaseException:
-        opened.then(snapshot.close)  # the thread cannot be interrupted
-        raise
-    _result(opened)
-
-
-async def _close_quietly(driver: Driver[AsyncGroup]) -> None:
-    with contextlib.suppress(VsyncError, TimeoutError):  # each write has an answer of its own
-        await driver.close(FINISH_S)
-
-
 def _result(reply: Reply) -> Any:
     if reply.error is not None:
         raise reply.error
     return reply.result
 
 
-def _stop_if_never_started(driver: Driver[AsyncGroup], _: object) -> None:
+def _stop_if_never_started(driver: Driver, _: object) -> None:
     """A task that is cancelled before its first turn runs none of its code."""
     if not driver.ended.settled:
         driver.stop(asyncio.CancelledError())

@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, ItemsView, KeysView, ValuesView
+from contextlib import suppress
 from typing import Any, NoReturn, Self
 
 from vsync.client.aio import AsyncClient, Embedded
 from vsync.client.session_groups import FINISH_S
+from vsync.errors import ResultLost
 from vsync.helpers.timeouts import countdown
 from vsync.replication.aio import AsyncReplica
 from vsync.replication.driver.calls import MAX_WRITE, Calls, plain
-from vsync.replication.driver.snapshot import SnapshotPath
 from vsync.replication.entries import (
-    BULK_VERSION,
     CLEAR,
-    DIGEST_VERSION,
     MISSING,
     Entries,
     Key,
@@ -26,23 +25,23 @@ from vsync.replication.entries import (
     changes,
     update_arguments,
 )
+from vsync.replication.importing.source import SnapshotPath
 
 
 class AsyncReplicatedDict:
     """The asyncio version of :class:`~vsync.ReplicatedDict`. Open it with ``async with``.
 
-    Both classes can be members of the same group, and their methods have the same timeouts and exceptions. This
+    Both classes can open the same dictionary, and their methods have the same timeouts and exceptions. This
     class supports ``await d[key]`` and ``async for key in d``. Use its methods in place of the other operators.
 
     Args:
         client: An :class:`~vsync.AsyncClient` or an embedded :class:`~vsync.Node`.
-        name: The name of the dictionary's process group.
+        name: The name of the dictionary.
         on_change: Called as ``on_change(key, old, new)`` when an entry changes. It must be a plain function, not a
             coroutine function.
-        permissions: The permissions of the group. See :meth:`vsync.Client.join`.
+        permissions: The permissions of a new dictionary. See :class:`~vsync.Replica`.
         reconnect: Whether to reconnect after losing the connection to the daemon. See :class:`~vsync.Replica`.
-        snapshot: The path of a file or directory in which this member saves the entries when it closes, so that
-            they survive a stop of all members. See :class:`~vsync.Replica`.
+        snapshot: The snapshot file or directory of release 0.6.0 to import. See :class:`~vsync.Replica`.
     """
 
     def __init__(
@@ -66,7 +65,6 @@ class AsyncReplicatedDict:
             load=entries.load,
             permissions=permissions,
             reconnect=reconnect,
-            version=BULK_VERSION,
             snapshot=snapshot,
         )
 
@@ -82,7 +80,7 @@ class AsyncReplicatedDict:
 
     @property
     def handed_over(self) -> bool | None:
-        """Whether closing left the state with another member. See :attr:`vsync.Replica.handed_over`."""
+        """Whether all writes of this member were confirmed. See :attr:`vsync.Replica.handed_over`."""
         return self._replica.handed_over
 
     @property
@@ -136,7 +134,7 @@ class AsyncReplicatedDict:
 
     async def set(self, key: Key, value: Any, *, timeout: float | None = None) -> None:
         """Set ``key`` to ``value``, and wait until the write is confirmed."""
-        await self._replica.write(change(key, value), timeout)
+        await self._apply(change(key, value), timeout)
 
     def submit(self, key: Key, value: Any) -> asyncio.Future[bool]:
         """Set ``key`` to ``value`` without waiting for the confirmation.
@@ -158,7 +156,7 @@ class AsyncReplicatedDict:
         rest = countdown(timeout)
         await self._replica.sync(timeout)
         while short := self._entries.change_if_unchanged(key, expected, value):
-            if await self._replica.write(short, rest(), version=DIGEST_VERSION):
+            if await self._replica.write(short, rest()):
                 return True
         return False
 
@@ -169,20 +167,24 @@ class AsyncReplicatedDict:
         rest = countdown(timeout)
         source = await other.copy(timeout=rest()) if isinstance(other, AsyncReplicatedDict) else other
         for write in changes(update_arguments(source, entries, timeout), MAX_WRITE):
-            await self._replica.write(write, rest(), version=BULK_VERSION)
+            await self._apply(write, rest())
 
     async def clear(self, *, timeout: float | None = None) -> None:
         """Atomically remove all keys, like :meth:`vsync.ReplicatedDict.clear`."""
-        await self._replica.write(CLEAR, timeout, version=BULK_VERSION)
+        await self._apply(CLEAR, timeout)
 
     async def resume(self, *, timeout: float | None = None) -> None:
         """After :exc:`~vsync.StateLost`, continue from the best available copy, in a new generation."""
         await self._replica.resume(timeout)
 
     async def close(self, *, timeout: float | None = FINISH_S) -> None:
-        """Hand over the state and leave the group. See :meth:`vsync.Replica.close` for ``timeout``."""
+        """Finish the submitted writes, and leave. See :meth:`vsync.Replica.close` for ``timeout``."""
         self._close_was_called = True
         await self._replica.close(timeout=timeout)
+
+    async def _apply(self, write: bytes, timeout: float | None) -> None:
+        with suppress(ResultLost):  # it was applied, and nobody needs its result
+            await self._replica.write(write, timeout)
 
     async def __getitem__(self, key: Key) -> Any:
         if (value := await self.get(key, MISSING)) is MISSING:

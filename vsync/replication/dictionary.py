@@ -4,16 +4,15 @@ from __future__ import annotations
 
 from collections.abc import ItemsView, Iterator, KeysView, ValuesView
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import Any, Self
 
 from vsync.client.session_groups import FINISH_S
+from vsync.errors import ResultLost
 from vsync.helpers.timeouts import countdown
 from vsync.replication.driver.calls import MAX_WRITE, Calls, plain
-from vsync.replication.driver.snapshot import SnapshotPath
 from vsync.replication.entries import (
-    BULK_VERSION,
     CLEAR,
-    DIGEST_VERSION,
     MISSING,
     Entries,
     Key,
@@ -24,14 +23,15 @@ from vsync.replication.entries import (
     changes,
     update_arguments,
 )
+from vsync.replication.importing.source import SnapshotPath
 from vsync.replication.replica import Joins, Replica
 
 
 class ReplicatedDict:
-    """A dictionary that is replicated in the memory of all programs that have it open.
+    """A dictionary that the nodes store on their disks. Each program that has it open has a copy in memory.
 
     Keys are strings, bytes or integers, and values are anything that msgpack can encode. Other types raise
-    ``TypeError``. Only ``snapshot`` stores the contents on disk. Leaving the ``with`` block closes the dictionary.
+    ``TypeError``. Leaving the ``with`` block closes the dictionary, which lasts until :func:`~vsync.delete_state`.
 
     All reads and writes except :meth:`~vsync.ReplicatedDict.peek` are linearizable. Their ``timeout`` is in
     seconds, and ``None`` sets no limit. Reads wait and raise exceptions like :meth:`vsync.Replica.sync`, and writes
@@ -46,13 +46,12 @@ class ReplicatedDict:
 
     Args:
         node: A :class:`~vsync.Client` or an embedded :class:`~vsync.Node`.
-        name: The name of the dictionary's process group.
+        name: The name of the dictionary.
         on_change: Called as ``on_change(key, old, new)`` in the replica's thread when an entry changes.
             :data:`~vsync.MISSING` represents an absent key.
-        permissions: The permissions of the group. See :meth:`vsync.Client.join`.
+        permissions: The permissions of a new dictionary. See :class:`~vsync.Replica`.
         reconnect: Whether to reconnect after losing the connection to the daemon. See :class:`~vsync.Replica`.
-        snapshot: The path of a file or directory in which this member saves the entries when it closes, so that
-            they survive a stop of all members. See :class:`~vsync.Replica`.
+        snapshot: The snapshot file or directory of release 0.6.0 to import. See :class:`~vsync.Replica`.
 
     Example::
 
@@ -85,7 +84,6 @@ class ReplicatedDict:
             load=entries.load,
             permissions=permissions,
             reconnect=reconnect,
-            version=BULK_VERSION,
             snapshot=snapshot,
         )
 
@@ -96,7 +94,7 @@ class ReplicatedDict:
 
     @property
     def handed_over(self) -> bool | None:
-        """Whether closing left the state with another member. See :attr:`vsync.Replica.handed_over`."""
+        """Whether all writes of this member were confirmed. See :attr:`vsync.Replica.handed_over`."""
         return self._replica.handed_over
 
     @property
@@ -124,7 +122,7 @@ class ReplicatedDict:
         """Return a snapshot of all keys and their latest values as a plain ``dict``.
 
         After :meth:`~vsync.ReplicatedDict.close`, return the entries of the local copy without waiting. They may
-        lack the latest writes of other members. Use this to save the state if ``handed_over`` is false.
+        lack the latest writes of other members.
 
         Raises:
             NotMember: The dictionary was closed before it had received the state.
@@ -153,7 +151,7 @@ class ReplicatedDict:
 
     def set(self, key: Key, value: Any, *, timeout: float | None = None) -> None:
         """Set ``key`` to ``value``, and wait until the write is confirmed."""
-        self._replica.write(change(key, value), timeout)
+        self._apply(change(key, value), timeout)
 
     def submit(self, key: Key, value: Any) -> Future[bool]:
         """Set ``key`` to ``value`` without waiting for the confirmation.
@@ -178,10 +176,6 @@ class ReplicatedDict:
 
         Returns:
             ``True`` if the key had the expected value and was updated, otherwise ``False``.
-
-        Raises:
-            OutdatedMember: The two values together exceed 1 MiB, and another member has not reported its
-                version, for example because its process is stalled.
         """
         if len(write := change_if(key, expected, value)) <= MAX_WRITE:
             return bool(self._replica.write(write, timeout))
@@ -189,7 +183,7 @@ class ReplicatedDict:
         rest = countdown(timeout)
         self._replica.sync(timeout)
         while short := self._entries.change_if_unchanged(key, expected, value):
-            if self._replica.write(short, rest(), version=DIGEST_VERSION):
+            if self._replica.write(short, rest()):
                 return True
         return False
 
@@ -205,7 +199,6 @@ class ReplicatedDict:
             **entries: Further keys and their values.
 
         Raises:
-            OutdatedMember: Another member has not reported its version.
             MessageTooLarge: The entries together exceed 1 MiB. Nothing was written.
             TypeError: A key or value cannot be stored. Or ``timeout`` could be mistaken for a key, because the call
                 has keyword entries or lacks ``other``.
@@ -213,24 +206,24 @@ class ReplicatedDict:
         rest = countdown(timeout)
         source = other.copy(timeout=rest()) if isinstance(other, ReplicatedDict) else other
         for write in changes(update_arguments(source, entries, timeout), MAX_WRITE):
-            self._replica.write(write, rest(), version=BULK_VERSION)
+            self._apply(write, rest())
 
     def clear(self, *, timeout: float | None = None) -> None:
-        """Atomically remove all keys, and wait until the write is confirmed.
-
-        Raises:
-            OutdatedMember: Another member has not reported its version.
-        """
-        self._replica.write(CLEAR, timeout, version=BULK_VERSION)
+        """Atomically remove all keys, and wait until the write is confirmed."""
+        self._apply(CLEAR, timeout)
 
     def resume(self, *, timeout: float | None = None) -> None:
         """After :exc:`~vsync.StateLost`, continue from the best available copy, in a new generation."""
         self._replica.resume(timeout)
 
     def close(self, *, timeout: float | None = FINISH_S) -> None:
-        """Hand over the state and leave the group. See :meth:`vsync.Replica.close` for ``timeout``."""
+        """Finish the submitted writes, and leave. See :meth:`vsync.Replica.close` for ``timeout``."""
         self._close_was_called = True
         self._replica.close(timeout=timeout)
+
+    def _apply(self, write: bytes, timeout: float | None) -> None:
+        with suppress(ResultLost):  # it was applied, and nobody needs its result
+            self._replica.write(write, timeout)
 
     def __getitem__(self, key: Key) -> Any:
         if (value := self.get(key, MISSING)) is MISSING:

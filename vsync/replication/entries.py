@@ -27,14 +27,11 @@ class _Missing(enum.Enum):
 
 MISSING = _Missing.MISSING  #: Used in place of a value when a key is absent from a replicated dictionary.
 
-DIGEST_VERSION = 1  #: the version of a dictionary's replica that knows ``Entries.change_if_unchanged``
-BULK_VERSION = 2  #: the version that knows ``changes`` and ``CLEAR``
-
-#: No msgpack value begins with this byte. An older library that meets such a write therefore raises an exception
-#: before it changes anything, and the members notice that their outcomes differ.
+#: No msgpack value begins with this byte. The writes are stored in the log, so their format is fixed.
 _BULK = 0xC1
 _UPDATE = bytes([_BULK, 0])  #: followed by any number of writes of ``change``, for distinct keys
 CLEAR = bytes([_BULK, 1])  #: the write that removes all keys
+_PAIR, _NIL = 0x92, 0xC0  # in msgpack
 
 Key = str | bytes | int
 _KEYS = (str, bytes, int)
@@ -76,8 +73,7 @@ class Entries:
     def change_if_unchanged(self, key: Key, expected: Any, value: Any) -> bytes | None:
         """As ``change_if``, for two values that do not fit into one write: it has a digest of this copy's value.
 
-        Return ``None`` if that value is not the expected one. The write is a list of one item, so a member without
-        ``DIGEST_VERSION`` cannot mistake it for another kind.
+        Return ``None`` if that value is not the expected one. The write is a list of one item.
         """
         old = self._packed.get(_checked(key))
         return _pack_plain([(key, _pack(value), _digest(old))]) if _equal(old, _pack(expected)) else None
@@ -126,7 +122,7 @@ class Entries:
             self._tell(key, packed, new[key])
 
     def save(self) -> Iterator[bytes]:
-        """Return the state as of now. It is packed while it is sent."""
+        """Return the state as of now. It is packed while it is stored."""
         return map(msgpack.Packer().pack, self._packed.copy().items())
 
     def load(self, state: bytes) -> None:
@@ -184,9 +180,9 @@ def update_arguments(source: Any, keywords: dict[str, Any], timeout: object) -> 
     return dict(() if source is None else source, **keywords)
 
 
-def is_bulk(write: bytes) -> bool:
-    """True for a write that needs ``BULK_VERSION``."""
-    return bool(write) and write[0] == _BULK
+def only_removes(write: bytes) -> bool:
+    """True for ``CLEAR`` and for a plain deletion, which a dictionary above its limit still needs."""
+    return write == CLEAR or (write[0] == _PAIR and write[-1] == _NIL and msgpack.unpackb(write)[1] is None)
 
 
 def _equal(one: bytes | None, other: bytes | None) -> bool:

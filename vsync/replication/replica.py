@@ -6,7 +6,6 @@ import contextlib
 import threading
 from collections.abc import Callable, Coroutine, Iterable
 from concurrent.futures import Future
-from functools import partial
 from typing import Any, Protocol, Self
 
 from vsync.client.group import Group
@@ -16,13 +15,11 @@ from vsync.client.session_groups import FINISH_S
 from vsync.errors import Diverged, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.reply import Reply, Signal, run_blocking, wait_until
-from vsync.replication.at_exit import close_at_exit, next_turn
-from vsync.replication.copy import Machine
-from vsync.replication.driver.calls import Calls, check_version, plain
+from vsync.replication.driver.calls import Calls, Options, check_version, plain
 from vsync.replication.driver.flows import Driver
 from vsync.replication.driver.runtime import Event, ProcessRuntime
-from vsync.replication.driver.snapshot import SnapshotPath, snapshot_of
-from vsync.types import REPLICA_DATA
+from vsync.replication.importing.source import SnapshotPath
+from vsync.replication.link import Machine
 
 
 class Joins(Protocol):
@@ -46,7 +43,6 @@ class _ThreadRuntime(ProcessRuntime):
     """Its waits block the calling thread."""
 
     thread: threading.Thread  #: the replica's own
-    exiting: tuple[int, float] | None = None  #: the thread that runs the exit hook, and its deadline
 
     def spawn(self, flow: Coroutine[Any, Any, object]) -> None:
         self.thread = threading.Thread(target=_run_quietly, args=(flow,), name="vsync-replica", daemon=True)
@@ -59,20 +55,10 @@ class _ThreadRuntime(ProcessRuntime):
         self, ready: Callable[[], object], timeout: float | None, signal: Signal,
         on_cancel: Callable[[], None] | None = None,
     ) -> bool:  # fmt: skip
-        if self.exiting is None or self.exiting[0] != threading.get_ident():
-            return wait_until(ready, timeout, signal)
-        limit = self.exiting[1] if timeout is None else min(self.exiting[1], self.now() + timeout)
-        while not ready() and self.now() < limit:
-            await next_turn()
-        return bool(ready())
+        return wait_until(ready, timeout, signal)
 
     async def take(self, inbox: Inbox, timeout: float | None) -> Event | None:
         return inbox.take(timeout)
-
-
-async def _close_on_exit(runtime: _ThreadRuntime, driver: Driver[Group], deadline: float) -> None:
-    runtime.exiting = threading.get_ident(), deadline
-    await driver.close(FINISH_S)
 
 
 def _run_quietly(flow: Coroutine[Any, Any, object]) -> None:
@@ -81,10 +67,13 @@ def _run_quietly(flow: Coroutine[Any, Any, object]) -> None:
 
 
 class Replica:
-    """A member of a process group that keeps a copy of your program's state identical to the other copies.
+    """A copy of your program's state, which the nodes store on their disks and keep equal in all programs.
 
-    The constructor joins the group, and raises the same exceptions as :meth:`vsync.Client.join`. The state arrives
-    later; call :meth:`~vsync.Replica.sync` to wait for it. Leaving the ``with`` block closes the replica.
+    The first member creates the state from its ``save``. It then lasts until :func:`~vsync.delete_state`.
+
+    The constructor joins the process group of the same name, and raises the same exceptions as
+    :meth:`vsync.Client.join`. The state arrives later, through ``load``; call :meth:`~vsync.Replica.sync` to wait
+    for it. Leaving the ``with`` block closes the replica.
 
     The replica's own thread calls ``apply``, ``save`` and ``load``. Call the replica's methods from any other
     thread. Calls wait while this member has no state or its node has no quorum.
@@ -97,26 +86,26 @@ class Replica:
 
     A new replica takes the place of one in the same process that has the same name and has lost a connection, if
     both have the same ``apply``, or if both have the same URL and the previous one's latest call raised
-    :exc:`~vsync.NotConnected`. The previous replica then leaves without handing its state over.
+    :exc:`~vsync.NotConnected`. The previous replica then stops.
 
     Args:
         node: A :class:`~vsync.Client` or an embedded :class:`~vsync.Node`.
-        name: The name of the process group.
+        name: The name of the state.
         apply: Called as ``apply(data)`` to apply one write to the state. It must have the same effect at every
             member. Its return value or exception is passed to the writer.
         save: Called as ``save()`` to return the state as bytes, or as an iterable of bytes. An iterable is consumed
             later, so it must be a snapshot that later writes do not affect.
-        load: Called as ``load(data)`` to replace the state with one that ``save`` produced.
-        permissions: The permissions of the group. See :meth:`vsync.Client.join`.
+        load: Called as ``load(data)`` to replace the state with one that ``save`` produced. If it raises an
+            exception, the replica falls back to the previous checkpoint.
+        permissions: The permissions of a new state, which belongs to this user and group. The default is
+            ``0o660``. If the state exists with other ones, the replica is refused.
         reconnect: If false, the replica stops when it loses its connection.
         version: The highest version of writes that ``apply`` understands.
-        snapshot: The path of a file in which the replica saves its copy when it closes, so that the state survives
-            a stop of all members. Each member needs its own file, in an existing directory. If the path is a
-            directory, the replica locks the newest free file in it, so the workers of one host can share the path.
-            A normal exit of the program closes the replica, but an unhandled SIGTERM does not.
+        snapshot: The file or directory that this member had under release 0.6.0. If the nodes do not have the state
+            yet, and the file is proven to be the newest, it is imported. It is never changed.
 
     Raises:
-        SnapshotError: The ``snapshot`` path is in use or can never be saved, or its file belongs to another state.
+        SnapshotError: The ``snapshot`` file cannot be read, or belongs to another state.
         OutdatedMember: The ``snapshot`` file contains writes of a higher ``version``.
         TypeError: ``apply``, ``save`` or ``load`` is a coroutine function, or ``version`` is not an integer.
         ValueError: ``version`` is out of range.
@@ -137,34 +126,18 @@ class Replica:
     ) -> None:
         plain(apply=apply, save=save, load=load)
         check_version(version)
-        self.name = name  #: The name of the process group.
-        file = snapshot_of(snapshot, name, version)
-        with contextlib.ExitStack() as undo:
-            if file is not None:
-                undo.callback(file.close)
-                file.open()
-            group = node.join(name, REPLICA_DATA, permissions=permissions)
-            undo.pop_all()
+        self.name = name  #: The name of the state.
+        options = Options.of(name, Machine(apply, save, load), permissions, reconnect, version, snapshot)
+        group = node.join(name, options.data, permissions=permissions)
         redial = getattr(node, "redial", None) or ThreadRedial(node, None, group._channel)
         self._runtime = runtime = _ThreadRuntime()
-        self._driver = Driver(
-            runtime,
-            group,
-            Machine(apply, save, load),
-            redial,
-            permissions=permissions,
-            reconnect=reconnect,
-            version=version,
-            snapshot=file,
-        )
+        self._driver = Driver(runtime, group, redial, options)
         self._calls = self._driver.calls
         runtime.spawn(self._driver.run())
-        if file is not None:
-            close_at_exit(file, partial(_close_on_exit, runtime, self._driver))
 
     @property
     def generation(self) -> str:
-        """An identifier that changes when the state starts empty or is resumed after a loss.
+        """An identifier that changes when the state is created, or is resumed after a loss.
 
         It is the same at all members. It is an empty string until this member has the state.
         """
@@ -172,11 +145,7 @@ class Replica:
 
     @property
     def handed_over(self) -> bool | None:
-        """Whether closing the replica left the state with another member, or ``None`` before it is closed.
-
-        The value is ``True`` if a remaining member has the state, or if this member never had it. It is ``False``
-        if this was the last member, if no other member could be reached, or if the replica stopped with an error.
-        """
+        """Whether all writes of this member were confirmed, or ``None`` before it is closed."""
         return self._calls.handed_over
 
     @property
@@ -202,7 +171,7 @@ class Replica:
             raise Diverged(self._calls.diverged)
 
     def write(self, data: bytes, timeout: float | None = None, *, version: int = 0) -> Any:
-        """Apply a write at all members, and wait until the write is confirmed.
+        """Apply a write at all members, and wait until a quorum of the nodes has it on disk.
 
         This method raises any exception that ``apply`` raises, and the exceptions of :meth:`~vsync.Replica.sync`.
         After an exception of the second kind, a write that has already left this program may still be applied, at
@@ -218,7 +187,9 @@ class Replica:
 
         Raises:
             OutdatedMember: A member with a lower version is present. Nothing was written.
-            ResultLost: The write was applied while this member was disconnected, and its result is unavailable.
+            ResultLost: The write was applied while this member was far behind, and its result is unavailable.
+            RequestFailed: The state or its owner is at a size limit (code ``quota``), or most disks are full or
+                failing (``no_space``). Nothing was written.
             MessageTooLarge: ``data`` exceeds the limit.
             TypeError: ``data`` is not bytes-like.
             ValueError: ``version`` is negative, or higher than this replica's own version.
@@ -235,7 +206,7 @@ class Replica:
             A future for the result or the exception of the write. It cannot be cancelled.
         """
         future = _Write()
-        self._calls.start(Calls.checked(data), future.settle, version)
+        self._calls.start(Calls.checked(data), future.settle, version, is_submitted=True)
         return future
 
     def sync(self, timeout: float | None = None) -> None:
@@ -248,9 +219,10 @@ class Replica:
             TimeoutError: The call did not complete in time.
             NotConnected: The daemon is unavailable. See :class:`~vsync.Replica` for how long the call waits first.
             StateLost: Confirmed writes may be missing. See :meth:`~vsync.Replica.resume`.
-            TransferFailed: This member needs the state, but no member can save it.
+            RequestFailed: The state belongs to another user (code ``denied``), most nodes have no state directory
+                (``no_state_dir``), or a new state does not fit (``quota``, ``no_space``).
             Diverged: This copy differs from the others, and the replica has stopped.
-            NotMember: The replica is closed.
+            NotMember: The replica is closed, or the state has been deleted.
             RuntimeError: The call was made from a callback in the replica's own thread.
         """
         self._wait(self._driver.call, None, seconds_to_wait(timeout))
@@ -258,25 +230,22 @@ class Replica:
     def resume(self, timeout: float | None = None) -> None:
         """Accept the loss of the newest state, so that all members continue from the best available copy.
 
-        Call this after :exc:`~vsync.StateLost`. In all other respects, including ``timeout``, it behaves like
-        :meth:`~vsync.Replica.sync`.
+        That is the newest of the stored state, this member's copy, and the ``snapshot`` files of the members that
+        are present. Without any, the state begins with this program's ``save``. Call this after
+        :exc:`~vsync.StateLost`. In all other respects, it behaves like :meth:`~vsync.Replica.sync`.
         """
         self._wait(self._driver.resume, seconds_to_wait(timeout))
 
     def close(self, *, timeout: float | None = FINISH_S) -> None:
-        """Finish the submitted writes, hand over the state, and leave the group.
+        """Finish the submitted writes and a checkpoint that this member has begun, and leave.
 
-        The call waits until a remaining member has the state; :attr:`~vsync.Replica.handed_over` reports the
-        outcome. When called from a callback, it leaves without waiting. If the submitted writes fail, the replica
-        still hands over and leaves, and then raises their error. Calling this method again has no effect.
-
-        With ``snapshot``, the call also waits until the file is written. It logs an error if that fails, and waits
-        only 2 seconds for a quorum or a daemon that is unavailable. The same limit applies to a member that does
-        not respond, unless ``timeout`` is longer than the default.
+        If the submitted writes fail, the replica still leaves, and then raises their error. When called from a
+        callback, it leaves without waiting. Calling this method again has no effect. A program that exits without
+        it loses no confirmed write.
 
         Args:
-            timeout: Abandon the writes or the handover after this many seconds without progress. The writes get at
-                least 10 seconds. ``None`` waits forever.
+            timeout: Abandon the writes or the checkpoint after this many seconds without progress. The writes get
+                at least 10 seconds. ``None`` waits forever.
         """
         seconds = seconds_to_wait(timeout)
         if self._runtime.is_own_thread():

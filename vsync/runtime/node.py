@@ -14,7 +14,7 @@ from vsync.client.events import ClusterView
 from vsync.client.group import Group
 from vsync.client.session_groups import FINISH_S
 from vsync.client.watch import GroupWatch
-from vsync.config.file import load
+from vsync.config.file import load, names_state_dir
 from vsync.errors import ConfigError, ForkedProcess, NotConnected, RequestFailed, StateDirectoryError, VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
 from vsync.ipc.channel import Channel
@@ -46,8 +46,8 @@ class Node:
     """A cluster node that is embedded in this program, in place of a separate daemon.
 
     The constructor does not start the node. Use it as a context manager, as in
-    ``with vsync.Node(config="cluster.toml", name="a") as node``, or call :meth:`~vsync.Node.start`. A node can be
-    started only once. Its methods are thread-safe.
+    ``with vsync.Node(config="cluster.toml", name="a") as node``, or call :meth:`~vsync.Node.start`. ``async with``
+    does the same without blocking the event loop. A node can be started only once. Its methods are thread-safe.
 
     With ``seeds``, the node finds its cluster by itself, as ``vsync up`` does:
     ``vsync.Node(seeds="shop.internal", expect=3, state_dir="state")``. See ``docs/embedding.md``. If the
@@ -65,9 +65,9 @@ class Node:
         transport: A :class:`~vsync.TransportConfig`, or an open transport, which the node will close. The default
             comes from the configuration file. With a ``ClusterConfig``, the default is ZeroMQ without a key,
             which is accepted only for a single node.
-        state_dir: The directory for ring IDs, job records, counters and lockspaces. A node of a managed cluster
-            defaults to the state directory of its configuration file. Any other node ignores that of the file, and
-            stores nothing by default, which is suitable only for tests and for nodes that hold nothing.
+        state_dir: The directory for ring IDs, job records, counters, lockspaces and replicated states. The default
+            is the one that the configuration file names. Without either, the node stores nothing, which is suitable
+            only for tests and for a minority of the nodes.
         services: The services to run. The default is all services installed as ``vsync.services`` entry points.
         socket: The path of a Unix socket on which to serve other processes, if any.
         runtime_dir: The directory for the files through which those processes read their lease. The default is the
@@ -141,7 +141,7 @@ class Node:
             self.config, chosen = _named(config, name), TransportConfig()
         else:
             settings = load(config, name, state_dir=state_dir)
-            if state_dir is None and settings.managed:  # without its record it could begin a second cluster
+            if state_dir is None and (settings.managed or names_state_dir(config)):
                 state_dir = settings.daemon.state_dir
             self.config, chosen = settings.cluster, settings.transport
         self._settings = LaunchSettings(
@@ -384,6 +384,26 @@ class Node:
     def __exit__(self, kind: object = None, *_: object) -> None:
         with contextlib.suppress(*([VsyncError] if kind else [])):
             self.stop()
+
+    async def __aenter__(self) -> Self:
+        """Start the node without blocking the event loop. A cancelled start leaves no node running."""
+        import asyncio  # a node does not need it
+
+        starting = asyncio.get_running_loop().run_in_executor(None, self.start)
+        try:
+            return await asyncio.shield(starting)
+        except asyncio.CancelledError:
+            while not starting.done():  # ``start`` may not have begun yet, and would forget an earlier ``stop``
+                await asyncio.to_thread(self.__exit__, True)
+                await asyncio.wait([starting], timeout=0.05)
+            if starting.exception() is None:
+                await asyncio.to_thread(self.__exit__, True)
+            raise
+
+    async def __aexit__(self, kind: object = None, *_: object) -> None:
+        import asyncio
+
+        await asyncio.shield(asyncio.get_running_loop().run_in_executor(None, self.__exit__, kind))
 
 
 def post_to_ring(node: Node, call: Callable[[], None]) -> None:

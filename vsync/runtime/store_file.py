@@ -2,12 +2,13 @@
 
 ::
 
-    NAME.db, NAME.db-wal    one table of keys and values; the row with the empty key is the head
+    NAME.db, NAME.db-wal    the tables ``rows`` and ``blocks``; the row with the empty key is the head
     NAME.written            how many transactions there were at least; not synced
 
 The head has the format, the owner, the number of the transaction, the stamp, and a sum of the rows' checksums,
 because SQLite has none. SQLite also drops a damaged end of its log silently, which ``NAME.written`` reveals. A file
-that fails these checks is a lost disk: it may lack what this node has reported.
+that fails these checks is a lost disk: it may lack what this node has reported. Blocks are not read at the start;
+the key of each has its checksum.
 """
 
 from __future__ import annotations
@@ -15,24 +16,27 @@ from __future__ import annotations
 import contextlib
 import os
 import queue
+import shutil
 import sqlite3
 import threading
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain
 from pathlib import Path
-from typing import BinaryIO
+from typing import Any, BinaryIO
 
 import msgpack
 
 from vsync.errors import StateDirectoryError
 from vsync.helpers.logs import get_logger
 from vsync.helpers.shapes import COUNT, unpacked
+from vsync.store.blocks import PLENTY, RESERVE_BYTES, ReadBlock
 from vsync.store.copies import STAMP_SHAPE, Copy, Stamp
 from vsync.store.store import WriteRows
 
 FORMAT = 1
 RETRY_S = 0.5  #: after a write has failed
+IDLE_S = 2.0  #: between measurements of the free space while nothing is written
 CLOSE_S = 2.0  #: how long a stop waits for a disk that hangs
 
 _HEAD = b""
@@ -41,9 +45,17 @@ _HEAD_SHAPE = (int, str, int, COUNT, STAMP_SHAPE, bool, COUNT)
 _AT_ONCE = 400
 _SETUP = """
 PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
-PRAGMA journal_size_limit = 4194304;
-CREATE TABLE IF NOT EXISTS rows (key BLOB PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID
+PRAGMA journal_size_limit = 4194304; PRAGMA secure_delete = OFF;
+CREATE TABLE IF NOT EXISTS rows (key BLOB PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS blocks (key BLOB PRIMARY KEY, value BLOB NOT NULL)
 """
+_UNUSED = """
+SELECT freelist_count * page_size, page_count * page_size
+FROM pragma_freelist_count, pragma_page_size, pragma_page_count
+"""
+_KEPT_UNUSED = 16 << 20  #: bytes. A file shrinks if it has more unused space, and that is over a quarter of it
+
+_Work = tuple[WriteRows | ReadBlock, Callable[[Any], None]]
 _log = get_logger("vsync.node")
 
 
@@ -59,7 +71,11 @@ class StoreFile:
         self._owner = cluster, node
         self._rows: dict[bytes, bytes] = {}  # as in the file, without the head
         self._number = self._sum = 0
-        self._work: queue.SimpleQueue[tuple[WriteRows, Callable[[str], None]] | None] = queue.SimpleQueue()
+        self._work: queue.SimpleQueue[_Work | None] = queue.SimpleQueue()
+        #: For a store with blocks. The thread calls it with the bytes that they may still take, whenever that has
+        #: changed, and with whether all blocks are lost.
+        self.on_room: Callable[[int, bool], None] | None = None
+        self._room = PLENTY
         self._closed = threading.Event()
         self._thread = threading.Thread(target=self._run, name=f"vsync-{name}", daemon=True)
 
@@ -87,11 +103,14 @@ class StoreFile:
         with self._translated():
             self._set_aside(_Unusable("it may be outdated"))
 
-    def put(self, write: WriteRows, done: Callable[[str], None]) -> None:
-        """The thread calls ``done`` with the cause of each failure, and finally with an empty string."""
+    def put(self, job: WriteRows | ReadBlock, done: Callable[[Any], None]) -> None:
+        """For a write, the thread calls ``done`` with the cause of each failure, and finally with an empty string.
+
+        For a read, it calls it once, with the block or with ``None``.
+        """
         if self._thread.ident is None:
             self._thread.start()
-        self._work.put((write, done))
+        self._work.put((job, done))
 
     def close(self) -> None:
         """Finish the write that is under way. A thread that hangs keeps SQLite's own lock on the file."""
@@ -116,7 +135,9 @@ class StoreFile:
             self._path(".db").touch(0o600)
         db = sqlite3.connect(self._path(".db"), timeout=CLOSE_S, isolation_level=None)
         try:
-            db.executescript(_SETUP)
+            db.executescript(
+                ("" if self._path(".db").stat().st_size else "PRAGMA auto_vacuum = INCREMENTAL;") + _SETUP
+            )
         except BaseException:
             db.close()
             raise
@@ -128,6 +149,7 @@ class StoreFile:
         with contextlib.closing(self._connect()) as db:
             db.text_factory = bytes  # a damaged row may claim to be text
             rows = dict(db.execute("SELECT key, value FROM rows"))
+            blocks = [key for (key,) in db.execute("SELECT key FROM blocks")]
         try:
             head = rows.pop(_HEAD, b"")
             version, cluster, node, number, stamp, is_new, total = unpacked(head[4:], _HEAD_SHAPE)
@@ -144,7 +166,7 @@ class StoreFile:
             if number < int.from_bytes(self._path(".written").read_bytes()):
                 raise _Unusable("it is older than the last write")
         self._rows, self._number, self._sum = dict(rows), number, total
-        return Copy(Stamp.of(stamp), rows, is_new)
+        return Copy(Stamp.of(stamp), rows, is_new, blocks)
 
     def _set_aside(self, error: Exception) -> None:
         remedy = "this node fetches the content from the others"
@@ -174,14 +196,21 @@ class StoreFile:
                     raise sqlite3.DatabaseError("it is missing")
                 with contextlib.closing(self._connect()) as db, self._open_written() as written:
                     while work is not None:
-                        self._commit(db, work[0])
-                        with contextlib.suppress(OSError):  # a lower number refuses no file that is right
-                            os.pwrite(written.fileno(), self._number.to_bytes(8), 0)
-                        work[1](problem := "")
-                        work = self._work.get()
+                        if isinstance(work[0], ReadBlock):
+                            found = db.execute("SELECT value FROM blocks WHERE key = ?", (work[0].key,)).fetchone()
+                            work[1](found[0] if found and type(found[0]) is bytes else None)
+                        else:
+                            self._write(db, written, work[0])
+                            work[1](problem := "")
+                        work = self._next_work(db)
             except (OSError, sqlite3.Error) as error:
                 if work is None or self._closed.is_set():
                     return
+                if isinstance(work[0], ReadBlock):
+                    _log.error("read_failed", path=str(self._path(".db")), error=str(error))
+                    work[1](None)
+                    work = self._next_work(None)
+                    continue
                 if str(error) != problem:
                     _log.error("write_failed", path=str(self._path(".db")), error=str(error))
                 work[1](problem := str(error))
@@ -189,16 +218,53 @@ class StoreFile:
                     work = self._start_over(work[0], error), work[1]
                 self._closed.wait(RETRY_S)
 
+    def _write(self, db: sqlite3.Connection, written: BinaryIO, write: WriteRows) -> None:
+        self._commit(db, write)
+        with contextlib.suppress(OSError):  # a lower number refuses no file that is right
+            os.pwrite(written.fileno(), self._number.to_bytes(8), 0)
+        if write.blocks or (write.stamp is not None and write.stamp.position == 1):
+            self._measure(db)
+
+    def _next_work(self, db: sqlite3.Connection | None) -> _Work | None:
+        while self.on_room is not None and db is not None:
+            with contextlib.suppress(queue.Empty):
+                return self._work.get(timeout=IDLE_S)
+            with contextlib.suppress(sqlite3.Error):  # the next write reports it
+                self._shrink(db)
+            self._measure(db)
+        return self._work.get()
+
+    def _shrink(self, db: sqlite3.Connection) -> None:
+        """Return the space of deleted blocks to the file system, in steps that delay no write for long."""
+        unused, size = db.execute(_UNUSED).fetchone()
+        for _ in range(unused >> 20 if unused > max(_KEPT_UNUSED, size // 4) else 0):
+            if not self._work.empty():
+                return
+            db.executescript("PRAGMA incremental_vacuum(256)")
+
+    def _measure(self, db: sqlite3.Connection) -> None:
+        if self.on_room is None:
+            return
+        with contextlib.suppress(OSError, sqlite3.Error):
+            room = shutil.disk_usage(self._stem.parent).free - RESERVE_BYTES
+            if room < PLENTY:  # but unused space within the file is no help if the log cannot grow
+                room += db.execute(_UNUSED).fetchone()[0] if room > -RESERVE_BYTES // 2 else 0
+            if (room := min(room, PLENTY) >> 20 << 20) != self._room:
+                self._room = room
+                self.on_room(room, False)
+
     def _open_written(self) -> BinaryIO:
         return open(os.open(self._path(".written"), os.O_WRONLY | os.O_CREAT, 0o600), "wb", buffering=0)
 
     def _start_over(self, write: WriteRows, error: Exception) -> WriteRows:
         """The file has become corrupt while the node runs. Return the write that fills a new one."""
-        whole = write if write.is_whole else WriteRows(write.store, write.stamp, {**self._rows, **write.rows}, True)
+        rows = write.rows if write.is_whole else {**self._rows, **write.rows}
         with contextlib.suppress(OSError):
             self._set_aside(error)
             self._delete()
-        return whole
+        if self.on_room is not None:
+            self.on_room(self._room, True)
+        return WriteRows(write.store, write.stamp, rows, True, write.blocks)
 
     def _commit(self, db: sqlite3.Connection, write: WriteRows, is_new: bool = False) -> None:
         rows, total = self._rows, self._sum
@@ -207,7 +273,7 @@ class StoreFile:
         for key, value in changes.items():
             total += _checksum(key, value) - _checksum(key, rows.get(key))
         head = msgpack.packb((FORMAT, *self._owner, self._number + 1, write.stamp, is_new, total))
-        first, *rest = _statements({**changes, _HEAD: _sealed(head)})
+        first, *rest = *_statements("blocks", write.blocks), *_statements("rows", {**changes, _HEAD: _sealed(head)})
         for statement in (("BEGIN", ()), first, *rest, ("COMMIT", ())) if rest else (first,):
             db.execute(*statement)
         self._number, self._sum = self._number + 1, total
@@ -218,15 +284,15 @@ class StoreFile:
                 rows[key] = value
 
 
-def _statements(changes: Mapping[bytes, bytes | None]) -> Iterator[tuple[str, Sequence[bytes]]]:
+def _statements(table: str, changes: Mapping[bytes, bytes | None]) -> Iterator[tuple[str, Sequence[bytes]]]:
     deleted = [key for key, value in changes.items() if value is None]
     replaced = [(key, value) for key, value in changes.items() if value is not None]
     for start in range(0, len(deleted), _AT_ONCE):
         keys = deleted[start : start + _AT_ONCE]
-        yield f"DELETE FROM rows WHERE key IN ({', '.join('?' * len(keys))})", keys
+        yield f"DELETE FROM {table} WHERE key IN ({', '.join('?' * len(keys))})", keys
     for start in range(0, len(replaced), _AT_ONCE):
         rows = replaced[start : start + _AT_ONCE]
-        yield f"REPLACE INTO rows VALUES {', '.join(['(?, ?)'] * len(rows))}", [*chain.from_iterable(rows)]
+        yield f"REPLACE INTO {table} VALUES {', '.join(['(?, ?)'] * len(rows))}", [*chain.from_iterable(rows)]
 
 
 def _checksum(key: bytes, value: bytes | None) -> int:

@@ -13,6 +13,7 @@ from vsync.service import Credentials, Host, Service
 from vsync.services.groups import GroupService
 from vsync.store.store import Store
 from vsync.types import ClusterConfig
+from vsync.wire.state_frame import StateFrame
 
 
 class NodeHost(Host, Protocol):
@@ -36,6 +37,15 @@ class NodeHost(Host, Protocol):
 
     def in_view(self) -> bool:
         """True if the ring is the one of the current view."""
+
+    def is_working(self) -> bool:
+        """True if, besides, this node has not begun to form the next ring."""
+
+    def read_block(self, store: str, key: bytes) -> None:
+        """Ask the disk for a block. ``StateService.block_read`` follows."""
+
+    def send_state_frame(self, view: tuple[int, int], to: tuple[int, ...], body: StateFrame) -> None:
+        """Send a direct frame."""
 
     def window(self, session: int) -> int:
         """Return how many new requests a session should send before it asks again."""

@@ -46,3 +46,18 @@ GROUP = {
     "sends": Arguments("group batch order to"),
     "claim": Arguments("group ring epoch data", "force"),
 }
+
+STATES = {
+    **dict.fromkeys(("sync", "resume", "delete", "discard"), Arguments("group")),
+    "follow": Arguments("group writer generation reloads index avoid permissions files used"),
+    "block": Arguments("group key"),
+    "write": Arguments("group serial seen version writes", "shrinks saved"),
+    "verdict": Arguments("group index seen raised text"),
+    "claim": Arguments("group upload permissions"),
+    "abandon": Arguments("group upload"),
+    "piece": Arguments("group upload number data", "first"),
+    "seal": Arguments("group upload pieces base"),
+    "begin": Arguments("group upload pieces extra version since", "resumed imported"),
+    "ls": Arguments("after"),
+    "accept_loss": Arguments(),
+}

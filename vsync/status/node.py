@@ -8,6 +8,7 @@ from typing import Any, Literal, NotRequired, TypedDict
 from vsync.status.declared import Declared
 from vsync.status.locks import LockStatus
 from vsync.status.problem import ProblemRow
+from vsync.status.states import StatesStatus
 from vsync.status.stores import StoreStatus
 
 # -- membership
@@ -405,6 +406,7 @@ class Services(TypedDict, total=False):
 
     group: dict[str, Any]
     nodes: NodeListStatus
+    states: StatesStatus
     dlm: LockStatus
 
 

@@ -20,6 +20,7 @@ from vsync.types import NO_RING, RingId, View
 DISKS_LOST, OVERRIDDEN, NOT_BINDING = "disks_lost", "overridden", "not_binding"
 STAMP_SHAPE = either(None, (PAIR, COUNT, bool))
 
+_ANNOUNCEMENT = (STAMP_SHAPE, bool, bool, either(None, PAIR))
 _NO_GUARANTEE = PolicyFlags.TWO_NODE | PolicyFlags.NONE  # their quorums need not share a node
 
 
@@ -47,6 +48,7 @@ class Copy:
     stamp: Stamp | None = None
     rows: dict[bytes, bytes] = field(default_factory=dict)
     is_new: bool = True  #: This disk has never had a stamp. False if its file was lost.
+    blocks: Collection[bytes] = ()  #: The keys of the blocks on the disk.
 
 
 class Announcement(NamedTuple):
@@ -55,6 +57,9 @@ class Announcement(NamedTuple):
     stamp: Stamp | None
     is_new: bool
     has_disk: bool
+    #: For a disk without a stamp: a primary view in which it has been. It has reported nothing since, and any copy
+    #: of that view or a later one has all that its predecessor had. Beside such a copy, it counts as one.
+    blank_since: RingId | None = None
 
     def encode(self) -> bytes:
         """Return small bytes for the commit token."""
@@ -77,10 +82,10 @@ def announcements(view: View, key: int) -> dict[int, Announcement]:
     found = {}
     for node, entry in sorted(view.entries.items()):
         try:
-            stamp, *rest = unpacked(entry.announcements.get(key, b""), (STAMP_SHAPE, bool, bool))
+            stamp, is_new, has_disk, since = unpacked(entry.announcements.get(key, b""), _ANNOUNCEMENT)
         except ValueError:
             continue
-        found[node] = Announcement(Stamp.of(stamp), *rest)
+        found[node] = Announcement(Stamp.of(stamp), is_new, has_disk, since and RingId(*since))
     return found
 
 
@@ -119,6 +124,9 @@ def choose(view: View, key: int) -> Choice:
     # A founder's new disk has missed nothing, whereas that of a replaced node has missed all that its former had.
     voters = [entry.member.node for entry in eligible(entries)]
     copies = [node for node in voters if node in stamps or (said[node].is_new and is_founder(view.entries[node]))]
+    copies += [
+        node for node in voters if node not in copies and NO_RING < (said[node].blank_since or NO_RING) <= best.view
+    ]
     if not voters or _have_all_changes(view, copies, best):
         return Choice(source, doubt="" if best.is_binding else NOT_BINDING)
     if _are_all_voters(view, view.entries):

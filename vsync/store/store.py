@@ -10,8 +10,8 @@ Invariants: at most one write is under way, and none is ever dropped. ``stored <
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass, field
 from typing import Protocol
 
 from vsync.status.stores import StoreStatus
@@ -32,6 +32,7 @@ class WriteRows:
     stamp: Stamp | None
     rows: Mapping[bytes, bytes | None]  #: ``None`` deletes a row. No key is empty.
     is_whole: bool  #: All other rows are deleted.
+    blocks: Mapping[bytes, bytes | None] = field(default_factory=dict)  #: like ``rows``; see ``vsync.store.blocks``
 
 
 class StoreHost(Protocol):
@@ -70,7 +71,10 @@ class Store:
         self.diskless: list[int] = []  #: see ``without_disks``
         self.waits_for_copies = False  #: The service sets it: its ``Choice`` for the present view ``waits``.
         self._host: StoreHost
-        self.is_attached = self._has_disk = False
+        self.is_attached = self.has_disk = False
+        self.blocks_found: Collection[bytes] = ()  #: the keys of those that the disk had at the start
+        self.is_damaged = False  #: The service sets it: the disk lacks blocks that its rows name.
+        self._shortage = ""
         self._is_new = True
         self._others: tuple[int, ...] = ()
         self._reports: dict[int, int] = {}  # by member, this one included; no position is 0
@@ -84,17 +88,20 @@ class Store:
 
     def attach(self, host: StoreHost, copy: Copy | None) -> None:
         """Take what the disk has. A node without one keeps its copy in memory, which every crash loses."""
-        self._host, self.is_attached, self._has_disk = host, True, copy is not None
+        self._host, self.is_attached, self.has_disk = host, True, copy is not None
         if copy is not None:
             self.rows, self.stamp, self.stored, self._is_new = copy.rows, copy.stamp, copy.stamp, copy.is_new
+            self.blocks_found = copy.blocks
 
     # -- views
 
     def aside(self) -> dict[int, bytes]:
         """Return this node's announcement for the commit token."""
-        if not self.is_attached:
-            return {}
-        return {self.key: Announcement(self.stamp, self._is_new, self._has_disk).encode()}
+        return {self.key: self.announcement().encode()} if self.is_attached else {}
+
+    def announcement(self) -> Announcement:
+        """Return what ``aside`` says."""
+        return Announcement(self.stamp, self._is_new, self.has_disk)
 
     def installed(self, view: View) -> None:
         """A regular view has come. Reports of earlier ones no longer count (rule 3)."""
@@ -121,24 +128,31 @@ class Store:
 
     # -- this node's disk
 
-    def write(self, stamp: Stamp, rows: Mapping[bytes, bytes], changed: Iterable[bytes] | None) -> None:
+    def write(
+        self,
+        stamp: Stamp | None,
+        rows: Mapping[bytes, bytes],
+        changed: Iterable[bytes] | None,
+        blocks: Mapping[bytes, bytes | None] | None = None,
+    ) -> None:
         """Store the rows of this stamp (rule 1). ``changed``: the keys since the last write, or ``None`` for all.
 
         The service may go on changing ``rows``.
         """
         assert not self.is_writing
         self.rows, self.stamp, self.is_writing, self._writing_since = rows, stamp, True, self._host.now
-        if not self._has_disk:
+        if not self.has_disk:
             self.written("")
         elif changed is None:
             self._host.write_rows(WriteRows(self.name, stamp, dict(rows), True))
         else:
-            self._host.write_rows(WriteRows(self.name, stamp, {key: rows.get(key) for key in changed}, False))
+            changes = {key: rows.get(key) for key in changed}
+            self._host.write_rows(WriteRows(self.name, stamp, changes, False, blocks or {}))
 
     def written(self, problem: str) -> None:
         """The write is on the disk. With a ``problem`` it has failed, and the disk will repeat it."""
         me, now = self._host.me.node, self._host.now
-        self._problems[me] = problem[:MAX_PROBLEM]
+        self._problems[me] = problem[:MAX_PROBLEM] or self._shortage
         if problem:
             return
         self.stored, self.is_writing = self.stamp, False
@@ -150,6 +164,22 @@ class Store:
             else:
                 self._report(tuple(node for node, until in self._listeners.items() if now < until))
         self.on_progress()
+
+    def set_shortage(self, shortage: str) -> None:
+        """Tell all members why this disk should get no more data, or with an empty text that it may again."""
+        if shortage != self._shortage:
+            self._problems[self._host.me.node] = self._shortage = shortage
+            self._report(self._others)
+
+    @property
+    def has_copy(self) -> bool:
+        """True if this disk could stand in for another one."""
+        return self.stored is not None and not self.is_damaged
+
+    @property
+    def reported(self) -> int:
+        """The last position of the present view that this disk has, or 0."""
+        return self._reports.get(self._host.me.node, 0)
 
     # -- the other members
 
@@ -234,9 +264,25 @@ class Store:
 
     def obstacle(self) -> str:
         """Name the members that are ``lagging``, with what they have said about their disks."""
+        return self._disks_of(self.lagging())
+
+    def trouble(self) -> str:
+        """Name the members that have said something about their disks, unless the others are a quorum."""
+        view, problems = self.view, self._problems
+        if view is None or not any(problems.values()):
+            return ""
+        if is_quorum(view, [node for node in view.nodes if not problems.get(node)]):
+            return ""
+        return self._disks_of(node for node in view.nodes if problems.get(node))
+
+    def former_members(self) -> list[int]:
+        """Return the nodes that ran 0.6.0 when they were last seen."""
+        return sorted(node for node in self._former if self._host.config.peer(node) is not None)
+
+    def _disks_of(self, nodes: Iterable[int]) -> str:
         names = [
             self._host.config.name(node) + (f" ({text})" if (text := self._problems.get(node)) else "")
-            for node in self.lagging()
+            for node in nodes
         ]
         return f"the disk of node {names[0]}" if len(names) == 1 else f"the disks of nodes {', '.join(names)}"
 
@@ -245,13 +291,13 @@ class Store:
         host = self._host
         return {
             "rows": len(self.rows),
-            "has_disk": self._has_disk,
-            "has_copy": self.stored is not None,
+            "has_disk": self.has_disk,
+            "has_copy": self.has_copy,
             "writing_us": host.now - self._writing_since if self.is_writing else 0,
             "problem": self._problems.get(host.me.node, ""),
             "waited_us": self.waited_us,
             "lagging": self.lagging() if self._oldest else [],
-            "former_release": sorted(node for node in self._former if host.config.peer(node) is not None),
+            "former_release": self.former_members(),
             "without_disks": self.diskless,
             "waits_for_copies": self.waits_for_copies,
         }

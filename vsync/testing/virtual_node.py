@@ -6,6 +6,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from vsync.config.new_cluster import keep_at_start
@@ -17,6 +18,7 @@ from vsync.ring.state_record import stored_lease
 from vsync.runtime.state_directory import remembered_leases
 from vsync.service import Credentials, Kill, Spawn
 from vsync.services.groups.stored import Stored, StoreReplicas
+from vsync.store.blocks import ReadBlock
 from vsync.store.copies import Copy
 from vsync.store.store import WriteRows
 from vsync.testing.scheduler import Scheduler
@@ -49,6 +51,7 @@ class VirtualNode(ABC):
         self.replicas: bytes | None = None  #: the file of that name in the state directory
         self.saved: dict[str, bytes] = {}  #: the file that each service has saved at a graceful stop
         self.copies: dict[str, Copy] = {}  #: of the stores, as far as they are synced
+        self.blocks: dict[bytes, bytes] = {}  #: likewise
 
         self.core: Core
         self.incarnation = 0
@@ -137,7 +140,10 @@ class VirtualNode(ABC):
         self.core.restore_services(dict(self.saved))
         known = self.copies if self.disk is not None else {}
         self.copies = {name: known.get(name, Copy()) for name in self.core.stores}
-        self.core.restore_copies({name: replace(copy, rows=dict(copy.rows)) for name, copy in self.copies.items()})
+        self.blocks = self.blocks if self.disk is not None else {}
+        self.core.restore_copies(
+            {name: replace(copy, rows=dict(copy.rows), blocks=[*self.blocks]) for name, copy in self.copies.items()}
+        )
 
     def crash(self) -> None:
         """Kill the process now (kill -9). The disk stays."""
@@ -273,6 +279,8 @@ class VirtualNode(ABC):
             self.saved[output.service] = b"".join(output.pieces)
         elif kind is WriteRows:
             self._write_rows(output)
+        elif kind is ReadBlock:
+            self._read_block(output)
         elif kind is Spawn:
             self._input(lambda now: self.core.spawned(output.service, output.ticket, None, b"no such program", now))
         elif kind not in (UpdatePeers, WriteRecording, Kill):  # all nodes are reachable, and no program runs
@@ -288,12 +296,21 @@ class VirtualNode(ABC):
             return
         copy = self.copies.setdefault(write.store, Copy())
         copy.stamp, copy.is_new, copy.rows = write.stamp, False, {} if write.is_whole else copy.rows
-        for key, value in write.rows.items():
-            if value is None:
-                copy.rows.pop(key, None)
-            else:
-                copy.rows[key] = value
+        for table, changes in (copy.rows, write.rows), (self.blocks, write.blocks):
+            for key, value in changes.items():
+                if value is None:
+                    table.pop(key, None)
+                else:
+                    table[key] = value
         self._input(lambda now: self.core.rows_written(write.store, "", now))
+
+    def _read_block(self, read: ReadBlock) -> None:
+        """Begin a read. It follows the writes so far."""
+        self.scheduler.after(_SYNC_US, self._finish_read, self.stops, read.key)
+
+    def _finish_read(self, stops: int, key: bytes) -> None:
+        if self.stops == stops:
+            self._input(partial(self.core.block_read, key, self.blocks.get(key)))
 
     def _carried_out(self) -> None:
         self._arm()

@@ -39,13 +39,13 @@ def backup(file: str, folder: str | None, url: str | None, as_json: bool) -> int
     each change to client keys, settings or nodes. The command overwrites an earlier backup of the same cluster,
     unless a loss has yet to be accepted. It overwrites no other file.
     """
-    from vsync.health.stores import outdated
+    from vsync.health.stores import STORE, outdated
     from vsync.keystore.backup import MAX_MIB, Backup
     from vsync.setup.place import Place, writing
 
     with connect(url if folder is None else Place.of(folder).configured().socket, "vsync") as client:
         reply = manage(client, "backup")
-        stores = {name: _rows(client, name) for name in client.status(brief=True).get("stores", ())}
+        stores = {STORE: _rows(client, STORE)} if STORE in client.status(brief=True).get("stores", ()) else {}
         is_outdated = bool(outdated(cast("Status", client.status(brief=True))))  # now: the rows wait for a view
     try:
         saved = Backup.unpack(zlib.decompress(reply["zlib"])) if "zlib" in reply else Backup.parse(reply["text"])

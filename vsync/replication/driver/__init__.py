@@ -1,5 +1,5 @@
 """Runs a member for threads, asyncio and the simulator.
 
 ``flows`` has everything that waits, and ``runtime`` says how. ``calls`` takes single steps. The other modules are
-its parts: the backlog, reconnection, succession, the log, and reports to operators.
+its parts: reconnection, succession, the log, and reports to operators.
 """

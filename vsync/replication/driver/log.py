@@ -8,7 +8,6 @@ from collections.abc import Callable
 from vsync.replication.member import Member
 
 QUIET_S = 2.0  #: a copy that is current again within this time, as after a view change, is not worth a line
-REPEAT_S = 60.0  #: between warnings of a member that keeps falling behind
 
 
 class ReplicaLog:
@@ -18,12 +17,11 @@ class ReplicaLog:
         self.due: float | None = None  #: when an interruption that still lasts is logged
         self._name, self._member, self._log = name, member, log
         self._was_current = self._warned = False
-        self._next_too_slow = 0.0
 
     def update(self, now: float) -> None:
         """Log what has changed at the member."""
         member = self._member
-        if member.notices:
+        if member.link.notices:
             self._log_notices()
         if member.current:
             if self._warned:
@@ -40,24 +38,15 @@ class ReplicaLog:
             self._warned, self.due = True, None
             self._write(logging.WARNING, f"is not current: {why}")
 
-    def too_slow(self, now: float) -> None:
-        """Log that writes were dropped."""
-        if now >= self._next_too_slow:
-            self._next_too_slow = now + REPEAT_S
-            self.not_current("this program applies writes too slowly, so it skips them and fetches the state")
-
     def still_disconnected(self, why: str) -> None:
         """Log that the daemon stays away."""
         self._write(logging.WARNING, f"is still trying to reconnect: {why}")
 
-    def closed(self, was_last: bool) -> None:
+    def closed(self, has_unconfirmed_writes: bool) -> None:
         """Log that the program has closed the replica."""
-        if self._member.handed_over:
-            self._write(logging.INFO, "is closed")
-        elif was_last:
-            self._write(logging.INFO, "is closed; it was the last member present, so no member took over the state")
-        else:
-            self._write(logging.WARNING, "is closed, but no other member has confirmed that it has the state")
+        self._write(
+            logging.INFO, "is closed" + ", but some of its writes were not confirmed" * has_unconfirmed_writes
+        )
 
     def supersedes(self) -> None:
         """Log that it takes the place of an earlier replica."""
@@ -71,8 +60,8 @@ class ReplicaLog:
         self._write(level, f"has stopped: {type(cause).__name__}: {cause}")
 
     def _log_notices(self) -> None:
-        while self._member.notices:
-            self._log(*self._member.notices.popleft())
+        while self._member.link.notices:
+            self._log(*self._member.link.notices.popleft())
 
     def _write(self, level: int, text: str) -> None:
         self._log(level, f"the replica of {self._name!r} {text}")

@@ -17,7 +17,6 @@ from vsync.ipc.channel import Channel
 from vsync.replication.member import Member
 from vsync.status.replicas import ReplicaRow
 
-MAX_AWAITED = 12  #: names of nodes that fit into a report
 _SHAPE = (str, int, str, COUNT, COUNT, [str], str, ...)
 
 
@@ -25,20 +24,18 @@ class _Report(NamedTuple):
     state: str
     version: int
     generation: str
-    begun: int  #: batches, including one whose callback has not returned
+    begun: int  #: entries, including one whose callback has not returned
     applied: int
-    awaited: Sequence[str]
-    snapshot: str  #: see ``Origin.verdict``
+    awaited: Sequence[str] = ()  #: only from members of 0.6.0
+    snapshot: str = ""  #: likewise
 
 
 def answer_surveys(group: Membership, member: Member) -> None:
     """Let the session report on this member. It does not need the replica's thread, which may be blocked."""
 
     def report() -> bytes:
-        copy, state = member.copy, member.state
-        awaited = member.awaited_nodes[:MAX_AWAITED] if state in ("waiting", "lost") else ()
-        lengths = copy.length, copy.applier.confirmed_length
-        fields = _Report(state, member.version, copy.generation, *lengths, awaited, member.origin.verdict)
+        lengths = member.feed.index, member.applier.index
+        fields = _Report(member.state, member.applier.own_version, member.generation, *lengths)
         return bytes(msgpack.packb(fields))
 
     group.reporter = report

@@ -7,27 +7,23 @@ from __future__ import annotations
 
 import logging
 import os
-import threading
 import time
 from abc import ABC, abstractmethod
-from collections import deque
 from collections.abc import Callable, Coroutine
-from functools import partial
 from typing import Any
 
-from vsync.client.events import Claim, Message, View
+from vsync.client.events import Message, StateEvent, View
 from vsync.client.inbox import Inbox
-from vsync.ipc.reply import Reply, Signal
+from vsync.ipc.reply import Signal
 from vsync.replication.driver.succession import Succession
 
-Event = View | Message | Claim
+Event = View | Message | StateEvent
 
 
 class Runtime(ABC):
     """The surroundings of one replica. Times are seconds."""
 
     open_replicas: set[Succession]  #: all replicas of the program
-    expired_handovers: deque[float]  #: when replicas of the program last gave up a handover in order to save
     cancellation: tuple[type[BaseException], ...] = ()  #: what a wait raises when its task is cancelled
 
     @abstractmethod
@@ -45,10 +41,6 @@ class Runtime(ABC):
     @abstractmethod
     def spawn(self, flow: Coroutine[Any, Any, object]) -> None:
         """Run a flow concurrently with the caller."""
-
-    @abstractmethod
-    def offload(self, job: Callable[[], None]) -> Reply:
-        """Run a function that waits for the disk, without blocking any flow. The reply has its exception."""
 
     def post(self, function: Callable[[], None]) -> None:
         """Let any thread run a function where the replica's inbox may be woken."""
@@ -73,32 +65,12 @@ class ProcessRuntime(Runtime):
     """What threads and event loops have in common."""
 
     open_replicas: set[Succession] = set()  # noqa: RUF012 - one for the process, and without a mutex: see ``Reply``
-    expired_handovers: deque[float] = deque(maxlen=32)  # noqa: RUF012 - likewise
 
     def now(self) -> float:
         return time.monotonic()
 
     def new_name(self) -> bytes:
-        return os.urandom(16)
+        return os.urandom(12)
 
     def log(self, level: int, text: str) -> None:
         logging.getLogger("vsync").log(level, "%s", text)
-
-    def offload(self, job: Callable[[], None]) -> Reply:
-        """Neither a cancellation nor the exit of the main thread interrupts the job."""
-        done = Reply()
-
-        def work() -> None:
-            failure = None
-            try:
-                job()
-            except Exception as error:  # noqa: BLE001 - it is the reply
-                failure = error
-            finally:
-                self.post(partial(done.settle, None, failure))
-
-        try:
-            threading.Thread(target=work, name="vsync-snapshot", daemon=False).start()
-        except RuntimeError:  # the interpreter is exiting, or there are too many threads
-            work()
-        return done

@@ -4,8 +4,7 @@ The previous one reconnects, too, and both would apply each write to the program
 one begins. Different functions may wrap the same state, so a failed last call is reason enough.
 
 A dictionary has entries of its own, so it never has to stop. It only suspends ``on_change`` while its successor is
-open, so that the program does not hear of each change twice. An abandoned dictionary ends with its process and
-without a handover, so its successor does not count on it to keep the state.
+open, so that the program does not hear of each change twice.
 """
 
 from __future__ import annotations
@@ -16,8 +15,8 @@ from types import FunctionType
 from typing import Any
 
 from vsync.errors import NotConnected
-from vsync.replication.copy import Machine
 from vsync.replication.entries import MISSING, Entries, Key
+from vsync.replication.link import Machine
 
 WAIT_S = 0.01  #: between calls of ``may_step``; the predecessor may run in any thread or event loop
 
@@ -35,17 +34,15 @@ class Succession:
         machine: Machine,
         *,
         was_disconnected: Callable[[], bool],
-        member_name: bytes,
         wake: Callable[[], None],
     ) -> None:
         self.superseded = False  #: it must stop
         self.in_step = False  #: it may be in a function of the program. Set this before reading ``superseded``
         self.raised_not_connected = False  #: and no call that began afterwards has succeeded
         self.predecessors: list[Succession] = []  #: those that it has superseded, until they have stopped stepping
-        self.abandoned: set[bytes] = set()  #: the member names of the dictionaries that this one seems to replace
         self.must_resume = False  #: a successor has stopped, so ``resume_callback`` is due
         self._open, self._name, self._target, self._apply = open_replicas, name, target, machine.apply
-        self._was_disconnected, self._member_name, self._wake = was_disconnected, member_name, wake
+        self._was_disconnected, self._wake = was_disconnected, wake
         owner = getattr(machine.apply, "__self__", None)
         self._entries = owner if isinstance(owner, Entries) else None
         self._on_change = None if self._entries is None else self._entries.on_change
@@ -66,11 +63,9 @@ class Succession:
                     previous._wake()
                 continue
             shares_callback = self._on_change is not None and same_function(previous._on_change, self._on_change)
-            if follows_error or (is_same_node and shares_callback):
-                self.abandoned.add(previous._member_name)
-                if self._on_change is not None:
-                    previous._suspended_by.add(self)
-                    previous._entries.on_change = None if shares_callback else previous._note_missed
+            if self._on_change is not None and (follows_error or (is_same_node and shares_callback)):
+                previous._suspended_by.add(self)
+                previous._entries.on_change = None if shares_callback else previous._note_missed
         self._open.add(self)
 
     def may_step(self) -> bool:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from vsync.core.core import Core
 from vsync.core.outputs import CoreOutput, StoreIncarnation, WriteRecording
@@ -26,7 +26,11 @@ from vsync.runtime.subprocesses import Subprocesses
 from vsync.runtime.vitals import Vitals
 from vsync.service import Kill, Spawn
 from vsync.services.groups.stored import StoreReplicas
+from vsync.store.blocks import ReadBlock
 from vsync.store.store import WriteRows
+
+if TYPE_CHECKING:
+    from vsync.runtime.store_file import StoreFile
 
 _Write = Persist | StoreLease | StoreKeep | StoreIncarnation | StoreReplicas
 
@@ -59,8 +63,11 @@ class Effects:
     def carry_out(self, output: CoreOutput) -> None:
         """Carry out one output. Raises if the storage cannot be written."""
         if type(output) is WriteRows:
-            assert isinstance(self._storage, StateDirectory), "a node without a disk keeps its rows in memory"
-            self._storage.write_rows(output, partial(self._rows_written, output.store))
+            self._store_file(output.store).put(
+                output, partial(self._hand_back, self._core.rows_written, output.store)
+            )
+        elif type(output) is ReadBlock:
+            self._store_file(output.store).put(output, partial(self._hand_back, self._core.block_read, output.key))
         elif isinstance(output, _Write):
             with self._vitals.disk.writing() if self._vitals else contextlib.nullcontext():
                 self._store(output)
@@ -119,10 +126,17 @@ class Effects:
         else:
             self._recordings.start("asked", done)
 
-    def _rows_written(self, store: str, problem: str) -> None:
-        """Called by the thread that writes them."""
+    def _store_file(self, store: str) -> StoreFile:
+        assert isinstance(self._storage, StateDirectory), "a node without a disk keeps its rows in memory"
+        file = self._storage.opened_store(store)
+        if file.on_room is None and store == self._core.states.store.name:
+            file.on_room = partial(self._hand_back, self._core.disk_measured)
+        return file
+
+    def _hand_back(self, call: Callable[..., None], *args: object) -> None:
+        """Called by the thread of a store."""
         with contextlib.suppress(NotConnected):
-            self._post(lambda: self._core.rows_written(store, problem, boot_us()))
+            self._post(lambda: call(*args, boot_us()))
 
     def _program_exited(self, wanted: Spawn, code: int | None, output: bytes) -> None:
         """Called by the thread that has waited for the program."""

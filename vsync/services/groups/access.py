@@ -1,14 +1,16 @@
 """Who may use a group. Each node decides that for its own clients.
 
 The node's configuration goes first. Otherwise the members carry the permissions, so these last as long as the
-group. After a merge the members may carry different ones; a user then needs all of them.
+group. After a merge the members may carry different ones; a user then needs all of them. The group of a
+replicated state also has the permissions of that state.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple
 
+from vsync.errors import RequestFailed
 from vsync.service import Credentials
 
 READ = 0o4  #: to watch and to list
@@ -36,10 +38,14 @@ class Access(NamedTuple):
 
 
 class Rules:
-    """The tables ``[group.NAME]`` of the configuration. ``owner`` is the user that may do all, beside root."""
+    """The tables ``[group.NAME]`` of the configuration. ``owner`` is the user that may do all, beside root.
 
-    def __init__(self, tables: Mapping[str, Any], owner: int) -> None:
-        self._owner = owner
+    ``reserved`` has the beginnings of the groups that belong to services. No program may restrict those.
+    """
+
+    def __init__(self, tables: Mapping[str, Any], owner: int, reserved: tuple[str, ...] = ()) -> None:
+        self.stored: Callable[[str], Access | None] = lambda name: None  #: of the state with this name
+        self._owner, self._reserved = owner, reserved
         self._named = {name: Access(t["owner"], t["group"], t["mode"]) for name, t in tables.items()}
         self._lengths = sorted({len(name) - 1 for name in tables if name.endswith("*")}, reverse=True)
 
@@ -52,11 +58,27 @@ class Rules:
 
     def refusal(self, who: Credentials, wanted: int, group: str, carried: Collection[Access]) -> str:
         """Return why this user may not do that in a group whose members carry these permissions, or nothing."""
+        if access := self._obstacle(who, wanted, group, carried):
+            verb = "watch" if wanted == READ else "be a member of"
+            return f"user {who.uid} may not {verb} the group {group!r}: it has {access}"
+        return "" if group.startswith(self._reserved) else self.state_refusal(who, wanted, group)
+
+    def state_refusal(self, who: Credentials, wanted: int, name: str) -> str:
+        """Return why this user may not do that with a replicated state, or nothing."""
+        stored = self.stored(name)
+        access = self._obstacle(who, wanted, name, () if stored is None else (stored,))
+        return "" if access is None else f"user {who.uid} may not use the state {name!r}: it has {access}"
+
+    def check_permissions(self, name: str, permissions: int | None) -> None:
+        """Raise ``RequestFailed`` if a program expects other permissions than its state has."""
+        stored = self.stored(name)
+        if stored and permissions not in (None, stored.permissions) and not self.configured(name):
+            text = f"the state {name!r} exists with {stored}, so it cannot be given {permissions:04o}"
+            raise RequestFailed("denied", f"{text}; omit permissions, or delete the state")
+
+    def _obstacle(self, who: Credentials, wanted: int, name: str, own: Collection[Access]) -> Access | None:
         if who.is_operator(self._owner):
-            return ""
-        configured = self.configured(group)
-        for access in (configured,) if configured else carried:
-            if not access.allows(who.uid, who.gid, wanted):
-                verb = "watch" if wanted == READ else "be a member of"
-                return f"user {who.uid} may not {verb} the group {group!r}: it has {access}"
-        return ""
+            return None
+        configured = self.configured(name)
+        rules = (configured,) if configured else own
+        return next((access for access in rules if not access.allows(who.uid, who.gid, wanted)), None)

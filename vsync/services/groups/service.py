@@ -34,7 +34,7 @@ from vsync.services.groups.survey import MAX_REPLICAS, Surveys, replicas_of
 from vsync.services.groups.table import Table
 from vsync.services.groups.writes import has_write
 from vsync.services.known_arguments import GROUP
-from vsync.types import FILE_IDS, MAX_MESSAGE, Member, View
+from vsync.types import FILE_IDS, MAX_MESSAGE, REPLICA_DATA, Member, View, is_member_data
 from vsync.wire.versions import CLAIMS_ASIDE
 
 NAME_LIMIT = 128  #: bytes of a group's name, as in CPG
@@ -44,6 +44,7 @@ BEHIND = 64  #: jobs that wait for one group, from which on batches of local mem
 BATCH_HEAD = 6  #: bytes that packing adds to a message alone in its batch
 MAX_LISTINGS = 256  #: that wait, of one user
 _NEW_WORK = frozenset({"join", "join_with", "join_owned", "send"})
+_STORED = "the nodes store the state {!r}, which the library of 0.6.0 cannot use: upgrade this program"
 
 
 Args = Mapping[str, Any]
@@ -67,8 +68,10 @@ class GroupService(Service):
         self.store: Callable[[StoreReplicas], None] = lambda output: None
         self.is_leaving = False
         self._owner = owner
-        self._rules = Rules(configured or {}, owner)
         self._services = {f"{service.name}:": service for service in services}
+        self.rules = Rules(configured or {}, owner, tuple(self._services))
+        self.on_left: Callable[[int, str], None] = lambda session, group: None  #: a local member is leaving
+        self.knows_states: Callable[[], bool] = lambda: True  #: false while ``rules.stored`` is catching up
         self._now = 0  #: of the request that is being handled
         self._submitted = 0  #: messages and batches of local members
         self._parked: dict[tuple[int, str], tuple[int, bytes, bool]] = {}  #: batches that wait for room: rid, safe
@@ -84,7 +87,7 @@ class GroupService(Service):
         """Begin without groups."""
         self.host = host
         self.clients = Clients(host, self._owner)
-        self.table = Table(host, self.clients, self._rules)
+        self.table = Table(host, self.clients, self.rules)
         self._surveys = Surveys(host, self.table)
         self.stream = Stream(host, self.clients, self.table, self.backlog)
         self.restarts = Restarts(host, self.clients, self.stream.epochs, self.stream.claims, self.store)
@@ -152,6 +155,7 @@ class GroupService(Service):
         for group in client.memberships:
             self.restarts.left(session, group, now)
             self._parked.pop((session, group), None)
+            self.on_left(session, group)
         self._surveys.forget(session)
         self.restarts.closed(client)
         watches = client.watches
@@ -187,14 +191,19 @@ class GroupService(Service):
     def _request_join(self, client: Client, rid: int, group: str, args: Args) -> None:
         if group in client.memberships:
             raise RequestFailed("exists", f"this session is already a member of {group!r}")
-        access = self._checked_access(client.who, group, args.get("permissions"))
         data = self._checked_data(group, args.get("data"))
+        access = self._checked_access(client.who, group, args.get("permissions"), is_member_data(data))
+        if data == REPLICA_DATA and self.rules.stored(group):
+            raise RequestFailed("invalid", _STORED.format(group))
         self.clients.join(
             group, Membership(client.session, client.who, bool(args.get("changes")), rid), data, access
         )
 
-    def _checked_access(self, who: Credentials, name: str, permissions: object) -> Access | None:
-        """Check that this user may join, and return the permissions that the new member carries."""
+    def _checked_access(self, who: Credentials, name: str, permissions: object, has_state: bool) -> Access | None:
+        """Check that this user may join, and return the permissions that the new member carries.
+
+        ``has_state``: it is the member of a replicated state, so the permissions are for that state.
+        """
         group, asked = self.table.get(name), None
         if permissions is not None:
             if type(permissions) is not int or not 0o600 <= permissions <= 0o777:
@@ -203,9 +212,11 @@ class GroupService(Service):
                 raise RequestFailed(
                     "denied", f"{name!r} belongs to a service: only the configuration can restrict access to it"
                 )
-            asked = None if self._rules.configured(name) else Access(who.uid, who.gid, permissions)
-        if why := self._rules.refusal(who, USE, name, group.carried) or group.conflict(asked):
+            asked = None if has_state or self.rules.configured(name) else Access(who.uid, who.gid, permissions)
+        if why := self.rules.refusal(who, USE, name, group.carried) or group.conflict(asked):
             raise RequestFailed("denied", why)
+        if has_state:
+            self.rules.check_permissions(name, permissions)
         return min((access for access in group.carried if asked is None or access.serves(asked)), default=asked)
 
     def _checked_data(self, group: str, data: object) -> bytes | None:
@@ -246,6 +257,7 @@ class GroupService(Service):
         membership.leave = rid
         self.restarts.left(client.session, group, self._now)
         self._surveys.forget(client.session, group)
+        self.on_left(client.session, group)
 
     def _request_report(self, client: Client, rid: int, group: str, args: Args) -> None:
         membership = _admitted(client, group)
@@ -320,16 +332,35 @@ class GroupService(Service):
         self.host.reply(client.session, rid, {})
 
     def _request_claim(self, client: Client, rid: int, group: str, args: Args) -> None:
-        """For a member that replicates a state. The result comes as a push, in the stream of the group."""
-        _admitted(client, group)
+        """For a replica of 0.6.0. The result comes as a push, in the stream of the group, or it asks again."""
+        membership = _admitted(client, group)
         ring, epoch, data = args.get("ring"), args.get("epoch"), args.get("data")
         if not fits((ring, epoch, data), (str, EPOCH, bytes)) or len(args["ring"]) + len(args["data"]) > DATA_LIMIT:
             raise RequestFailed("invalid", f"a claim has a ring, an epoch of three numbers and {DATA_LIMIT} bytes")
-        if self.restarts.takes_claim(client.session, group) and not self._has_left(client.session, group):
+        may_claim = self.knows_states() and self.restarts.takes_claim(client.session, group)
+        if may_claim and self.rules.stored(group):  # this node was behind at the join
+            self.backlog.add(
+                group, partial(self.table.deny, self.stream.ring, membership, _STORED.format(group)), self._now
+            )
+        elif may_claim and not self._has_left(client.session, group):
             self.host.submit(
                 encode(CLAIM, group, client.session, (ring, epoch, bool(args.get("force")), data)), safe=True
             )
         self.host.reply(client.session, rid, {})
+
+    # ------------------------------------------------------------ for the stored states
+
+    def has_merged(self, view: View, group: str = "") -> bool:
+        """True if the records, and the members of ``group``, are those of this regular view."""
+        is_waiting = self.stream.merge is not None or group in self.backlog.queues
+        return not is_waiting and self.stream.ring.get("id") == str(view.id)
+
+    def end_records(self, settled: Mapping[str, tuple[int, int, int]]) -> None:
+        """End the records of the groups that no replica of 0.6.0 has used since these places."""
+        for group, place in settled.items():
+            is_used = any(each.data == REPLICA_DATA for each in self.table.get(group).members.values())
+            if not is_used and self.stream.epochs.last_claim(group) <= place:
+                self.stream.epochs.end_record(group)
 
     # ------------------------------------------------------------ listings
 
@@ -362,7 +393,7 @@ class GroupService(Service):
             if replicated and not replicas_of(group):
                 return False
             return not (
-                self._rules.refusal(who, READ, group.name, group.carried) or self._hidden(client, group.name)
+                self.rules.refusal(who, READ, group.name, group.carried) or self._hidden(client, group.name)
             )
 
         queue = f"listings of user {who.uid}".ljust(NAME_LIMIT + 1)  # no group has so long a name

@@ -163,11 +163,11 @@ class Table:
             yield 1
         for local in list(group.local.values()):
             if why := self._rules.refusal(local.who, USE, name, group.carried):
-                yield from self._deny(ring, local, why, name)
+                yield from self.deny(ring, local, why, name)
             else:
                 yield 1
 
-    def _deny(self, ring: Ring, local: Membership, why: str, name: str) -> Iterator[int]:
+    def deny(self, ring: Ring, local: Membership, why: str, name: str) -> Iterator[int]:
         """Expel a local member, unless it has already left. It gets a last view, and then the reason."""
         group, session = self.get(name), local.session
         if group.local.get(session) is local:

@@ -1,0 +1,173 @@
+"""``vsync states``: the replicated states that the nodes store."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import click
+
+from vsync.cli.options import daemon_options, print_json
+from vsync.client.client import connect
+from vsync.helpers.files import replace_file
+from vsync.helpers.text import size_text
+from vsync.helpers.text_table import say, show_all
+from vsync.status.states import LOSSES, StateRow
+
+WAIT_S = 10.0  #: for each request
+
+
+@click.group()
+def states() -> None:
+    """List, export, import and delete replicated states."""
+
+
+@states.command()
+@daemon_options
+def ls(url: str | None, as_json: bool) -> int:
+    """List the states that you may read.
+
+    SIZE is that of the newest checkpoint, and LOG that of the writes since then.
+    """
+    from vsync.replication.admin import list_states
+
+    with connect(url, "vsync") as client:
+        rows, doubt = list_states(client, WAIT_S)
+    if as_json:
+        print_json({"states": rows, "doubt": doubt})
+        return 0
+    if rows:
+        show_all(("NAME", "OWNER", "MODE", "SIZE", "LOG", "VERSION", "STATE"), [_cells(row) for row in rows])
+    else:
+        say("No replicated states.")
+    for why in sorted({row["lost"] for row in rows} - {""}):
+        say(f"A state is lost if {LOSSES.get(why, why)}.")
+    if doubt:
+        say(f"Other states may be missing, because {LOSSES.get(doubt, doubt)}. See vsync states accept-loss.")
+    return 0
+
+
+def _cells(row: StateRow) -> tuple[object, ...]:
+    word = "lost" if row["lost"] else "ok" if row["exists"] else "being created"
+    if row["permissions"] is None:
+        return row["name"], "-", "-", "-", "-", "-", word
+    owner, sizes = f"{row['owner']}:{row['group']}", map(size_text, (row["size"], row["log_size"]))
+    return row["name"], owner, f"{row['permissions']:04o}", *sizes, row["version"], word
+
+
+@states.command()
+@click.argument("name")
+@click.argument("file")
+@daemon_options
+def export(name: str, file: str, url: str | None, as_json: bool) -> int:
+    """Write the state NAME, with all confirmed writes, to FILE.
+
+    Programs may continue to write meanwhile. "vsync states import" reads the file, and so does release 0.6.0 as
+    "snapshot=". The command overwrites an earlier snapshot of the same state, but no other file.
+    """
+    from vsync.replication.admin import export_state
+    from vsync.replication.importing.file import read
+    from vsync.setup.place import writing
+
+    target = Path(os.path.realpath(file))
+    with writing(target):
+        earlier = read(str(target), with_state=False) if target.exists() and target.stat().st_size else False
+    if earlier is None or (earlier and earlier.name != name):
+        raise click.ClickException(f"{file} exists, and is no snapshot of {name!r}; choose a different file")
+    with connect(url, "vsync") as client:
+        chunks, lost = export_state(client, name, WAIT_S)
+    if lost and earlier:
+        raise click.ClickException(f"{file} may have writes that the cluster has lost; choose a different file")
+    with writing(target):
+        replace_file(target, content := b"".join(chunks), 0o600)
+    if as_json:
+        print_json({"file": target, "bytes": len(content), "lost": lost})
+    else:
+        say(f"Wrote {file} ({size_text(len(content))}).")
+    if lost:
+        say(f"It may lack confirmed writes, because {LOSSES.get(lost, lost)}.", err=True)
+    return 0
+
+
+def _permissions(_context: click.Context, _option: click.Parameter, text: str | None) -> int | None:
+    if text is not None and (not text or text.strip("01234567") or not 0o600 <= int(text, 8) <= 0o777):
+        raise click.BadParameter(f"{text!r} is not an octal number from 600 to 777")
+    return None if text is None else int(text, 8)
+
+
+@states.command("import")
+@click.argument("file", type=click.Path(exists=True, dir_okay=False))
+@click.option("--name", help="The name of the new state. The default is the name in the file.")
+@click.option("--mode", metavar="OCTAL", callback=_permissions, help="Its permissions. The default is 660.")
+@daemon_options
+def import_(file: str, name: str | None, mode: int | None, url: str | None, as_json: bool) -> int:
+    """Create a state from FILE, which is an export or a snapshot file of release 0.6.0.
+
+    The state must not exist, and belongs to the user who runs this command. Unlike "snapshot=", the command
+    needs no proof that the file is the newest, so it gives up any later writes.
+    """
+    from vsync.replication.admin import import_state
+
+    with connect(url, "vsync") as client:
+        name = import_state(client, name, file, mode, WAIT_S)
+    print_json({"name": name}) if as_json else say(f"Imported {name!r}.")
+    return 0
+
+
+@states.command()
+@click.argument("name")
+@daemon_options
+def delete(name: str, url: str | None, as_json: bool) -> int:
+    """Delete the state NAME, so that the next program creates it anew.
+
+    Programs that have it open get an error. This also gives up a state of that name that is lost.
+
+    The exit code is 0 also if there was no such state.
+    """
+    from vsync.replication.admin import delete_state
+
+    with connect(url, "vsync") as client:
+        existed = delete_state(client, name, timeout=WAIT_S)
+    if as_json:
+        print_json({"existed": existed})
+    else:
+        say(f"Deleted {name!r}." if existed else f"There is no state {name!r}; a program may now create it.")
+    return 0
+
+
+@states.command()
+@click.argument("name")
+@daemon_options
+def discard(name: str, url: str | None, as_json: bool) -> int:
+    """Discard the newest checkpoint of the state NAME, because a faulty "save" has made it.
+
+    No write is lost: all members load the previous checkpoint and apply its log. First stop the faulty program,
+    because the next write makes a new checkpoint.
+    """
+    from vsync.replication.admin import ask
+
+    with connect(url, "vsync") as client:
+        ask(client, "discard", {"group": name}, WAIT_S)
+    print_json({"name": name}) if as_json else say(f"Discarded the newest checkpoint of {name!r}.")
+    return 0
+
+
+@states.command("accept-loss")
+@daemon_options
+def accept_loss(url: str | None, as_json: bool) -> int:
+    """Use all states as they are, although some may be old or missing.
+
+    After a restore, an override or the loss of most disks, programs get StateLost for every name, even a new one.
+    This command resumes all stored states, and lets missing ones begin empty. Import your exports first.
+
+    The exit code is 0 also if there was nothing to accept.
+    """
+    from vsync.replication.admin import ask
+
+    with connect(url, "vsync") as client:
+        had_loss = ask(client, "accept_loss", {}, WAIT_S)["had_loss"]
+    if as_json:
+        print_json({"had_loss": had_loss})
+    else:
+        say("The loss is accepted." if had_loss else "There is no loss to accept.")
+    return 0

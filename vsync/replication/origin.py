@@ -1,0 +1,95 @@
+"""What a member does when the nodes have no state for it, or one that may lack writes.
+
+A state begins by itself in two ways: from its creator's ``save`` if nothing shows that it has existed before, or
+from a snapshot file of 0.6.0 that is proven to be the newest. All else needs ``resume``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from vsync.replication.importing.source import Imported, Source, order_of
+from vsync.replication.link import NOWHERE, Answer, Link, Place, Rank
+from vsync.status.states import LOSSES
+
+RETURNING_S = 300.0  #: how long a member with ``snapshot`` waits for another one that may have the newest file
+IMPORTING_S = 5.0  #: how long any member waits for one that is present and has a file
+RESUME = "resume"  #: asks the member with the best file to resume
+
+_FILE = "a snapshot file shows that the state has existed under 0.6.0, but none is proven to have all writes"
+_BEHIND = "the nodes lack writes that this member has seen"
+
+
+class Step(NamedTuple):
+    """What to do next. If all fields are empty, the member resumes the stored state."""
+
+    file: Imported | None = None  #: Begin a generation with this ..
+    own: bool = False  #: .. or with the program's ``save``.
+    waits: str = ""  #: for people
+    lost: str = ""  #: likewise
+
+
+class Origin:
+    """``source`` has the files that ``snapshot`` names."""
+
+    def __init__(self, link: Link, source: Source | None) -> None:
+        self._link, self._source = link, source
+        self._lost_at: float | None = None
+
+    def hints(self) -> Answer:
+        """Return the arguments of ``follow`` that tell the node about the files."""
+        return {} if self._source is None else {"files": self._source.ids, "used": self._source.used()}
+
+    def found(self) -> None:
+        """The member follows a state."""
+        self._lost_at = None
+
+    def decide(self, answer: Answer, known: Place | None, is_ahead: bool, resumes: bool) -> Step:
+        """``known``: the generation that it has followed. ``is_ahead``: its copy is newer than the nodes'."""
+        source, peers = self._source, self._link.peers.values()
+        if source is not None:
+            source.scan()
+        if not answer["exists"] and known is None:
+            if source is not None and (file := source.proven(answer)):
+                return Step(file)
+            has_file = (source is not None and source.has_sign) or any(peer.rank for peer in peers)
+            if not answer["lost"] and not (has_file and tuple(answer["cleared"]) == NOWHERE):
+                return Step(own=True)
+        if answer["uploading"]:
+            return Step(waits="another member is still storing the state")
+        if resumes:
+            return self._resume(answer, known, is_ahead)
+        lost = LOSSES.get(answer["lost"], _BEHIND if known else _FILE)
+        return Step(waits=waits) if not answer["exists"] and (waits := self._awaited(answer)) else Step(lost=lost)
+
+    def _awaited(self, answer: Answer) -> str:
+        link, returning = self._link, answer["record"]["returning"]
+        self._lost_at = link.now if self._lost_at is None else self._lost_at
+        if self._source is not None and returning and link.now < self._lost_at + RETURNING_S:
+            return f"it is waiting for the newest snapshot file, last seen at node {', '.join(returning)}"
+        if any(peer.rank for peer in link.peers.values()) and link.now < self._lost_at + IMPORTING_S:
+            return "another member may be importing its snapshot file"
+        return ""
+
+    def _resume(self, answer: Answer, known: Place | None, is_ahead: bool) -> Step:
+        """Continue from the newest of the stored state, this member's copy, and the files of all members."""
+        cluster, source = answer["cluster"], self._source
+        is_newer = _newer_than(
+            cluster, max(tuple(answer["cleared"]), tuple(answer.get("generation", known or NOWHERE)))
+        )
+        own = source.best(cluster, is_newer) if source is not None else None
+        others = [
+            order_of(peer.rank, cluster) for peer in self._link.peers.values() if peer.rank and is_newer(peer.rank)
+        ]
+        if others and (own is None or max(others) > order_of(own.rank, cluster)):
+            self._link.tell_others(RESUME)
+            return Step(waits="it has asked the member with the newest snapshot file to resume")
+        return Step(own, own=own is None and (is_ahead or not answer["exists"]))
+
+
+def _newer_than(cluster: str, floor: Place) -> Callable[[Rank], bool]:
+    """Positions in another cluster cannot be compared, and an export is never newer than its state."""
+    return lambda rank: (
+        rank[1] != NOWHERE and (floor == NOWHERE or (rank[0] == cluster and not rank[3] and rank[1] > floor))
+    )

@@ -1,0 +1,18 @@
+"""Keeps the log and the checkpoints of each replicated state on a quorum of disks. Programs are only caches.
+
+It is the second user of ``vsync.store``, with a file and a thread of its own, so that locks and job records never
+wait for a large state. The nodes do not look into writes or checkpoints.
+
+* ``catalog`` is what all nodes derive from the ordered ``messages``. It is small, and names the *blocks* that have
+  the bulk of the data.
+* ``log`` runs it in a view, stores it, and says what is confirmed. ``transfer`` brings a node up to date, and
+  ``reads`` finds the newest confirmed position without the ring.
+* ``service`` takes the requests of programs, ``quotas`` refuses those that do not fit, and ``former`` watches the
+  libraries of 0.6.0, whose states are in their programs.
+
+Invariant: nothing that a program is told depends on a change that is not confirmed.
+"""
+
+from vsync.services.states.service import StateService
+
+__all__ = ["StateService"]

@@ -1,0 +1,296 @@
+"""Runs the catalog in a primary view: applies the messages, has them stored, and says when they are confirmed.
+
+The view's first position stands for the copy that it continues with, and each message has the next one.
+
+Invariants:
+
+* A message counts only in the view that it names, and only until this node announces its stamp for the next one.
+  So the copies of one view are prefixes of each other, and no message needs to be SAFE.
+* ``is_current``: the catalog is that of this view, and follows its messages. Until then they wait in ``_early``.
+* Actions run in the order in which they were added, and only when the position of that time is confirmed.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+import msgpack
+
+from vsync.errors import RequestFailed
+from vsync.helpers.shapes import COUNT, unpacked
+from vsync.services.host import NodeHost
+from vsync.services.states.catalog import Catalog, Change
+from vsync.services.states.messages import Message
+from vsync.services.states.own_copy import OwnCopy
+from vsync.services.states.reads import Action, Reads
+from vsync.services.states.start import FEW_COPIES, FORMER_RELEASE, NO_QUORUM, UPGRADING, Start, start_of
+from vsync.services.states.transfer import ROWS, Fetcher, serve
+from vsync.store.blocks import key_of, place_of
+from vsync.store.copies import EMPTY, Stamp
+from vsync.store.store import Store
+from vsync.types import Member, RingId, View
+from vsync.wire.state_frame import Answer, Fetch, Part, Question, StateFrame
+
+EARLY_BYTES = 32 << 20  #: of messages that wait for the catalog. Beyond that, a newer catalog is fetched
+FETCHED_BYTES = 4 << 20  #: of unwritten blocks, beyond which no more are fetched
+MESSAGE_BYTES = 300  #: counted for each message besides its payload
+
+OnDone = Callable[[Change | RequestFailed], None]
+
+
+class Log:
+    """``on_change`` is called for each message that has changed the catalog, and returns its action."""
+
+    def __init__(self, host: NodeHost, store: Store, on_change: Callable[[Message, Change], Action | None]) -> None:
+        self.copy = OwnCopy(store, partial(host.read_block, store.name))
+        self.view: View | None = None  #: the one in which it runs
+        self.obstacle = NO_QUORUM  #: why there is none
+        self.is_current = False
+        self.sent_bytes = 0  #: of this node's messages that have not been delivered
+        self.unconfirmed_bytes = 0  #: of all that have
+        self._host, self._store, self._on_change = host, store, on_change
+        self._blank_since: RingId | None = None
+        self._delivered = self._number = 0
+        self._sent: dict[int, tuple[OnDone, int]] = {}  # by number, each with its size
+        self._actions: deque[tuple[int, int, Action | None]] = deque()  # position, size of its message
+        self._early: deque[tuple[int, Member, Message, int]] = deque()
+        self._early_bytes = 0
+        self._snapshot: tuple[int, bytes, int] | None = None  # for other members: position, rows and checksum
+        self._reads: Reads
+        self._fetcher: Fetcher
+        store.on_progress = self._progress
+
+    @property
+    def catalog(self) -> Catalog:
+        """As far as this node has come. Its last changes may not be confirmed."""
+        return self.copy.catalog
+
+    @property
+    def _position(self) -> int:
+        assert self.is_current and self.copy.stamp is not None  # noqa: PT018
+        return self.copy.stamp.position
+
+    # -- views
+
+    def announce(self, attempts: Sequence[View]) -> bytes:
+        """Leave the view, and return the announcement for the next one."""
+        self._stop()
+        for view in attempts:
+            self._continue_in(view, start_of(view, self._store.key))
+        return self._store.announcement()._replace(stamp=self.copy.stamp, blank_since=self._blank_since).encode()
+
+    def installed(self, view: View) -> None:
+        """Begin a regular view. What waits for the previous one is dropped."""
+        self._stop()
+        self._sent, self._actions, self.sent_bytes, self.unconfirmed_bytes = {}, deque(), 0, 0
+        store, start = self._store, start_of(view, self._store.key)
+        self.obstacle = start.obstacle
+        if view.primary and self.copy.stamp is None and self._blank_since is None:
+            self._blank_since = view.id
+        if start.obstacle in (FORMER_RELEASE, UPGRADING) and start.best == EMPTY:
+            store.view = None  # nothing is stored yet, so a dead node may be removed
+            if self.copy.stamp is None and store.announcement().is_new:
+                self.copy.advance(EMPTY)  # like the nodes that it may be about to replace
+        store.waits_for_copies = start.obstacle == FEW_COPIES
+        is_current = self._continue_in(view, start)
+        # A view can be installed after this node has announced its stamp for the next one.
+        if not start.obstacle and self._host.is_working():
+            self._run(view, start, is_current)
+        self._progress()
+
+    def _continue_in(self, view: View, start: Start) -> bool:
+        """Give the copy the first stamp of this view if it is the newest one, and return whether it has that.
+
+        This is right even for a view that is never installed, because all its members have left the earlier ones.
+        """
+        first = Stamp(view.id, 1)
+        if not start.obstacle and (self.copy.stamp or EMPTY) == start.best:
+            self.catalog.begin_view(view.id.seq, start.doubt)
+            self.copy.advance(first)
+        return self.copy.stamp == first
+
+    def _run(self, view: View, start: Start, is_current: bool) -> None:
+        host = self._host
+        self.view, self.is_current, self._delivered = view, is_current, 1
+        send = partial(host.send_state_frame, view.id)
+        self._reads = Reads(view, host.me.node, self._store, send)
+        self._fetcher = Fetcher((node for node in start.donors if node != host.me.node), send)
+        self._store.expect(1)
+        if start.doubt:
+            host.event("states.in_doubt", why=start.doubt)
+        if not is_current:
+            self._fetcher.fetch_rows(1, host.now)
+
+    def _stop(self) -> None:
+        self.view, self.is_current, self._snapshot = None, False, None
+        self._early, self._early_bytes = deque(), 0
+        self.copy.leave_view()
+
+    # -- messages
+
+    def send(self, kind: int, name: str, fields: Sequence[Any], done: OnDone) -> None:
+        """While it is current: send a message. ``done`` is one of the actions. Raises ``Backpressure``."""
+        assert self.view is not None
+        self._number += 1
+        payload = Message(self.view.id, self._number, kind, name, tuple(fields)).encode()
+        self._host.forward(payload)
+        self._sent[self._number] = done, len(payload) + MESSAGE_BYTES
+        self.sent_bytes += len(payload) + MESSAGE_BYTES
+        self._store.listen()
+
+    def deliver(self, origin: Member, message: Message, size: int) -> None:
+        """Take a message of the view in which it runs."""
+        self._delivered += 1
+        size += MESSAGE_BYTES
+        if self.is_current:
+            self._apply(self._delivered, origin, message, size)
+            self._progress()
+            return
+        self._early.append((self._delivered, origin, message, size))
+        self._early_bytes += size
+        while self._early_bytes > EARLY_BYTES:
+            self._early_bytes -= self._early.popleft()[3]
+
+    def _apply(self, position: int, origin: Member, message: Message, size: int) -> None:
+        assert self.view is not None
+        if position <= self._position:  # the fetched catalog has it
+            return
+        outcome: Change | RequestFailed
+        try:
+            outcome = self.catalog.apply(message, (*self.view.id, position))
+        except RequestFailed as refusal:
+            outcome = refusal.with_traceback(None)
+        self.copy.advance(Stamp(self.view.id, position))
+        self._store.expect(position)
+        self.unconfirmed_bytes += size
+        action = self._on_change(message, outcome) if isinstance(outcome, Change) else None
+        self._actions.append((position, size, action))
+        if origin == self._host.me and (sent := self._sent.pop(message.number, None)):
+            self.sent_bytes -= sent[1]
+            self._actions.append((position, 0, partial(sent[0], outcome)))
+
+    # -- waiting
+
+    def when_confirmed(self, action: Action) -> None:
+        """While it is current: call ``action`` when the catalog as of now is confirmed."""
+        self._actions.append((self._position, 0, action))
+        if self._position > self._store.confirmed:
+            self._store.listen()
+            self._store.expect(self._position)
+        else:
+            self._release()
+
+    def read(self, action: Action) -> None:
+        """While it is current: call ``action`` after the actions of all that any node has confirmed by now."""
+        self._reads.add(action, self._host.now)
+        self._release()
+
+    def _release(self) -> None:
+        actions, confirmed = self._actions, self._store.confirmed
+        while actions and actions[0][0] <= confirmed:
+            _, size, action = actions.popleft()
+            self.unconfirmed_bytes -= size
+            if action is not None:
+                action()
+        if self.is_current:
+            self._reads.release(min(confirmed, self._position))
+
+    def _progress(self) -> None:
+        """Something has been delivered, written, confirmed or fetched."""
+        store, blocks = self._store, self.copy.blocks
+        if not store.is_writing:
+            blocks.written()
+        if self.view is not None and self.is_current and store.confirmed:
+            self.copy.shed(Stamp(self.view.id, store.confirmed))
+        self.copy.write()
+        store.is_damaged = bool(blocks.damaged)
+        self._release()
+        self._fetch_blocks()
+
+    def disk_changed(self) -> None:
+        """The disk has reported something about its blocks or its room, or this node has a row of its own."""
+        self._progress()
+
+    # -- time
+
+    def next_deadline(self) -> int | None:
+        """Return when ``fire`` is to be called."""
+        if self.view is None:
+            return None
+        times = self._store.deadline, self._reads.due, self._fetcher.due
+        return min([time for time in times if time is not None], default=None)
+
+    def fire(self, now: int) -> None:
+        """Ask again for what has not come."""
+        if self.view is not None:
+            self._store.fire(now)
+            self._reads.fire(now)
+            self._fetcher.fire(now)
+            self._fetch_blocks()
+
+    # -- the other members
+
+    def receive(self, sender: Member, view: tuple[int, int], frame: StateFrame) -> None:
+        """Take a direct frame."""
+        now, node = self._host.now, sender.node
+        if self.view is None or view != self.view.id or sender not in self.view.members or sender == self._host.me:
+            return
+        if type(frame) is Question:
+            self._reads.on_question(node, frame)
+        elif type(frame) is Answer:
+            self._reads.on_answer(node, frame, now)
+            self._release()
+        elif type(frame) is Fetch:
+            self._serve(self.view, node, frame)
+        elif type(frame) is Part and (whole := self._fetcher.on_part(frame, now)) is not None:
+            if frame.key == ROWS:
+                self._take_rows(self.view, whole)
+            elif self.copy.blocks.lacks(frame.key) and key_of(place_of(frame.key), whole) == frame.key:
+                self.copy.blocks.add(frame.key, whole)
+            self._progress()
+
+    def _serve(self, view: View, node: int, asked: Fetch) -> None:
+        send, size = partial(self._host.send_state_frame, view.id), self._host.config.packet_bytes
+
+        def found(block: bytes | None) -> None:
+            if block is not None:
+                serve(send, node, asked, block, int.from_bytes(asked.key[-4:]), size)
+
+        if asked.key != ROWS:
+            if not self.copy.blocks.is_being_read(asked.key):  # requests must not pile up for a disk that hangs
+                self.copy.blocks.get(asked.key, found)
+        elif self.is_current and self._position >= asked.least:
+            if self._snapshot is None or self._snapshot[0] < asked.least:
+                packed = msgpack.packb((self._position, sorted(self.copy.rows().items())))
+                self._snapshot = self._position, packed, zlib.crc32(packed)
+            serve(send, node, asked, *self._snapshot[1:], size)
+
+    def _take_rows(self, view: View, packed: bytes) -> None:
+        least = self._early[0][0] - 1 if self._early else self._delivered
+        try:
+            position, rows = unpacked(packed, (COUNT, [(bytes, bytes)]))
+            catalog = Catalog(dict(rows)) if position >= least else None
+        except (ValueError, TypeError):
+            self._host.event("states.garbage")
+            catalog = None
+        if catalog is None:
+            self._fetcher.fetch_rows(least, self._host.now)
+            return
+        self.copy.replace(catalog, Stamp(view.id, position))
+        self.is_current, early, self._early, self._early_bytes = True, self._early, deque(), 0
+        self._store.expect(position)
+        for each in early:
+            self._apply(*each)
+
+    def _fetch_blocks(self) -> None:
+        if not self.is_current:
+            return
+        blocks = self.copy.blocks
+        if (blocks.missing or blocks.damaged) and blocks.unwritten_bytes < FETCHED_BYTES:
+            self._fetcher.fetch_blocks((blocks.missing, blocks.damaged), self._host.now)
+        else:
+            self._fetcher.stop_blocks()

@@ -1,0 +1,67 @@
+"""The ordered messages about states: the tag, then msgpack of (view, number, kind, name, fields).
+
+A message counts only in the view that it names. ``number`` lets its sender find the request that has caused it.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+import msgpack
+
+from vsync.helpers.shapes import COUNT, PAIR, fits
+
+#: No installed service may have this tag. Nodes of 0.6.0 never get these messages.
+TAG = 0
+WRITE, VERDICT, CLAIM, PIECE, SEAL, BEGIN, RESUME, DISCARD, DELETE, ACCEPT, MARKS = range(11)
+
+Place = tuple[int, int, int]  #: the id of a ring, and a position in it
+NOWHERE: Place = (0, 0, 0)
+PLACE = (COUNT, COUNT, COUNT)
+ACCESS = (COUNT, COUNT, range(0o1000))
+
+
+def is_list_of_bytes(value: Any) -> bool:
+    """A shape that takes no step in Python for each item."""
+    return type(value) in (tuple, list) and set(map(type, value)) <= {bytes}
+
+
+#: The fields are the arguments of the method of ``Catalog`` with that name.
+_FIELDS = {
+    WRITE: (PLACE, bytes, COUNT, COUNT, COUNT, is_list_of_bytes),
+    VERDICT: (PLACE, COUNT, COUNT, [COUNT], str),
+    CLAIM: (PLACE, COUNT, bytes, bytes, PAIR, ACCESS),
+    PIECE: (bytes, COUNT, bytes),
+    SEAL: (bytes, COUNT, COUNT),
+    BEGIN: (bytes, COUNT, COUNT, COUNT, PLACE, bool, bool),
+    RESUME: (PLACE, PLACE),
+    DISCARD: (bytes,),
+    DELETE: (PLACE, PLACE, bool),
+    ACCEPT: (COUNT,),
+    MARKS: ([(str, PLACE)], bool),
+}
+_HEAD = (PAIR, COUNT, range(len(_FIELDS)), str, tuple)
+
+
+class Message(NamedTuple):
+    """One ordered message."""
+
+    view: tuple[int, int]
+    number: int
+    kind: int
+    name: str
+    fields: tuple[Any, ...]
+
+    def encode(self) -> bytes:
+        """Return the payload."""
+        packed: bytes = msgpack.packb(self)
+        return bytes([TAG]) + packed
+
+    @classmethod
+    def decode(cls, payload: bytes) -> Message | None:
+        """Return ``None`` if the bytes make no sense. All members skip those alike."""
+        try:
+            row = msgpack.unpackb(memoryview(payload)[1:], use_list=False)
+        except Exception:  # noqa: BLE001 - whatever a peer's bytes do to the decoder
+            return None
+        return cls(*row) if fits(row, _HEAD) and fits(row[4], _FIELDS[row[2]]) else None

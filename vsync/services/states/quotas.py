@@ -1,0 +1,94 @@
+"""What a node refuses before it sends a message: too much for a state, for a user, or for the disks.
+
+These decisions are the sender's alone, so the nodes need not agree on the settings. Writes that several nodes send
+simultaneously can exceed a limit by their own size.
+
+Only a program knows what its writes do to its state, so the size is that of the newest checkpoint. A write to a
+state that seems too large is refused for good only after the writer has made a new checkpoint.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from vsync.errors import RequestFailed
+from vsync.helpers.text import size_text
+from vsync.limits import STATE_SETTINGS
+from vsync.services.states.log import Log
+from vsync.services.states.state import State
+from vsync.store.store import Store
+
+MB = 1 << 20
+LEAST_LOG = 4 << 20  #: bytes of writes before a checkpoint is due, unless the limit is near
+UNCONFIRMED_BYTES = 8 << 20  #: that a node must keep in memory; beyond that, further large messages wait
+SENT_BYTES = 2 << 20  #: of one node's messages that are not delivered yet
+SMALL_BYTES = 16 << 10  #: Messages up to this size may use twice as much, so that large ones do not starve them.
+#: A disk with less room asks for no further writes. It exceeds what can be under way, so those still fit.
+LOW_ROOM = 32 << 20
+
+
+class Quotas:
+    """``settings`` is the table ``[states]`` of the configuration."""
+
+    def __init__(self, settings: Mapping[str, Any], log: Log, store: Store) -> None:
+        settings = {**STATE_SETTINGS, **settings}
+        self._state_bytes, self._user_bytes = settings["state_mb"] * MB, settings["user_mb"] * MB
+        self._user_states = settings["user_states"]
+        self._log, self._store = log, store
+
+    def limit_of(self, state: State) -> int:
+        """Return how many bytes a state may have."""
+        return int(max(self._state_bytes, state.limit))
+
+    def is_save_due(self, state: State, times: int = 1) -> bool:
+        """True if the log has grown as large as the checkpoint, so that saving costs no more than the writes."""
+        limit = self.limit_of(state)
+        return state.unsaved >= times * min(max(LEAST_LOG, state.size), max(limit - state.size, limit // 8))
+
+    def check_pace(self, size: int) -> None:
+        """Raise unless the nodes have memory for another message of this size."""
+        times = 2 if size <= SMALL_BYTES else 1
+        if self._log.unconfirmed_bytes >= times * UNCONFIRMED_BYTES:
+            raise RequestFailed("wait", f"earlier writes are waiting for {self._store.obstacle()}")
+        if self._log.sent_bytes >= times * SENT_BYTES:
+            raise RequestFailed("wait", "earlier writes are waiting for the ring")
+
+    def check_disks(self) -> None:
+        """Raise unless a quorum of disks takes more data."""
+        if trouble := self._store.trouble():
+            self._store.ask()
+            raise RequestFailed("no_space", f"nothing more can be stored because of {trouble}")
+
+    def check_write(self, name: str, state: State, shrinks: bool, has_saved: bool) -> None:
+        """Raise if the state or its owner has too much. ``shrinks``: the writes only remove something."""
+        excess = "" if shrinks else self._excess(name, state, state.size, self.limit_of(state))
+        if self.is_save_due(state, 2) or (excess and state.unsaved and not has_saved):
+            raise RequestFailed("save_first", "the state must be saved before its log can grow further")
+        if excess:
+            raise RequestFailed("quota", excess)
+
+    def check_creation(self, uid: int) -> None:
+        """Raise if this user has too many states."""
+        if self._log.catalog.usage(uid)[0] >= self._user_states:
+            remedy = "delete some with vsync states delete, or raise [states] user_states"
+            raise RequestFailed("quota", f"user {uid} already has {self._user_states} states; {remedy}")
+
+    def check_upload(self, name: str, state: State, size: int, is_first: bool) -> None:
+        """A checkpoint is admitted even beyond the limits, because it lets the log go, but not without a bound."""
+        size += state.uploaded
+        limit = self.limit_of(state)
+        if not is_first and size <= 4 * (limit + MB):
+            return
+        if excess := self._excess(name, state, size, size if is_first else limit):
+            raise RequestFailed("quota", excess)
+
+    def _excess(self, name: str, state: State, size: int, limit: int) -> str:
+        if size > limit:
+            remedy = "remove something from it, or raise [states] state_mb"
+            return f"the state {name!r} has {size_text(size)}, and its limit is {size_text(limit)}; {remedy}"
+        uid = state.access.uid
+        if self._log.catalog.usage(uid)[1] - state.size + size > self._user_bytes:
+            remedy = "delete some with vsync states delete, or raise [states] user_mb"
+            return f"the states of user {uid} would exceed {size_text(self._user_bytes)}; {remedy}"
+        return ""

@@ -1,0 +1,78 @@
+"""Finds out how far a linearizable read must see, with one round trip and without the ring or a disk.
+
+A confirmed change is on one disk of each quorum, so the highest position that a quorum names covers all that was
+confirmed before the question. No later view can have confirmed anything by then, because a member that has left
+this view does not answer.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+
+from vsync.store.copies import is_quorum
+from vsync.store.store import REPAIR_US, Store
+from vsync.types import View
+from vsync.wire.state_frame import Answer, Question, StateFrame
+
+Action = Callable[[], None]
+
+
+class Reads:
+    """The reads of one node in one view. Those that come during a round trip share the next one."""
+
+    def __init__(self, view: View, me: int, store: Store, send: Callable[[tuple[int, ...], StateFrame], None]):
+        self.due: int | None = None
+        self._view, self._me, self._store, self._send = view, me, store, send
+        self._others = tuple(node for node in view.nodes if node != me)
+        self._number = 0
+        self._answers: dict[int, int] = {}  # by member: what it has stored
+        self._new: list[Action] = []
+        self._asked: list[Action] = []
+        self._answered: deque[tuple[int, list[Action]]] = deque()  # each with the position that it must see
+
+    def add(self, action: Action, now: int) -> None:
+        """``release`` will call it."""
+        self._new.append(action)
+        if not self._asked:
+            self._ask(now)
+
+    def release(self, confirmed: int) -> None:
+        """Call the actions for which this position is enough."""
+        while self._answered and self._answered[0][0] <= confirmed:
+            for action in self._answered.popleft()[1]:
+                action()
+
+    def on_question(self, node: int, question: Question) -> None:
+        """Answer another member."""
+        self._send((node,), Answer(question.number, self._store.reported))
+
+    def on_answer(self, node: int, answer: Answer, now: int) -> None:
+        """Count an answer."""
+        if answer.number == self._number and self._asked:
+            self._answers[node] = answer.stored
+            self._count(now)
+
+    def fire(self, now: int) -> None:
+        """Ask again, if ``due`` has passed."""
+        if self.due is not None and now >= self.due:
+            self.due = now + REPAIR_US
+            self._send(self._others, Question(self._number))
+
+    def _ask(self, now: int) -> None:
+        self._asked, self._new, self._answers = self._new, [], {self._me: self._store.reported}
+        self._number, self.due = self._number + 1, now + REPAIR_US
+        self._send(self._others, Question(self._number))
+        self._count(now)
+
+    def _count(self, now: int) -> None:
+        if not is_quorum(self._view, self._answers):
+            return
+        position = max(1, *self._answers.values())  # the view's first position stands for all earlier views
+        self._answered.append((position, self._asked))
+        self._asked, self.due = [], None
+        if position > self._store.confirmed:
+            self._store.listen()
+            self._store.expect(position)
+        if self._new:
+            self._ask(now)

@@ -1,0 +1,413 @@
+"""The service ``states``: it takes the requests of sessions (``docs/ipc.md``), and hands the rest to ``log``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, cast
+
+from vsync.errors import Backpressure, RequestFailed
+from vsync.helpers.text import size_text
+from vsync.service import Host, Service
+from vsync.services.groups.access import READ, USE, Access
+from vsync.services.host import NodeHost, check_administrator
+from vsync.services.known_arguments import STATES
+from vsync.services.states import description, messages, start
+from vsync.services.states.arguments import checked_name
+from vsync.services.states.catalog import Change
+from vsync.services.states.followers import CREDIT_BYTES, SERVICE, Follower, Followers, Request
+from vsync.services.states.former import Former
+from vsync.services.states.log import Log
+from vsync.services.states.messages import NOWHERE, Message, Place
+from vsync.services.states.quotas import LOW_ROOM, Quotas
+from vsync.services.states.reads import Action
+from vsync.services.states.state import State
+from vsync.status.states import StatesStatus
+from vsync.store.blocks import RESERVE_BYTES
+from vsync.store.store import Store
+from vsync.types import MAX_MESSAGE, Member, View
+
+PERMISSIONS = 0o660  #: of a new state, unless its creator asks for others
+UPLOAD_US = 30_000_000  #: A member that is present may pause its upload for so long before another one takes over.
+EXPLAIN_US = 250_000  #: Programs that wait for the disks for longer are told so, and again at this interval.
+LISTED_AT_ONCE = 1000
+
+Args = Mapping[str, Any]
+
+
+class StateService(Service):
+    """Nodes of 0.6.0 do not have it, so it is not among the services that the members of a ring compare."""
+
+    name = SERVICE
+    tag = messages.TAG
+    verb_arguments = STATES
+    warnings = frozenset({"states.in_doubt"})
+    host: NodeHost
+
+    def __init__(self) -> None:
+        self.store = Store("states", messages.TAG)
+        self.stores = (self.store,)
+        self._explain_at = 0
+        self._uploads: dict[str, int] = {}  # by name: when this node last saw an upload advance
+
+    def attach(self, host: Host, now: int) -> None:
+        """Take the copy that the store has found."""
+        self.host = host = cast(NodeHost, host)
+        self.log = Log(host, self.store, self._on_change)
+        self._followers, self._former = Followers(host), Former(host, self.log)
+        self._quotas = Quotas(host.config.sections.get(self.name, {}), self.log, self.store)
+        groups = host.groups
+        groups.rules.stored, groups.on_left = self._access_of, self._followers.remove
+        groups.stream.on_claim, groups.knows_states = (
+            self._former.mark,
+            lambda: self.log.view is None or self.log.is_current,
+        )
+
+    def _access_of(self, name: str) -> Access | None:
+        state = self.log.catalog.existing(name)
+        return None if state is None else state.access
+
+    # ------------------------------------------------------------ the ordered stream
+
+    def announce(self, attempts: Sequence[View] = ()) -> bytes:
+        """Say how new this node's copy is."""
+        return self.log.announce(attempts)
+
+    def asides(self, attempts: Sequence[View] = ()) -> Mapping[int, bytes]:
+        """Say whether this node has marks."""
+        return self._former.aside()
+
+    def view(self, view: View, now: int) -> None:
+        """Begin a regular view."""
+        if not view.transitional:
+            self._followers.end_view()
+            self._uploads = {}
+            self.log.installed(view)
+            self._former.installed(view)
+
+    def deliver(self, origin: Member, position: int, payload: bytes, installing: bool, now: int) -> None:
+        """Take an ordered message."""
+        if installing or (view := self.log.view) is None:
+            return
+        if (message := Message.decode(payload)) is None:
+            self.host.event("states.garbage", origin=origin.node)
+        elif message.view == view.id:
+            self.log.deliver(origin, message, len(payload))
+            if message.kind == messages.MARKS and message.fields[1]:
+                self._former.heard(origin.node)
+
+    def _on_change(self, message: Message, change: Change) -> Action | None:
+        name, followers = message.name, self._followers
+        if name in followers.by_name:
+            self.store.listen()
+        if change.entry:
+            return partial(followers.publish, name, change.result["index"], change.entry)
+        if (state := self.log.catalog.states.get(name)) is not None and state.upload:
+            self._uploads[name] = self.host.now
+        else:
+            self._uploads.pop(name, None)
+        if message.kind in (messages.BEGIN, messages.RESUME, messages.DELETE):
+            self._former.settled()
+        return partial(followers.reset, change.reset) if change.reset else None
+
+    # ------------------------------------------------------------ time and the disk
+
+    def next_deadline(self) -> int | None:
+        """Return when something is to be asked again or sent."""
+        first, other = self.log.next_deadline(), self._former.due
+        return first if other is None or (first is not None and first < other) else other
+
+    def fire(self, now: int) -> None:
+        """Do what is due."""
+        if (due := self.next_deadline()) is None or now < due:
+            return
+        self.log.fire(now)
+        if self._former.due is not None and now >= self._former.due:
+            self._former.step()
+            self.log.disk_changed()
+        if self.store.waited_us >= EXPLAIN_US and now >= self._explain_at and self._followers.are_waiting:
+            self._explain_at = now + max(EXPLAIN_US, self.store.waited_us // 2)
+            self._followers.explain(f"it is waiting for {self.store.obstacle()}")
+
+    def block_read(self, key: bytes, data: bytes | None) -> None:
+        """The disk has answered a ``ReadBlock``."""
+        self.log.copy.blocks.was_read(key, data)
+        self.log.disk_changed()
+
+    def disk_measured(self, room: int, is_wiped: bool) -> None:
+        """The disk has this much room beyond its reserve. ``is_wiped``: its file was corrupt, and is a new one."""
+        blocks = self.log.copy.blocks
+        blocks.room = room
+        if is_wiped:
+            blocks.wiped()
+        free = size_text(RESERVE_BYTES + LOW_ROOM)
+        self.store.set_shortage(f"less than {free} are free" if room < LOW_ROOM else "")
+        self.log.disk_changed()
+
+    # ------------------------------------------------------------ local sessions
+
+    def new_work(self, verb: str, args: Args) -> int:
+        """A batch is one message of the ring."""
+        return int(verb in ("write", "piece"))
+
+    def request(self, session: int, rid: int, verb: str, args: Args, now: int) -> None:
+        """Carry out a verb. The reply comes when all that it depends on is confirmed."""
+        name = checked_name(verb, args)
+        if session not in self.host.sessions:
+            return
+        if obstacle := self.obstacle():
+            raise RequestFailed("wait", obstacle)
+        request = Request(session, rid, name)
+        self._followers.expect(request)
+        try:
+            getattr(self, f"_request_{verb}")(request, args)
+        except BaseException:
+            self._followers.forget(request)
+            raise
+
+    def obstacle(self) -> str:
+        """Return why this node serves no state, for people."""
+        log, host = self.log, self.host
+        if log.is_current:
+            return ""
+        if log.view is not None:
+            return "its node is fetching the states from the others"
+        members = host.view.nodes if host.view else ()
+        absent = ", ".join(peer.name for peer in host.config.peers if peer.node not in members)
+        former = ", ".join(host.config.name(node) for node in self.store.former_members())
+        return {
+            start.NO_QUORUM: "its node has no quorum",
+            start.FORMER_RELEASE: f"states are stored only when all nodes are upgraded, but 0.6.0 runs on {former}",
+            start.UPGRADING: f"states are stored only when all nodes are upgraded; start or remove {absent}",
+            start.FEW_COPIES: f"too few members have a copy of the states; start {absent}",
+        }.get(log.obstacle, "the nodes are forming a new view")
+
+    def _send(
+        self, request: Request, kind: int, *fields: Any, size: int = 0, more: Callable[[], Args] = dict
+    ) -> None:
+        def done(outcome: Change | RequestFailed) -> None:
+            self._followers.answer(
+                request, {**outcome.result, **more()} if isinstance(outcome, Change) else outcome
+            )
+
+        self._quotas.check_pace(size)
+        self.log.send(kind, request.name, fields, done)
+
+    def _after_read(self, request: Request, action: Callable[[], None]) -> None:
+        """A node that has fallen out of the primary view does not know that, so it must not judge by itself."""
+
+        def proceed() -> None:
+            try:
+                if request.session not in self.host.sessions:
+                    raise RequestFailed("again", "the session has ended")
+                action()
+            except RequestFailed as refusal:
+                self.log.when_confirmed(partial(self._followers.answer, request, refusal))
+            except Backpressure as error:
+                self._followers.answer(request, RequestFailed("backpressure", str(error)))
+
+        self.log.read(proceed)
+
+    def _check_access(self, request: Request, wanted: int = USE) -> None:
+        who, name = self.host.sessions[request.session], request.name
+        if why := self.host.groups.rules.state_refusal(who, wanted, name):
+            raise RequestFailed("denied", why)
+
+    # -- following
+
+    def _request_follow(self, request: Request, args: Args) -> None:
+        if self.host.groups.clients.membership(request.session, request.name) is None:
+            raise RequestFailed("not_member", f"this session is not a member of {request.name!r}")
+        if nodes := ", ".join(map(self.host.config.name, self.store.diskless)):
+            raise RequestFailed("no_state_dir", f"states need a state_dir on most nodes, but {nodes} have none")
+        self._after_read(request, partial(self._describe, request, args))
+
+    def _describe(self, request: Request, args: Args) -> None:
+        name, catalog, former, groups = request.name, self.log.catalog, self._former, self.host.groups
+        self._check_access(request)
+        groups.rules.check_permissions(name, args.get("permissions"))
+        if obstacle := former.obstacle(name):
+            raise RequestFailed("wait", obstacle)
+        cluster = groups.stream.cluster()
+        for place in [place for of_cluster, place in args.get("used") or () if of_cluster == cluster]:
+            former.mark(name, cast(Place, tuple(place)))
+        state, lost, since = catalog.existing(name), former.why_lost(name), former.since(name)
+        found: dict[str, Any] = {"lost": lost, "since": since, "cluster": cluster, "exists": state is not None}
+        pending = catalog.states.get(name)
+        found["uploading"] = pending is not None and self._is_uploading(name, pending)
+        found["cleared"] = past.cleared if (past := catalog.pasts.get(name)) else NOWHERE
+        if state is None:
+            follower = Follower(args["writer"], NOWHERE, 0, since, 0, 0)
+            found |= {"whole_since": catalog.whole_since, "record": former.record_of(name, args.get("files") or ())}
+        else:
+            history = tuple(args.get("generation") or ()), args.get("reloads")
+            index = args.get("index") if history == (state.generation, state.reloads) else None
+            found |= description.plan(state, index, args.get("avoid") or b"", args["writer"])
+            found |= {"generation": state.generation, "reloads": state.reloads, "index": state.index}
+            found |= {"version": state.version, "is_resumed": state.is_resumed}
+            credit = 0 if found["last"] else CREDIT_BYTES
+            follower = Follower(args["writer"], state.generation, state.reloads, since, state.index, credit)
+        self.log.when_confirmed(partial(self._begin_to_follow, request, follower, found))
+
+    def _begin_to_follow(self, request: Request, follower: Follower, found: Args) -> None:
+        membership = self.host.groups.clients.membership(request.session, request.name)
+        if request.session in self.host.sessions and membership is not None and membership.leave is None:
+            self._followers.add(request, follower)
+        self._followers.answer(request, found)
+
+    def _request_block(self, request: Request, args: Args) -> None:
+        def found(data: bytes | None) -> None:
+            lacking = RequestFailed("wait", "its node lacks a part of the state, and is asking the others for it")
+            self._followers.answer(request, lacking if data is None else {"data": data})
+
+        self._followers.of(request)
+        self._check_access(request)
+        if not self.log.catalog.has_block(request.name, args["key"]):
+            raise RequestFailed("gone", "a newer checkpoint has replaced this part of the state")
+        self.log.copy.blocks.get(args["key"], found)
+
+    def _request_sync(self, request: Request, args: Args) -> None:
+        def reached() -> None:
+            now = self._followers.by_name.get(request.name, {}).get(request.session)
+            is_same = now is not None and (now.generation, now.reloads) == (before.generation, before.reloads)
+            again = RequestFailed("again", "the state has changed in the meantime")
+            self._followers.answer(request, {"index": now.index} if now and is_same else again)
+
+        before = self._followers.of(request)
+        self.log.read(reached)
+
+    # -- writing
+
+    def _state_of(self, request: Request) -> tuple[Follower, State]:
+        follower, state = self._followers.of(request), self.log.catalog.existing(request.name)
+        if state is None or state.generation != follower.generation:
+            raise RequestFailed("wait", "the state is being replaced")  # a reset follows if that is confirmed
+        return follower, state
+
+    def _request_write(self, request: Request, args: Args) -> None:
+        follower, state = self._state_of(request)
+        writes, serial = args["writes"], args["serial"]
+        size = sum(map(len, writes)) + 5 * len(writes)
+        if size > MAX_MESSAGE:
+            raise RequestFailed("invalid", f"a batch may have at most {MAX_MESSAGE} bytes")
+        # An empty batch only settles whether an earlier one with its serial counts.
+        if writes and state.writers.get(follower.writer, (0, 0))[0] < serial:
+            self._quotas.check_disks()
+            self._quotas.check_write(request.name, state, bool(args.get("shrinks")), bool(args.get("saved")))
+        fields = follower.generation, follower.writer, serial, args["seen"], args["version"], writes
+        self._send(request, messages.WRITE, *fields, size=size, more=partial(self._save_hint, request.name, state))
+
+    def _save_hint(self, name: str, state: State) -> Args:
+        return {"save": True} if self._quotas.is_save_due(state) and not self._is_uploading(name, state) else {}
+
+    def _request_verdict(self, request: Request, args: Args) -> None:
+        fields = args["index"], args["seen"], args["raised"], args["text"]
+        self._send(request, messages.VERDICT, self._state_of(request)[0].generation, *fields)
+
+    # -- checkpoints
+
+    def _is_uploading(self, name: str, state: State) -> bool:
+        if not state.upload or state.uploader not in self.host.groups.table.get(name).members:
+            return False
+        return self.host.now < self._uploads.setdefault(name, self.host.now) + UPLOAD_US
+
+    def _request_claim(self, request: Request, args: Args) -> None:
+        who, state = self.host.sessions[request.session], self.log.catalog.states.get(request.name)
+        me = self.host.me.node, request.session
+        if state is None:
+            self._quotas.check_creation(who.uid)
+        elif state.upload != args["upload"] and state.uploader != me and self._is_uploading(request.name, state):
+            raise RequestFailed("busy", "another program is saving the state")
+        self._quotas.check_disks()
+        access = who.uid, who.gid, args.get("permissions") or PERMISSIONS
+        self._send_claim(request, args["upload"], state.upload if state else b"", access)
+
+    def _request_abandon(self, request: Request, args: Args) -> None:
+        self._send_claim(request, b"", args["upload"], (0, 0, 0))
+
+    def _send_claim(self, request: Request, upload: bytes, former: bytes, access: tuple[int, int, int]) -> None:
+        follower, me = self._followers.of(request), (self.host.me.node, request.session)
+        self._send(request, messages.CLAIM, follower.generation, follower.reloads, upload, former, me, access)
+
+    def _request_piece(self, request: Request, args: Args) -> None:
+        self._followers.of(request)
+        upload, number, data = args["upload"], args["number"], args["data"]
+        state = self.log.catalog.states.get(request.name)
+        if state is not None and state.upload == upload and number == len(state.blocks.get(upload, ())):
+            self._quotas.check_disks()
+            self._quotas.check_upload(request.name, state, len(data), not state.exists or bool(args.get("first")))
+        self._send(request, messages.PIECE, upload, number, data, size=len(data))
+
+    def _request_seal(self, request: Request, args: Args) -> None:
+        self._followers.of(request)
+        self._send(request, messages.SEAL, args["upload"], args["pieces"], args["base"])
+
+    def _request_begin(self, request: Request, args: Args) -> None:
+        since = min(self._followers.of(request).since, tuple(args["since"]))
+        fields = args["upload"], args["pieces"], args["extra"], args["version"], since
+        self._send(request, messages.BEGIN, *fields, bool(args.get("resumed")), bool(args.get("imported")))
+
+    # -- decisions of people
+
+    def _request_resume(self, request: Request, args: Args) -> None:
+        follower, _ = self._state_of(request)
+        self._send(request, messages.RESUME, follower.generation, follower.since)
+
+    def _request_delete(self, request: Request, args: Args) -> None:
+        def delete() -> None:
+            self._check_access(request)
+            if obstacle := self._former.obstacle(name):
+                raise RequestFailed("wait", obstacle)
+            state = self.log.catalog.existing(name)
+            has_past = state is None or bool(self._former.why_lost(name))
+            generation = NOWHERE if state is None else state.generation
+            self._send(request, messages.DELETE, generation, self._former.since(name), has_past)
+
+        name = request.name
+        self._after_read(request, delete)
+
+    def _request_discard(self, request: Request, args: Args) -> None:
+        def discard() -> None:
+            if (state := self.log.catalog.existing(request.name)) is None:
+                raise RequestFailed("unknown", f"there is no state {request.name!r}")
+            if len(state.checkpoints) < 2:
+                raise RequestFailed("invalid", f"the state {request.name!r} has no older checkpoint to return to")
+            self._send(request, messages.DISCARD, state.checkpoints[-1].upload)
+
+        check_administrator(self.host, request.session)
+        self._after_read(request, discard)
+
+    def _request_accept_loss(self, request: Request, args: Args) -> None:
+        check_administrator(self.host, request.session)
+        self._after_read(request, lambda: self._send(request, messages.ACCEPT, self.log.catalog.whole_since))
+
+    def _request_ls(self, request: Request, args: Args) -> None:
+        def list_states() -> None:
+            catalog, rules, who = self.log.catalog, self.host.groups.rules, self.host.sessions[request.session]
+            used = [name for name, past in catalog.pasts.items() if past.used > past.cleared]
+            names = sorted(
+                name
+                for name in {*catalog.states, *used}
+                if name > (args.get("after") or "") and not rules.state_refusal(who, READ, name)
+            )
+            rows = []
+            for name in names[:LISTED_AT_ONCE]:
+                state = catalog.states.get(name)
+                limit = 0 if state is None else self._quotas.limit_of(state)
+                rows.append(description.listed(name, state, self._former.why_lost(name), limit))
+            page = {"states": rows, "more": len(names) > len(rows), "doubt": catalog.doubt}
+            self.log.when_confirmed(partial(self._followers.answer, request, page))
+
+        self._after_read(request, list_states)
+
+    def status(self) -> dict[str, Any]:
+        """Return a snapshot for people and programs."""
+        catalog, blocks = self.log.catalog, self.log.copy.blocks
+        status: StatesStatus = {
+            "count": len(catalog.states),
+            "obstacle": self.obstacle(),
+            "doubt": catalog.doubt,
+            "lost": sum(bool(catalog.why_lost(name)) for name in catalog.states),
+            "missing_blocks": len(blocks.missing) + len(blocks.damaged),
+        }
+        return dict(status)

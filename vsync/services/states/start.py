@@ -1,0 +1,43 @@
+"""Which copy of the states a primary view continues with. All members decide alike, from the commit token.
+
+Unlike the lock table, the catalog does not follow a view through its end, so rule 4 of ``vsync.store`` decides in
+every view. Whatever is dropped thereby was not confirmed, and its program sends it again.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from vsync.store.copies import EMPTY, Stamp, announcements, choose
+from vsync.types import View
+
+#: Why a view stores nothing.
+NO_QUORUM, FORMER_RELEASE, UPGRADING, FEW_COPIES = "no_quorum", "former_release", "upgrading", "few_copies"
+
+
+class Start(NamedTuple):
+    """The members whose stamp is ``best`` continue, and the others fetch their rows."""
+
+    obstacle: str = ""
+    best: Stamp = EMPTY  #: also if no member has a copy
+    doubt: str = ""
+    donors: tuple[int, ...] = ()  #: all members, those with the newest copies first
+
+
+def start_of(view: View, key: int) -> Start:
+    """Decide for a regular view."""
+    if not view.primary:
+        return Start(NO_QUORUM)
+    said = announcements(view, key)
+    stamps = {node: each.stamp or EMPTY for node, each in said.items()}
+    best = max(stamps.values(), default=EMPTY)
+    if len(said) < len(view.entries):
+        return Start(FORMER_RELEASE, best)
+    donors = tuple(sorted(stamps, key=lambda node: stamps[node], reverse=True))
+    blank = sum(each.stamp is None for each in said.values())
+    if best == EMPTY and blank < len(said) and 2 * blank <= len(said):
+        # The cluster comes from 0.6.0. An absent node may still run that release, and have members of any state.
+        is_whole = len(said) >= max(entry.nodes for entry in view.entries.values())
+        return Start("" if is_whole else UPGRADING, donors=donors)
+    choice = choose(view, key)
+    return Start(FEW_COPIES if choice.waits else "", best, choice.doubt, donors)

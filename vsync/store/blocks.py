@@ -1,0 +1,182 @@
+"""The bulk data of a store, which stays on the disk. Rows name the blocks, and a copy includes all that it names.
+
+A block never changes, and its key has its origin, size and checksum. So any member can supply it, and a node can
+write it long before the rows that name it. A copy is thus replaced without ever being incomplete.
+
+Invariants: a block that the service needs is ``missing``, or ``unwritten``, or has been handed to the disk. Rows
+that name a missing block are not written. A ``damaged`` one was handed to the disk, but cannot be read there.
+"""
+
+from __future__ import annotations
+
+import struct
+import zlib
+from collections import OrderedDict
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass
+
+CACHE_BYTES = 8 << 20  #: Readers usually want the newest blocks, also while the disk hangs.
+RESERVE_BYTES = 64 << 20  #: of the disk that blocks leave free, for the files that locks need
+PLENTY = 256 << 20  #: A disk does not report more room than this.
+
+_KEY = struct.Struct("!QQQII")
+KEY_BYTES = _KEY.size
+
+
+def key_of(place: tuple[int, int, int], data: bytes) -> bytes:
+    """Return the key of the block that was made at this position of this view."""
+    return _KEY.pack(*place, len(data), zlib.crc32(data))
+
+
+def place_of(key: bytes) -> tuple[int, int, int]:
+    """Return where a block was made."""
+    seq, rep, position, _, _ = _KEY.unpack(key)
+    return seq, rep, position
+
+
+def size_of(key: bytes) -> int:
+    """Return the bytes of a block."""
+    size: int = _KEY.unpack(key)[3]
+    return size
+
+
+@dataclass(slots=True)
+class ReadBlock:
+    """Read a block in the background, after the writes so far. ``Core.block_read`` follows."""
+
+    store: str
+    key: bytes
+
+
+class Blocks:
+    """``read`` asks the disk for a block. Without it there is no disk, and all blocks stay in memory."""
+
+    def __init__(self, on_disk: Iterable[bytes], read: Callable[[bytes], None] | None) -> None:
+        self.missing: OrderedDict[bytes, None] = OrderedDict()
+        self.damaged: OrderedDict[bytes, None] = OrderedDict()
+        self.unwritten: dict[bytes, bytes] = {}
+        self.unwritten_bytes = 0
+        self.room = PLENTY  #: bytes beyond the reserve, as last measured. It can be negative
+        self._read = read
+        self._on_disk = set(on_disk)
+        self._unneeded: set[bytes] = set()  # on the disk
+        self._writing: dict[bytes, bytes] = {}
+        self._cache: OrderedDict[bytes, bytes] = OrderedDict()
+        self._cached_bytes = 0
+        self._readers: dict[bytes, list[Callable[[bytes | None], None]]] = {}
+
+    # -- what the service needs
+
+    def need(self, keys: Collection[bytes], are_stored: bool) -> None:
+        """The service has changed to other rows. ``are_stored``: they are those that the disk has."""
+        needed = set(keys)
+        for key in [key for key in self.unwritten if key not in needed]:
+            self._take_unwritten(key)
+        lacking = [key for key in keys if key not in self.unwritten and not self._is_readable(key)]
+        self.missing, self.damaged = OrderedDict(), OrderedDict()
+        self._on_disk.difference_update(lacking)
+        (self.damaged if are_stored else self.missing).update(dict.fromkeys(lacking))
+        self._unneeded = self._on_disk - needed
+
+    def _is_readable(self, key: bytes) -> bool:
+        return key in self._on_disk and key not in self.damaged
+
+    def add(self, key: bytes, data: bytes) -> None:
+        """Take a new block, or one that was missing or damaged."""
+        self.missing.pop(key, None)
+        self.damaged.pop(key, None)
+        self.unwritten[key] = data
+        self.unwritten_bytes += len(data)
+
+    def remove(self, key: bytes) -> None:
+        """The service no longer needs a block."""
+        self.missing.pop(key, None)
+        self.damaged.pop(key, None)
+        if key in self.unwritten:
+            self._take_unwritten(key)
+        if key in self._on_disk:
+            self._unneeded.add(key)
+
+    def lacks(self, key: bytes) -> bool:
+        """True if the block has to come from another member."""
+        return key in self.missing or key in self.damaged
+
+    def drop(self, keys: Iterable[bytes]) -> None:
+        """Free the memory of unwritten blocks. They are fetched when the disk works again."""
+        for key in keys:
+            self._take_unwritten(key)
+            self.missing[key] = None
+
+    def _take_unwritten(self, key: bytes) -> None:
+        self.unwritten_bytes -= len(self.unwritten.pop(key))
+
+    # -- the disk
+
+    def take_changes(self, is_stored: Callable[[bytes], bool]) -> dict[bytes, bytes | None] | None:
+        """Return what a write must do to the blocks, or ``None`` if the disk has no room for that.
+
+        ``is_stored`` says whether the rows of that write name a block.
+        """
+        if not self.unwritten and not self._unneeded:
+            return {}
+        unneeded = sorted(key for key in self._unneeded if not is_stored(key))
+        if self.unwritten_bytes > max(self.room, 0) + sum(map(size_of, unneeded)):
+            return None
+        self._unneeded.difference_update(unneeded)
+        self._on_disk.difference_update(unneeded)
+        self._on_disk.update(self.unwritten)
+        for key in unneeded:
+            self._cached_bytes -= len(self._cache.pop(key, b""))
+        self._writing, self.unwritten, self.unwritten_bytes = self.unwritten, {}, 0
+        return {**dict.fromkeys(unneeded), **self._writing}
+
+    def written(self) -> None:
+        """The last write has finished."""
+        writing, self._writing = self._writing, {}
+        for key, data in writing.items():
+            self._remember(key, data)
+
+    def wiped(self) -> None:
+        """The disk has lost all blocks but those of the write that is under way."""
+        lost = sorted(self._on_disk - self._writing.keys())
+        self.damaged.update(dict.fromkeys(key for key in lost if self._is_needed_on_disk(key)))
+
+    def get(self, key: bytes, done: Callable[[bytes | None], None]) -> None:
+        """Call ``done`` with a block, now or later, or with ``None`` if this node does not have it."""
+        for place in self.unwritten, self._writing, self._cache:
+            if key in place:
+                done(place[key])
+                return
+        if key not in self._on_disk or self._read is None:
+            done(None)
+        elif key in self._readers:
+            self._readers[key].append(done)
+        else:
+            self._readers[key] = [done]
+            self._read(key)
+
+    def is_being_read(self, key: bytes) -> bool:
+        """True if ``get`` waits for the disk."""
+        return key in self._readers
+
+    def was_read(self, key: bytes, data: bytes | None) -> None:
+        """The disk has answered."""
+        if data is not None and key_of(place_of(key), data) == key:
+            self.damaged.pop(key, None)
+            self._remember(key, data)
+        else:
+            data = None
+            if self._is_needed_on_disk(key):
+                self.damaged[key] = None
+        for done in self._readers.pop(key, ()):
+            done(data)
+
+    def _is_needed_on_disk(self, key: bytes) -> bool:
+        is_elsewhere = key in self.unwritten or key in self._writing or key in self.missing
+        return key in self._on_disk and key not in self._unneeded and not is_elsewhere
+
+    def _remember(self, key: bytes, data: bytes) -> None:
+        self._cached_bytes += len(data) - len(self._cache.pop(key, b""))
+        self._cache[key] = data
+        while self._cached_bytes > CACHE_BYTES and self._read is not None:
+            self._cached_bytes -= len(self._cache.popitem(last=False)[1])
