@@ -1,6 +1,5 @@
 """The application in configs/examples/scheduler/, run as docs/embedding.md describes."""
 
-import contextlib
 import json
 import re
 import runpy
@@ -12,11 +11,10 @@ from pathlib import Path
 
 import pytest
 
+import vsync
 from tests.effort import effort
 from tests.repo.pages import ROOT
 from tests.waiting import until
-from vsync.replication.snapshot.disk import Disk
-from vsync.replication.snapshot.file import SnapshotFile
 from vsync.testing.local_cluster import free_ports, start_child
 
 EXAMPLE = ROOT / "configs/examples/scheduler"
@@ -46,9 +44,11 @@ class Application:
             self.processes[name].terminate()
         assert [self.processes[name].wait(60) for name in names] == [0] * len(names)
 
-    def kill(self, name):
-        self.processes[name].kill()
-        self.processes[name].wait()
+    def kill(self, names):
+        for name in names:
+            self.processes[name].kill()
+        for name in names:
+            self.processes[name].wait()
 
     def depose(self, name):
         """Break the terms of this program until another one leads and has added jobs."""
@@ -87,8 +87,7 @@ def application(monkeypatch):
         application = Application(directory)
         application.log.touch()
         yield application
-        for name in application.processes:
-            application.kill(name)
+        application.kill(application.processes)
         print(application.log.read_text())
 
 
@@ -129,33 +128,42 @@ def test_a_crash_and_a_rolling_deploy(application):
 @pytest.mark.timing
 @pytest.mark.timeout(400)
 def test_redeploying_all_programs_simultaneously_loses_no_confirmed_write(application):
+    """They are killed and stopped gracefully in turn."""
     generations = application.start(NAMES, "scheduler.py")
-    for _ in range(effort(2, 20)):
+    for number in range(effort(2, 20)):
         application.wait_for_progress()
-        application.stop(NAMES)
+        (application.stop if number % 2 else application.kill)(NAMES)
         generations |= application.start(NAMES, "scheduler.py")
     application.wait_for_progress()
+    added, finished = application.jobs("added"), application.jobs("finished")
+    jobs = stored_jobs()
     application.stop(NAMES)
 
     assert len(generations) == 1
-    assert "no member with the newest state" not in application.log.read_text()
-    added, finished = application.jobs("added"), application.jobs("finished")
+    assert "may be missing" not in application.log.read_text()
     assert (len(added), len(finished)) == (len(set(added)), len(set(finished)))
-    jobs = max((saved_jobs(name) for name in NAMES), key=lambda jobs: (len(jobs), sum(jobs.values())))
     assert set(added) <= jobs.keys()
     assert all(jobs[number] for number in finished)
     print(len(added), "jobs were added, and", len(finished), "finished")
 
 
-def saved_jobs(name):
-    """Return whether each job on the board in this program's snapshot is done."""
-    with contextlib.closing(SnapshotFile(Disk(), f"{name}.board", "board")) as file:
-        *_, jobs = json.loads(file.open().state)
-    return {int(job.removeprefix("job-")): fields["done"] for job, fields in jobs.items()}
+def new_board():
+    return runpy.run_path(str(EXAMPLE / "scheduler.py"))["Board"]()
+
+
+def stored_jobs():
+    """Return whether each job on the board is done, as a new member sees it."""
+    board = new_board()
+    with (
+        vsync.connect("./a.sock") as client,
+        vsync.Replica(client, "board", apply=board.apply, save=board.save, load=board.load, version=1) as replica,
+    ):
+        replica.sync(60)
+    return {int(job.removeprefix("job-")): fields["done"] for job, fields in board.jobs.items()}
 
 
 def test_the_board_refuses_writes_with_an_outdated_fencing_token():
-    board = runpy.run_path(str(EXAMPLE / "scheduler.py"))["Board"]()
+    board = new_board()
 
     def write(*words):
         return board.apply(json.dumps(words).encode())

@@ -62,6 +62,14 @@ def threads(locks: dlm.Client, held: dlm.Held, space: dlm.Lockspace, cluster: Cl
     vsync.connect(nme="x")  # wrong
 
 
+async def embedded(node: vsync.Node) -> None:
+    async with node as started, vsync.AsyncReplicatedDict(started, "shop") as shared:
+        assert_type(started, vsync.Node)
+        assert_type(shared.handed_over, bool | None)
+    assert_type(vsync.delete_state(node, "shop", timeout=1), bool)
+    vsync.delete_state("shop")  # wrong
+
+
 async def tasks(locks: dlm.AsyncClient) -> None:
     assert_type(await asyncio.create_task(locks.acquire("a", on_lost=async_lost)), dlm.AsyncHeld)
     assert_type(await locks.try_lock("a", keep=True), dlm.AsyncHeld | None)

@@ -87,17 +87,11 @@ class Scheduler:
         self.election = locks.election("scheduler", identity=node.name)
         self.board = board = self.board_class()
         self.replica = vsync.Replica(
-            node,
-            "board",
-            apply=board.apply,
-            save=board.save,
-            load=board.load,
-            version=self.version,
-            snapshot=f"{node.name}.board",  # so that the board survives a stop of all three programs
+            node, "board", apply=board.apply, save=board.save, load=board.load, version=self.version
         )
 
     def run(self) -> None:
-        """Work until the program is told to stop. Closing the replica hands the board over and saves it."""
+        """Work until the program is told to stop."""
         with self.replica, ThreadPoolExecutor() as threads:
             self.wait_for_board()
             results = [threads.submit(self.repeat, step) for step in (self.lead, self.work)]

@@ -138,7 +138,6 @@ class Fleet:
                 assert is_same_grant or earlier.fence < later.fence, (earlier, later)
         orders = [(number, generation, each.name) for each in self.all for number, generation in each.orders()]
         assert len({number for number, _, _ in orders}) == len(orders)
-        # Only now does the test become a member, because its copy could hide the loss of all others.
         with (
             vsync.connect(self.running[0].machine.url) as client,
             vsync.ReplicatedDict(client, DICTIONARY) as shared,
