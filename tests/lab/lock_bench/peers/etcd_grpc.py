@@ -41,7 +41,17 @@ class EtcdGrpc:
         self._transaction = self._channel.unary_unary(_TRANSACTION)
         self._delete = self._channel.unary_unary(_DELETE)
         self._range = self._channel.unary_unary("/etcdserverpb.KV/Range")
+        self._put = self._channel.unary_unary("/etcdserverpb.KV/Put")
         self._lease = new_lease(port, tls=tls)
+
+    def put(self, name: str, value: bytes) -> None:
+        """Set a key."""
+        self._put(_field(1, name.encode()) + _field(2, value))
+
+    def get(self, name: str) -> bytes:
+        """Read a key, and return the encoded response."""
+        response: bytes = self._range(_field(1, name.encode()))
+        return response
 
     def add(self, name: str) -> int:
         """Add 1 to a number: read it, write it unless it has changed, and repeat that if it has."""

@@ -1,1 +1,1 @@
-"""``ring_bench replication``: confirmed writes of a replicated dictionary, and the transfer of its state."""
+"""``ring_bench replication``: writes and reads of a replicated dictionary, and what a large one costs."""

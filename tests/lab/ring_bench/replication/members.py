@@ -1,159 +1,138 @@
-"""The programs of the bench, a process each: members of a ``ReplicatedDict``, or of one of PySyncObj."""
+"""The programs of the bench, a process each: members of a ``ReplicatedDict``, a client of etcd, and a locker."""
 
 from __future__ import annotations
 
 import contextlib
 import itertools
+import os
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import Future
-from queue import SimpleQueue
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
-from tests.lab.ring_bench.ordering.embedded_ring import joined
+import dlm
+from tests.lab.lock_bench.peers.etcd_grpc import EtcdGrpc
 from tests.lab.ring_bench.worker_processes import Handler
 from vsync.client import client
-from vsync.errors import VsyncError
 from vsync.helpers.clock import boot_us
 from vsync.replication.dictionary import ReplicatedDict
-from vsync.runtime.node import Node
-from vsync.transport.config import TransportConfig
-from vsync.types import ClusterConfig
 
 KEYS = 1000  #: that are written again and again
 VALUE = bytes(64)
 ENTRY_BYTES = 1000  #: of a value in a large state
 WAIT_S = 100.0
+LOCK_PAUSE_S = 0.002
 
 
-@contextlib.contextmanager
-def as_client(url: str) -> Iterator[Handler]:
-    """A client of ``vsyncd``."""
-    with client.connect(url, "bench") as session:
-        yield _Member(session).handle
+class _Program:
+    """Times the calls in ``calls``, each of which takes a key."""
 
+    calls: dict[str, Callable[[int], object]]
 
-@contextlib.contextmanager
-def as_node(config: ClusterConfig, options: TransportConfig) -> Iterator[Handler]:
-    """A program with an embedded node."""
-    with joined(config, options) as node:
-        yield _Member(node).handle
-
-
-class _Member:
-    _shared: ReplicatedDict
-
-    def __init__(self, node: client.Client | Node) -> None:
-        self._node = node
+    def __init__(self) -> None:
         self._stop = threading.Event()
         self._times: list[int] = []
 
     def handle(self, what: str, *how: Any) -> Any:
         return getattr(self, what)(*how)
 
-    def join(self, snapshot: str | None = None) -> tuple[float, int]:
+    def repeat(self, call: str, threads: int, seconds: float) -> tuple[float, list[int]]:
+        """Return the calls per second, and the time of each."""
+        began = time.monotonic()
+        with ThreadPoolExecutor(threads) as pool:
+            runs = [pool.submit(_one_at_a_time, self.calls[call], seconds) for _ in range(threads)]
+        times = [each for run in runs for each in run.result()]
+        return len(times) / (time.monotonic() - began), times
+
+    def begin(self, call: str, pause_s: float = 0) -> None:
+        """Repeat a call until ``end``."""
+
+        def repeat() -> None:
+            while not self._stop.wait(pause_s):
+                self._times += _one_at_a_time(self.calls[call], 0)
+
+        self._stop, self._times = threading.Event(), []
+        self._thread = threading.Thread(target=repeat, daemon=True)
+        self._thread.start()
+
+    def end(self) -> list[int]:
+        """Return the times of the calls since ``begin``."""
+        self._stop.set()
+        self._thread.join()
+        return self._times
+
+
+class _Member(_Program):
+    _shared: ReplicatedDict
+
+    def __init__(self, session: client.Client) -> None:
+        super().__init__()
+        self._session = session
+        self.calls = {"write": lambda key: self._shared.set(key, VALUE), "read": lambda key: self._shared.get(key)}
+
+    def join(self) -> tuple[float, int]:
         """Return the seconds until it has the state, and the most memory that this has taken."""
         before, began = _memory("VmRSS"), time.monotonic()
-        self._shared = ReplicatedDict(self._node, "bench", snapshot=snapshot)
+        self._shared = ReplicatedDict(self._session, "bench")
         self._shared.get(0, timeout=WAIT_S)
         return time.monotonic() - began, _memory("VmHWM") - before
 
-    def close(self) -> tuple[float, int]:
-        """Return the seconds until it has closed, and the most memory that this has taken."""
-        with open("/proc/self/clear_refs", "w") as peak:
-            peak.write("5")  # resets VmHWM
-        before, began = _memory("VmRSS"), time.monotonic()
+    def close(self) -> None:
         self._shared.close()
-        return time.monotonic() - began, _memory("VmHWM") - before
 
-    def single(self, seconds: float) -> list[int]:
-        return _one_at_a_time(lambda key: self._shared.set(key, VALUE), seconds)
-
-    def many(self, seconds: float, under_way: int) -> float:
-        futures = deque[Future[bool]]()
-        return _rate(
-            lambda key: futures.append(self._shared.submit(key, VALUE)),
-            lambda: futures.popleft().result(WAIT_S),
-            seconds,
-            under_way,
-        )
+    def submitted(self, under_way: int, seconds: float) -> float:
+        """Return the confirmed writes per second."""
+        futures, began, sent = deque[Future[bool]](), time.monotonic(), 0
+        while time.monotonic() < began + seconds:
+            if sent >= under_way:
+                futures.popleft().result(WAIT_S)
+            futures.append(self._shared.submit(sent % KEYS, VALUE))
+            sent += 1
+        futures[-1].result(WAIT_S)
+        return sent / (time.monotonic() - began)
 
     def fill(self, size: int) -> None:
         keys = iter(range(KEYS, KEYS + size // ENTRY_BYTES))
         while some := list(itertools.islice(keys, 2000)):
-            for future in [self._shared.submit(key, bytes(ENTRY_BYTES)) for key in some]:
+            for future in [self._shared.submit(key, os.urandom(ENTRY_BYTES)) for key in some]:
                 future.result(WAIT_S)
-
-    def begin_writing(self) -> None:
-        self._writer = threading.Thread(target=self._write, daemon=True)
-        self._writer.start()
-
-    def end_writing(self) -> list[int]:
-        """Return the times of the writes since ``begin_writing``."""
-        self._stop.set()
-        self._writer.join()
-        return self._times
-
-    def ring(self) -> str:
-        return str(self._node.status()["view"]["id"])
-
-    def _write(self) -> None:
-        while not self._stop.is_set():
-            self._times += _one_at_a_time(lambda key: self._shared.set(key, VALUE), 0)
 
 
 @contextlib.contextmanager
-def as_pysyncobj(own: str, others: Sequence[str]) -> Iterator[Handler]:
-    """A member of a Raft cluster in memory, tuned for speed."""
-    from pysyncobj import SyncObj, SyncObjConf
-    from pysyncobj.batteries import ReplDict
-
-    shared, tuned = ReplDict(), SyncObjConf(appendEntriesUseBatch=False, autoTickPeriod=0.001)
-    raft = SyncObj(own, list(others), tuned, consumers=[shared])
-
-    errors: SimpleQueue[int] = SimpleQueue()
-
-    def submit(key: int) -> None:
-        shared.set(key, VALUE, callback=lambda _, error: errors.put(error))
-
-    def confirm() -> None:
-        if error := errors.get(timeout=WAIT_S):
-            raise VsyncError(f"a write of PySyncObj has failed with {error}")
-
-    tasks: dict[str, Callable[..., Any]] = {
-        "leads": lambda: raft.isReady() and str(raft.getStatus()["leader"]) == own,
-        "single": lambda seconds: _one_at_a_time(lambda key: shared.set(key, VALUE, sync=True), seconds),
-        "many": lambda seconds, under_way: _rate(submit, confirm, seconds, under_way),
-    }
-    try:
-        yield lambda what, *how: tasks[what](*how)
-    finally:
-        raft.destroy()
+def as_member(url: str) -> Iterator[Handler]:
+    """A client of ``vsyncd``."""
+    with client.connect(url, "bench") as session:
+        yield _Member(session).handle
 
 
-def _one_at_a_time(write: Callable[[int], object], seconds: float) -> list[int]:
-    """Return the time of each write, in µs."""
+@contextlib.contextmanager
+def as_etcd(ports: Sequence[int]) -> Iterator[Handler]:
+    """A client of etcd's leader. Its reads are linearizable too."""
+    etcd, program = EtcdGrpc(ports, 0), _Program()
+    program.calls = {"write": lambda key: etcd.put(str(key), VALUE), "read": lambda key: etcd.get(str(key))}
+    yield program.handle
+
+
+@contextlib.contextmanager
+def as_locker(url: str, other_url: str) -> Iterator[Handler]:
+    """Takes a lock that two nodes share, so that each call needs the ring."""
+    with contextlib.closing(dlm.connect(url)) as locks, contextlib.closing(dlm.connect(other_url)) as other:
+        program = _Program()
+        program.calls = {"lock": lambda _: locks.acquire("bench", cache=False, timeout=WAIT_S).release()}
+        with other.lock("bench", dlm.Mode.NL, timeout=WAIT_S):
+            yield program.handle
+
+
+def _one_at_a_time(call: Callable[[int], object], seconds: float) -> list[int]:
+    """Return the time of each call, in µs."""
     times: list[int] = []
     end = boot_us() + seconds * 1e6
     while (began := boot_us()) < end or not times:
-        write(len(times) % KEYS)
+        call(len(times) % KEYS)
         times.append(boot_us() - began)
     return times
-
-
-def _rate(submit: Callable[[int], object], confirm: Callable[[], object], seconds: float, under_way: int) -> float:
-    """Return confirmed writes a second. ``confirm`` waits for the oldest write that is under way."""
-    began, sent = time.monotonic(), 0
-    while time.monotonic() < began + seconds:
-        if sent >= under_way:
-            confirm()
-        submit(sent % KEYS)
-        sent += 1
-    for _ in range(min(sent, under_way)):
-        confirm()
-    return sent / (time.monotonic() - began)
 
 
 def _memory(field: str) -> int:
