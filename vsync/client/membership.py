@@ -15,6 +15,7 @@ from vsync.client.view_changes import ViewChange
 from vsync.errors import ForkedProcess, NotConnected, NotMember, RequestFailed, VsyncError
 from vsync.ipc.channel import Channel, OnReply
 from vsync.ipc.reply import Reply
+from vsync.ipc.socket_channel import SocketChannel
 
 Order = Literal["agreed", "safe"]
 
@@ -90,6 +91,15 @@ class Membership(Inbox):
             self._put(StateEvent("answer", partial(on_reply, result, error)))
 
         self._channel.request("states", verb, {"group": self.name, **args}, replied)
+
+    def ask_states_and_wait(self, verb: str, reply: Reply, seconds: float) -> None:
+        """For replicas in threads: ask, and wait for the reply in this thread."""
+        if isinstance(self._channel, SocketChannel):
+            self._channel.exchange("states", verb, {"group": self.name}, reply, seconds)
+        else:
+            self._channel.request("states", verb, {"group": self.name}, reply.settle)
+        if not reply.settled and not reply.is_overdue:
+            self._channel.wait_for(reply, seconds)
 
     def on_state_push(self, kind: str, data: Mapping[str, Any]) -> None:
         """For the session. The node sends only so much before the replica asks for more."""

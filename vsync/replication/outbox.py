@@ -93,6 +93,11 @@ class Outbox:
         if is_submitted:
             self._last_submitted = call
 
+    @property
+    def has_submitted_writes(self) -> bool:
+        """True if a read would have to wait for one. Any thread may ask."""
+        return self._last_submitted is not None and not self._last_submitted.is_over
+
     def calls(self) -> list[Call]:
         """Return those that somebody waits for. Any thread may call it."""
         batch = self._batch

@@ -13,7 +13,7 @@ from vsync.client.inbox import Inbox
 from vsync.client.redial import ThreadRedial
 from vsync.client.session_groups import FINISH_S
 from vsync.errors import Diverged, VsyncError
-from vsync.helpers.timeouts import seconds_to_wait
+from vsync.helpers.timeouts import countdown, seconds_to_wait
 from vsync.ipc.reply import Reply, Signal, run_blocking, wait_until
 from vsync.replication.driver.calls import Calls, Options, check_version, plain
 from vsync.replication.driver.flows import Driver
@@ -225,7 +225,9 @@ class Replica:
             NotMember: The replica is closed, or the state has been deleted.
             RuntimeError: The call was made from a callback in the replica's own thread.
         """
-        self._wait(self._driver.call, None, seconds_to_wait(timeout))
+        rest = countdown(timeout)
+        if self._runtime.is_own_thread() or not self._calls.sync_directly(rest()):
+            self._wait(self._driver.call, None, rest())
 
     def resume(self, timeout: float | None = None) -> None:
         """Accept the loss of the newest state, so that all members continue from the best available copy.

@@ -221,8 +221,11 @@ class Log:
         """Return when ``fire`` is to be called."""
         if self.view is None:
             return None
-        times = self._store.deadline, self._reads.due, self._fetcher.due
-        return min([time for time in times if time is not None], default=None)
+        first = self._store.deadline  # asked in every turn of the node: a loop costs less than ``min``
+        for due in self._reads.due, self._fetcher.due:
+            if due is not None and (first is None or due < first):
+                first = due
+        return first
 
     def fire(self, now: int) -> None:
         """Ask again for what has not come."""
