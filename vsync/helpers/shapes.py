@@ -19,7 +19,8 @@ from typing import Any
 
 import msgpack
 
-COUNT = range(1 << 64)
+_COUNTS = 1 << 64
+COUNT = range(_COUNTS)
 PAIR = (COUNT, COUNT)  #: such as a ring id, or a member
 
 
@@ -43,7 +44,9 @@ def _row_fits(row: Any, shapes: Any) -> bool:
     if shapes and shapes[-1] is ...:
         row, shapes = row[: len(shapes) - 1], shapes[:-1]
     for value, shape in zip(row, shapes, strict=False):
-        if type(value) is not shape and not fits(value, shape):
+        if type(value) is shape or (shape is COUNT and type(value) is int and 0 <= value < _COUNTS):
+            continue
+        if not fits(value, shape):
             return False
     return len(row) == len(shapes)
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache, partial
 from typing import Protocol
 
 from vsync.status.stores import StoreStatus
@@ -70,6 +71,7 @@ class Store:
         self.deadline: int | None = None  #: when ``fire`` is to be called
         self.diskless: list[int] = []  #: see ``without_disks``
         self.waits_for_copies = False  #: The service sets it: its ``Choice`` for the present view ``waits``.
+        self.is_quorum: Callable[[frozenset[int]], bool]  #: in the present view. Each write asks several times
         self._host: StoreHost
         self.is_attached = self.has_disk = False
         self.blocks_found: Collection[bytes] = ()  #: the keys of those that the disk had at the start
@@ -110,6 +112,7 @@ class Store:
         self.diskless = without_disks(view, self.key)
         self._former = (self._former | set(view.nodes)) - announcements(view, self.key).keys()
         self._others = tuple(node for node in view.nodes if node != me)
+        self.is_quorum = lru_cache(maxsize=256)(partial(is_quorum, view))
         self._reports, self._listeners = {}, {}
         self._problems = {node: text for node, text in self._problems.items() if node == me}
         self.confirmed = self._expected = self._oldest = self._listens_until = 0
@@ -235,7 +238,9 @@ class Store:
         assert self.view is not None
         best, reports = max(self.confirmed, told), self._reports
         for position in reports.values():
-            if position > best and is_quorum(self.view, [node for node in reports if reports[node] >= position]):
+            if position > best and self.is_quorum(
+                frozenset([node for node in reports if reports[node] >= position])
+            ):
                 best = position
         if best == self.confirmed:
             return False
@@ -271,7 +276,7 @@ class Store:
         view, problems = self.view, self._problems
         if view is None or not any(problems.values()):
             return ""
-        if is_quorum(view, [node for node in view.nodes if not problems.get(node)]):
+        if self.is_quorum(frozenset(node for node in view.nodes if not problems.get(node))):
             return ""
         return self._disks_of(node for node in view.nodes if problems.get(node))
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from vsync.store.copies import is_quorum
 from vsync.store.store import REPAIR_US, Store
 from vsync.types import View
 from vsync.wire.state_frame import Answer, Question, StateFrame
@@ -23,7 +22,7 @@ class Reads:
 
     def __init__(self, view: View, me: int, store: Store, send: Callable[[tuple[int, ...], StateFrame], None]):
         self.due: int | None = None
-        self._view, self._me, self._store, self._send = view, me, store, send
+        self._me, self._store, self._send = me, store, send
         self._others = tuple(node for node in view.nodes if node != me)
         self._number = 0
         self._answers: dict[int, int] = {}  # by member: what it has stored
@@ -66,7 +65,7 @@ class Reads:
         self._count(now)
 
     def _count(self, now: int) -> None:
-        if not is_quorum(self._view, self._answers):
+        if not self._store.is_quorum(frozenset(self._answers)):
             return
         position = max(1, *self._answers.values())  # the view's first position stands for all earlier views
         self._answered.append((position, self._asked))
