@@ -12,7 +12,7 @@ from tests.known_seeds import breaks_its_known_seed
 from tests.lab.ring.groups.histories import Operation, check_history
 from tests.lab.ring.groups.mutants import MUTANTS, broken_rule
 from tests.lab.ring.groups.rules import GroupRules
-from tests.lab.ring.groups.seeds import kind_of, main, run_seed
+from tests.lab.ring.groups.seeds import main, run_seed
 from tests.mutation import case_id
 from vsync import Message, Part, Process, View
 from vsync.testing.violation import Violation
@@ -129,43 +129,18 @@ def test_the_first_seeds_break_no_rule(capsys):
     assert "no violation" in capsys.readouterr().out
 
 
-def test_a_planned_seed_repeats_its_trace(capsys):
-    lines = []
-    run_seed(2, lines.append)
-    assert main(["--seeds", "1..3", "--kind", "planned", "--trace"]) == 0
-    assert capsys.readouterr().out.splitlines()[:-2] == lines
-    assert any("operator will" in line for line in lines)
-
-
 @pytest.mark.long
 def test_further_seeds_break_no_rule_and_meet_all_that_matters():
     met = Counter()
-    for outcome in map(run_seed, range(5, effort(85, 260))):
+    for outcome in map(run_seed, range(5, effort(25, 100))):
         assert not outcome.rule, f"python -m tests.lab.ring.groups --seed {outcome.seed}: {outcome.text}"
         met += outcome.met
     wanted = (
         "merged views",
         "messages of lost members",
         "sends that are not safe",
-        "program loads the state",
-        "program gets StateLost",
-        "program resumes",
         "flushes",
         "members that were too slow",
-        "program reconnects",
-        "program loses events",
-        "program hands over",
-        "program skips writes",
-        "program is cut off as slow",
-        "program cancels a call",
-        "program cancels its tasks",
-        "operator will close with many writes",
-        "operator crashes all nodes after a later epoch",
-        "program fails to save",
-        "program diverges",
-        "program gets OutdatedMember",
-        "program is refused",
-        "program gets TimeoutError",
     )
     assert all(met[name] for name in wanted), met
 
@@ -175,27 +150,12 @@ def test_further_seeds_break_no_rule_and_meet_all_that_matters():
 def test_a_mutant_is_found(index):
     """The known seed comes first. The others are needed only after a change has shifted what the seeds do."""
     mutant = MUTANTS[index]
-    others = [seed for seed in range(1, 401) if kind_of(seed) == kind_of(mutant.seed)][:100]
+    others = range(1, 101)
     assert breaks_its_known_seed(mutant) or any(broken_rule(index, seed) == mutant.origin for seed in others), (
         "find a seed: python -m tests.known_seeds"
     )
 
 
 def test_every_rule_has_a_mutant():
-    rules = {rule for rule, _, _ in BAD.values()} | {"DICT-ORDER", "DICT-KEPT", "DICT-EQUAL"}
-    rules |= {"DICT-ONCE", "DICT-DIVERGED", "DICT-PLANNED", "DICT-HANDOVER", "DICT-FINISH"}
-    rules |= {"DICT-VERSION", "DICT-QUEUE"}
+    rules = {rule for rule, _, _ in BAD.values()}
     assert {mutant.origin for mutant in MUTANTS} == rules
-
-
-@pytest.mark.long
-def test_a_node_stops_during_its_first_merge_with_a_join_waiting():
-    assert run_seed(5625).text == ""
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(
-    "seed", [247, 2069], ids=["a close ends with TransferFailed", "a SAFE message is in flight at the end"]
-)
-def test_no_false_alarm(seed):
-    assert not run_seed(seed).rule

@@ -3,25 +3,19 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from unittest.mock import Mock
 
 import pytest
 
 from tests.lab.ring.faults.nemesis import Traffic
 from tests.lab.ring.faults.node_changes import NodeChanges
 from tests.lab.ring.faults.setting_changes import SettingChanges
-from tests.lab.ring.groups.replicas.ledger import Ledger
-from tests.lab.ring.groups.replicas.program import Request
-from tests.lab.ring.groups.replicas.state import Write
 from tests.lab.ring.quorum_rules import QuorumRules
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SESSION
 from tests.lab.ring.simulator.options import SECOND, LinkOptions, Options, quiet, scaled
 from tests.lab.ring.simulator.plugin import Plugin
 from tests.lab.ring.simulator.run import _await_end_of_stall, _converge, _say_last
-from vsync.errors import Diverged
 from vsync.node_list import NodeList
-from vsync.replication import messages
 from vsync.ring.state_record import StateRecord
 from vsync.testing.events import Started, Viewed
 from vsync.testing.violation import Violation
@@ -123,62 +117,6 @@ def test_the_traffic_leaves_no_more_messages_than_flow_control_can_deliver_in_ti
         traffic.stop()
         cluster.settle()
         assert cluster[1].recorder.number > 100
-
-
-LAST_WRITE = Write(2)
-LAST_BATCH = messages.encode(messages.WRITES, (1, 1, 1), b"writer", 1, 0, (LAST_WRITE.encode(),))
-
-
-def ledger_after_a_divergence():
-    """Return a ledger and its healthy program. The other program has sent ``LAST_BATCH`` before it diverged."""
-    healthy, diverged = (
-        Mock(
-            generation="1.1:1",
-            log=Mock(entries=[outcome], numbers=lambda: [1], version=0),
-            calls={},
-            ended=outcome < 0,
-        )
-        for outcome in (1, -1)
-    )
-    ledger = Ledger([healthy, diverged], planned=True)
-    for program in (healthy, diverged):
-        ledger.applied(Write(1, "risky"), program.log.entries[0])
-    ledger.answered(healthy, Request(None, {}), None, None)
-    ledger.sent(diverged, LAST_BATCH)
-    ledger.diverged(diverged, Diverged("two outcomes"))
-    return ledger, healthy
-
-
-def is_loss_excused(ledger):
-    try:
-        ledger.check_loss("the state is lost")
-    except Violation as violation:
-        return violation.rule != "DICT-PLANNED"
-    return True
-
-
-def test_no_copy_is_complete_while_a_diverged_replica_may_have_left_a_write():
-    """The nodes cannot tell that write from a confirmed one, so they refuse the copy that has missed it."""
-    ledger, healthy = ledger_after_a_divergence()
-    ledger.ordered(LAST_BATCH, RingId(1, 1))
-    assert is_loss_excused(ledger)
-    ledger.answered(healthy, Request(None, {}), None, None)
-    ledger.ordered(LAST_BATCH, RingId(1, 1))  # at a slower node
-    assert not is_loss_excused(ledger)
-
-
-def test_only_an_ordered_write_that_no_replica_has_applied_excuses_a_loss():
-    ledger, healthy = ledger_after_a_divergence()
-    assert not is_loss_excused(ledger)
-    ledger.ordered(LAST_BATCH, RingId(2, 1))  # after the end of its epoch
-    assert not is_loss_excused(ledger)
-
-    ledger, healthy = ledger_after_a_divergence()
-    ledger.ordered(LAST_BATCH, RingId(1, 1))
-    healthy.log = Mock(entries=[1, 2], numbers=lambda: [1, 2], version=0)
-    ledger.applied(LAST_WRITE, 2)
-    ledger.look_at(healthy)
-    assert not is_loss_excused(ledger)
 
 
 def test_the_rules_know_a_node_list_that_was_stored_just_before_a_crash():

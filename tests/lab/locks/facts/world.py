@@ -23,7 +23,7 @@ from tests.lab.locks.rules import FenceRules, HolderRules, TableRules, ValueRule
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.plugin import Plugin
-from tests.lab.ring.simulator.sick_ports import is_report
+from tests.lab.ring.simulator.sick_ports import store_of
 from tests.lab.ring.trace import Frame
 from vsync.service import Service
 from vsync.testing.events import Noted
@@ -70,7 +70,7 @@ class World(Plugin):
 
     def started(self, node: SimNode) -> None:
         """Watch its disk."""
-        node.on_store = self._step
+        node.on_store = lambda store, step: self._step(step) if store == STORE else None
         stamps = [each.stamp for each in node.copies.values()]
         self.say(f"node {node.id} starts with {'0.6.0' if node.former else stamps}")
 
@@ -93,7 +93,7 @@ class World(Plugin):
         self.steps[kind] += 1
 
     def _sent(self, event: Frame) -> None:
-        self.steps["report"] += is_report(event.frame)
+        self.steps["report"] += store_of(event.frame) == STORE
 
     def _noted(self, event: Noted) -> None:
         if self._trace is not None and event.name.startswith(("dlm.", "view_installed")):

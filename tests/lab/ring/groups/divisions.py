@@ -1,6 +1,6 @@
 """Faults that are aimed at groups: just after a burst of messages, or in the middle of a merge.
 
-The simulator's own faults seldom meet a write that is under way, and often come before a replica has its state.
+The simulator's own faults seldom meet a message that is in flight.
 """
 
 from __future__ import annotations

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any
 
 from vsync.core.core import Core
+from vsync.service import overriding
 from vsync.types import View
 from vsync.wire.versions import FORWARDING
 
@@ -30,6 +31,9 @@ class FormerCore(Core):
         super().__init__(*args)
         self.engine.info = replace(self.engine.info, wire_min=self.wire_min, wire_max=self.wire_max)
         self.stores = {}
+        del self.by_name[self.states.name], self._by_tag[self.states.tag]
+        self.services = [each for each in self.services if each is not self.states]
+        self._on_fire, self._timed = overriding(self.services, "fire"), overriding(self.services, "next_deadline")
         for service in self.services:
             service.asides = partial(self._known_asides, service.asides)  # type: ignore[method-assign]
 

@@ -14,7 +14,7 @@ from tests.lab.ring.simulator.confirmations import check_confirmed
 from tests.lab.ring.simulator.former_release import FormerCore
 from tests.lab.ring.simulator.machine import SimMachine
 from tests.lab.ring.simulator.message_service import NOTE, MessageService
-from tests.lab.ring.simulator.sick_ports import is_report
+from tests.lab.ring.simulator.sick_ports import store_of
 from tests.lab.ring.simulator.slow_cpu import CpuOptions, SlowCpu
 from tests.lab.ring.trace import Frame
 from vsync.core.core import Core
@@ -23,6 +23,7 @@ from vsync.limits import MemoryUse
 from vsync.ring.outputs import LogEvent, Persist, Send
 from vsync.service import Credentials, Kill, Service, SharedMemory, Spawn
 from vsync.services.groups.stored import StoreReplicas
+from vsync.store.blocks import ReadBlock
 from vsync.store.store import WriteRows
 from vsync.testing.events import Crashed, Noted, Started
 from vsync.testing.violation import Violation
@@ -42,7 +43,7 @@ CoreFactory = Callable[[ClusterConfig, int, Sequence[Service], bytes | None, int
 
 def _is_of_store(output: Any) -> bool:
     """``crash_soon`` does not count these outputs, so that a change of the store leaves other seeds as they are."""
-    return type(output) is WriteRows or (type(output) is Send and is_report(output.frame))
+    return type(output) in (WriteRows, ReadBlock) or (type(output) is Send and bool(store_of(output.frame)))
 
 
 class SimNode(SimMachine):

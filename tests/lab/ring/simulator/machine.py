@@ -8,6 +8,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from vsync.ring.state_record import StateRecord
+from vsync.store.blocks import ReadBlock
 from vsync.store.copies import EMPTY, Copy
 from vsync.store.store import WriteRows
 from vsync.testing.virtual_node import VirtualNode
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
 
 SYNC_US = 200  #: of a store's write to a healthy disk
 HUNG, FULL = "hung", "full"
+_SEEDS = ("facts", "disk"), ("states", "disk/states")  # of each store's random numbers
 
 
 class SimMachine(VirtualNode):
@@ -36,11 +38,12 @@ class SimMachine(VirtualNode):
         self.has_state_dir = True  #: without one, each process begins with nothing
         self.sync_time = SYNC_US  #: µs that a store's write takes
         self.store_fault = ""  #: ``HUNG`` or ``FULL``: no write of a store finishes
-        self.unsynced: WriteRows | None = None  #: the write of a store that is under way
-        self.on_store: Callable[[str], None] = lambda step: None  #: a store's write "begins" or is "synced"
-        self._is_blocked = False  # that write waits for a repair
+        self.unsynced: dict[str, WriteRows] = {}  #: by store: the write that is in progress
+        self.on_store: Callable[[str, str], None] = lambda store, step: None  #: a write "begins" or is "synced"
+        self._blocked: list[WriteRows] = []  # they wait for a repair
+        self._reads: list[ReadBlock] = []  # they wait for the write of their store
         self._releases: list[bool] = []  # for each process that has used this disk: whether it had stores
-        self._disk_rng = Random(f"disk/{cluster.options.seed}/{config.node}")
+        self._disk_rngs = {name: Random(f"{seed}/{cluster.options.seed}/{config.node}") for name, seed in _SEEDS}
         self._frozen_at: int | None = None  # the true time at which the clock stopped
 
     # -- clocks -----------------------------------------------------------------------------
@@ -88,7 +91,7 @@ class SimMachine(VirtualNode):
         if self._longest_stored() <= max(others, default=0):
             self.leases = []
         self.disk = self.replicas = self.synced_replicas = None
-        self.saved, self.copies = {}, {}
+        self.saved, self.copies, self.blocks = {}, {}, {}
         node_list, hosts = self.cluster.checkers.quorum.node_list, self.cluster.nodes
         remembered = any(hosts[peer.node].may_be_primary for peer in self.config.peers if peer.node in hosts)
         if node_list is not None and node_list.peer(self.id) is not None and not remembered:
@@ -99,50 +102,63 @@ class SimMachine(VirtualNode):
     def lose_copies(self) -> None:
         """Delete or corrupt the files of the stores while no process runs. The state record stays."""
         assert not self.up
-        self.copies = {name: Copy(is_new=False) for name in self.copies}
+        self.copies, self.blocks = {name: Copy(is_new=False) for name in self.copies}, {}
 
     def repair_store(self) -> None:
         """Let the writes of stores finish quickly again."""
         self.store_fault, self.sync_time = "", SYNC_US
-        if self._is_blocked and self.unsynced is not None:
-            self._is_blocked = False
-            self.scheduler.after(SYNC_US, self._finish_write, self.unsynced)
+        blocked, self._blocked = self._blocked, []
+        for write in blocked:
+            self.scheduler.after(SYNC_US, self._finish_write, write)
 
     def _restore(self) -> None:
-        """Like ``StateDirectory``, distrust the copies if a release without stores has run since."""
+        """Like ``StateDirectory``, distrust the facts if a release without stores has run since."""
         if not self.has_state_dir:
             return
         if self.disk is None:
             self._releases = []
         elif self._releases[-1:] == [False]:
             stamp = None if any(self._releases) else EMPTY
-            self.copies = {name: Copy(stamp, is_new=False) for name in self.core.stores}
+            kept = {name: copy for name, copy in self.copies.items() if name != "facts"}
+            self.copies = {name: Copy(stamp, is_new=False) for name in self.core.stores} | kept
         self._releases.append(bool(self.core.stores))
+        untouched = {} if self.core.stores or self.disk is None else self.copies
         super()._restore()
+        self.copies |= untouched
 
     def _write_rows(self, write: WriteRows) -> None:
-        self.unsynced, self._is_blocked = write, False
+        self.unsynced[write.store] = write
         self.scheduler.after(self.sync_time, self._finish_write, write)
-        self.on_store("begins")
+        self.on_store(write.store, "begins")
 
     def _finish_write(self, write: WriteRows) -> None:
-        if write is not self.unsynced:
+        if write is not self.unsynced.get(write.store):
             return
         if not self.store_fault:
-            self.unsynced = None
+            del self.unsynced[write.store]
+            for read in [each for each in self._reads if each.store == write.store]:
+                self._reads.remove(read)
+                super()._read_block(read)
             self._sync_rows(self.stops, write)
-            self.on_store("synced")
+            self.on_store(write.store, "synced")
             return
-        self._is_blocked = True
+        self._blocked.append(write)
         if self.store_fault == FULL:
             self._input(lambda now: self.core.rows_written(write.store, "database or disk is full", now))
 
+    def _read_block(self, read: ReadBlock) -> None:
+        if read.store in self.unsynced:
+            self._reads.append(read)
+        else:
+            super()._read_block(read)
+
     def _end(self, how: str) -> None:
-        """A write that is under way is usually lost. It may also be on the disk, without anybody knowing."""
+        """A write that is in progress is usually lost. It may also be on the disk, without anybody knowing."""
         super()._end(how)
-        write, self.unsynced = self.unsynced, None
-        if write is not None and self.store_fault != FULL and self._disk_rng.random() < 0.25:
-            self._sync_rows(self.stops, write)
+        writes, self.unsynced, self._blocked, self._reads = self.unsynced, {}, [], []
+        for name, write in writes.items():
+            if self.store_fault != FULL and self._disk_rngs[name].random() < 0.25:
+                self._sync_rows(self.stops, write)
         if not self.has_state_dir:
             self.disk = None
 

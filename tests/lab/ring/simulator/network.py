@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from random import Random
 
 from tests.lab.ring.simulator.options import LinkOptions
-from tests.lab.ring.simulator.sick_ports import Link, SickPorts, is_report
+from tests.lab.ring.simulator.sick_ports import Link, SickPorts, store_of
 from vsync.testing.scheduler import Scheduler
 
 __all__ = ["Link", "Network"]
@@ -37,7 +37,7 @@ class Network:
         self._limits: dict[Link, int] = {}
         self._lossy = 0, 0.0  # a node, and the share of its frames that are lost
         self._rngs: dict[Link, Random] = {}
-        self._report_rng = Random(f"link/reports/{seed}")
+        self._store_rngs = {"facts": Random(f"link/reports/{seed}"), "states": Random(f"network/states/{seed}")}
         self._last_arrival: dict[Link, int] = {}
         self._still: set[Link] = set()
         self._held: list[tuple[Link, bytes]] = []  # by stalled links, in the order of arrival
@@ -137,7 +137,7 @@ class Network:
             self._travel(link, frame, 0)
 
     def _travel(self, link: Link, frame: bytes, delay: int) -> None:
-        options, rng = self.options, self._report_rng if is_report(frame) else self._rng(link)
+        options, rng = self.options, self._store_rngs.get(store_of(frame)) or self._rng(link)
         if options.loss and rng.random() < options.loss:
             return
         if self._lossy[0] in link and rng.random() < self._lossy[1]:
@@ -160,7 +160,7 @@ class Network:
             arrival += int(rng.random() * options.reorder_delay)  # may be overtaken: not remembered
         else:
             arrival = max(arrival, self._last_arrival.get(link, 0))
-            if rng is not self._report_rng:  # a report delays no other frame
+            if rng not in self._store_rngs.values():  # a direct frame delays no other frame
                 self._last_arrival[link] = arrival
         self._scheduler.at(arrival, self._arrive, link, frame)
 

@@ -8,18 +8,26 @@ from random import Random
 from typing import NamedTuple
 
 from tests.lab.ring.frame_faults import TYPE_AT
+from vsync.services.states.messages import TAG
 from vsync.testing.scheduler import Scheduler
 from vsync.wire.frames import FrameType
+from vsync.wire.report_frame import decode_report
 
 Link = tuple[int, int]  #: from which node to which
 QUEUE = 50  #: frames that a link keeps while it repeats the first one
 QUICK_TRIES, DOUBLINGS = 5, 3  #: after so many tries, the time between two doubles so many times
-_REPORT = bytes([FrameType.REPORT])
+_REPORT, _STATE = bytes([FrameType.REPORT]), bytes([FrameType.STATE])
 
 
-def is_report(frame: bytes) -> bool:
-    """True for the report of a store. Those have their own random numbers, so that they move no other frame."""
-    return frame[TYPE_AT : TYPE_AT + 1] == _REPORT
+def store_of(frame: bytes) -> str:
+    """Return the store that has sent a direct frame; empty for a frame of the ring.
+
+    Each store has its own random numbers, so that its frames move no other frame.
+    """
+    kind = frame[TYPE_AT : TYPE_AT + 1]
+    if kind == _REPORT:
+        return "states" if decode_report(frame).key == TAG else "facts"
+    return "states" if kind == _STATE else ""
 
 
 class PortFault(NamedTuple):
@@ -44,7 +52,7 @@ class SickPorts:
         self.resend_after = 0
         self._scheduler, self._forward = scheduler, forward
         self._rng = Random(f"ports/{seed}")
-        self._report_rng = Random(f"ports/reports/{seed}")
+        self._store_rngs = {"facts": Random(f"ports/reports/{seed}"), "states": Random(f"ports/states/{seed}")}
         self._queues: dict[Link, deque[bytes]] = {}
 
     @property
@@ -65,7 +73,7 @@ class SickPorts:
         sender, receiver = (self.faults.get(node, WELL) for node in link)
         loss = 1.0 if self.has_outage else max(sender.loss_out, receiver.loss_in)
         while queue:
-            rng = self._report_rng if is_report(queue[0]) else self._rng
+            rng = self._store_rngs.get(store_of(queue[0]), self._rng)
             if len(queue[0]) <= min(sender.mtu, receiver.mtu) and rng.random() >= loss:
                 self._forward(link, queue[0], max(sender.delay, receiver.delay))
                 tries = 0
