@@ -354,17 +354,14 @@ class StateService(Service):
         self._send(request, messages.RESUME, follower.generation, follower.since)
 
     def _request_delete(self, request: Request, args: Args) -> None:
-        def delete() -> None:
-            self._check_access(request)
-            if obstacle := self._former.obstacle(name):
-                raise RequestFailed("wait", obstacle)
-            state = self.log.catalog.existing(name)
-            has_past = state is None or bool(self._former.why_lost(name))
-            generation = NOWHERE if state is None else state.generation
-            self._send(request, messages.DELETE, generation, self._former.since(name), has_past)
-
-        name = request.name
-        self._after_read(request, delete)
+        """It makes no read first, which would wait for a write that has no room until this deletion frees some."""
+        name, state = request.name, self.log.catalog.existing(request.name)
+        self._check_access(request)
+        if obstacle := self._former.obstacle(name):
+            raise RequestFailed("wait", obstacle)
+        has_past = state is None or bool(self._former.why_lost(name))
+        generation = NOWHERE if state is None else state.generation
+        self._send(request, messages.DELETE, generation, self._former.since(name), has_past)
 
     def _request_discard(self, request: Request, args: Args) -> None:
         def discard() -> None:
