@@ -16,6 +16,7 @@ from vsync.replication.driver.calls import MAX_WRITE, Calls, plain
 from vsync.replication.entries import (
     CLEAR,
     MISSING,
+    VERSION,
     Entries,
     Key,
     OnChange,
@@ -65,6 +66,7 @@ class AsyncReplicatedDict:
             load=entries.load,
             permissions=permissions,
             reconnect=reconnect,
+            version=VERSION,
             snapshot=snapshot,
         )
 

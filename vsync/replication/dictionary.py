@@ -14,6 +14,7 @@ from vsync.replication.driver.calls import MAX_WRITE, Calls, plain
 from vsync.replication.entries import (
     CLEAR,
     MISSING,
+    VERSION,
     Entries,
     Key,
     OnChange,
@@ -84,6 +85,7 @@ class ReplicatedDict:
             load=entries.load,
             permissions=permissions,
             reconnect=reconnect,
+            version=VERSION,
             snapshot=snapshot,
         )
 
