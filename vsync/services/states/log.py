@@ -204,9 +204,9 @@ class Log:
         store, blocks = self._store, self.copy.blocks
         if not store.is_writing:
             blocks.written()
+        self.copy.write()
         if self.view is not None and self.is_current and store.confirmed:
             self.copy.shed(Stamp(self.view.id, store.confirmed))
-        self.copy.write()
         store.is_damaged = bool(blocks.damaged)
         self._release()
         self._fetch_blocks()

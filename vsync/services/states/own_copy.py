@@ -25,6 +25,7 @@ class OwnCopy:
         self._handed = dict(store.rows)  # as of the last write, finished or not
         self._unwritten: set[bytes] = set()  # keys of the catalog's rows that may differ from those
         self._own: dict[bytes, bytes | None] = {}  # unwritten changes of the other rows
+        self._shed_at: Stamp | None = None
         self.blocks = Blocks(store.blocks_found, read if store.has_disk else None)
         self._return_to_disk()
 
@@ -73,8 +74,12 @@ class OwnCopy:
             self._return_to_disk()
 
     def shed(self, confirmed: Stamp) -> None:
-        """Bound the memory of a node with a slow disk. A quorum has the blocks up to ``confirmed``."""
-        if self.blocks.unwritten_bytes > UNWRITTEN_BYTES:
+        """Bound the memory of a node with a slow disk. A quorum has the blocks up to ``confirmed``.
+
+        Only a new change is a reason to, or the node could fetch and drop the same blocks forever.
+        """
+        if self.blocks.unwritten_bytes > UNWRITTEN_BYTES and confirmed != self._shed_at:
+            self._shed_at = confirmed
             limit = *confirmed.view, confirmed.position
             self.blocks.drop([key for key in self.blocks.unwritten if place_of(key) <= limit])
             self.rows()

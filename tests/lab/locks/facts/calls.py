@@ -20,10 +20,10 @@ from dlm.recipes.pins import accept_loss, write_and_release
 from dlm.session import replies
 from dlm.session.flows import Flow
 from dlm.types.locks import Mode
-from tests.lab.locks.facts.guarantee import Guarantee
 from tests.lab.locks.facts.histories import Change, Register, Sum
 from tests.lab.locks.programs.process import SECOND, Interrupted
 from tests.lab.locks.programs.program import Program
+from tests.lab.ring.disks.guarantee import Guarantee
 from tests.lab.ring.simulator.host import SimNode
 from vsync.testing.violation import Violation
 

@@ -22,9 +22,9 @@ from vsync.store.store import Store
 MUTANTS = (
     # rule 1
     Mutant("a position is reported before its write is synced", "FACT-FALSE",
-        (Store.write, "if not self._has_disk:",
+        (Store.write, "if not self.has_disk:",
             "self._reports[self._host.me.node] = stamp.position; self.view and self._count()\n"
-            "    if not self._has_disk:")),
+            "    if not self.has_disk:")),
     # rule 2
     Mutant("one disk confirms a fact", "FACT-LOST",
         (copies.is_quorum, FIRST, "return True")),

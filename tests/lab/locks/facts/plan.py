@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from random import Random
 
 from tests.lab.locks.swarm.budgets import SHORT_PAUSES, TINY, Budgets
-from tests.lab.ring.simulator.options import LinkOptions, Options, scaled
-from vsync.types import QuorumConfig
+from tests.lab.ring.disks.plan import FaultPlan, draw_faults
 
-#: An idle ring and a stalled one send as few frames as the timers allow.
-TIMING = replace(scaled(0.2), hold=44_000, join=20_000, lease=300_000)
 CALLS = ("count", "job", "group", "space", "hold", "recover")
 #: Methods of ``Episodes``, with the share of the seeds that have them. Each seed has power cuts.
 EPISODES = {
@@ -19,8 +16,6 @@ EPISODES = {
     "outvote": 0.12, "shrink": 0.1, "strand": 0.12, "cut_short": 0.15, "abandon": 0.1,
     "replace": 0.1, "configure": 0.1,
 }  # fmt: skip
-_POLICIES = {"majority": 12, "last_man_standing": 4, "manual": 2, "two_node": 1, "none": 1}
-_NODE_CHANGES = {"vote", "resize", "outvote", "replace", "configure"}
 #: The simulated timers are shorter than the real ones.
 _SHORT: Budgets = {
     **SHORT_PAUSES,
@@ -34,69 +29,27 @@ _SHRUNK = ("dlm.table.facts.", "dlm.table.budget.", "dlm.replication.backlog.", 
            "vsync.store.store.LISTEN")  # fmt: skip
 
 
-@dataclass(frozen=True, slots=True)
-class Plan:
+@dataclass(frozen=True)
+class Plan(FaultPlan):
     """The same seed always gives the same plan."""
 
-    options: Options
     calls: tuple[str, ...] = CALLS
-    episodes: tuple[str, ...] = ()  #: in the order in which they are played
-    diskless: tuple[int, ...] = ()  #: nodes without a state directory
-    upgrades: bool = False  #: all nodes begin with the last release
     remote: bool = False  #: one program has a host of its own
     budgets: Budgets | None = None
 
     def __str__(self) -> str:
-        options = self.options
-        return (
-            f"{options.nodes} nodes, votes {options.votes}, {options.quorum}, keep {options.timing.keep}, "
-            f"{options.links}, without disks {self.diskless}, upgrades {self.upgrades}, remote {self.remote}\n"
-            f"calls {self.calls}, episodes {self.episodes}"
-        )
+        return f"{super().__str__()}, remote {self.remote}, calls {self.calls}"
 
 
 def draw(seed: int) -> Plan:
     """Return the plan of a seed."""
     rng = Random(f"facts/plan/{seed}")
-    options = _options(seed, rng)
-    policy, nodes = options.quorum.policy, range(1, options.nodes + 1)
-    diskless = rng.sample(nodes, rng.choice([1, 1, rng.choice(nodes)])) if rng.random() < 0.08 else []
-    upgrades = rng.random() < 0.1
-    kinds = {kind for kind, share in EPISODES.items() if rng.random() < share}
-    if policy == "last_man_standing" and rng.random() < 0.6:
-        kinds.add("shrink")
-    # Without disks a node list is forgotten, and these policies refuse changes of the list or an override.
-    if diskless or kinds & {"lose", "override"} or policy in ("manual", "two_node", "none"):
-        kinds -= _NODE_CHANGES
-    if diskless or policy in ("manual", "two_node", "none"):
-        kinds.discard("override")
-    pool = ["power_cut", "power_cut", *sorted(kinds)]
-    episodes = [rng.choice(pool) for _ in range(rng.randint(2, 4))]
+    faults = draw_faults(seed, rng, EPISODES)
     calls = tuple(kind for kind in CALLS if rng.random() < 0.5) or ("count",)
     tiny = {
         name: rng.choice(each) for name, each in TINY.items() if name.startswith(_SHRUNK) and rng.random() < 0.3
     }
-    is_remote = rng.random() < 0.15 and options.quorum.excludes
-    return Plan(options, calls, tuple(episodes), tuple(diskless), upgrades, is_remote, {**_SHORT, **tiny})
-
-
-def _options(seed: int, rng: Random) -> Options:
-    (policy,) = rng.choices(list(_POLICIES), list(_POLICIES.values()))
-    nodes = 2 if policy == "two_node" else rng.choice([1, 2, 2, *[3] * 12, 4, 5])
-    if policy in ("two_node", "none"):
-        quorum = QuorumConfig(policy, unsafe=True)
-    elif policy == "manual":
-        quorum = QuorumConfig(policy)
-    else:
-        breaks_ties = rng.random() < (0.2 if policy == "majority" else 0.6)
-        quorum = QuorumConfig(policy, wait_for_all=rng.random() < 0.1, auto_tie_breaker=breaks_ties)
-    votes = [1] * nodes
-    if policy != "two_node" and nodes > 1 and rng.random() < 0.25:
-        votes = [1, *(rng.choice([0, 0, 1, 1, 2]) for _ in range(nodes - 1))]
-        rng.shuffle(votes)
-    hop = rng.choice([200, 1_000])
-    links = LinkOptions(hop // 2, hop, cut_in_flight=rng.random() < 0.5)
-    if rng.random() < 0.25:
-        links = replace(links, loss=rng.choice([0.005, 0.02]), duplicate=0.02, reorder=rng.choice([0, 0.05]))
-    timing = replace(TIMING, keep=rng.choice([0, TIMING.lease, 2 * TIMING.lease]))
-    return Options(seed, nodes, timing=timing, links=links, quorum=quorum, votes=tuple(votes))
+    is_remote = rng.random() < 0.15 and faults.options.quorum.excludes
+    return Plan(
+        faults.options, faults.episodes, faults.diskless, faults.upgrades, calls, is_remote, {**_SHORT, **tiny}
+    )

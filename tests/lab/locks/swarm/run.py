@@ -65,7 +65,7 @@ def run_plan(plan: Plan) -> Outcome:
         swarm = SwarmPlugin(plan)
         cluster = SimCluster(options=plan.ring, plugins=[swarm], keep_events=1)
         try:
-            with _watchdog(), no_logged_errors():
+            with watchdog(), no_logged_errors():
                 _run(cluster, swarm)
         except Violation as violation:
             rule, text = violation.rule, f"at {cluster.scheduler.now} µs: {violation}"
@@ -109,7 +109,7 @@ def no_logged_errors() -> Iterator[None]:
 
 
 @contextmanager
-def _watchdog() -> Iterator[None]:
+def watchdog() -> Iterator[None]:
     def bark(*_: object) -> None:
         where = "".join(traceback.format_stack()[-6:-1])
         raise Violation("STUCK", f"the run takes more than {MAX_CPU_S:g} s of CPU, and is here:\n{where}")

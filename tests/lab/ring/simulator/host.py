@@ -219,6 +219,11 @@ class SimNode(SimMachine):
         """The daemon has measured its memory, or has heard of another member's."""
         self._input(lambda now: self.core.memory_measured(use, now))
 
+    def disk_measured(self, room: int) -> None:
+        """The thread of the states' store has measured the free space."""
+        if self.up and self.core.stores:
+            self._input(lambda now: self.core.disk_measured(room, False, now))
+
     def peer_gone(self, node: int) -> None:
         """The transport reports that the process of this node has ended."""
         self.cluster.disturbed()

@@ -1,6 +1,6 @@
-"""When facts must be true, and when they may raise ``outdated``. It knows only the faults and the simulated disks.
+"""When stored data must be true, and when calls may report a loss. It knows only the faults and the disks.
 
-FACT-OUTDATED  Facts raise ``outdated`` or ``no_state_dir`` only with a cause.
+FACT-OUTDATED, STATE-OUTDATED  Calls raise ``outdated``, ``StateLost`` or ``no_state_dir`` only with a cause.
 
 Most losses must be reported, so the histories still count after them. A loss may be silent only in a *gap*: when an
 operator accepts it, when no disk remembers the cluster, when the table may be lost beside a node of 0.6.0, and
@@ -11,14 +11,15 @@ from __future__ import annotations
 
 from tests.lab.ring.simulator.cluster import SimCluster
 from tests.lab.ring.simulator.former_release import FormerCore
+from tests.lab.ring.simulator.host import SimNode
 from vsync.testing.violation import Violation
 
 
 class Guarantee:
     """That of one run."""
 
-    def __init__(self, cluster: SimCluster) -> None:
-        self._cluster = cluster
+    def __init__(self, cluster: SimCluster, store: str, prefix: str) -> None:
+        self._cluster, self._store, self._rule = cluster, store, f"{prefix}-OUTDATED"
         self.era = 0
         self.gaps: set[object] = set() if cluster.options.quorum.policy not in ("two_node", "none") else {"policy"}
         self.cause = ""  #: why facts may be outdated
@@ -62,6 +63,14 @@ class Guarantee:
             node.former or (node.up and type(node.core) is FormerCore) for node in self._cluster.nodes.values()
         )
 
+    def has_copy(self, node: SimNode) -> bool:
+        """True if its disk has a stamp."""
+        return self._store in node.copies and node.copies[self._store].stamp is not None
+
+    def downgraded(self) -> None:
+        """A host has started 0.6.0, which outdates its copy."""
+        self.copy_lost()
+
     def copy_lost(self) -> None:
         """A host has lost its copy or its whole disk, or has joined without one."""
         self._has_lost_copies = True
@@ -74,7 +83,7 @@ class Guarantee:
             return
         if not any(node.may_be_primary for node in nodes.values()):
             self.era += 1
-        with_copy = [n for n in nodes.values() if any(copy.stamp for copy in n.copies.values())]
+        with_copy = [n for n in nodes.values() if self.has_copy(n)]
         votes = node_list.votes
         if 2 * sum(votes.get(node.id, 0) for node in with_copy) <= sum(votes.values()):
             self.cause = "most copies were lost"
@@ -93,4 +102,4 @@ class Guarantee:
             without = sum(peer.votes for peer in peers if peer.node in nodes and not nodes[peer.node].has_state_dir)
             has_cause = len(peers) > 1 and 2 * without >= sum(peer.votes for peer in peers)
         if not has_cause:
-            raise Violation("FACT-OUTDATED", f"no fault explains this error: {text}")
+            raise Violation(self._rule, f"no fault explains this error: {text}")

@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from tests.lab.locks.facts.calls import Call
-from tests.lab.locks.facts.world import OPERATOR, World
-from tests.lab.locks.programs.plugin import USERS
+from tests.lab.ring.disks.stage import Stage
 from tests.lab.ring.simulator.host import SESSION, SimNode
 from tests.lab.ring.simulator.machine import SYNC_US
 from vsync.types import Peer
@@ -18,11 +16,10 @@ RID = 1 << 20
 class Operator:
     """The steps of which episodes are made. Each lets the simulated time pass that it needs."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: Stage) -> None:
         self.world, self.cluster, self.rng, self.guarantee = world, world.cluster, world.rng, world.guarantee
         self.is_split = False
         self.has_changed_nodes = False
-        self._chore: Call | None = None
 
     @property
     def hosts(self) -> list[SimNode]:
@@ -51,11 +48,11 @@ class Operator:
     # -- hosts
 
     def kill(self, hosts: Iterable[SimNode]) -> None:
-        """Kill daemons in one instant. Their programs survive."""
+        """Kill daemons in one instant."""
         self.guarantee.disturbed()
         hosts = [each for each in hosts if each.up]
         for host in hosts:
-            self.world.facts.crashes(host)
+            self.world.crashes(host)
             host.crash()
         self.notice(hosts)
 
@@ -132,20 +129,15 @@ class Operator:
         self.cluster.enlist(peer, node_list.peers).start()
 
     def help_out(self) -> None:
-        """Accept a loss that a program has reported, report recoveries, and name the members under ``manual``."""
+        """Do the chores of the workload, and name the members under ``manual``."""
         world, inside = self.world, [each for each in self.hosts if each.view and each.view.primary]
-        world.compare_tables()
+        world.check()
         if inside and self.cluster.options.quorum.policy == "manual" and not self.is_split:
             word, running = inside[0].core.node_list.word, [each.id for each in world.running()]
             if word is not None and set(word.nodes) != set(running):
                 self.name_members(inside[0], running)
-        if not inside or self._chore in world.calls:
-            return
-        if self.guarantee.is_reported:
-            self.guarantee.is_reported = False
-            self._chore = world.call(Call.accept_loss, inside[0], OPERATOR, 4 * world.timing.lease)
-        elif "recover" in world.plan.calls:
-            self._chore = world.call(Call.report_recoveries, inside[0], OPERATOR, 4 * world.timing.lease)
+        if inside:
+            world.do_chores(inside[0])
 
     def name_members(self, desk: SimNode, nodes: list[int]) -> None:
         """Set the members by hand. If the table is lost afterwards, nobody waits for the others."""
@@ -154,16 +146,16 @@ class Operator:
         self.command("nodes", "set_view", desk, nodes=sorted(nodes), wait_ms=self.world.timing.lease // 1000)
 
     def probe(self, host: SimNode) -> None:
-        """Add to a counter until that succeeds, or until the cluster says that it can have none."""
+        """Make a change until that succeeds, or until the cluster says that it cannot store any."""
         world, is_upgraded = self.world, not self.guarantee.has_former_nodes
-        probes = [world.call(Call.probe, host, USERS[0])]
+        probes = [world.probe(host)]
 
         def help_out() -> None:
             self.help_out()
             if probes[-1].outcome:
-                probes.append(world.call(Call.probe, host, USERS[0]))
+                probes.append(world.probe(host))
 
-        world.insist(f"a number at node {host.id}", lambda: probes[-1].outcome in ("ok", "no_state_dir"), help_out)
+        world.insist(f"a change at node {host.id}", lambda: probes[-1].outcome in world.final_outcomes, help_out)
         if is_upgraded and probes[-1].outcome == "ok":
             self.guarantee.upgraded()
 

@@ -1,0 +1,95 @@
+"""How a program reaches its node: frames that take time or are lost, and the attempts to reconnect."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+import msgpack
+
+from tests.lab.ring.groups.sessions import SimSession
+from vsync.client.redial import EmbeddedNode, Redial
+from vsync.errors import NotConnected
+from vsync.ipc.channel import Channel
+
+if TYPE_CHECKING:
+    from tests.lab.ring.states.program import Program
+
+RETRY = 40_000  #: µs between two attempts to connect
+
+
+class Connection(SimSession):
+    """A session whose frames wait, as in a socket, until the program reads them."""
+
+    def __init__(self, program: Program, number: int) -> None:
+        super().__init__(program.node, number, program.number, program.moves)
+        self.program, self.welcome = program, {"cluster": "simulated"}
+        self.unread: deque[list[Any]] = deque()
+        self.is_open = True  #: at the node; the program learns of the end only after the unread frames
+        self._scheduler = program.runtime.scheduler
+        self._will_read = False
+
+    def take(self, frame: list[Any]) -> None:
+        self.unread.append(msgpack.unpackb(msgpack.packb(frame), strict_map_key=False))
+        self._read_soon()
+
+    def hang_up(self, lost_frames: int = 0) -> None:
+        """The node's end closes. The last ``lost_frames`` never arrive."""
+        for _ in range(lost_frames):
+            self.unread.pop()
+        self._release()
+        self._read_soon()
+
+    def _read_soon(self) -> None:
+        if not self._will_read:
+            self._will_read = True
+            self._scheduler.after(self.program.latency, self._read)
+
+    def _read(self) -> None:
+        self._will_read = False
+        if self.program.runtime.is_halted:
+            return
+        while self.unread and self.end_reason is None:
+            super().take(self.unread.popleft())
+        if not self.is_open:
+            self._end("the connection was lost")
+
+    def _transmit(self, rid: int, service: str, verb: str, args: Mapping[str, Any]) -> None:
+        if self.is_open:
+            super()._transmit(rid, service, verb, msgpack.unpackb(msgpack.packb(args)))
+
+    def _release(self) -> None:
+        if self.is_open:
+            self.is_open = False
+            del self.program.world.sessions[self.number]
+            super()._release()
+
+
+class SimRedial(Redial):
+    """Pauses between attempts. Its node leaves no note about a restart."""
+
+    def __init__(self, program: Program, first: Connection) -> None:
+        super().__init__("simulated", "program", first)
+        self._program = program
+        self._is_dialing = False
+
+    def restart_wait_s(self) -> float:
+        return 0
+
+    def _start(self) -> None:
+        if not self._is_dialing:
+            self._is_dialing = True
+            self._program.runtime.spawn(self._run())
+
+    async def _run(self) -> None:
+        await self._dial()
+        self._is_dialing = False
+
+    async def _sleep(self, seconds: float) -> None:
+        await self._program.runtime.sleep(RETRY)
+
+    async def _open(self, target: str | EmbeddedNode) -> Channel:
+        if (connection := self._program.dial()) is None:
+            raise NotConnected("the node is not running")
+        return connection

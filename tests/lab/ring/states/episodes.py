@@ -1,0 +1,124 @@
+"""The episodes that only replicated states have."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from tests.lab.ring.disks.faults import Faults
+from tests.lab.ring.simulator.host import SimNode
+from tests.lab.ring.simulator.machine import HUNG
+from tests.lab.ring.states.world import World
+from vsync.store.blocks import PLENTY
+from vsync.store.copies import EMPTY
+
+
+class Episodes(Faults):
+    """Each public method without arguments is an episode of ``plan.EPISODES``."""
+
+    world: World
+
+    @property
+    def _recovery(self) -> float:
+        return 1.5
+
+    def _can_store(self, host: SimNode) -> bool:
+        """After an upgrade, the store begins only when all nodes have met."""
+        is_sound = host not in self.world.rooms and host not in self.world.corrupted
+        return is_sound and super()._can_store(host) and host.copies[self.world.store].stamp != EMPTY
+
+    def repair(self, hosts: Iterable[SimNode]) -> None:
+        """Also free the space of the disks."""
+        super().repair(hosts := list(hosts))
+        for host in hosts:
+            self.world.set_room(host, PLENTY)
+
+    def fill(self) -> None:
+        """Other files fill some disks."""
+        self._busy()
+        for host in self._some():
+            self.world.set_room(host, self.rng.choice([-1, 0, 100, 1 << 20]))
+        self._work(0.6)
+
+    def pause(self) -> None:
+        """A daemon is paused while the others continue. It then finds a read."""
+        self.mend()
+        host, *rest = self.hosts
+        self._attempt(host, 0.1)
+        self._busy()
+        host.pause()
+        self._attempt((rest or [host])[0], self.rng.choice([0.02, 1.5]))
+        self.world.call(self.world.program(host), "read")
+        self.world.wait(0.01)
+        host.resume()
+        self._work()
+
+    def reform(self) -> None:
+        """Views change in the middle of calls, perhaps in quick succession."""
+        for _ in range(self.rng.randint(1, 4)):
+            self._busy()
+            for host in [each for each in self.hosts if each.up][:1]:
+                self.cluster.disturbed()
+                host.reform()
+            self.world.wait(self.rng.choice([0.003, 0.02, 0.1]))
+        self._work()
+
+    def crowd(self) -> None:
+        """A writer loses its connection and stalls, while so many others write that the nodes forget it."""
+        self.mend()
+        world, kind = self.world, self.rng.choice(self.world.plan.kinds)
+        writer = world.program(self.hosts[0], kind)
+        first = world.call(writer, "write")
+        world.wait(0.2, lambda: first.outcome)
+        if writer in world.programs:
+            world.call(writer, "write")
+            world.wait(self.rng.uniform(0, 0.005))
+            writer.stalled_until = self.cluster.scheduler.now + world.timing.lease // 2
+            world.disturb(writer, "disconnect")
+        for _ in range(self.rng.randint(2, 5)):
+            call = world.call(world.program(self.hosts[0], kind, is_new=True), "write")
+            world.wait(0.15, lambda call=call: call.outcome)
+        self._work()
+
+    def blank(self) -> None:
+        """Changes miss some disks. Those return with a node that has lost its copy, and form several views."""
+        self.mend()
+        good = self.majority()
+        self.spoil(stale := self.others(good), HUNG)
+        self._attempt(good[0], 0.3)
+        self.kill(self.hosts)
+        good[0].lose_copies()
+        self.guarantee.copy_lost()
+        self.repair(self.hosts)
+        self.start([good[0], *stale])
+        self.world.wait(1)
+        self.reform()
+
+    def renew_disks(self) -> None:
+        """Replace all disks one after another, each when all nodes are ready. That excuses no loss."""
+        world = self.world
+        self.mend()
+        if self.guarantee.has_former_nodes or world.plan.diskless:
+            return
+        for host in [each for each in self.hosts if self.is_majority(self.others([each]))]:
+            world.insist("the readiness of all nodes", self._are_ready, self.help_out)
+            self._busy()
+            self.kill([host]) if self.rng.random() < 0.5 else self.leave([host])
+            how = self.rng.choice(["disk", "copy", "blocks"])
+            world.say(f"node {host.id} loses its {how}")
+            if how == "blocks":
+                host.blocks = {key: data for key, data in host.blocks.items() if self.rng.random() < 0.5}
+                world.corrupted.add(host)
+            else:
+                host.lose_disk() if how == "disk" else host.lose_copies()
+            host.sync_time *= self.rng.choice([1, 50])
+            host.start()
+            world.met["disk renewed"] += 1
+        world.insist("the readiness of all nodes", self._are_ready, self.help_out)
+
+    def _are_ready(self) -> bool:
+        """As ``vsync status`` shows it."""
+        return all(
+            each.view and each.view.primary and each.view.nodes == tuple(self.cluster.nodes)
+            and each.core.stores[self.world.store].has_copy
+            for each in self.cluster.nodes.values()
+        )  # fmt: skip

@@ -1,0 +1,201 @@
+"""A program with one replica. It uses the library's ``Driver`` as ``AsyncReplica`` does, and tells the ledger.
+
+STATE-ERROR  A call raises only what the faults and the other programs explain.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from tests.lab.ring.states.connection import RETRY, Connection, SimRedial
+from tests.lab.ring.states.copy import PLAIN, DictionaryCopy, ListCopy, Rejected
+from tests.lab.ring.states.ledger import Ledger
+from tests.lab.ring.states.plan import DICTIONARY, MB
+from tests.lab.ring.states.runtime import SimRuntime
+from vsync.client.membership import Membership
+from vsync.errors import Diverged, NotConnected, NotMember, RequestFailed, ResultLost, StateLost
+from vsync.ipc.reply import Reply
+from vsync.replication.driver.calls import Options
+from vsync.replication.driver.flows import Driver
+from vsync.testing.violation import Violation
+
+if TYPE_CHECKING:
+    from tests.lab.ring.simulator.host import SimNode
+    from tests.lab.ring.states.world import World
+
+
+@dataclass(eq=False)
+class Call:
+    """A call of a program."""
+
+    name: str
+    outcome: str = ""  #: when it has returned: ``ok``, or the code or class of its exception
+
+
+class Program:
+    """It connects with its first call, and exits when its replica stops. Without a call it only gives commands."""
+
+    def __init__(self, world: World, node: SimNode, kind: str, ledger: Ledger) -> None:
+        rng, traits = world.rng, world.plan.traits
+        self.world, self.node, self.ledger, self.era = world, node, ledger, world.guarantee.era
+        self.number = world.new_number()
+        self.moves = "moves" in traits and rng.random() < 0.5  #: It reconnects to any node, like a remote client.
+        self.latency = rng.choice([0, 0, 100, 2_000])  #: µs until it reads a frame
+        self.stalled_until = 0  #: Its replica handles no event before that.
+        self.session: Connection | None = None
+        self.driver: Driver | None = None
+        self.is_closing = False
+        self.runtime = SimRuntime(self, world.cluster.scheduler)
+        self.copy = (
+            DictionaryCopy(self.number, self.look)
+            if kind == DICTIONARY
+            else ListCopy(self.number, self.look, "risky" in traits and rng.random() < 0.4)
+        )
+        self._opened: Reply | None = None
+        self._looked_at: object = None
+
+    def __str__(self) -> str:
+        return f"program {self.number} at node {self.node.id}"
+
+    @property
+    def generation(self) -> str:
+        """That of its copy, as the library shows it."""
+        return self.driver.calls.member.generation if self.driver else ""
+
+    def judge(self, rule: Callable[..., None], *args: Any) -> None:
+        """The library would take a ``Violation`` for an error of the program."""
+        if self.world.guarantee.covers(self.era) and not self.runtime.is_halted:
+            try:
+                rule(*args)
+            except Violation as violation:
+                self.runtime.fail(violation)
+
+    def look(self) -> None:
+        """Show its copy to the ledger, as ``peek`` could."""
+        seen = self.generation, len(self.copy.numbers), id(self.copy.numbers)
+        if self.generation and seen != self._looked_at:
+            self._looked_at = seen
+            self.judge(self.ledger.sees, self, self.generation, self.copy.numbers)
+
+    # -- its life
+
+    def dial(self) -> Connection | None:
+        """Open a session if its node runs."""
+        if self.moves and self.driver is not None:
+            self.node = self.world.rng.choice(self.world.running() or [self.node])
+        self.session = self.world.connect(self) if self.node.up else None
+        return self.session
+
+    async def _live(self, opened: Reply) -> None:
+        options = Options.of(self.ledger.name, self.copy.machine, None, True, 0, None)
+        while self.driver is None:
+            if (session := self.dial()) is not None:
+                group = session.groups.new_group(Membership, self.ledger.name)
+                if (await self._ask(session, "group", *session.groups.join(group, options.data, None))).error:
+                    session.close()
+                else:
+                    self.driver = Driver(self.runtime, group, SimRedial(self, session), options)
+                    break
+            await self.runtime.sleep(RETRY)
+        opened.settle(None, None)
+        await self.driver.run()
+        if not self.driver.calls.is_closed and not self.runtime.is_halted:
+            self.judge(self._check_error, self.driver.calls.cause)
+            self.world.met[f"replica stops: {type(self.driver.calls.cause).__name__}"] += 1
+        self.world.cluster.scheduler.after(0, self.kill)
+
+    async def _ask(self, session: Connection, service: str, verb: str, args: Mapping[str, Any]) -> Reply:
+        session.request(service, verb, args, (reply := Reply()).settle)
+        await self.runtime.wait(reply.done, None, reply)
+        return reply
+
+    def close(self) -> None:
+        """Close its replica gracefully."""
+        if self.driver is not None and not self.is_closing:
+            self.is_closing = True
+            self.runtime.spawn(self._close(self.driver))
+
+    async def _close(self, driver: Driver) -> None:
+        try:
+            await driver.close(0.2)
+        except Exception as error:  # noqa: BLE001 - the rule says which are allowed
+            self.judge(self._check_error, error)
+        self.world.cluster.scheduler.after(0, self.kill)
+
+    def kill(self) -> None:
+        """The process exits."""
+        self.runtime.halt()
+        self.world.exited(self)
+
+    # -- its calls
+
+    async def call(self, verb: str, timeout: float | None, kind: str = PLAIN) -> str:
+        """Read, write or resume, and return the outcome."""
+        if self._opened is None:
+            self._opened = Reply()
+            self.runtime.spawn(self._live(self._opened))
+        if not await self.runtime.wait(self._opened.done, timeout, self._opened) or self.driver is None:
+            return "NotConnected"
+        ledger, number = self.ledger, self.world.new_number() if verb == "write" else 0
+        before, data = ledger.known(), self.copy.encode(number, kind) if number else None
+        ledger.permits += verb == "resume"
+        try:
+            reply = await (self.driver.resume(timeout) if verb == "resume" else self.driver.call(data, timeout))
+            error = reply.error
+        except (TimeoutError, NotConnected) as late:
+            error = late
+        self.world.say(f"{self}: {verb} {number or ''} {error!r} in {self.generation}: {self.copy.numbers[-8:]}")
+        if error is None or isinstance(error, Rejected):
+            write = number if error is None else -number
+            self.judge(ledger.answered, self, before, self.generation, self.copy.numbers, write)
+            self.judge(self._check_result, number if error is None else 0, reply.result)
+            self.world.met["answer judged"] += self.world.guarantee.covers(self.era)
+        else:
+            self.world.guarantee.is_reported |= isinstance(error, StateLost)
+            self.judge(self._check_error, error)
+            if isinstance(error, ResultLost):
+                self.judge(ledger.applied_unseen, self, self.generation, self.copy.numbers, number)
+            elif number and "nothing was written" in str(error):
+                self.judge(ledger.refused, number)
+        return "ok" if error is None else getattr(error, "code", "") or type(error).__name__
+
+    def _check_result(self, write: int, result: object) -> None:
+        if write and result != (isinstance(self.copy, ListCopy) and self.copy.numbers.index(write)):
+            raise Violation("STATE-RESULT", f"{self} gets the result {result} for {write} in {self.copy.numbers}")
+
+    def _check_error(self, error: BaseException | None) -> None:
+        world, code = self.world, getattr(error, "code", "")
+        if isinstance(error, StateLost) or code == "no_state_dir":
+            world.guarantee.refused(code or "outdated", f"{self}: {error}")
+        elif not (
+            isinstance(error, TimeoutError | NotConnected | ResultLost)
+            or (isinstance(error, Diverged) and "risky" in world.plan.traits)
+            or (isinstance(error, NotMember) and (self.is_closing or self.ledger.has_deletions))
+            or (isinstance(error, NotMember) and world.guarantee.cause)  # another has created it after a loss
+            or (code == "quota" and MB in world.plan.budgets)
+            or (code == "no_space" and world.has_had_full_disks)
+        ):
+            raise Violation("STATE-ERROR", f"{self} gets {error!r}") from error
+
+    async def command(self, verb: str) -> str:
+        """Delete, discard or accept a loss. Like the real commands, repeat the request while the node says so."""
+        before, outcome = self.ledger.known(), "NotConnected"
+        args = {} if verb == "accept_loss" else {"group": self.ledger.name}
+        for _ in range(5):
+            if (session := self.session or self.dial()) is None or session.end_reason is not None:
+                break
+            self.ledger.has_deletions |= verb == "delete"
+            for ledger in {"delete": [self.ledger], "accept_loss": self.world.ledgers.values()}.get(verb, ()):
+                ledger.permits += 1
+            error = (await self._ask(session, "states", verb, args)).error
+            outcome = "ok" if error is None else error.code if isinstance(error, RequestFailed) else "NotConnected"
+            if outcome not in ("wait", "again"):
+                break
+            await self.runtime.sleep(RETRY)
+        if verb == "delete" and outcome == "ok":
+            self.ledger.deleted(before)
+        self.world.say(f"{self}: {verb} {self.ledger.name}: {outcome}")
+        self.world.cluster.scheduler.after(0, self.kill)
+        return outcome
