@@ -16,14 +16,20 @@ from vsync.helpers.text import one_line
 from vsync.ipc.remote.key_list import read_key_list
 from vsync.keystore import wishes
 from vsync.keystore.folder import Folder
-from vsync.runtime.state_directory import StateReader
+from vsync.runtime.state_directory import STORES, StateReader
 from vsync.transport.config import name_warnings
 
 __all__ = ["is_waiting", "print_check", "print_waiting_check", "start_obstacles"]
 
 #: At each start systemd makes folders there and gives them to the user. The installed unit names them ``vsync``.
 _OF_SYSTEMD = (Path("/run"), Path("/var/lib"), Path("/var/log"))
-_STATE_FILES = ("lock", "record", "written")  #: are written in place
+#: These are written in place.
+_STATE_FILES = (
+    "lock",
+    "record",
+    "written",
+    *(name + end for name in STORES for end in (".db", ".db-wal", ".written")),
+)
 _READS = 3
 
 

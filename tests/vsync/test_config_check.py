@@ -33,6 +33,8 @@ def folder():
         state = StateDirectory(folder / "state", "test", 1)
         state.write(b"a record")
         state.former_lease(1_000_000)
+        for store in ("facts", "states"):
+            state.open_store(store)
         state.close()
         for path in folder, *folder.rglob("*"):
             os.chown(path, pwd.getpwnam("nobody").pw_uid, -1)
@@ -65,6 +67,8 @@ def test_a_good_host_stays_as_it_is_even_if_the_node_runs(folder, check):
         ("clients.keys", "clients.keys cannot be read: Permission denied; set its owner to the node's user"),
         ("state", "correct [daemon] state_dir"),
         ("state/record", "correct [daemon] state_dir"),
+        ("state/facts.db", "facts.db cannot be written"),
+        ("state/states.db", "states.db cannot be written"),
         ("state/leases", "leases cannot be read"),
         ("run", "correct [daemon] socket"),
         ("log", "correct [daemon] log_file"),

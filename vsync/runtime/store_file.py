@@ -30,7 +30,7 @@ import msgpack
 from vsync.errors import StateDirectoryError
 from vsync.helpers.logs import get_logger
 from vsync.helpers.shapes import COUNT, unpacked
-from vsync.store.blocks import PLENTY, RESERVE_BYTES, ReadBlock
+from vsync.store.blocks import KEY_BYTES, PLENTY, RESERVE_BYTES, ReadBlock
 from vsync.store.copies import STAMP_SHAPE, Copy, Stamp
 from vsync.store.store import WriteRows
 
@@ -53,7 +53,8 @@ _UNUSED = """
 SELECT freelist_count * page_size, page_count * page_size
 FROM pragma_freelist_count, pragma_page_size, pragma_page_count
 """
-_KEPT_UNUSED = 16 << 20  #: bytes. A file shrinks if it has more unused space, and that is over a quarter of it
+_BLOCK_KEYS = f"SELECT key FROM blocks WHERE typeof(key) = 'blob' AND length(key) = {KEY_BYTES}"  # else corrupt
+_KEPT_UNUSED = 16 << 20  #: bytes. On a disk with plenty of room, a file keeps this or a quarter of it unused
 
 _Work = tuple[WriteRows | ReadBlock, Callable[[Any], None]]
 _log = get_logger("vsync.node")
@@ -149,7 +150,7 @@ class StoreFile:
         with contextlib.closing(self._connect()) as db:
             db.text_factory = bytes  # a damaged row may claim to be text
             rows = dict(db.execute("SELECT key, value FROM rows"))
-            blocks = [key for (key,) in db.execute("SELECT key FROM blocks")]
+            blocks = tuple(key for (key,) in db.execute(_BLOCK_KEYS))
         try:
             head = rows.pop(_HEAD, b"")
             version, cluster, node, number, stamp, is_new, total = unpacked(head[4:], _HEAD_SHAPE)
@@ -226,29 +227,33 @@ class StoreFile:
             self._measure(db)
 
     def _next_work(self, db: sqlite3.Connection | None) -> _Work | None:
-        while self.on_room is not None and db is not None:
+        while self.on_room is not None:
             with contextlib.suppress(queue.Empty):
                 return self._work.get(timeout=IDLE_S)
-            with contextlib.suppress(sqlite3.Error):  # the next write reports it
-                self._shrink(db)
+            if db is not None:
+                with contextlib.suppress(sqlite3.Error):  # the next write reports it
+                    self._shrink(db)
             self._measure(db)
         return self._work.get()
 
     def _shrink(self, db: sqlite3.Connection) -> None:
         """Return the space of deleted blocks to the file system, in steps that delay no write for long."""
         unused, size = db.execute(_UNUSED).fetchone()
-        for _ in range(unused >> 20 if unused > max(_KEPT_UNUSED, size // 4) else 0):
+        is_due = self._room < PLENTY or unused > max(_KEPT_UNUSED, size // 4)
+        for _ in range(unused >> 20 if is_due else 0):
             if not self._work.empty():
                 return
-            db.executescript("PRAGMA incremental_vacuum(256)")
+            # The file becomes shorter only when the log is merged into it.
+            db.executescript("PRAGMA incremental_vacuum(256); PRAGMA wal_checkpoint(TRUNCATE)")
 
-    def _measure(self, db: sqlite3.Connection) -> None:
+    def _measure(self, db: sqlite3.Connection | None) -> None:
         if self.on_room is None:
             return
         with contextlib.suppress(OSError, sqlite3.Error):
             room = shutil.disk_usage(self._stem.parent).free - RESERVE_BYTES
-            if room < PLENTY:  # but unused space within the file is no help if the log cannot grow
-                room += db.execute(_UNUSED).fetchone()[0] if room > -RESERVE_BYTES // 2 else 0
+            # Unused space within the file is no help if the log cannot grow.
+            if db is not None and -RESERVE_BYTES // 2 < room < PLENTY:
+                room += db.execute(_UNUSED).fetchone()[0]
             if (room := min(room, PLENTY) >> 20 << 20) != self._room:
                 self._room = room
                 self.on_room(room, False)

@@ -36,7 +36,7 @@ class Started:
         self.results = queue.SimpleQueue()
 
     def write(self, rows, is_whole=False):
-        self.directory.write_rows(WriteRows("facts", STAMP, rows, is_whole), self.results.put)
+        self.directory.opened_store("facts").put(WriteRows("facts", STAMP, rows, is_whole), self.results.put)
         return self.results.get(timeout=30)
 
     def close(self):
