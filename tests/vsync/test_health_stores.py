@@ -1,4 +1,4 @@
-"""What status, check and readiness say about the copies of the facts."""
+"""What status, check and readiness say about the copies of the facts and of the states."""
 
 import shutil
 import sqlite3
@@ -12,9 +12,9 @@ from tests.timers import timers
 from tests.vsync.memory_nodes import Nodes
 from tests.vsync.some_statuses import S, cluster
 from tests.waiting import until
-from vsync.cli import run
+from vsync.cli import render, run
 from vsync.client.probe import probe
-from vsync.client.readiness import why_not_ready
+from vsync.client.readiness import missing_copies, why_not_ready
 from vsync.health import Level, findings
 from vsync.health.stores import why_not_durable
 from vsync.runtime.store_file import StoreFile
@@ -45,6 +45,67 @@ def with_store(status, **store):
 )
 def test_findings(store, codes):
     assert [each.code for each in findings(with_store(cluster(), **store))] == codes
+
+
+STATES = {"count": 1, "obstacle": "", "doubt": "", "lost": 0, "missing_blocks": 0, "shortage": "", "full_disks": ""}
+LOW = "less than 96 MiB are free"
+
+
+def with_states(store=None, facts=None, **states):
+    status = cluster() | {"stores": {"states": SOUND | (store or {}), "facts": SOUND | (facts or {})}}
+    return status | {"services": status["services"] | {"states": STATES | states}}
+
+
+@pytest.mark.parametrize(
+    ("store", "states", "codes"),
+    [
+        ({}, {}, []),
+        ({"writing_us": 5 * S}, {}, ["copy_not_written"]),
+        ({"problem": "disk I/O error"}, {"count": 0}, ["copy_not_written"]),
+        ({"has_copy": False}, {}, ["no_copy"]),
+        ({"has_copy": False}, {"missing_blocks": 3}, ["copy_incomplete"]),
+        ({}, {"missing_blocks": 3}, ["copy_incomplete"]),
+        ({"waits_for_copies": True, "has_copy": False}, {}, ["waits_for_copies"]),
+        ({"problem": LOW}, {"shortage": LOW}, ["disk_low"]),
+        ({"problem": LOW}, {"shortage": LOW, "full_disks": "a, b"}, ["states_no_space"]),
+        ({"problem": LOW}, {"shortage": LOW, "full_disks": "a, b", "count": 0}, []),
+        ({"waited_us": 5 * S, "lagging": [2, 3]}, {}, ["states_stalled"]),
+        ({"waited_us": S // 2, "lagging": [2, 3]}, {}, []),
+        ({}, {"doubt": "not_binding", "count": 0}, ["states_outdated"]),
+        ({}, {"doubt": "disks_lost", "lost": 1}, ["states_outdated"]),
+        ({}, {"lost": 1}, ["states_lost"]),
+    ],
+)
+def test_findings_about_states(store, states, codes):
+    assert [each.code for each in findings(with_states(store, **states))] == codes
+
+
+def test_a_fault_of_both_stores_is_one_finding():
+    hung = {"writing_us": 5 * S}
+    assert [each.code for each in findings(with_states(hung, hung))] == ["copy_not_written"]
+
+
+def test_a_node_without_its_copy_of_the_states_is_not_ready():
+    assert not missing_copies(with_states())
+    assert "states" in missing_copies(with_states({"has_copy": False}))
+    assert "states" in missing_copies(with_states({"waits_for_copies": True}))
+
+
+@pytest.mark.parametrize(
+    ("states", "words"),
+    [
+        ({"count": 0}, ""),
+        ({"count": 2}, "2 stored; they survive a crash"),
+        ({"obstacle": "0.6.0 runs on b"}, "0.6.0 runs on b"),
+        ({"missing_blocks": 7}, "to fetch: 7"),
+        ({"count": 0, "doubt": "overridden"}, "vsync states accept-loss"),
+    ],
+)
+def test_what_the_status_says_about_states(states, words, capsys):
+    render._states(with_states(**states))
+    said = capsys.readouterr().out
+    assert words in said
+    assert bool(said) == bool(words)
 
 
 def test_a_new_disk_has_some_time_to_get_its_copy():
@@ -204,3 +265,28 @@ def test_the_remedies_for_too_few_copies_lead_to_a_cluster_that_works(nodes, cap
     with vsync.connect(nodes.url(1)) as client:
         until(lambda: client.channel.call("dlm", "accept_loss", {}, 60)["accepted"], "the acceptance")
     until(lambda: "facts_outdated" not in nodes.findings(2), "the end of the finding")
+
+
+@pytest.mark.long
+def test_the_remedies_for_too_few_copies_of_the_states_lead_to_a_state_that_works(nodes):
+    with vsync.ReplicatedDict(nodes[1], "d") as shared:
+        shared["key"] = 1
+    stored = nodes[1].status()["stores"]["states"]["rows"]
+    until(lambda: nodes[1].status()["stores"]["states"]["writing_us"] == 0 < stored, "the end of the write")
+    for number in (1, 2, 3):
+        nodes.kill(number)
+    (nodes.folder / "2/states.db").unlink()
+    for number in (1, 2):
+        nodes.start(number)
+    assert "states" in nodes.finding(1, "waits_for_copies").cause
+    assert "states" in why_not_ready(probe(nodes.url(1)))
+    assert run(["bootstrap", "--override", "--yes", "--url", nodes.url(1)]) == 0
+    nodes.ready(1, 2)
+    (step,) = nodes.finding(2, "states_outdated").steps
+    with vsync.ReplicatedDict(nodes[2], "d") as shared:
+        with pytest.raises(vsync.StateLost):
+            shared["key"]
+        assert run([*step.command.split()[1:], "--url", nodes.url(2)]) == 0
+    with vsync.ReplicatedDict(nodes[2], "d") as shared:
+        assert shared["key"] == 1
+    assert "states_outdated" not in nodes.findings(2)

@@ -29,9 +29,8 @@ from vsync.cli.record import record
 from vsync.cli.report import report
 from vsync.cli.states import states
 from vsync.cli.status import status
-from vsync.cli.top import top
 from vsync.cli.view import view as view_command
-from vsync.cli.web import web
+from vsync.cli.web import top, web
 from vsync.client.client import connect
 from vsync.helpers.json_output import json_text
 from vsync.helpers.option_types import MAX_COUNT, time_type

@@ -10,6 +10,8 @@ from vsync.cli.render_facts import matrix
 from vsync.client.events import ClusterView
 from vsync.health import finding, stores
 from vsync.health.network import reached_by_tcp_only
+from vsync.health.remedies import with_remedy
+from vsync.health.steps import Site
 from vsync.helpers.text import as_word, duration, setting
 from vsync.helpers.text_table import say, show
 from vsync.status.node import Status
@@ -97,6 +99,23 @@ def _facts(status: Status) -> None:
         say(f"Facts   {row['cause']}: {row.get('remedy')}")
 
 
+def _states(status: Status) -> None:
+    """Say nothing while a cluster could have states, but has none."""
+    states, store = status["services"].get("states"), status.get("stores", {}).get("states")
+    if states is None or store is None or not finding.is_primary(status):
+        return
+    if states["obstacle"]:
+        say(f"States  unavailable at this node: {states['obstacle']}")
+    elif states["count"]:
+        why = stores.why_disks_fall_short(status, store)
+        fate = f"can be lost in a crash {why}" if why else "survive a crash of all nodes"
+        say(f"States  {states['count']} stored; they {fate}")
+    if states["missing_blocks"]:
+        say(f"States  this node's copy is incomplete; blocks to fetch: {states['missing_blocks']}")
+    for each in stores.state_troubles(status):
+        say(f"States  {each.cause}: {with_remedy(each, Site.of(status)).remedy}")
+
+
 def _key_store(store: Mapping[str, Any], answer: Mapping[str, Any]) -> None:
     changing = "; a key rotation is not finished: run vsync keys rotate" * store["changing_key"]
     say(f"Keys    managed by the cluster{changing}")
@@ -122,6 +141,7 @@ def _complaints(answer: Mapping[str, Any]) -> None:
     if (locks := answer["services"].get("dlm", {})).get("keep_ms") or locks.get("kept"):
         _kept(locks)
     _facts(cast(Status, answer))
+    _states(cast(Status, answer))
     if remedy := answer["services"].get("nodes", {}).get("remedy"):
         say(f"Nodes   {remedy}")
     for row in answer["services"].get("nodes", {}).get("settings", ()):

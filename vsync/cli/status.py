@@ -25,7 +25,7 @@ AGAIN_S = 0.1
 @click.option(
     "--wait",
     type=seconds,
-    help="Wait up to this long, such as 5s, until the daemon has quorum and a copy of the facts.",
+    help="Wait up to this long, such as 5s, until the daemon has quorum and its copy of the stored data.",
 )
 @click.option("--ready", is_flag=True, help="Succeed only if the node is ready, as /readyz does.")
 @click.option("--live", is_flag=True, help="Fail only if the local daemon has exited or hangs, as /livez does.")

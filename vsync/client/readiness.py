@@ -47,10 +47,12 @@ def why_not_ready(seen: Probe) -> str | None:
 
 def missing_copies(status: Mapping[str, Any]) -> str:
     """Return why the next step of an operator or a rollout must wait: it may wipe another disk."""
-    stores = status.get("stores", {}).values()
-    if any(store["waits_for_copies"] for store in stores):
-        return "too few members have a copy of the facts"
-    return "" if all(store["has_copy"] for store in stores) else "the node has not stored its copy of the facts yet"
+    for name, store in status.get("stores", {}).items():
+        if store["waits_for_copies"]:
+            return f"too few members have a copy of the {name}"
+        if not store["has_copy"]:
+            return f"the node has not stored its copy of the {name} yet"
+    return ""
 
 
 def _why_no_locks(locks: LockStatus) -> str | None:

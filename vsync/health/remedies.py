@@ -17,6 +17,7 @@ from vsync.health.uncertainty import UNCERTAINTY
 from vsync.presets import CALM
 
 _REPAIR_PATH = "repair the network fault that the finding about paths reports"
+_SETTLE_STATE = "see why in vsync states ls; then call resume() in a program, or delete the state and import it"
 #: Parts of the reasons for which a host waits for its cluster.
 _SECRET_REFUSED, _FORMER_NODE = "does not accept this join secret", "has been a node"
 
@@ -44,6 +45,11 @@ _BY_HAND = {
     "address_unusable": ("repair_network", "correct the address, or repair the name server or the route"),
     "bad_frame": ("look", "correct the configuration of the sender, or stop it"),
     "clock_differs": ("set_clock", "synchronize the clocks with NTP; leases do not depend on them"),
+    "copy_incomplete": (
+        "wait",
+        "replace no other disk until {nodes} has fetched them; if no node has them, delete the state that does not "
+        "load (vsync states delete)",
+    ),
     "copy_not_written": ("repair_disk", "free space on that disk, or repair it (dmesg on {nodes})"),
     "corosync_timers": ("look", "raise the timers as shown, or lower those of corosync"),
     "corosync_unusable": ("look", "read the corosync log, or restart corosync"),
@@ -53,6 +59,7 @@ _BY_HAND = {
     ),
     "disk_full": ("free_space", "free space on {nodes}: vsyncd cannot start with a full disk"),
     "disk_hung": ("repair_disk", "repair that disk or its mount (dmesg on {nodes})"),
+    "disk_low": ("free_space", "free space on {nodes}, or delete states (vsync states ls)"),
     "disk_no_inodes": ("free_space", "delete unneeded files from that disk on {nodes} (df -i)"),
     "disk_slow": ("look", "move state_dir to a disk that is faster or less busy, or repair it (dmesg on {nodes})"),
     "disk_unwritable": (
@@ -88,7 +95,7 @@ _BY_HAND = {
     ),
     "replica_lags": ("look", "look for a slow or blocked callback in that program, or restart it"),
     "replica_silent": ("look", "check whether that process is stopped or its event loop is blocked"),
-    "replicas_lost": ("look", "call resume() in a program to continue from the best copy, which may lose writes"),
+    "replicas_lost": ("look", _SETTLE_STATE),
     "node_lists_differ": (
         "edit_file",
         "use the same [[nodes]] in all configuration files, and restart the nodes whose files changed",
@@ -113,6 +120,9 @@ _BY_HAND = {
         "delete unneeded files from the file system of the socket or of [daemon] runtime_dir on {nodes}, "
         "which is /run by default (df -h, df -i)",
     ),
+    "states_lost": ("look", _SETTLE_STATE),
+    "states_no_space": ("free_space", "free space on those disks, or delete states (vsync states ls)"),
+    "states_stalled": ("repair_disk", "repair those disks, or wait while they catch up (vsync check on {nodes})"),
     "version_too_old": (
         "upgrade",
         f"install {OLDEST_RELEASE} on the nodes that run a later release, then on {{nodes}}, one node at a time",
@@ -359,10 +369,16 @@ def _no_quorum(found: Diagnosis, site: Site) -> list[Step]:
 
 @_remedy_of("waits_for_copies")
 def _waits_for_copies(found: Diagnosis, site: Site) -> list[Step]:
-    """The members have the quorum, so an override risks no second holder, but only the newest facts."""
+    """The members have the quorum, so an override risks no second holder, but only the newest writes."""
     override = site.at_daemon(site.node, "vsync bootstrap --override", "to continue with what the members have")
     if_lost = only_if("gone", f"if the disks of {found.names} are permanently gone", [override])
     return [Step("wait", f"start {found.names}, or restore contact"), *if_lost]
+
+
+@_remedy_of("states_outdated")
+def _states_outdated(found: Diagnosis, site: Site) -> list[Step]:
+    purpose = "after you have imported any exports with vsync states import"
+    return [site.at_daemon(site.node, "vsync states accept-loss", purpose)]
 
 
 def _finish_join(name: str, override: Step) -> list[Step]:

@@ -44,11 +44,11 @@ def _findings(status: Status, before: Sequence[ReplicaRow], after: Sequence[Repl
             batches = "1 batch" if row["behind"] == 1 else f"{row['behind']} batches"
             yield warning("replicas", "replica_lags", f"{who} is {batches} of writes behind", node)
     for group, row in without_state.items():
-        cause, awaited = f"no replica with the newest state of {group!r} is present", row["awaited"]
-        if awaited:
+        if awaited := row["awaited"]:  # only the library of 0.6.0 waits for other members
+            cause = f"no replica with the newest state of {group!r} is present"
             yield warning("replicas", "replica_awaited", f"{cause}; one may be on {', '.join(awaited)}", *awaited)
         else:
-            yield warning("replicas", "replicas_lost", cause)
+            yield warning("replicas", "replicas_lost", f"programs cannot use {group!r}, which may lack writes")
 
 
 def _still_lags(earlier: ReplicaRow, row: ReplicaRow) -> bool:

@@ -9,6 +9,7 @@ from vsync.errors import RequestFailed
 from vsync.services.host import NodeHost
 
 PAGE_ROWS, PAGE_BYTES = 2000, 256 << 10
+STORE = "facts"  #: The rows of the states are useless without their blocks, and may be unconfirmed.
 
 
 class RowPages:
@@ -40,9 +41,9 @@ class RowPages:
 
 def _snapshot(host: NodeHost, name: object) -> dict[bytes, bytes]:
     """Until its first write in a primary view, a store has the rows of an earlier one, or none."""
-    store, view = host.stores.get(name) if isinstance(name, str) else None, host.view
+    store, view = host.stores.get(STORE) if name == STORE else None, host.view
     if store is None:
-        raise RequestFailed("invalid", f"store must be one of these: {', '.join(host.stores) or 'none'}")
+        raise RequestFailed("invalid", f"store must be {STORE}, which only a node with the lock service has")
     if view is None or not view.primary or store.stamp is None or store.stamp.view != view.id:
         remedy = "see vsync check, or run the command on another member"
         raise RequestFailed("busy", f"this node has no current copy of the {store.name}; {remedy}")

@@ -39,3 +39,5 @@ class StatesStatus(TypedDict):
     doubt: str  #: A key of ``LOSSES`` if states may be missing altogether, or empty.
     lost: int  #: How many states wait for ``resume``.
     missing_blocks: int  #: How many blocks this node has yet to fetch.
+    shortage: str  #: Why this node's disk should get no more data, for people.
+    full_disks: str  #: Names the disks because of which writes are refused, for people.

@@ -14,7 +14,7 @@ class StoreStatus(TypedDict):
     has_disk: bool  #: False without a state directory.
     has_copy: bool  #: False on a new or lost disk, until it has got the rows of the others.
     writing_us: int  #: The age of this node's unfinished write, or 0.
-    problem: str  #: Why that write has failed.
+    problem: str  #: Why that write has failed, or else why the disk should get no more data.
     waited_us: int  #: The age of the oldest change that no quorum has stored, or 0.
     lagging: list[int]  #: The members that have not stored it.
     former_release: list[int]  #: Nodes that ran 0.6.0 when last seen. Nothing is guaranteed while there are any.

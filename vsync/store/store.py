@@ -76,7 +76,7 @@ class Store:
         self.is_attached = self.has_disk = False
         self.blocks_found: Collection[bytes] = ()  #: the keys of those that the disk had at the start
         self.is_damaged = False  #: The service sets it: the disk lacks blocks that its rows name.
-        self._shortage = ""
+        self.shortage = ""  #: see ``set_shortage``
         self._is_new = True
         self._others: tuple[int, ...] = ()
         self._reports: dict[int, int] = {}  # by member, this one included; no position is 0
@@ -155,7 +155,7 @@ class Store:
     def written(self, problem: str) -> None:
         """The write is on the disk. With a ``problem`` it has failed, and the disk will repeat it."""
         me, now = self._host.me.node, self._host.now
-        self._problems[me] = problem[:MAX_PROBLEM] or self._shortage
+        self._problems[me] = problem[:MAX_PROBLEM] or self.shortage
         if problem:
             return
         self.stored, self.is_writing = self.stamp, False
@@ -170,8 +170,8 @@ class Store:
 
     def set_shortage(self, shortage: str) -> None:
         """Tell all members why this disk should get no more data, or with an empty text that it may again."""
-        if shortage != self._shortage:
-            self._problems[self._host.me.node] = self._shortage = shortage
+        if shortage != self.shortage:
+            self._problems[self._host.me.node] = self.shortage = shortage
             self._report(self._others)
 
     @property

@@ -175,8 +175,8 @@ class Cluster(ABC):
     def cut_power(self) -> None:
         """Crash all nodes simultaneously. Each disk keeps only the writes that it has finished.
 
-        The nodes stay down until you ``restart`` them. Held locks are lost, whereas the job records, counters and
-        lockspaces that a client has been told about survive.
+        The nodes stay down until you ``restart`` them. Held locks are lost, whereas the job records, counters,
+        lockspaces and replicated states that a client has been told about survive.
 
         Raises:
             ClusterError: All nodes are already down.

@@ -28,7 +28,7 @@ def test_only_operators_read_rows():
     assert cores.call(1, "node", "rows", 2, store="facts")["code"] == "denied"
 
 
-@pytest.mark.parametrize("store", ["other", 5, []])
+@pytest.mark.parametrize("store", ["other", "states", 5, []])
 def test_an_unknown_store_is_refused(store):
     assert Cores(1).call(1, "node", "rows", store=store)["code"] == "invalid"
 

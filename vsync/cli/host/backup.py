@@ -26,6 +26,10 @@ _ACCEPT = (
     "Job records, counters and lockspaces are {state}, so a job could run again and a number could repeat. Jobs "
     "and counters raise an error until you have checked that and run: dlm accept-loss"
 )
+_NO_STATES = (
+    "Replicated states are not in a backup. Every name raises StateLost until you have imported your exports with "
+    "vsync states import, and run: vsync states accept-loss"
+)
 
 
 @click.command()
@@ -38,6 +42,8 @@ def backup(file: str, folder: str | None, url: str | None, as_json: bool) -> int
     Keep the file secret, and store it somewhere other than on the nodes. Make a new backup regularly, and after
     each change to client keys, settings or nodes. The command overwrites an earlier backup of the same cluster,
     unless a loss has yet to be accepted. It overwrites no other file.
+
+    The backup has no replicated states. Save those with "vsync states export".
     """
     from vsync.health.stores import STORE, outdated
     from vsync.keystore.backup import MAX_MIB, Backup
@@ -85,7 +91,8 @@ def restore(
 
     Like "vsync init", this command starts one node and prints invitations for more hosts. Programs can connect with
     their existing client keys. All nodes of the old cluster must stay powered off. Job records and counters are
-    refused until you run "dlm accept-loss", because they may have changed after the backup.
+    refused until you run "dlm accept-loss", because they may have changed after the backup. Replicated states are
+    not in the backup, and are refused until you run "vsync states accept-loss".
 
     If FILE is "-", the backup is read from standard input. A pipe then requires --yes.
 
@@ -115,6 +122,7 @@ def restore(
             words = " ".join(f"{key}={str(value).lower()}" for key, value in missing.items())
             tell(f"When all hosts have joined, restore the remaining settings: vsync config set {words}")
         tell(_ACCEPT.format(state="as old as the backup" if saved.stores else "not in this backup"))
+        tell(_NO_STATES)
         report_invitations(place, invitations)
     return 0
 

@@ -406,5 +406,7 @@ class StateService(Service):
             "doubt": catalog.doubt,
             "lost": sum(bool(catalog.why_lost(name)) for name in catalog.states),
             "missing_blocks": len(blocks.missing) + len(blocks.damaged),
+            "shortage": self.store.shortage,
+            "full_disks": self.store.trouble(),
         }
         return dict(status)
