@@ -35,6 +35,7 @@ class _Answer(asyncio.Future[Any]):
         return super().cancel(msg)
 
     def settle(self, result: Any, error: Exception | None) -> None:
+        self.on_cancel = None  # it holds the write
         if isinstance(error, StopIteration):  # a future cannot carry it
             cause, error = error, RuntimeError("apply raised StopIteration")
             error.__cause__ = cause

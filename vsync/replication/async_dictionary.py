@@ -103,7 +103,7 @@ class AsyncReplicatedDict:
     async def copy(self, *, timeout: float | None = None) -> dict[Key, Any]:
         """Return a snapshot as a plain ``dict``, also after closing, like :meth:`vsync.ReplicatedDict.copy`."""
         has_left = self._close_was_called and self._replica.handed_over is not None
-        if has_left and self._replica.generation:
+        if has_left and self._entries.is_loaded:
             self._replica.check()
         else:
             await self._replica.sync(timeout)

@@ -130,7 +130,7 @@ class ReplicatedDict:
             NotMember: The dictionary was closed before it had received the state.
         """
         has_left = self._close_was_called and self._replica.handed_over is not None
-        if has_left and self._replica.generation:
+        if has_left and self._entries.is_loaded:
             self._replica.check()
         else:
             self._replica.sync(timeout)

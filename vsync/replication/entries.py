@@ -51,6 +51,8 @@ class Entries:
 
     def __init__(self, on_change: OnChange | None = None) -> None:
         self._packed: dict[Key, bytes] = {}
+        self.staged: Entries | None = None
+        self.is_loaded = False
         self.on_change = on_change
 
     def get(self, key: Key, default: Any = None) -> Any:
@@ -82,8 +84,10 @@ class Entries:
 
     def apply(self, write: bytes) -> bool:
         """Do a write. Return whether the key was there, or for a conditional one whether its value was expected."""
+        if self.staged is not None:
+            return self.staged.apply(write)
         if write[0] == _BULK:
-            self._clear() if write == CLEAR else self._update(write)
+            self._replace({}) if write == CLEAR else self._update(write)
             return True
         row = msgpack.unpackb(write)
         has_digest = len(row) == 1
@@ -101,14 +105,8 @@ class Entries:
             self._tell(key, old, new)
         return bool(expected) or old is not None
 
-    # Other threads read ``_packed`` without a mutex, so these two change it in a single step.
-
-    def _clear(self) -> None:
-        old, self._packed = self._packed, {}
-        for key, packed in old.items() if self.on_change is not None else ():
-            self._tell(key, packed, None)
-
     def _update(self, write: bytes) -> None:
+        """Other threads read ``_packed`` without a mutex, so it changes in a single step."""
         if not write.startswith(_UPDATE):
             raise ValueError("unknown kind of write")
         new = dict(msgpack.Unpacker(BytesIO(write[len(_UPDATE) :])))
@@ -125,11 +123,25 @@ class Entries:
 
     def save(self) -> Iterator[bytes]:
         """Return the state as of now. It is packed while it is stored."""
-        return map(msgpack.Packer().pack, self._packed.copy().items())
+        return map(msgpack.Packer().pack, (self if self.staged is None else self.staged)._packed.copy().items())
 
     def load(self, state: bytes) -> None:
         """Replace the state, and tell of each difference."""
-        old, self._packed = self._packed, {row[0]: row[1] for row in msgpack.Unpacker(BytesIO(state))}
+        packed = {row[0]: row[1] for row in msgpack.Unpacker(BytesIO(state))}
+        (self if self.staged is None else self.staged)._replace(packed)
+
+    def stage(self) -> None:
+        """Hide the next checkpoint and its log until ``publish``, so that the program never sees their history."""
+        self.staged = Entries()
+
+    def publish(self) -> None:
+        """Show what has been staged, if anything."""
+        if self.staged is not None:
+            self._replace(self.staged._packed)
+            self.staged = None
+
+    def _replace(self, packed: dict[Key, bytes]) -> None:
+        old, self._packed, self.is_loaded = self._packed, packed, True
         for key in old | self._packed if self.on_change is not None else ():
             self._tell(key, old.get(key), self._packed.get(key))
 

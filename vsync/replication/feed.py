@@ -17,19 +17,19 @@ import msgpack
 
 from vsync.errors import VsyncError
 from vsync.replication.applier import Applier
-from vsync.replication.link import Answer, Asker, Link, Machine, Place
+from vsync.replication.link import Answer, Asker, Link, Place
 
 
 class Feed:
     """``on_load`` gets the plan and the checkpoint's last entry when the program has loaded one."""
 
-    def __init__(self, link: Link, machine: Machine, applier: Applier, on_load: Callable[[Answer, int], None]):
+    def __init__(self, link: Link, applier: Applier, on_load: Callable[[Answer, int], None]):
         #: The generation of the program's copy, and how many checkpoints it had discarded. ``None`` without a copy.
         self.history: tuple[Place, int] | None = None
         self.index = 0  #: of the last entry that the applier has got
         self.avoid: bytes | None = None  #: a checkpoint that could not be loaded
         self.is_live = False  #: The node pushes each further entry.
-        self._link, self._machine, self._applier, self._on_load = link, machine, applier, on_load
+        self._link, self._machine, self._applier, self._on_load = link, link.machine, applier, on_load
         self._asker = Asker(link)
         self._plan: Answer = {}
         self._checkpoint: Answer | None = None  # while its pieces are fetched
@@ -93,12 +93,16 @@ class Feed:
             self._load(self._checkpoint)
         while self.is_drained and self._entries:
             self._take_all(self._entries.popleft())
+        if self.is_drained and self.history is not None and (entries := self._machine.entries) is not None:
+            entries.publish()
 
     def _load(self, checkpoint: Answer) -> None:
         pieces = [self._pieces.pop(key) for key in checkpoint["pieces"]]
         split = len(pieces) - checkpoint["extra"]
         state, queued = b"".join(pieces[:split]), b"".join(pieces[split:])
         del pieces
+        if (entries := self._machine.entries) is not None:
+            entries.stage()
         try:
             self._machine.load(state)
         except Exception as error:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -11,7 +12,7 @@ import msgpack
 
 from vsync.client.events import Process, View
 from vsync.client.membership import Membership
-from vsync.errors import NotConnected, RequestFailed
+from vsync.errors import NotConnected, NotMember, RequestFailed
 from vsync.helpers.shapes import COUNT, either, unpacked
 from vsync.helpers.text import one_line
 from vsync.replication.entries import Entries
@@ -19,6 +20,7 @@ from vsync.types import MEMBER_DATA, is_member_data
 
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.004, 0.25  #: before a request is repeated
 NOTICES_KEPT = 100
+CONTENDED = ("busy", "overtaken")  #: refusals of an upload because of another one, which are no failures
 FORMER_DAEMON = "its daemon runs release 0.6.0, which stores no states; upgrade all nodes"
 
 Place = tuple[int, int, int]
@@ -37,9 +39,9 @@ class Machine(NamedTuple):
     load: Callable[[bytes], object]
 
     @property
-    def is_dictionary(self) -> bool:
-        """True for the library's own dictionary."""
-        return isinstance(getattr(self.apply, "__self__", None), Entries)
+    def entries(self) -> Entries | None:
+        """The state, if it is the library's own dictionary."""
+        return owner if isinstance(owner := getattr(self.apply, "__self__", None), Entries) else None
 
 
 class Peer(NamedTuple):
@@ -64,8 +66,8 @@ def describe(processes: Iterable[Process]) -> str:
 class Link:
     """``writer`` identifies the member in the log. Unlike its session, it stays the same after a reconnection."""
 
-    def __init__(self, group: Membership, writer: bytes, on_again: Callable[[], None]) -> None:
-        self.group, self.writer, self.on_again = group, writer, on_again
+    def __init__(self, group: Membership, machine: Machine, writer: bytes, on_again: Callable[[], None]) -> None:
+        self.group, self.machine, self.writer, self.on_again = group, machine, writer, on_again
         self.now = 0.0
         self.due: float | None = None  #: when the member must act, even without an event
         self.obstacle = ""  #: what the node has last given as its reason for a delay
@@ -86,11 +88,8 @@ class Link:
 
     def tell_others(self, *fields: object) -> None:
         """Send a message to the members. It is only a hint, so it is not stored, and may be lost."""
-        self.group.send_buffer.put(msgpack.packb(fields), "agreed")
-
-    def act_soon(self) -> None:
-        """Have the member act again without waiting for an event."""
-        self.due = self.now
+        with suppress(NotMember):  # it is leaving
+            self.group.send_buffer.put(msgpack.packb(fields), "agreed")
 
     def reached(self, deadline: float) -> bool:
         """Return whether the deadline has come. If not, the member will act again when it does."""

@@ -11,9 +11,8 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from vsync.errors import RequestFailed
 from vsync.replication.applier import Applier
-from vsync.replication.link import Answer, Asker, Link, Place
+from vsync.replication.link import CONTENDED, Answer, Asker, Link, Place
 
 PIECE_BYTES = 256 << 10
 
@@ -26,14 +25,15 @@ class Contents(NamedTuple):
 
 
 class Upload:
-    """``first`` has the arguments of ``begin`` if it begins a generation. It is over when ``outcome`` is set."""
+    """``first`` has the arguments of ``begin`` if it begins a generation."""
 
     def __init__(
         self, link: Link, applier: Applier, name: bytes, history: tuple[Place, int],
         contents: Callable[[], Contents], first: Answer | None = None, permissions: int | None = None,
     ) -> None:  # fmt: skip
         self.history, self.first = history, first
-        self.outcome: Exception | bool | None = None  #: True, a ``RequestFailed``, or what ``save`` has raised
+        self.is_over = False
+        self.error: Exception | None = None  #: a ``RequestFailed``, or what ``save`` has raised
         self._link, self._applier, self._name, self._contents = link, applier, name, contents
         self._permissions = permissions
         self._asker = Asker(link)
@@ -44,7 +44,7 @@ class Upload:
 
     def act(self) -> None:
         """Take the next step."""
-        if self.outcome is not None or not self._asker.is_free():
+        if self.is_over or not self._asker.is_free():
             return
         if self._claimed_at is None:
             self._ask("claim", self._on_claimed, permissions=self._permissions)
@@ -65,10 +65,9 @@ class Upload:
             self._ask("seal", self._on_sealed, pieces=self._count, base=self._base)
 
     def abandon(self, cause: Exception) -> None:
-        """End it, and let the nodes free what they have of it."""
-        self._asker.cancel()
-        self.outcome = cause
-        if getattr(cause, "code", "") not in ("busy", "overtaken"):
+        """Give up, and let the nodes free what they have of it."""
+        self.is_over, self.error = True, cause
+        if getattr(cause, "code", "") not in CONTENDED:
             self._link.group.ask_states("abandon", {"upload": self._name}, lambda *_: None)
 
     def _take_piece(self) -> None:
@@ -79,10 +78,7 @@ class Upload:
             self._extra += is_extra
 
     def _ask(self, verb: str, on_result: Callable[[Answer], None], **args: Any) -> None:
-        self._asker.ask(verb, {"upload": self._name, **args}, on_result, self._on_refusal)
-
-    def _on_refusal(self, error: RequestFailed) -> None:
-        self.abandon(error)
+        self._asker.ask(verb, {"upload": self._name, **args}, on_result, self.abandon)
 
     def _on_claimed(self, answer: Answer) -> None:
         self._claimed_at = answer["index"]
@@ -91,7 +87,7 @@ class Upload:
         self._piece, self._count = b"", self._count + 1
 
     def _on_sealed(self, _: Answer) -> None:
-        self.outcome = True
+        self.is_over = True
 
 
 def pieces_of(contents: Contents) -> Iterator[tuple[bytes, bool]]:

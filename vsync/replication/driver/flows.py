@@ -6,6 +6,7 @@ These coroutines wait only through their ``Runtime``. The runtime of threads blo
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from vsync.client.membership import Membership
 from vsync.client.redial import Redial
@@ -16,6 +17,7 @@ from vsync.ipc.reply import Reply, Signal
 from vsync.replication.driver.calls import Calls, Options
 from vsync.replication.driver.runtime import Runtime
 from vsync.replication.driver.succession import WAIT_S
+from vsync.replication.outbox import are_over
 
 
 class Driver:
@@ -94,6 +96,7 @@ class Driver:
         finally:
             if not reply.settled:
                 call.give_up()
+                calls.inbox.wake()  # ``close`` may be waiting for it
         return reply
 
     async def resume(self, timeout: float | None) -> Reply:
@@ -135,17 +138,11 @@ class Driver:
         if calls.error is not None:
             return None
         member.closing, earlier, busy_s = True, member.outbox.failure, calls.busy_s()
-        writes = [call for call in member.outbox.calls() if call.data is not None]
-
-        def are_over() -> bool:
-            while writes and writes[-1].is_over:
-                writes.pop()
-            return not writes
-
+        writes = [call for call in member.outbox.calls() if call.is_write]
         for_writes = None if timeout is None else max(timeout, FINISH_S)  # a short one is no reason to drop them
-        if not await self._while_progressing(are_over, for_writes):
+        if not await self._while_progressing(partial(are_over, writes), for_writes):
             return calls.timed_out(for_writes or 0, busy_s, is_write=True)
-        await self._while_progressing(lambda: calls.error is not None or not member.is_uploading, timeout)
+        await self._while_progressing(lambda: not member.is_uploading, timeout)
         return None if member.outbox.failure is earlier else member.outbox.failure
 
     async def _while_progressing(self, ready: Callable[[], bool], timeout: float | None) -> bool:

@@ -15,7 +15,7 @@ from types import FunctionType
 from typing import Any
 
 from vsync.errors import NotConnected
-from vsync.replication.entries import MISSING, Entries, Key
+from vsync.replication.entries import MISSING, Key
 from vsync.replication.link import Machine
 
 WAIT_S = 0.01  #: between calls of ``may_step``; the predecessor may run in any thread or event loop
@@ -43,8 +43,7 @@ class Succession:
         self.must_resume = False  #: a successor has stopped, so ``resume_callback`` is due
         self._open, self._name, self._target, self._apply = open_replicas, name, target, machine.apply
         self._was_disconnected, self._wake = was_disconnected, wake
-        owner = getattr(machine.apply, "__self__", None)
-        self._entries = owner if isinstance(owner, Entries) else None
+        self._entries = machine.entries
         self._on_change = None if self._entries is None else self._entries.on_change
         self._suspended_by: set[Succession] = set()
         self._missed: dict[Key, Any] = {}  #: the last value that a suspended ``on_change`` knows, if it has changed
