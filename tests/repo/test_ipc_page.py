@@ -13,6 +13,7 @@ from vsync.ipc.remote.key_changes import add_key, certificate_of
 from vsync.ipc.remote.lease import Answer, Promise
 from vsync.ipc.remote.pace import ASKS_PER_LEASE
 from vsync.services import nodes, status
+from vsync.services.known_arguments import STATES
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/ipc.md").read_text()
@@ -36,6 +37,7 @@ def test_every_verb_is_listed():
     assert set(verbs.VERBS) <= listed("Service `dlm`", "Kept locks")
     assert set(status.VERBS) == listed("Service `node`")
     assert set(nodes.VERBS) == listed("Service `nodes`")
+    assert set(STATES) <= listed("Service `states`")
 
 
 def test_offsets_and_check_word_are_those_of_the_lease_page(tmp_path):

@@ -14,6 +14,9 @@ from vsync import limits
 from vsync.ipc.room import OWN_DESCRIPTORS
 from vsync.ipc.server import MAX_UNSENT, PAUSE_UNSENT
 from vsync.runtime.process_setup import DESCRIPTORS
+from vsync.services.states.catalog import WRITERS_KEPT
+from vsync.services.states.quotas import LOW_ROOM
+from vsync.store.blocks import RESERVE_BYTES
 from vsync.types import MAX_MESSAGE
 
 PAGE = (Path(__file__).parents[2] / "docs" / "limits.md").read_text()
@@ -69,8 +72,6 @@ SIZES = {
     "Unread events": ["vsync.client.inbox:MAX_UNREAD/1048576"],
     "Unread views": ["vsync.client.cluster_views:MAX_UNREAD_VIEWS"],
     "Replicated write": ["vsync.replication.driver.calls:MAX_WRITE"],
-    "Backlog": ["vsync.replication.messages:BACKLOG_BYTES/1000000"],
-    "[Snapshot]": ["vsync.services.groups.restarts:MAX_FILES"],
     "Nodes": ["vsync.demo:MAX_NODES", "vsync.node_list:MAX_BYTES/1024"],
     "Links and votes": ["vsync.node_list:MAX_LINKS", "vsync.node_list:MAX_VOTES"],
     "Seeds": ["vsync.keystore.wishes:MAX_SEEDS"],
@@ -95,6 +96,15 @@ def test_the_first_table_has_the_sizes_of_the_code():
         stated = [int(text.replace(",", "")) for text in re.findall(r"\d[\d,]*", cell)]
         parts = [constant.partition("/") for constant in constants]
         assert stated[: len(parts)] == [resolve_name(name) / int(unit or 1) for name, _, unit in parts], beginning
+
+
+def test_the_page_has_the_limits_of_states():
+    text = " ".join(PAGE.split("\n## Replicated states\n")[1].split("\n## ")[0].split())
+    rows = re.findall(r"\| ([\d,]+)(?: MiB)? \| `(\w+)` \|", text)
+    assert {key: number(cell) for cell, key in rows} == limits.STATE_SETTINGS
+    assert f"leave {RESERVE_BYTES >> 20} MiB" in text
+    assert f"has {(RESERVE_BYTES + LOW_ROOM) >> 20} MiB free" in text
+    assert f"{WRITERS_KEPT} members" in text
 
 
 def test_the_page_has_the_thresholds_of_a_memory_limit():

@@ -39,7 +39,7 @@ LOCK = {"space": "vault", "name": b"secret", "h": 1}
 def scene(user):
     """A node with one persistent lock in the lockspace ``vault``, which ``user`` has tried to open."""
     cores = Cores(1, uid=4)
-    cores[1].owner = 4
+    cores[1].owner = cores[1].groups.rules._owner = 4
     for session, name in ((OWNER, "owner"), (HOLDER, "holder"), (CALLER, user)):
         cores[1].open_session(session, Credentials(session, *USERS[name], name), cores.now)
         cores.call(1, "dlm", "space_create", session, space="vault")
@@ -72,7 +72,7 @@ def may(user, service, verb, who):
 
 
 def test_every_verb_has_one_rule():
-    assert Cores(1)[1].by_name.keys() == {*VERBS, "group"}
+    assert Cores(1)[1].by_name.keys() == {*VERBS, "group", "states"}
     stated = sorted((service, verb) for service, verb, _ in RULES)
     assert stated == sorted((service, verb) for service, known in VERBS.items() for verb in known)
 
@@ -80,3 +80,24 @@ def test_every_verb_has_one_rule():
 @pytest.mark.parametrize(("service", "verb", "who"), RULES)
 def test_the_rule_holds(service, verb, who):
     assert {user for user in USERS if may(user, service, verb, who)} == ALLOWED[who]
+
+
+@pytest.mark.parametrize("user", USERS)
+def test_the_rules_of_states_hold(user):
+    cores = scene(user)
+
+    def ask(session, service, verb, **args):
+        return cores.call(1, service, verb, session, group="vault", **args)
+
+    assert ask(OWNER, "group", "join") == {}
+    since = ask(OWNER, "states", "follow", writer=b"w")["since"]
+    ask(OWNER, "states", "claim", upload=b"u")
+    assert ask(OWNER, "states", "begin", upload=b"u", pieces=0, extra=0, version=0, since=since) == {}
+
+    is_user = user != "stranger"
+    assert bool(ask(CALLER, "states", "ls")["states"]) == is_user
+    assert (ask(CALLER, "group", "join") == {}) == is_user
+    assert ask(CALLER, "states", "follow", writer=b"x").get("exists", False) == is_user
+    for verb in ("discard", "accept_loss"):
+        assert (ask(CALLER, "states", verb).get("code") != "denied") == (user in ALLOWED["operators"])
+    assert ask(CALLER, "states", "delete").get("existed", False) == is_user

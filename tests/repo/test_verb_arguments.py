@@ -12,10 +12,10 @@ from tests.live.cores import Cores
 from vsync.management import commands
 from vsync.service import Credentials, Service
 from vsync.services import nodes, status
-from vsync.services.known_arguments import GROUP, NODE, NODES
+from vsync.services.known_arguments import GROUP, NODE, NODES, STATES
 
 ROOT = Path(__file__).parents[2]
-TABLES = {"node": NODE, "nodes": NODES, "group": GROUP, "dlm": DLM}
+TABLES = {"node": NODE, "nodes": NODES, "group": GROUP, "states": STATES, "dlm": DLM}
 STRICT = 2  #: a session
 #: Values with which the handlers go on to their ends.
 GOOD = {
@@ -114,6 +114,7 @@ def names_read(path):
     [
         (["dlm/arguments.py", "dlm/table/lockspace_options.py", "dlm/node/**/*.py"], [DLM]),
         (["vsync/services/groups/*.py"], [GROUP]),
+        (["vsync/services/states/*.py"], [STATES]),
         (["vsync/services/*.py"], [NODE, NODES]),
     ],
 )

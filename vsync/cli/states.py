@@ -62,8 +62,8 @@ def _cells(row: StateRow) -> tuple[object, ...]:
 def export(name: str, file: str, url: str | None, as_json: bool) -> int:
     """Write the state NAME, with all confirmed writes, to FILE.
 
-    Programs may continue to write meanwhile. "vsync states import" reads the file, and so does release 0.6.0 as
-    "snapshot=". The command overwrites an earlier snapshot of the same state, but no other file.
+    Programs may continue to write meanwhile. "vsync states import" reads the file, and so does "snapshot=" after
+    a downgrade. The command overwrites an earlier snapshot of the same state, but no other file.
     """
     from vsync.replication.admin import export_state
     from vsync.replication.importing.file import read
@@ -101,7 +101,7 @@ def _permissions(_context: click.Context, _option: click.Parameter, text: str | 
 @click.option("--mode", metavar="OCTAL", callback=_permissions, help="Its permissions. The default is 660.")
 @daemon_options
 def import_(file: str, name: str | None, mode: int | None, url: str | None, as_json: bool) -> int:
-    """Create a state from FILE, which is an export or a snapshot file of release 0.6.0.
+    """Create a state from FILE, which is an export or a snapshot file of an earlier release.
 
     The state must not exist, and belongs to the user who runs this command. Unlike "snapshot=", the command
     needs no proof that the file is the newest, so it gives up any later writes.
@@ -118,7 +118,7 @@ def import_(file: str, name: str | None, mode: int | None, url: str | None, as_j
 @click.argument("name")
 @daemon_options
 def delete(name: str, url: str | None, as_json: bool) -> int:
-    """Delete the state NAME, so that the next program creates it anew.
+    """Delete the state NAME, so that the next program creates it again.
 
     Programs that have it open get an error. This also gives up a state of that name that is lost.
 

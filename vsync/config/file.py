@@ -27,6 +27,7 @@ from vsync.config.toml import read_toml
 from vsync.errors import ConfigError
 from vsync.helpers.pasted_keys import PASTED_KEY, is_pasted_key
 from vsync.keystore.folder import Folder, StoredNode
+from vsync.limits import STATE_SETTINGS
 from vsync.settings import ANSWER, ANSWERS, KEEP
 from vsync.settings import Settings as SharedSettings
 from vsync.status.lifecycle import Command, HostState, Names, refusal
@@ -290,9 +291,9 @@ def _settings(
 
 
 def _states(table: Section) -> dict[str, int]:
-    found = {key: table.integer(key, 1, most) for key, most in _MOST_OF_STATES.items() if key in table.values}
+    found = {key: table.integer(key, 1, most, STATE_SETTINGS[key]) for key, most in _MOST_OF_STATES.items()}
     table.end()
-    return found
+    return {key: value for key, value in found.items() if key in table.values}
 
 
 def _named_settings(root: Section) -> set[str]:

@@ -41,8 +41,6 @@ __all__ = [
 # - dlm/recipes/deferred_bodies.py finds a body that would run after its lock is released, which
 #   dlm/recipes/synchronized.py and dlm/recipes/once.py report. Otherwise that mistake goes unnoticed.
 # - dlm/session/callbacks.py counts a callback's parameters cheaply. Otherwise it uses ``inspect.signature``.
-# - vsync/replication/deferred_exit.py wraps the SIGTERM handler, and tests whether it has interrupted a replica.
-#   Otherwise the handler's ``sys.exit()`` can leave a copy that is neither handed over nor saved.
 # - vsync/replication/driver/succession.py recognizes a callback that was made again from the same code. Otherwise
 #   it counts as a different callback.
 # - vsync/ipc/remote/shared_tls.py recognizes its own write; see ``running_code``.
