@@ -16,7 +16,6 @@ from vsync.replication.driver.calls import MAX_WRITE, Calls, plain
 from vsync.replication.entries import (
     CLEAR,
     MISSING,
-    VERSION,
     Entries,
     Key,
     OnChange,
@@ -66,7 +65,6 @@ class AsyncReplicatedDict:
             load=entries.load,
             permissions=permissions,
             reconnect=reconnect,
-            version=VERSION,
             snapshot=snapshot,
         )
 

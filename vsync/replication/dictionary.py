@@ -14,7 +14,6 @@ from vsync.replication.driver.calls import MAX_WRITE, Calls, plain
 from vsync.replication.entries import (
     CLEAR,
     MISSING,
-    VERSION,
     Entries,
     Key,
     OnChange,
@@ -85,7 +84,6 @@ class ReplicatedDict:
             load=entries.load,
             permissions=permissions,
             reconnect=reconnect,
-            version=VERSION,
             snapshot=snapshot,
         )
 

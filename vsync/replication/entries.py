@@ -27,8 +27,6 @@ class _Missing(enum.Enum):
 
 MISSING = _Missing.MISSING  #: Used in place of a value when a key is absent from a replicated dictionary.
 
-VERSION = 2  #: of a dictionary's replica. The snapshot files of 0.6.0 have writes up to this version.
-
 #: No msgpack value begins with this byte. The writes are stored in the log, so their format is fixed.
 _BULK = 0xC1
 _UPDATE = bytes([_BULK, 0])  #: followed by any number of writes of ``change``, for distinct keys
