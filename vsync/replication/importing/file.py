@@ -144,7 +144,8 @@ def exported(
     that release then prefers it to the files from before the import.
     """
     seq = f"{place[1]}.{place[0]:x}:{place[2]}"
-    batches = [Batch((0, 0), seq, place, b"", 0, 0, writes, 0) for writes in queued]
+    # Release 0.6.0 cannot save a writer whose batches are all answered, so the number is above ``answered``.
+    batches = [Batch((0, 0), seq, place, b"", 1, 0, writes, 0) for writes in queued]
     position = Position(
         seq, place, seq, True, False, version, EXPORTED, len(batches), (), ((), (), 0), (0, 0, b"", ()),
         (0, (), (), batches), (),
