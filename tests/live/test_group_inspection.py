@@ -93,16 +93,7 @@ def test_a_replica_still_reports_after_a_restart_of_its_daemon(cluster, stack, c
     cluster.leave("a")
     cluster.restart("a")
     cluster.wait_view("abc")
-    until(lambda: shown(command, "applied") == [("current", 2)] * 2)
-
-
-def test_a_lost_state_names_the_node_that_may_have_it(cluster, stack, command):
-    member_process(stack, cluster["a"])
-    cluster.kill("a")
-    cluster.wait_view("bc")
-    replica(stack, cluster["b"])
-    until(lambda: shown(command, "awaited") == [("lost", ["a"])])
-    until(lambda: "newest state of 'state' is present; one may be on a" in command("check"))
+    until(lambda: shown(command, "applied") == [("current", 4)] * 2)
 
 
 def test_with_a_paused_daemon_two_views_are_primary_but_only_one_lock_is_valid(cluster, stack):

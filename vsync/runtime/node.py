@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -389,15 +390,23 @@ class Node:
         """Start the node without blocking the event loop. A cancelled start leaves no node running."""
         import asyncio  # a node does not need it
 
-        starting = asyncio.get_running_loop().run_in_executor(None, self.start)
+        loop, has_returned = asyncio.get_running_loop(), threading.Event()
+
+        def start() -> Self:
+            try:
+                return self.start()
+            finally:
+                has_returned.set()
+
+        def undo() -> None:  # in a thread, because the task may be cancelled again
+            while not has_returned.wait(0.05):  # ``start`` may not have begun yet, and would forget a ``stop``
+                self.__exit__(True)
+            self.__exit__(True)
+
         try:
-            return await asyncio.shield(starting)
+            return await asyncio.shield(loop.run_in_executor(None, start))
         except asyncio.CancelledError:
-            while not starting.done():  # ``start`` may not have begun yet, and would forget an earlier ``stop``
-                await asyncio.to_thread(self.__exit__, True)
-                await asyncio.wait([starting], timeout=0.05)
-            if starting.exception() is None:
-                await asyncio.to_thread(self.__exit__, True)
+            await asyncio.shield(loop.run_in_executor(None, undo))
             raise
 
     async def __aexit__(self, kind: object = None, *_: object) -> None:

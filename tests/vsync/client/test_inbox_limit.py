@@ -12,9 +12,7 @@ from tests.vsync.running import alone
 from tests.waiting import until
 from vsync.client import cluster_views, inbox
 from vsync.ipc import local
-from vsync.replication.messages import KEEP, encode
 from vsync.transport.memory import MemoryHub
-from vsync.types import REPLICA_DATA
 
 MIB = 1 << 20
 
@@ -105,7 +103,7 @@ def test_asyncio_has_the_same_limit_and_the_same_remedy(target, small):
 
 
 def test_a_blocked_event_loop_loses_its_session_with_an_embedded_node(node, monkeypatch):
-    monkeypatch.setattr(local, "IRREPLACEABLE_UNSENT", 100_000)
+    monkeypatch.setattr(local, "MAX_UNREAD", 100_000)
 
     async def main():
         async with vsync.AsyncClient(node) as client:
@@ -155,9 +153,9 @@ def test_a_blocked_replica_survives_writes_but_not_other_messages_without_end(no
         go.clear()
         writer.set("block", 1, timeout=WAIT)
         until(lambda: blocked.peek("block"))
-        with node.join("g", REPLICA_DATA, receive=False) as other:
+        with node.join("g", receive=False) as other:
             for _ in range(30):
-                other.send(encode(KEEP, bytes(10_000)), wait=True, timeout=WAIT)
+                other.send(bytes(10_000), wait=True, timeout=WAIT)
                 until(lambda: not writer._replica._calls.group.has_events())
         until(lambda: members(node) == 1)
         go.set()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import itertools
 import threading
 
@@ -11,24 +10,12 @@ import pytest
 
 import vsync
 from tests.vsync.memory_nodes import WAIT, Nodes
+from tests.vsync.replication.programs import Log
 from tests.waiting import until
 from vsync import MISSING, ReplicatedDict
 from vsync.replication import entries
 from vsync.replication.driver.calls import MAX_WRITE
 from vsync.runtime.node import post_to_ring
-
-_names = (f"dictionary {number}" for number in itertools.count())
-
-
-@pytest.fixture(scope="module")
-def nodes(tmp_path_factory):
-    with Nodes(tmp_path_factory.mktemp("nodes")) as running:
-        yield running
-
-
-@pytest.fixture
-def name():
-    return next(_names)
 
 
 def test_members_see_the_writes_of_each_other(nodes, name):
@@ -211,26 +198,6 @@ def test_a_state_of_many_messages_reaches_a_joiner(nodes, name):
             assert three.copy() == one.copy()
 
 
-@pytest.mark.parametrize("size", [1, 900_000])
-def test_the_last_member_with_the_state_hands_it_to_its_successor(nodes, name, size):
-    old = ReplicatedDict(nodes[1], name)
-    old.set("k", bytes(size))
-    for number in (2, 3, 1, 2):
-        new = ReplicatedDict(nodes[number], name)
-        old.close()
-        new.copy()
-        old = new
-
-    async def through_tasks():
-        async with vsync.AsyncClient(nodes[3]) as client, vsync.AsyncReplicatedDict(client, name) as tasks:
-            await asyncio.to_thread(old.close)
-            await tasks.copy()
-            return ReplicatedDict(nodes[1], name)
-
-    with old, asyncio.run(through_tasks()) as last:
-        assert last.get("k") == bytes(size)
-
-
 def test_a_replica_whose_messages_are_refused_ends(nodes, name):
     with ReplicatedDict(nodes[1], name) as shared:
         shared.set("k", 1)
@@ -251,48 +218,20 @@ def test_another_member_of_the_group_disturbs_nothing(nodes, name):
     with nodes[2].join(name) as stranger, ReplicatedDict(nodes[1], name) as shared:
         stranger.send(b"\xc1 nonsense", wait=True)
         shared.set("k", 1)
-        assert all(isinstance(stranger.receive(WAIT), vsync.View | vsync.Message) for _ in range(4))
-
-
-class Log:
-    """A state of the program's own."""
-
-    def __init__(self):
-        self.text = b""
-        self.functions = {"apply": self.append, "save": lambda: self.text, "load": self.load}
-
-    def append(self, data):
-        if not data:
-            raise ValueError("nothing to append")
-        self.text += data
-        return [len(self.text)]
-
-    def load(self, state):
-        self.text = state
+        assert all(isinstance(stranger.receive(WAIT), vsync.View | vsync.Message) for _ in range(3))
 
 
 def test_a_replica_gives_its_writer_the_result_or_the_error(nodes, name):
     first, second = Log(), Log()
     first.text = b"initial "
     with vsync.Replica(nodes[1], name, **first.functions) as one:
-        assert one.write(b"a") == [9]
+        assert one.write(b"a") == 9
         with pytest.raises(ValueError, match="nothing to append"):
             one.write(b"")
         with vsync.Replica(nodes[2], name, **second.functions) as two:
-            assert two.write(b"b") == [10]
+            assert two.write(b"b") == 10
             one.sync()
     assert first.text == second.text == b"initial ab"
-
-
-@pytest.mark.parametrize("broken", [{"save": lambda: "text"}, {"save": lambda: 1 / 0}])
-def test_a_save_that_fails_costs_no_copy_and_the_joiner_is_told(nodes, name, broken):
-    with vsync.Replica(nodes[1], name, **Log().functions | broken) as one:
-        one.write(b"a")
-        with vsync.Replica(nodes[2], name, **Log().functions) as two:
-            with pytest.raises(vsync.TransferFailed, match=r"TypeError|ZeroDivision"):
-                two.sync(WAIT)
-            assert (one.current, two.current) == (True, False)
-        assert one.write(b"b") == [2]
 
 
 def test_tasks_and_threads_share_a_dictionary(nodes, name):
@@ -322,18 +261,13 @@ def test_tasks_and_threads_share_a_dictionary(nodes, name):
         assert threads.copy() == {"a": 1, "last": True}
 
 
-def answer_or_none(shared):
-    with contextlib.suppress(TimeoutError):
-        return shared.get("k", timeout=0.1)
-
-
 @pytest.mark.long
 @pytest.mark.timing
-def test_calls_in_a_minority_time_out_and_a_lost_state_needs_resume(tmp_path):
+def test_calls_in_a_minority_time_out_and_then_continue_with_the_writes_of_the_majority(tmp_path):
     with Nodes(tmp_path) as nodes, ReplicatedDict(nodes[3], "d") as three:
         one = ReplicatedDict(nodes[1], "d")
         one.set("k", 1)
-        before = three.generation if three.get("k") == 1 else None
+        assert three.get("k") == 1
         nodes.cut(3)
         one.set("k", 2)
         nodes.together(3)
@@ -343,11 +277,7 @@ def test_calls_in_a_minority_time_out_and_a_lost_state_needs_resume(tmp_path):
         with pytest.raises(vsync.NotConnected):
             one.get("k")
         nodes.hub.heal()
-        with pytest.raises(vsync.StateLost):
-            until(lambda: answer_or_none(three), seconds=WAIT)
-        three.resume()
-        assert three.get("k") == 1
-        assert three.generation != before
+        assert (three.get("k", timeout=WAIT), three.generation) == (2, one.generation)
 
 
 @pytest.mark.long
@@ -362,8 +292,8 @@ def test_the_last_copy_can_be_read_after_a_close_without_a_quorum(tmp_path):
             nodes.together(3)
             with ReplicatedDict(nodes[3], "d") as without_state:
                 pass
-        assert (shared.handed_over, shared.copy()) == (False, {"k": [1]})
-        assert (replica.handed_over, replica.check(), log.text) == (False, None, b"a")
+        assert (shared.handed_over, shared.copy()) == (True, {"k": [1]})
+        assert (replica.handed_over, replica.check(), log.text) == (True, None, b"a")
         for refused in (shared.items, shared.values, shared.keys, without_state.copy):
             with pytest.raises(vsync.NotMember):
                 refused()
@@ -377,7 +307,7 @@ def test_a_dictionary_for_tasks_can_be_copied_after_it_is_closed(nodes, name, ex
         await (shared.close() if explicitly else shared.__aexit__(None, None, None))
         return shared.handed_over, await shared.copy()
 
-    assert asyncio.run(main()) == (False, {"k": 1})
+    assert asyncio.run(main()) == (True, {"k": 1})
 
 
 def test_a_dictionary_that_has_stopped_gives_its_old_entries_only_after_close(nodes, name):

@@ -3,35 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import threading
-from concurrent.futures import ThreadPoolExecutor
 
-import msgpack
 import pytest
 
 import vsync
 from tests.vsync.memory_nodes import WAIT, Nodes
+from tests.vsync.replication.programs import stateless
 from tests.waiting import until
 from vsync import ReplicatedDict
 from vsync.replication import entries
-from vsync.replication.driver import backlog, log
+from vsync.replication.driver import log
 from vsync.replication.driver.calls import MAX_WRITE
-
-
-@pytest.fixture(scope="module")
-def nodes(tmp_path_factory):
-    with Nodes(tmp_path_factory.mktemp("nodes")) as running:
-        yield running
-
-
-@pytest.fixture
-def name(request):
-    return request.node.name
-
-
-def stateless(node, name, kind=vsync.Replica, apply=len, **options):
-    return kind(node, name, apply=apply, save=bytes, load=len, **options)
 
 
 def test_a_copy_at_which_alone_a_write_raises_ends_and_refuses_peek(nodes, name, monkeypatch, caplog):
@@ -87,36 +70,6 @@ def test_an_older_program_is_refused_after_a_write_of_the_new_version(nodes, nam
         assert (new.write(b"y", WAIT, version=2), loaded) == (1, [])
 
 
-def test_two_members_that_close_together_hand_the_state_to_a_joiner(nodes, name, caplog):
-    caplog.set_level(logging.INFO, "vsync")
-    old = [ReplicatedDict(nodes[number], name) for number in (1, 2)]
-    for key, member in enumerate(old):
-        member[key] = bytes(900_000)
-    with ReplicatedDict(nodes[3], name) as new, ThreadPoolExecutor(2) as pool:
-        assert list(pool.map(ReplicatedDict.close, old)) == [None, None]
-        assert list(new) == [0, 1]
-        assert new.handed_over is None
-    assert [member.handed_over for member in (*old, new)] == [True, True, False]
-    assert "it was the last member" in caplog.text
-
-
-@pytest.mark.timing
-@pytest.mark.long
-def test_a_joiner_that_comes_by_a_merge_gets_the_hand_over(tmp_path):
-    with Nodes(tmp_path) as nodes, ReplicatedDict(nodes[1], "d") as old:
-        old["k"] = bytes(900_000)
-        nodes.cut(3)
-        nodes.together(3)
-        nodes.together(1, 2)
-        old.copy()
-        with ReplicatedDict(nodes[3], "d") as new, nodes[1].watch("d") as watch:
-            nodes.hub.heal()
-            until(lambda: len(watch.receive(WAIT).members) == 2)
-            old.close()
-            assert old.handed_over
-            assert new.get("k", timeout=WAIT) == bytes(900_000)
-
-
 @pytest.mark.timing
 @pytest.mark.long
 def test_a_write_that_timed_out_is_not_sent_again_after_the_merge(tmp_path, monkeypatch, caplog):
@@ -145,65 +98,14 @@ def test_cancelled_writes_are_withdrawn(nodes, name):
     assert asyncio.run(main()) == {}
 
 
-@pytest.mark.parametrize("size", [1, 5000])
-def test_a_blocked_member_keeps_a_bounded_backlog_and_names_the_cause(nodes, name, size, monkeypatch, caplog):
-    monkeypatch.setattr(backlog, "backlog_limit", lambda members: 10_000)
-    changes, go_on = [], threading.Event()
-
-    def block(*change):
-        changes.append(change)
-        go_on.wait(WAIT)
-
-    with ReplicatedDict(nodes[1], name) as fast, ReplicatedDict(nodes[1], name, on_change=block) as slow:
-        slow.copy()
-        for number in range(40):
-            fast["k"] = bytes([number]) * size
-            until(lambda: changes)
-        assert 10_000 < slow._replica._calls.backlog.size < 17_000
-        assert not slow.current
-        with pytest.raises(TimeoutError, match=r"on_change.* is slow, and [\d,]+ bytes"):
+def test_a_timeout_names_a_slow_callback(nodes, name):
+    released = threading.Event()
+    with ReplicatedDict(nodes[1], name, on_change=lambda *_: released.wait(WAIT)) as slow:
+        slow.submit("k", 1)
+        until(lambda: slow.peek("k"))
+        with pytest.raises(TimeoutError, match=r"on_change.* is slow"):
             slow.get("k", timeout=0.1)
-        go_on.set()
-        assert slow["k"] == fast["k"]
-    assert len(changes) == 2
-    assert "too slowly" in caplog.text
-
-
-def test_the_state_survives_a_writer_that_closes_beside_a_blocked_member(nodes, name, monkeypatch):
-    monkeypatch.setattr(backlog, "backlog_limit", lambda members: 10_000)
-    go_on = threading.Event()
-    with (
-        ReplicatedDict(nodes[1], name, on_change=lambda *_: go_on.wait(WAIT)) as slow,
-        ThreadPoolExecutor() as pool,
-    ):
-        writer = ReplicatedDict(nodes[1], name)
-        assert writer.copy() == slow.copy()
-        for key in range(10):
-            writer[key] = bytes(5000)
-        assert slow.current is False
-        closed = pool.submit(writer.close, timeout=None)
-        until(lambda: writer._replica._calls.member.closing)
-        go_on.set()
-        closed.result(WAIT)
-        assert (len(slow), writer.handed_over) == (10, True)
-
-
-def test_a_save_that_returns_the_live_bytearray_gives_the_joiner_each_write_once(nodes, name):
-    first, second = bytearray(3_000_000), bytearray()
-
-    def save():
-        one.submit(b"during the transfer")
-        return first
-
-    def load(state):
-        second[:] = state
-
-    with vsync.Replica(nodes[1], name, apply=first.extend, save=save, load=len) as one:
-        one.sync()
-        with vsync.Replica(nodes[2], name, apply=second.extend, save=bytes, load=load) as two:
-            for replica in (two, one, two):
-                replica.sync(WAIT)
-    assert first[3_000_000:] == second[3_000_000:] != b""
+        released.set()
 
 
 def test_stop_iteration_in_apply_does_not_end_an_async_replica(nodes, name):
@@ -236,15 +138,6 @@ def test_every_call_takes_a_value_of_a_million_bytes(nodes, name):
         assert shared.compare_and_set("k", {"b": 1, "a": first}, second)
         assert sorted(asyncio.run(race())) == [False, True]
         assert shared["k"] == first
-
-
-def test_a_large_compare_and_set_is_kept_from_a_member_that_does_not_know_it(nodes, name):
-    with ReplicatedDict(nodes[1], name) as shared:
-        shared["k"] = bytes(600_000)
-        with stateless(nodes[1], name), pytest.raises(vsync.OutdatedMember):
-            shared.compare_and_set("k", bytes(600_000), b"2" * 600_000)
-    with pytest.raises(ValueError, match="not enough values"):  # as that member reads a write
-        _key, _new, *_ = msgpack.unpackb(entries.Entries().change_if_unchanged("k", vsync.MISSING, 1))
 
 
 def test_a_dictionary_has_the_operators_of_a_dict_and_keeps_its_identity(nodes, name):

@@ -18,10 +18,10 @@ from tests.vsync.runtime.seeds.loopback import new_address
 from tests.waiting import until
 from vsync import AsyncReplicatedDict, ReplicatedDict
 from vsync.client.membership import Membership
-from vsync.ipc import local
 from vsync.ipc.aio import LoopChannel
 from vsync.replication.driver import flows
 from vsync.replication.driver.flows import Driver
+from vsync.services.states import service
 
 
 @pytest.fixture
@@ -38,7 +38,7 @@ def stayer(node):
 
 
 @pytest.mark.parametrize("kind", ["threads", "asyncio"])
-@fails_with(reverted(Driver._writes_timeout, "None if self._close_timeout is None", "FINISH_S if True"))
+@fails_with(reverted(Driver._finish, "None if timeout is None", "FINISH_S if True"))
 def test_close_without_a_timeout_waits_for_all_submitted_writes(node, stayer, monkeypatch, kind):
     monkeypatch.setattr(flows, "FINISH_S", 0)
 
@@ -62,21 +62,21 @@ def test_close_without_a_timeout_waits_for_all_submitted_writes(node, stayer, mo
     assert (shared.handed_over, len(stayer)) == (True, 41)
 
 
-def test_close_hands_over_even_if_the_submitted_writes_time_out(node, stayer, monkeypatch):
+def test_close_leaves_even_if_the_submitted_writes_time_out(node, stayer, monkeypatch):
     shared = ReplicatedDict(node, "d")
     shared.copy(timeout=WAIT)
-    monkeypatch.setattr(shared._replica._calls.member.outbox, "due", lambda *_: ())
-    monkeypatch.setattr(Driver, "_writes_timeout", lambda _: 0.05)
+    monkeypatch.setattr(shared._replica._calls.member.outbox, "_write", lambda: None)
+    monkeypatch.setattr(flows, "FINISH_S", 0.05)
     future = shared.submit("k", "never sent")
     with pytest.raises(TimeoutError):
-        shared.close(timeout=WAIT)
-    assert (shared.handed_over, type(future.exception(WAIT)), stayer["k"]) == (True, vsync.NotMember, "old")
+        shared.close(timeout=0)
+    assert (shared.handed_over, type(future.exception(WAIT)), stayer["k"]) == (False, vsync.NotMember, "old")
     shared.close()
 
 
 @pytest.mark.parametrize("closes", [True, False], ids=["async with", "never closed"])
 @fails_with(reverted(Driver.run, "if self._was_cancelled:", "if True:"))
-def test_a_shutdown_that_cancels_all_tasks_finishes_the_writes_and_hands_over(node, stayer, closes):
+def test_a_shutdown_that_cancels_all_tasks_finishes_the_writes(node, stayer, closes):
     shared = AsyncReplicatedDict(node, "d")
 
     async def main():
@@ -114,11 +114,11 @@ def test_a_copy_that_has_lost_an_event_to_a_signal_handler_is_not_current(node, 
         loop.run_until_complete(shared.open())
         loop.run_until_complete(shared.copy(timeout=WAIT))
         group = shared._replica._calls.group
-        monkeypatch.setattr(group, "on_push", lambda *_: sys.exit())
+        monkeypatch.setattr(group, "on_state_push", lambda *_: sys.exit())
         stayer["k"] = "new"
         with pytest.raises(SystemExit):
             loop.run_forever()
-        monkeypatch.setattr(group, "on_push", Membership.on_push.__get__(group))
+        monkeypatch.setattr(group, "on_state_push", Membership.on_state_push.__get__(group))
         assert not shared.current
         assert loop.run_until_complete(shared.get("k", timeout=WAIT)) == "new"
     finally:
@@ -127,7 +127,7 @@ def test_a_copy_that_has_lost_an_event_to_a_signal_handler_is_not_current(node, 
 
 
 def test_a_blocked_event_loop_queues_a_bounded_amount_from_a_thread_node_and_catches_up(node, stayer, monkeypatch):
-    monkeypatch.setattr(local, "MAX_UNSENT", 100_000)
+    monkeypatch.setattr(service, "CREDIT_BYTES", 100_000)
 
     async def main():
         async with vsync.AsyncClient(node) as client, AsyncReplicatedDict(client, "d") as shared:
@@ -138,15 +138,15 @@ def test_a_blocked_event_loop_queues_a_bounded_amount_from_a_thread_node_and_cat
             stayer.set("k", "new", timeout=WAIT)
             queued = len(channel._inbox)
             await (await client.join("the client is still open")).leave()
-            return queued, await shared.get("k", timeout=WAIT), channel.end_code, channel.lease_deadline()
+            return queued, await shared.get("k", timeout=WAIT), channel.end_reason
 
     queued, *outcome = asyncio.run(main())
     assert queued < 25
-    assert outcome == ["new", "slow", (0, 0)]
+    assert outcome == ["new", None]
 
 
 def test_a_blocked_event_loop_keeps_what_cannot_reconnect_to_a_thread_node(node, stayer, monkeypatch):
-    monkeypatch.setattr(local, "MAX_UNSENT", 100_000)
+    monkeypatch.setattr(service, "CREDIT_BYTES", 100_000)
 
     async def main():
         async with (
@@ -199,25 +199,6 @@ def test_a_shutdown_ends_although_the_node_does_not_answer(node, monkeypatch, cl
         assert not pending
 
     asyncio.run(main())
-
-
-def test_the_last_member_hands_over_to_an_embedded_one_that_was_cut_off_as_slow(node, stayer, monkeypatch):
-    monkeypatch.setattr(local, "MAX_UNSENT", 100_000)
-
-    async def main():
-        async with AsyncReplicatedDict(node, "d") as shared:
-            await shared.copy(timeout=WAIT)
-            for _ in range(20):
-                stayer.set("large", bytes(10_000), timeout=WAIT)
-            stayer.set("k", "new", timeout=WAIT)
-            stayer._replica._calls.begin_hand_over()
-            handover = stayer._replica._calls.member._handover
-            until(lambda: stayer._replica._calls.may_leave() or handover._probe_at is not None)
-            await asyncio.to_thread(stayer.close, timeout=WAIT)
-            assert stayer.handed_over
-            return await shared.get("k", timeout=WAIT)
-
-    assert asyncio.run(main()) == "new"
 
 
 @pytest.mark.timing

@@ -9,7 +9,8 @@ from vsync.replication.driver.log import QUIET_S, ReplicaLog
 
 def test_a_brief_interruption_is_quiet_and_a_lasting_one_is_logged_once(caplog):
     caplog.set_level(logging.INFO, "vsync")
-    member = SimpleNamespace(notices=deque([(logging.ERROR, "a notice")]), waits_for=lambda: "no quorum")
+    link = SimpleNamespace(notices=deque([(logging.ERROR, "a notice")]))
+    member = SimpleNamespace(link=link, waits_for=lambda: "no quorum")
     log = ReplicaLog("d", member, logging.getLogger("vsync").log)
     for step, current in enumerate([0, 0, 0, 0, 1, 0, 0, 1, 0, 0, 0, 0, 0, 1, 1]):
         member.current = bool(current)

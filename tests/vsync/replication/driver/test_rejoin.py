@@ -70,7 +70,7 @@ def test_idle_dictionaries_keep_their_state_through_a_rolling_restart(cluster, c
     assert {member.generation for member in members} == {generation}
     for member in members:
         member.close()
-    assert [member.handed_over for member in members] == [True, True, False]
+    assert [member.handed_over for member in members] == [True] * 3
     assert caplog.text.count("; reconnecting") >= 3
     assert caplog.text.count("is current again") >= 3
 
@@ -165,7 +165,7 @@ def test_calls_fail_while_the_daemon_stays_away_and_work_when_it_is_back(cluster
             with pytest.raises(vsync.NotConnected, match="still trying"):
                 await tasks.copy()
             await tasks.close()
-            assert tasks.handed_over is False
+            assert tasks.handed_over
             assert len(asyncio.all_tasks()) == 1
 
     with vsync.connect(node.url) as client, vsync.connect(node.url) as other:
@@ -178,9 +178,11 @@ def test_calls_fail_while_the_daemon_stays_away_and_work_when_it_is_back(cluster
             for timeout in (None, 0.01):
                 with pytest.raises(vsync.NotConnected, match="still trying"):
                     stays.set("k", "given up", timeout=timeout)
+            with pytest.raises(vsync.NotConnected):
+                closed.set("k", "given up", timeout=0.01)
             closed.close()
             assert (stays.current, stays.peek("k"), closed.handed_over) == (False, 1, False)
-            assert "'closed' is closed, but no other member has confirmed" in caplog.text
+            assert "'closed' is closed, but some of its writes were not confirmed" in caplog.text
             other.close()
             cluster.restart(node.name)
             assert stays.get("k", timeout=WAIT) == 1
@@ -189,13 +191,12 @@ def test_calls_fail_while_the_daemon_stays_away_and_work_when_it_is_back(cluster
                 shared.get("k")
 
 
-def test_a_member_that_has_inherited_permissions_does_not_open_the_group_by_rejoining(cluster):
+def test_a_member_that_was_away_during_a_deletion_does_not_bring_the_state_back(cluster):
     node = cluster.nodes[0]
-    with vsync.connect(node.url) as owner, vsync.connect(node.url) as client:
-        with owner.join("private", permissions=0o600):
-            heir = ReplicatedDict(client, "private")
-        heir["k"] = 1
-        restart(cluster, node.name)
-        assert heir.get("k", timeout=WAIT) == 1
-        with vsync.connect(node.url) as other, pytest.raises(vsync.RequestFailed, match="permissions 0600"):
-            other.join("private", permissions=0o666)
+    with vsync.connect(node.url) as client, ReplicatedDict(client, "deleted") as shared:
+        shared["k"] = 1
+        cluster.leave(node.name)
+        assert vsync.delete_state(cluster.nodes[1].url, "deleted", timeout=WAIT)
+        cluster.restart(node.name)
+        with pytest.raises(vsync.NotMember):
+            shared.get("k", timeout=WAIT)

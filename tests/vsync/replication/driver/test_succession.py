@@ -124,7 +124,7 @@ def test_a_successor_waits_for_a_running_apply_of_its_predecessor(cluster, conne
     assert new.write(b"", WAIT) == 2
 
 
-def test_an_abandoned_dictionary_passes_on_the_only_copy_even_if_it_returns_late(cluster, connect, monkeypatch):
+def test_an_abandoned_dictionary_does_not_repeat_a_change_even_if_it_returns_late(cluster, connect, monkeypatch):
     changes, client = [], connect()
 
     def on_change(key, old, new):
@@ -137,9 +137,8 @@ def test_an_abandoned_dictionary_passes_on_the_only_copy_even_if_it_returns_late
         with stopped(cluster):
             changes.clear()
         new = ReplicatedDict(connect(), "only", on_change=on_change)
-        with pytest.raises(TimeoutError):
-            new.copy(timeout=0.3)
-    assert new.compare_and_set("k", 1, 2, timeout=WAIT)
+        assert new.compare_and_set("k", 1, 2, timeout=WAIT)
+    assert former.get("k", timeout=WAIT) == 2
     assert (changes, new.generation) == ([1, 2], former.generation)
 
 
@@ -184,21 +183,6 @@ def test_a_recovered_dictionary_is_silent_beside_its_successor_and_then_reports_
         assert (len(earlier), len(later)) == (0, 8)
     until(lambda: len(earlier) == 2, "the missed changes", WAIT)
     assert earlier == [("changed", 1, 3), ("deleted", 1, vsync.MISSING)]
-
-
-def test_a_dictionary_does_not_hand_over_to_one_that_its_program_may_have_abandoned(cluster, connect):
-    previous = ReplicatedDict(connect(), "forgotten")
-    previous.set("k", 1, timeout=WAIT)
-    with stopped(cluster):
-        until(lambda: is_disconnected(previous.copy))
-    until(lambda: previous.current, "it has recovered", WAIT)
-    with ReplicatedDict(connect(), "forgotten") as last:
-        assert last.get("k", timeout=WAIT) == 1
-    assert (last.handed_over, last.copy()) == (False, {"k": 1})
-    ReplicatedDict(connect(1), "forgotten").copy(timeout=WAIT)
-    with ReplicatedDict(connect(), "forgotten") as relieved:
-        relieved.copy(timeout=WAIT)
-    assert relieved.handed_over
 
 
 def test_a_visitor_does_not_end_a_member_that_has_recovered_from_a_failed_call(cluster, connect):

@@ -4,10 +4,10 @@ import contextlib
 import os
 
 import pytest
-
-from tests.vsync.replication.snapshot.sample import POSITION
 from vsync.replication.snapshot.directory import SnapshotDirectory
 from vsync.replication.snapshot.disk import Disk
+
+from tests.vsync.replication.snapshot.sample import POSITION
 
 
 @pytest.fixture

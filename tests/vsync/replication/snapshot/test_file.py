@@ -8,12 +8,12 @@ import sys
 import tracemalloc
 
 import pytest
+from vsync.replication.snapshot.disk import Disk
+from vsync.replication.snapshot.file import BUFFER_BYTES, Condition, SnapshotFile
 
 from tests.vsync.replication.snapshot.sample import POSITION, SAMPLE
 from vsync import SnapshotError
 from vsync.replication.entries import Entries
-from vsync.replication.snapshot.disk import Disk
-from vsync.replication.snapshot.file import BUFFER_BYTES, Condition, SnapshotFile
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""A program that writes until SIGTERM: ``snapshot_program.py KIND TARGET KEY``, in the directory for its files.
+"""A program that writes until a signal kills it: ``counting_program.py KIND TARGET KEY``. It has no handler.
 
 ``TARGET`` is a URL, or ``NODE@CONFIG`` for an embedded node. The program counts under its own key in a dictionary,
 and in a ``Replica`` in which a doubled write shows. Its output is a line of JSON for each of these events:
@@ -11,7 +11,6 @@ import contextlib
 import json
 import logging
 import os
-import signal
 import sys
 import threading
 import time
@@ -78,8 +77,6 @@ class Writer:
             except vsync.StateLost:
                 tell("lost", self.name)
                 return
-            except vsync.NotMember:
-                return
             await self.wait(sleep(PAUSE_S))
 
 
@@ -88,34 +85,29 @@ async def immediate(result):
 
 
 def with_threads(source, key):
-    stopping, tally = threading.Event(), Tally()
-    signal.signal(signal.SIGTERM, lambda *_: stopping.set())
+    tally = Tally()
     with (
         contextlib.nullcontext(source) if isinstance(source, vsync.Node) else vsync.connect(source) as client,
-        vsync.ReplicatedDict(client, "dict", snapshot=f"{key}.dict") as shared,
-        vsync.Replica(client, "tally", **tally.functions, snapshot=f"{key}.tally") as replica,
+        vsync.ReplicatedDict(client, "dict") as shared,
+        vsync.Replica(client, "tally", **tally.functions) as replica,
     ):
         for writer in (Writer(shared, "dict", key, immediate), Writer(replica, "tally", key, immediate, tally)):
             threading.Thread(target=asyncio.run, args=[writer.run(time.sleep)], daemon=True).start()
-        while not stopping.wait(0.1):  # a signal that another thread receives does not end this wait
-            pass
+        threading.Event().wait()
 
 
 async def with_asyncio(source, key):
-    stopping, tally = asyncio.Event(), Tally()
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopping.set)
+    tally = Tally()
     async with (
         vsync.AsyncClient(source) as client,
-        vsync.AsyncReplicatedDict(client, "dict", snapshot=f"{key}.dict") as shared,
-        vsync.AsyncReplica(client, "tally", **tally.functions, snapshot=f"{key}.tally") as replica,
+        vsync.AsyncReplicatedDict(client, "dict") as shared,
+        vsync.AsyncReplica(client, "tally", **tally.functions) as replica,
     ):
         writers = (
             Writer(shared, "dict", key, lambda call: call),
             Writer(replica, "tally", key, lambda call: call, tally),
         )
-        tasks = [asyncio.create_task(writer.run(asyncio.sleep)) for writer in writers]
-        await stopping.wait()
-    await asyncio.wait(tasks)
+        await asyncio.gather(*(writer.run(asyncio.sleep) for writer in writers))
 
 
 def main(kind, target, key):
@@ -124,8 +116,7 @@ def main(kind, target, key):
     is_embedded = config.endswith(".toml")
     with contextlib.ExitStack() as stack:
         source = stack.enter_context(vsync.Node(name, config, state_dir=f"{name}.state")) if is_embedded else target
-        with contextlib.suppress(*TRANSIENT):  # from the last writes, which have no quorum
-            with_threads(source, key) if kind == "threads" else asyncio.run(with_asyncio(source, key))
+        with_threads(source, key) if kind == "threads" else asyncio.run(with_asyncio(source, key))
 
 
 if __name__ == "__main__":

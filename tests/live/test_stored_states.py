@@ -1,8 +1,9 @@
-"""Programs with snapshot files are stopped under write load: the state continues, and has every confirmed write."""
+"""Programs and daemons are stopped and killed under write load: the state continues with every confirmed write."""
 
 import contextlib
 import json
 import re
+import signal
 import subprocess
 import sys
 import tempfile
@@ -18,14 +19,14 @@ from tests.waiting import until
 from vsync.testing.local_cluster import die_with_parent, free_ports
 from vsync.transport.cluster_key import create_key_file
 
-PROGRAM = Path(__file__).with_name("snapshot_program.py")
+PROGRAM = Path(__file__).with_name("counting_program.py")
 STATES = ("dict", "tally")
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(300)]
 
 
 class Programs:
-    """Copies of ``snapshot_program.py``, by their keys. They alternate between threads and asyncio."""
+    """Copies of ``counting_program.py``, by their keys. They alternate between threads and asyncio."""
 
     def __init__(self, directory):
         self.directory, self.targets, self.processes = directory, {}, {}
@@ -57,19 +58,14 @@ class Programs:
                 for writer, count in self._confirmed[state].items():
                     assert counts.get(writer, 0) >= count, f"{key} lacks writes of {writer} in {state}"
 
-    def terminate(self, *keys):
-        for key in keys or self.processes:
-            self.processes[key].terminate()
-
-    def wait(self, *keys):
-        for key in keys or list(self.processes):
-            assert self.processes.pop(key).wait(90) == 0
+    def stop(self, *keys, number=signal.SIGTERM):
+        keys = keys or list(self.processes)
+        for key in keys:
+            self.processes[key].send_signal(number)
+        for key in keys:
+            assert self.processes.pop(key).wait(90) == -number
             for state, (count,) in self.events(key, "confirmed").items():
                 self._confirmed[state][key] = count
-
-    def stop(self, *keys):
-        self.terminate(*keys)
-        self.wait(*keys)
 
 
 @pytest.fixture
@@ -89,13 +85,11 @@ def cluster():
         yield daemons
 
 
-def terminate_daemons(cluster):
+def stop_daemons(cluster, number):
     for node in cluster.nodes:
-        node.process.terminate()
-
-
-def wait_for_daemons(cluster):
-    assert [node.process.wait(90) for node in cluster.nodes] == [0] * len(cluster.nodes)
+        node.process.send_signal(number)
+    expected = -number if number == signal.SIGKILL else 0
+    assert [node.process.wait(90) for node in cluster.nodes] == [expected] * len(cluster.nodes)
 
 
 def test_programs_with_embedded_nodes_stop_simultaneously_and_in_turn(programs):
@@ -111,14 +105,14 @@ def test_programs_with_embedded_nodes_stop_simultaneously_and_in_turn(programs):
     programs.verify()
     for key in "bac":  # the last one has no quorum
         programs.stop(key)
-    programs.start("b", "c")  # a majority, with the member that has seen the last write
+    programs.start("b", "c")
     programs.verify()
     programs.start("a")
     programs.verify()
 
 
 @pytest.mark.parametrize("are_remote", [False, True], ids=["local", "remote"])
-def test_programs_stop_alone_with_their_daemons_and_after_them(programs, cluster, are_remote):
+def test_sigterm_and_sigkill_of_the_programs_and_of_all_daemons_lose_nothing(programs, cluster, are_remote):
     remote = RemoteAccess(cluster) if are_remote else None
     cluster.start()
     for names in "abc", "bca", "cab":
@@ -128,17 +122,14 @@ def test_programs_stop_alone_with_their_daemons_and_after_them(programs, cluster
 
     for key in "abc":
         programs.stop(key)
-    programs.start("a")  # its file is outdated, so it must wait for the others
-    until(lambda: "Waiting for a member" in (programs.directory / "log").read_text(), "the wait")
+    programs.start("a")  # the others have written since it stopped
+    programs.verify()
     programs.start("b", "c")
     programs.verify()
 
-    for daemons_go_first in [False] if are_remote else [False, True]:  # remote sessions close first anyway
-        terminate_daemons(cluster)
-        if daemons_go_first:
-            wait_for_daemons(cluster)
-        programs.stop()
-        wait_for_daemons(cluster)
+    for number in signal.SIGTERM, signal.SIGKILL:
+        stop_daemons(cluster, number)
+        programs.stop(number=number)
         cluster.start()
         programs.start()
         programs.verify()

@@ -1,4 +1,4 @@
-"""Snapshots under the real web servers, whose workers have no stable names."""
+"""Replicated state under the real web servers."""
 
 import signal
 from pathlib import Path
@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.long, pytest.mark.live]
 APPLICATIONS = {
     "wsgi": """
 import json, os, vsync
-visits = vsync.ReplicatedDict(vsync.connect(), os.getcwd()[-30:], snapshot="snapshots")
+visits = vsync.ReplicatedDict(vsync.connect(), os.getcwd()[-30:])
 def app(environ, respond):
     visits["count"] = count = visits.get("count", 0, timeout=30) + 1
     respond("200 OK", [("Content-Type", "application/json")])
@@ -23,7 +23,7 @@ def app(environ, respond):
 """,
     "module": """
 import os, fastapi, vsync
-visits = vsync.ReplicatedDict(vsync.connect(), os.getcwd()[-30:], snapshot="snapshots")
+visits = vsync.ReplicatedDict(vsync.connect(), os.getcwd()[-30:])
 app = fastapi.FastAPI()
 @app.post("/")
 def visit():
@@ -36,7 +36,7 @@ import contextlib, os, fastapi, vsync
 async def lifespan(app):
     global visits
     async with vsync.AsyncClient() as client:
-        async with vsync.AsyncReplicatedDict(client, os.getcwd()[-30:], snapshot="snapshots") as visits:
+        async with vsync.AsyncReplicatedDict(client, os.getcwd()[-30:]) as visits:
             yield
 app = fastapi.FastAPI(lifespan=lifespan)
 @app.post("/")
@@ -49,7 +49,6 @@ async def visit():
 
 def serve(programs, application, workers):
     needs("gunicorn", "uvicorn", "fastapi")
-    Path("snapshots").mkdir(exist_ok=True)
     Path("shop.py").write_text(APPLICATIONS[application])
     (port,) = free_ports(1)
     command = ["gunicorn", "--bind", f"127.0.0.1:{port}"] if application == "wsgi" else ["uvicorn", "--port", port]
@@ -68,12 +67,9 @@ def visit(port):
     ids=["gunicorn", "uvicorn-module", "uvicorn-lifespan"],
 )
 def test_the_state_survives_a_stop_of_the_server(programs, application, stop):
-    """uvicorn kills itself with the SIGTERM that it has handled, so only the lifespan can save then."""
     for count, workers in enumerate((1, 1) if application == "module" else (2, 1), 1):
         server, port = serve(programs, application, workers)
         assert visit(port)[0] == count
-        if application == "wsgi":  # a signal kills a worker that is still starting
-            until(lambda: len(list(Path("snapshots").glob("*.snapshot"))) == 2, "both workers")
         server.send_signal(stop)
         server.wait(PATIENCE_S)
 
