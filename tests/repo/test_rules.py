@@ -13,12 +13,16 @@ PAGE = ROOT / "docs/design/rules.md"
 #: Calls that report a broken rule, by the name of what is called. The id is their first argument.
 REPORTS = {"Violation", "Problem", "_add", "add"}
 ID = re.compile(r"[A-Z]+(-[A-Z]+[0-9]+)?|[a-z]+")
-HANDED_ON = re.compile(r"(EVS|QUO|CHAIN)-[A-Z][0-9]+|(CPG|DICT|SNAP|AUTO|FACT)-[A-Z]+[0-9]*")
+HANDED_ON = re.compile(r"(EVS|QUO|CHAIN)-[A-Z][0-9]+|(CPG|DICT|STATE|AUTO|FACT)-[A-Z]+[0-9]*")
+#: The checkers of the stores compose these ids, and list them in their module's docstring.
+COMPOSED = re.compile(r"\b(?:FACT|STATE)-[A-Z]+")
 
 
 def printed(path: Path) -> Iterator[str]:
     """The ids in a file of checkers; all of them, if one of several is chosen when the rule is broken."""
-    for node in ast.walk(ast.parse(path.read_text())):
+    module = ast.parse(path.read_text())
+    yield from COMPOSED.findall(ast.get_docstring(module) or "")
+    for node in ast.walk(module):
         if isinstance(node, ast.Call) and node.args:
             name = node.func.attr if isinstance(node.func, ast.Attribute) else getattr(node.func, "id", "")
             texts = [each.value for each in ast.walk(node.args[0]) if isinstance(each, ast.Constant)]
