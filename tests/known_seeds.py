@@ -20,6 +20,8 @@ from tests.lab.locks.swarm import mutants as swarm
 from tests.lab.ring import mutants as ring
 from tests.lab.ring.groups import mutants as groups
 from tests.lab.ring.groups.seeds import run_seed as run_groups
+from tests.lab.ring.states import mutants as states
+from tests.lab.ring.states.seeds import run_seed as run_states
 from tests.lab.ring.tools.spread import spread
 from vsync.helpers.option_types import MAX_COUNT, whole
 
@@ -56,6 +58,7 @@ _ALL = (
     *(Seeded(mutant, partial(swarm.run_for, mutant), workload=mutant) for mutant in swarm.MUTANTS),
     *(Seeded(each, lambda seed: run_facts(seed).rule, workload=run_facts) for each in facts.MUTANTS),
     *(Seeded(each, lambda seed: run_groups(seed).rule, each.origin, run_groups) for each in groups.MUTANTS),
+    *(Seeded(each, lambda seed: run_states(seed).rule, each.origin, run_states) for each in states.MUTANTS),
 )
 #: Too few seeds catch these, so the file has none. Scripted scenarios catch them.
 RARE = {

@@ -54,10 +54,13 @@ class Blocks:
     def __init__(self, on_disk: Iterable[bytes], read: Callable[[bytes], None] | None) -> None:
         self.missing: OrderedDict[bytes, None] = OrderedDict()
         self.damaged: OrderedDict[bytes, None] = OrderedDict()
+        #: Programs wait for these, and the disk cannot supply them. They are fetched first, and only cached.
+        self.wanted: OrderedDict[bytes, None] = OrderedDict()
         self.unwritten: dict[bytes, bytes] = {}
         self.unwritten_bytes = 0
         self.room = PLENTY  #: bytes beyond the reserve, as last measured. It can be negative
         self._read = read
+        self._is_stalled = False  # a read is overdue
         self._on_disk = set(on_disk)
         self._unneeded: set[bytes] = set()  # on the disk
         self._writing: dict[bytes, bytes] = {}
@@ -73,7 +76,7 @@ class Blocks:
         for key in [key for key in self.unwritten if key not in needed]:
             self._take_unwritten(key)
         lacking = [key for key in keys if key not in self.unwritten and not self._is_readable(key)]
-        self.missing, self.damaged = OrderedDict(), OrderedDict()
+        self.missing, self.damaged, self.wanted = OrderedDict(), OrderedDict(), OrderedDict()
         self._on_disk.difference_update(lacking)
         (self.damaged if are_stored else self.missing).update(dict.fromkeys(lacking))
         self._unneeded = self._on_disk - needed
@@ -90,6 +93,7 @@ class Blocks:
 
     def remove(self, key: bytes) -> None:
         """The service no longer needs a block."""
+        self.wanted.pop(key, None)
         self.missing.pop(key, None)
         self.damaged.pop(key, None)
         if key in self.unwritten:
@@ -147,7 +151,7 @@ class Blocks:
             if key in place:
                 done(place[key])
                 return
-        if key not in self._on_disk or self._read is None:
+        if key not in self._on_disk or self._read is None or self._is_stalled:
             done(None)
         elif key in self._readers:
             self._readers[key].append(done)
@@ -159,8 +163,23 @@ class Blocks:
         """True if ``get`` waits for the disk."""
         return key in self._readers
 
+    def stop_waiting(self) -> None:
+        """The reads are overdue. Until the disk answers one, ``get`` finds only what is in memory."""
+        self._is_stalled = bool(self._readers)
+        waiting, self._readers = self._readers, {key: [] for key in self._readers}
+        for done in (done for readers in waiting.values() for done in readers):
+            done(None)
+
+    def was_fetched(self, key: bytes, data: bytes, may_store: bool) -> None:
+        """Another member has sent a block."""
+        if key in self.wanted:
+            self._remember(key, data)
+        if may_store and self.lacks(key):
+            self.add(key, data)
+
     def was_read(self, key: bytes, data: bytes | None) -> None:
         """The disk has answered."""
+        self._is_stalled = False
         if data is not None and key_of(place_of(key), data) == key:
             self.damaged.pop(key, None)
             self._remember(key, data)
@@ -176,7 +195,8 @@ class Blocks:
         return key in self._on_disk and key not in self._unneeded and not is_elsewhere
 
     def _remember(self, key: bytes, data: bytes) -> None:
+        self.wanted.pop(key, None)
         self._cached_bytes += len(data) - len(self._cache.pop(key, b""))
         self._cache[key] = data
-        while self._cached_bytes > CACHE_BYTES and self._read is not None:
+        while self._cached_bytes > CACHE_BYTES and len(self._cache) > 1 and self._read is not None:
             self._cached_bytes -= len(self._cache.popitem(last=False)[1])

@@ -110,7 +110,7 @@ def is_quorum(view: View, nodes: Collection[int]) -> bool:
     return all(node in nodes for node in voters) or _is_majority(view, nodes, votes)
 
 
-def choose(view: View, key: int) -> Choice:
+def choose(view: View, key: int, excuses_diskless: bool = True) -> Choice:
     """Decide for a primary view into which no member brings the state."""
     if not all_store(view, key):
         return Choice()
@@ -119,7 +119,7 @@ def choose(view: View, key: int) -> Choice:
     best = max(stamps.values(), default=EMPTY)
     source = 0 if best == EMPTY else min(node for node in stamps if stamps[node] == best)
     policy = next(iter(entries)).policy
-    if without_disks(view, key) or policy & _NO_GUARANTEE:
+    if (excuses_diskless and without_disks(view, key)) or policy & _NO_GUARANTEE:
         return Choice(source)
     # A founder's new disk has missed nothing, whereas that of a replaced node has missed all that its former had.
     voters = [entry.member.node for entry in eligible(entries)]

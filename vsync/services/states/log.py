@@ -23,7 +23,7 @@ import msgpack
 from vsync.errors import RequestFailed
 from vsync.helpers.shapes import COUNT, unpacked
 from vsync.services.host import NodeHost
-from vsync.services.states.catalog import Catalog, Change
+from vsync.services.states.catalog import BLOCK, Catalog, Change
 from vsync.services.states.messages import Message
 from vsync.services.states.own_copy import OwnCopy
 from vsync.services.states.reads import Action, Reads
@@ -37,6 +37,7 @@ from vsync.wire.state_frame import Answer, Fetch, Part, Question, StateFrame
 
 EARLY_BYTES = 32 << 20  #: of messages that wait for the catalog. Beyond that, a newer catalog is fetched
 FETCHED_BYTES = 4 << 20  #: of unwritten blocks, beyond which no more are fetched
+READ_US = 500_000  #: If the disk answers no read for so long, programs get their blocks from the other members.
 MESSAGE_BYTES = 300  #: counted for each message besides its payload
 
 OnDone = Callable[[Change | RequestFailed], None]
@@ -60,6 +61,7 @@ class Log:
         self._early: deque[tuple[int, Member, Message, int]] = deque()
         self._early_bytes = 0
         self._snapshot: tuple[int, bytes, int] | None = None  # for other members: position, rows and checksum
+        self._disk_due: int | None = None  # when programs stop waiting for their blocks
         self._reads: Reads
         self._fetcher: Fetcher
         store.on_progress = self._progress
@@ -120,7 +122,7 @@ class Log:
         self._reads = Reads(view, host.me.node, self._store, send)
         self._fetcher = Fetcher((node for node in start.donors if node != host.me.node), send)
         self._store.expect(1)
-        if start.doubt:
+        if start.doubt and not self._store.diskless:
             host.event("states.in_doubt", why=start.doubt)
         if not is_current:
             self._fetcher.fetch_rows(1, host.now)
@@ -189,6 +191,29 @@ class Log:
         self._reads.add(action, self._host.now)
         self._release()
 
+    def read_block(self, key: bytes, done: Callable[[bytes | None], None]) -> None:
+        """For a program: call ``done`` with a block, or with ``None`` if it should ask again soon.
+
+        A node whose disk hangs or is full must still serve its programs, so it then fetches the block.
+        """
+        blocks = self.copy.blocks
+
+        def found(data: bytes | None) -> None:
+            if data is None and BLOCK + key in self.catalog.rows:
+                blocks.wanted[key] = None
+                self._fetch_blocks()
+            done(data)
+
+        blocks.get(key, found)
+        if self._disk_due is None and blocks.is_being_read(key):
+            self._disk_due = self._host.now + READ_US
+
+    def block_read(self, key: bytes, data: bytes | None) -> None:
+        """The disk has answered a ``ReadBlock``."""
+        self._disk_due = self._disk_due and self._host.now + READ_US
+        self.copy.blocks.was_read(key, data)
+        self._progress()
+
     def _release(self) -> None:
         actions, confirmed = self._actions, self._store.confirmed
         while actions and actions[0][0] <= confirmed:
@@ -222,7 +247,7 @@ class Log:
         if self.view is None:
             return None
         first = self._store.deadline  # asked in every turn of the node: a loop costs less than ``min``
-        for due in self._reads.due, self._fetcher.due:
+        for due in self._reads.due, self._fetcher.due, self._disk_due:
             if due is not None and (first is None or due < first):
                 first = due
         return first
@@ -232,6 +257,9 @@ class Log:
         if self.view is not None:
             self._store.fire(now)
             self._reads.fire(now)
+            if self._disk_due is not None and now >= self._disk_due:
+                self._disk_due = None
+                self.copy.blocks.stop_waiting()
             self._fetcher.fire(now)
             self._fetch_blocks()
 
@@ -239,7 +267,7 @@ class Log:
 
     def receive(self, sender: Member, view: tuple[int, int], frame: StateFrame) -> None:
         """Take a direct frame."""
-        now, node = self._host.now, sender.node
+        now, node, blocks = self._host.now, sender.node, self.copy.blocks
         if self.view is None or view != self.view.id or sender not in self.view.members or sender == self._host.me:
             return
         if type(frame) is Question:
@@ -252,8 +280,8 @@ class Log:
         elif type(frame) is Part and (whole := self._fetcher.on_part(frame, now)) is not None:
             if frame.key == ROWS:
                 self._take_rows(self.view, whole)
-            elif self.copy.blocks.lacks(frame.key) and key_of(place_of(frame.key), whole) == frame.key:
-                self.copy.blocks.add(frame.key, whole)
+            elif key_of(place_of(frame.key), whole) == frame.key:
+                blocks.was_fetched(frame.key, whole, self._may_fetch() or frame.key not in blocks.wanted)
             self._progress()
 
     def _serve(self, view: View, node: int, asked: Fetch) -> None:
@@ -293,7 +321,11 @@ class Log:
         if not self.is_current:
             return
         blocks = self.copy.blocks
-        if (blocks.missing or blocks.damaged) and blocks.unwritten_bytes < FETCHED_BYTES:
-            self._fetcher.fetch_blocks((blocks.missing, blocks.damaged), self._host.now)
+        lacking = (blocks.wanted, blocks.missing, blocks.damaged) if self._may_fetch() else (blocks.wanted,)
+        if any(lacking):
+            self._fetcher.fetch_blocks(lacking, self._host.now)
         else:
             self._fetcher.stop_blocks()
+
+    def _may_fetch(self) -> bool:
+        return self.copy.blocks.unwritten_bytes < FETCHED_BYTES

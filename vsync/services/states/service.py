@@ -131,8 +131,7 @@ class StateService(Service):
 
     def block_read(self, key: bytes, data: bytes | None) -> None:
         """The disk has answered a ``ReadBlock``."""
-        self.log.copy.blocks.was_read(key, data)
-        self.log.disk_changed()
+        self.log.block_read(key, data)
 
     def disk_measured(self, room: int, is_wiped: bool) -> None:
         """The disk has this much room beyond its reserve. ``is_wiped``: its file was corrupt, and is a new one."""
@@ -264,7 +263,7 @@ class StateService(Service):
         self._check_access(request)
         if not self.log.catalog.has_block(request.name, args["key"]):
             raise RequestFailed("gone", "a newer checkpoint has replaced this part of the state")
-        self.log.copy.blocks.get(args["key"], found)
+        self.log.read_block(args["key"], found)
 
     def _request_sync(self, request: Request, args: Args) -> None:
         def reached() -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from vsync.store.copies import EMPTY, Stamp, announcements, choose
+from vsync.store.copies import DISKS_LOST, EMPTY, Stamp, announcements, choose, without_disks
 from vsync.types import View
 
 #: Why a view stores nothing.
@@ -39,5 +39,8 @@ def start_of(view: View, key: int) -> Start:
         # The cluster comes from 0.6.0. An absent node may still run that release, and have members of any state.
         is_whole = len(said) >= max(entry.nodes for entry in view.entries.values())
         return Start("" if is_whole else UPGRADING, donors=donors)
-    choice = choose(view, key)
+    # A view in which most nodes lack a disk serves nobody, but an earlier one with fewer of them may have.
+    choice = choose(view, key, excuses_diskless=False)
+    if choice.waits and without_disks(view, key):
+        return Start("", best, DISKS_LOST, donors)
     return Start(FEW_COPIES if choice.waits else "", best, choice.doubt, donors)

@@ -37,6 +37,9 @@ class FormerCore(Core):
         for service in self.services:
             service.asides = partial(self._known_asides, service.asides)  # type: ignore[method-assign]
 
+    def _receive_direct(self, frame: bytes, now: int) -> None:
+        """That release knows no direct frames."""
+
     def _known_asides(
         self, asides: Callable[[Sequence[View]], Mapping[int, bytes]], attempts: Sequence[View] = ()
     ) -> Mapping[int, bytes]:

@@ -6,6 +6,7 @@ Each write has a unique number. The list begins with a number of the program who
 from __future__ import annotations
 
 from collections.abc import Callable
+from io import BytesIO
 
 import msgpack
 
@@ -67,4 +68,4 @@ class DictionaryCopy(Entries):
 
     def load(self, state: bytes) -> None:
         super().load(state)
-        self.numbers = list(map(int, self.keys()))
+        self.numbers = [key for key, _ in msgpack.Unpacker(BytesIO(state))]

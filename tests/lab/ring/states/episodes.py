@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from tests.lab.ring.disks.faults import Faults
 from tests.lab.ring.simulator.host import SimNode
-from tests.lab.ring.simulator.machine import HUNG
+from tests.lab.ring.simulator.machine import FULL, HUNG
 from tests.lab.ring.states.world import World
 from vsync.store.blocks import PLENTY
 from vsync.store.copies import EMPTY
@@ -25,6 +25,11 @@ class Episodes(Faults):
         """After an upgrade, the store begins only when all nodes have met."""
         is_sound = host not in self.world.rooms and host not in self.world.corrupted
         return is_sound and super()._can_store(host) and host.copies[self.world.store].stamp != EMPTY
+
+    def spoil(self, hosts: Iterable[SimNode], fault: str) -> None:
+        """A full disk explains refusals."""
+        self.world.has_had_full_disks |= fault == FULL
+        super().spoil(hosts, fault)
 
     def repair(self, hosts: Iterable[SimNode]) -> None:
         """Also free the space of the disks."""

@@ -29,6 +29,7 @@ _SHORT = {
     "vsync.store.store.LISTEN_US": 400_000,
     "vsync.services.nodes.DISK_PATIENCE_US": 300_000,
     "vsync.services.states.service.UPLOAD_US": 600_000,
+    "vsync.services.states.log.READ_US": 100_000,
     "vsync.replication.link.LONGEST_PAUSE_S": 0.1,
     "vsync.replication.applier.SILENT_S": 0.15,
     "vsync.replication.member.SAVE_AGAIN_S": 0.3,
@@ -66,7 +67,7 @@ class Plan(FaultPlan):
     budgets: Mapping[str, float] = field(default_factory=dict)
 
     def __str__(self) -> str:
-        tiny = {name.rpartition(".")[2]: value for name, value in self.budgets.items() if name in TINY}
+        tiny = {name.rpartition(".")[2]: value for name, value in self.budgets.items() if _SHORT.get(name) != value}
         return f"{super().__str__()}, {self.kinds}, {self.traits}, {tiny}"
 
 

@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from tests.lab.locks.swarm.budgets import shrunk
-from tests.lab.ring.simulator.run import seldom_collected
 from tests.lab.locks.swarm.run import watchdog
+from tests.lab.ring.simulator.run import seldom_collected
 from tests.lab.ring.states.episodes import Episodes
 from tests.lab.ring.states.plan import draw
 from tests.lab.ring.states.world import World

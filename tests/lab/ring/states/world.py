@@ -13,7 +13,6 @@ from tests.lab.ring.disks.guarantee import Guarantee
 from tests.lab.ring.disks.stage import Stage
 from tests.lab.ring.groups.sessions import SessionsPlugin
 from tests.lab.ring.simulator.host import SimNode
-from tests.lab.ring.simulator.machine import FULL
 from tests.lab.ring.states.connection import Connection
 from tests.lab.ring.states.copy import INVALID, PLAIN, RISKY
 from tests.lab.ring.states.ledger import Ledger
@@ -37,6 +36,11 @@ class StatesGuarantee(Guarantee):
 
     def downgraded(self) -> None:
         pass
+
+    def copy_lost(self) -> None:
+        super().copy_lost()
+        if self._cluster.checkers.quorum.node_list is None:
+            self.cause = "a file was lost before the first view, and its node cannot know that it was empty"
 
 
 class _Sessions(SessionsPlugin):
@@ -97,7 +101,6 @@ class World(Stage):
 
     def _stored(self, node: SimNode, step: str) -> None:
         self._step(step)
-        self.has_had_full_disks |= node.store_fault == FULL
         if step != "synced" or (copy := node.copies[self.store]).stamp is None:
             return
         rows = {key: row for key, row in copy.rows.items() if key[:1] in (GLOBAL, STATE, BLOCK, PAST)}

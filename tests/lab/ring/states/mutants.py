@@ -1,0 +1,86 @@
+"""Bugs on purpose in the rules for replicated states. Do the seeds find them?
+
+python -m tests.lab.ring.states.mutants                  each with the seed that is known to find it
+python -m tests.lab.ring.states.mutants --seeds 1..100   how many of these seeds find each
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+
+from tests.lab.ring.mutants import FIRST, Mutant
+from tests.lab.ring.states.seeds import run_seed
+from tests.lab.ring.tools.mutant_rates import print_rates
+from vsync.replication.applier import Applier
+from vsync.replication.outbox import Outbox
+from vsync.services.states import start
+from vsync.services.states.catalog import Catalog
+from vsync.services.states.log import Log
+from vsync.services.states.own_copy import OwnCopy
+from vsync.services.states.reads import Reads
+from vsync.store import copies
+from vsync.store.store import Store
+
+#: A mutant counts only if it breaks the rule that it names, and not because it makes something hang or raise.
+MUTANTS = (
+    Mutant("states: one disk confirms a write", "STATE-ORDER",
+        (Store._count, "self.is_quorum(", "bool(")),
+    Mutant("states: programs see entries before they are confirmed", "STATE-ORDER",
+        (Log._apply, "self._actions.append((position, size, action))",
+            "self._actions.appendleft((0, size, action)); self._release()")),
+    Mutant("states: the copy with the highest position continues", "STATE-ORDER",
+        (start.start_of, "default=EMPTY)", "default=EMPTY, key=lambda stamp: stamp.position)")),
+    Mutant("states: a view continues without a quorum of copies", "STATE-ORDER",
+        (copies._have_all_changes, FIRST, "return True")),
+    Mutant("states: last_man_standing takes a majority of old copies", "STATE-ORDER",
+        (copies._have_all_changes, "if not any(", "if True or not any(")),
+    Mutant("states: a blank disk counts beside an older copy", "STATE-ORDER",
+        (copies.choose, " <= best.view", "")),
+    Mutant("states: a blank disk never counts", "STATE-HANG",
+        (Log.announce, ", blank_since=self._blank_since", "")),
+    Mutant("states: a start without proof is not recorded", "STATE-ORDER",
+        (Catalog.begin_view, FIRST, "doubt = ''")),
+    Mutant("states: a name that may have been lost begins empty", "STATE-EMPTY",
+        (Catalog.why_lost, "else self.doubt", "else ''")),
+    Mutant("states: votes change before the states are stored", "STATE-ORDER",
+        (Store.allows_votes, FIRST, "return True")),
+    Mutant("states: a node is ready without its copy", "STATE-OUTDATED",
+        (Store.has_copy.fget, "self.stored is not None and ", "")),
+    Mutant("states: messages count after the announcement", "STATE-ORDER",
+        (Log.announce, "self._stop()", "pass")),
+    Mutant("states: rows are stored while blocks are missing", "STATE-COPY",
+        (OwnCopy.write, "not blocks.missing and ", "")),
+    Mutant("states: a read asks no other node", "STATE-STALE",
+        (Reads._count, "if not self._store.is_quorum(frozenset(self._answers)):", "if False:")),
+    Mutant("states: a read does not wait for the position that a quorum names", "STATE-STALE",
+        (Reads._count, "max(1, *self._answers.values())", "1")),
+    Mutant("states: a repeated batch is stored again", "STATE-ONCE",
+        (Catalog._write, "and serial <= last[0]", "and False")),
+    Mutant("states: the batch of a forgotten writer is stored again", "STATE-ONCE",
+        (Catalog._write, "seen < state.forgotten", "False")),
+    Mutant("states: a forgotten writer repeats a batch that a checkpoint has", "STATE-ONCE",
+        (Outbox.on_load, 'plan["forgotten"] > batch.seen', "False")),
+    Mutant("states: a refusal is final although an earlier attempt may count", "STATE-ONCE",
+        (Outbox._refuse, "if batch.forms:", "if False:")),
+    Mutant("states: a checkpoint frees the log of the previous one", "STATE-ERROR",
+        (Catalog._seal, "up_to=previous.base", "up_to=base")),
+    Mutant("states: a success is confirmed without a verdict", "STATE-RESULT",
+        (Applier.is_settled, FIRST, "self._needs_verdicts = False")),
+)  # fmt: skip
+
+
+def broken_rule(index: int, seed: int) -> str:
+    """Return the rule that this seed breaks because of ``MUTANTS[index]``; else empty."""
+    with MUTANTS[index].alive():
+        rule = run_seed(seed).rule
+    return rule if rule and not run_seed(seed).rule else ""
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Print which seeds find each mutant. Return 0 if all were found."""
+    return print_rates("tests.lab.ring.states.mutants", __doc__, argv, MUTANTS, broken_rule, 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
