@@ -1,8 +1,12 @@
 """The files in docs/embedding.md, each as the only host of its cluster."""
 
+import re
+import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -26,12 +30,29 @@ def write_page(monkeypatch, port=0):
     return page
 
 
-def test_the_service_starts(programs, monkeypatch):
+def test_the_service_starts_and_continues_after_sigterm(programs, monkeypatch):
     write_page(monkeypatch)
-    service = programs.start(sys.executable, "service.py")
-    until(lambda: "starts: {'a': 1}" in service.log.read_text(), "the service")
-    service.terminate()
-    assert service.wait(PATIENCE_S) == 0
+    for count in 1, 2:
+        service = programs.start(sys.executable, "service.py")
+        until(lambda: f"starts: {{'a': {count}}}" in service.log.read_text(), "the service")  # noqa: B023
+        service.terminate()
+        assert service.wait(PATIENCE_S) == -signal.SIGTERM
+
+
+def test_sigterm_stops_the_node_in_the_lifespan_of_uvicorn_gracefully(programs, monkeypatch):
+    needs("uvicorn", "fastapi")
+    write_page(monkeypatch)
+    Path("web.py").write_text(Path("web.py").read_text() + "import logging\nlogging.basicConfig(level='INFO')\n")
+    for item, prices in ("tea", {"tea": 5}), ("milk", {"tea": 5, "milk": 5}):
+        (port,) = free_ports(1)
+        server = programs.start("uvicorn", "--port", port, "web:app")
+        assert until(partial(post, port, f"/prices/{item}?cents=5"), "the server") == (200, prices)
+        server.terminate()
+        server.wait(PATIENCE_S)
+        assert re.search(
+            r"(?s)'prices' is closed\n.* node_stopped reason=left.*shutdown complete", server.log.read_text()
+        )
+        assert "Traceback" not in server.log.read_text()
 
 
 @pytest.mark.parametrize("server", ["uvicorn", "gunicorn"])

@@ -19,10 +19,9 @@ class Instance:
         self._machine, self._log, self._process = machine, machine.disk / "service.log", None
         Page("embedding").write_files(machine.disk)
 
-    def start(self, *arguments):
+    def start(self):
         self._log.write_text("")
-        command = f"{sys.executable} service.py {' '.join(arguments)}"
-        self._process = self._machine.spawn(f"echo $$ > pid; exec {command} >> {self._log} 2>&1")
+        self._process = self._machine.spawn(f"echo $$ > pid; exec {sys.executable} service.py >> {self._log} 2>&1")
 
     def signal(self, number):
         self._machine.must(f"kill -{int(number)} $(cat pid)")
@@ -32,9 +31,6 @@ class Instance:
 
     def has_exited(self):
         return self._process.poll() is not None
-
-    def has_file(self, name):
-        return (self._machine.disk / name).exists()
 
     def output(self):
         text = self._log.read_text()
@@ -66,75 +62,25 @@ def instances():
         print(*(each.output() for each in instances), sep="\n")
 
 
-def start(instances, *arguments):
+def start(instances):
     """Return how often each host has started. The instance that writes last sees all writes."""
     for each in instances:
-        each.start(*arguments)
+        each.start()
     return max((each.starts() for each in instances), key=lambda starts: sum(starts.values()))
 
 
-def stop(instances):
+def kill(instances, number):
     for each in instances:
-        each.signal(signal.SIGTERM)
-    assert [each.exit_code() for each in instances] == [0] * len(instances)
-
-
-def crash(instances):
-    for each in instances:
-        each.signal(signal.SIGKILL)
+        each.signal(number)
     for each in instances:
         each.exit_code()
 
 
-def expect_advice(instances):
-    for each in instances:
-        each.start()
-    for each in instances:
-        assert each.exit_code() == 1
-        assert "--resume" in each.output()
-        assert "starts:" not in each.output()
-
-
-def test_only_a_crash_of_all_instances_needs_the_flag(instances):
+def test_the_service_continues_by_itself_after_a_stop_and_after_a_crash_of_all_instances(instances):
     assert start(instances) == dict.fromkeys("abc", 1)
-    stop(instances)
+    kill(instances, signal.SIGTERM)
     assert start(instances) == dict.fromkeys("abc", 2)
-    crash(instances)
-    expect_advice(instances)
-    expect_advice(instances)  # a supervisor that restarts them does not accept the loss
-    assert start(instances, "--resume") == dict.fromkeys("abc", 2)  # the snapshots have only the first start
-    stop(instances)
-    assert start(instances) == dict.fromkeys("abc", 3)
-    stop(instances)
-    assert start(instances, "--resume") == dict.fromkeys("abc", 4)  # nothing was lost, so it has no effect
-
-
-def test_the_flag_on_one_instance_suffices_if_the_others_are_restarted(instances):
-    """The others may exit before the loss is accepted, so a supervisor restarts them."""
-    first, *others = instances
-    start(instances)
-    crash(instances)
-    first.start("--resume")
-    for each in others:
-        each.start()
-
-    def have_all_started():
-        for each in others:
-            if each.has_exited():
-                each.start()
-        return all("starts:" in each.output() for each in instances)
-
-    until(have_all_started, "all instances")
-    stop(instances)
-    assert start(instances) == dict.fromkeys("abc", 2)  # no snapshot was saved before the crash
-
-
-def test_a_majority_resumes_without_the_snapshot_of_an_absent_instance(instances):
-    *majority, absent = instances
-    start(instances)
-    stop([absent])
-    crash(majority)
-    assert start(majority, "--resume") == dict.fromkeys("ab", 1)
-    expect_advice([absent])
-    assert absent.has_file("shop.snapshot.rejected")
-    assert start([absent]) == dict.fromkeys("abc", 1)
+    kill(instances, signal.SIGKILL)
+    *majority, late = instances
+    assert start(majority) == {"a": 3, "b": 3, "c": 2}
+    assert start([late]) == dict.fromkeys("abc", 3)

@@ -44,9 +44,10 @@ class ReplicaLog:
 
     def closed(self, has_unconfirmed_writes: bool) -> None:
         """Log that the program has closed the replica."""
-        self._write(
-            logging.INFO, "is closed" + ", but some of its writes were not confirmed" * has_unconfirmed_writes
-        )
+        if has_unconfirmed_writes:
+            self._write(logging.WARNING, "is closed, but some of its writes were not confirmed")
+        else:
+            self._write(logging.INFO, "is closed")
 
     def supersedes(self) -> None:
         """Log that it takes the place of an earlier replica."""

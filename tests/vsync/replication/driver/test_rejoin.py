@@ -102,7 +102,7 @@ def test_the_dictionaries_of_a_client_rejoin_in_one_session_with_their_options(c
             listing = other.groups()
             ((_, program),) = {(row["session"], row["name"]) for group in groups for row in listing[group]}
             assert "program" in program
-            other.join(groups[0], permissions=0o600).leave()
+            ReplicatedDict(other, groups[0], permissions=0o600).close()
         if (child := os.fork()) == 0:
             is_refused = False
             try:
