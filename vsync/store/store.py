@@ -155,7 +155,9 @@ class Store:
     def written(self, problem: str) -> None:
         """The write is on the disk. With a ``problem`` it has failed, and the disk will repeat it."""
         me, now = self._host.me.node, self._host.now
-        self._problems[me] = problem[:MAX_PROBLEM] or self.shortage
+        before, self._problems[me] = self._problems.get(me, ""), problem[:MAX_PROBLEM] or self.shortage
+        if self._problems[me] != before:  # the others ask only while they wait, which is too late for a refusal
+            self._report(self._others)
         if problem:
             return
         self.stored, self.is_writing = self.stamp, False

@@ -113,6 +113,18 @@ def test_a_lost_report_is_requested_again_until_the_change_is_confirmed(nodes):
     assert (a.store.confirmed, a.store.deadline, a.store.is_stalled) == (5, None, False)
 
 
+def test_all_members_learn_of_a_failed_write_and_of_its_repair_without_asking(nodes):
+    a, b, c = nodes
+    b.stores(1)
+    b.store.write(Stamp(PRESENT, 2), {}, ())
+    b.store.written("disk is full")
+    assert not a.store.trouble()
+    c.store.set_shortage("little is free")
+    assert a.store.trouble() == "the disks of nodes b (disk is full), c (little is free)"
+    b.store.written("")
+    assert not a.store.trouble()
+
+
 def test_a_member_learns_of_a_quorum_that_it_cannot_hear(nodes):
     a, b, c = nodes
     c.store.installed(view_of(NEW, NEW, NEW, ring=LAST))
