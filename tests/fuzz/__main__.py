@@ -10,7 +10,15 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.fuzz import client_targets, config_targets, join_targets, local_targets, network_targets, runner  # noqa: F401
+from tests.fuzz import (  # noqa: F401
+    client_targets,
+    config_targets,
+    join_targets,
+    local_targets,
+    network_targets,
+    runner,
+    state_targets,
+)
 from tests.fuzz.target import Target
 from tests.fuzz.traffic import story
 

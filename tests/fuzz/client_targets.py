@@ -20,7 +20,7 @@ from tests.fuzz.freezing import frozen
 from tests.fuzz.network_targets import ordered_messages
 from tests.fuzz.target import Target
 from tests.fuzz.traffic import ROOT, SECOND, USER, Cluster
-from vsync.client.events import Claim, Message, View, messages_of
+from vsync.client.events import Message, View, messages_of
 from vsync.core.core import Push, Reply
 from vsync.errors import NotConnected, ProtocolError
 from vsync.helpers import url
@@ -248,8 +248,6 @@ class GroupMessages(Target):
         Membership().on_push(kind, data)
         if kind == "view":
             View.from_dict({"members": [], **data})
-        elif kind == "claim":
-            Claim.from_dict(data)
-        elif kind != "denied":
+        elif kind not in ("claim", "denied"):  # only the library of 0.6.0 reads a claim
             found = messages_of(data) if kind == "messages" else [Message.from_dict(data)]
             assert all(type(message.data) is bytes for message in found)

@@ -51,6 +51,7 @@ FILES = (
     group.g = {owner = 5, group = "web", mode = "660"}
     """ + SMALL,
     """
+    states = {state_mb = 1, user_mb = 2, user_states = 3}
     remote = {listen = "127.0.0.1:1", keys = "k", timeout_ms = 9}
     daemon = {socket = "s", state_dir = "{node}", runtime_dir = "r", recorder_mb = 1, history = 9}
     """ + SMALL,

@@ -5,9 +5,11 @@ from __future__ import annotations
 import io
 import itertools
 import pickle
+from functools import cache, partial
 from types import CellType, FunctionType, GeneratorType
 from typing import Any
 
+_CACHED = type(cache(len))
 _CLOSURES: list[FunctionType] = []
 
 
@@ -23,6 +25,8 @@ class _Pickler(pickle.Pickler):
             return iter, ((),)
         if type(value) is itertools.count:  # Python 3.14 pickles none
             return itertools.count, (int(repr(value).removeprefix("count(").removesuffix(")")),)
+        if type(value) is _CACHED and type(value.__wrapped__) is partial:  # the copy needs no cache
+            return partial, (value.__wrapped__,)
         if type(value) is FunctionType and "<" in value.__qualname__:
             _CLOSURES.append(value)
             return _closure, (len(_CLOSURES) - 1, *(cell.cell_contents for cell in value.__closure__ or ()))

@@ -19,8 +19,6 @@ from dlm.replication.saved_table import SavedTable, table_pieces
 from tests.fuzz.mutation import BYTES, NUMBERS, ODD, TEXTS, at_each_place
 from tests.fuzz.target import Target
 from tests.fuzz.traffic import KEEPING, LAST_REQUESTS, MANAGING, NAME, REQUESTS, ROOT, USER, Cluster, story
-from tests.vsync.replication.snapshot.sample import SAMPLE
-from vsync.client.events import Process
 from vsync.core import flight_recorder
 from vsync.core.core import Push, Reply
 from vsync.core.saved_state import Stamp, content_of, file_pieces
@@ -28,10 +26,8 @@ from vsync.errors import ConfigError, ProtocolError, RecordingError, SnapshotErr
 from vsync.ipc import server
 from vsync.ipc.channel import Channel
 from vsync.ipc.framing import Decoder, encode
-from vsync.replication.copy import Machine
-from vsync.replication.member import Member
-from vsync.replication.snapshot.disk import Disk
-from vsync.replication.snapshot.file import Condition, SnapshotFile
+from vsync.replication.importing import file as snapshot_file
+from vsync.replication.importing.source import Imported
 from vsync.ring.state_record import StateRecord
 from vsync.runtime import state_directory
 from vsync.runtime.record_file import SLOT
@@ -43,7 +39,7 @@ from vsync.testing.replay import Divergence, rerun
 from vsync.transport import cluster_key
 
 
-def _items(data):
+def items_of(data):
     """Return the items of a case that is an array; none if it is something else."""
     try:
         items = msgpack.unpackb(data, strict_map_key=False)
@@ -93,7 +89,7 @@ class IpcServer(Target):
     def take(self, data):
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as client:
             client.connect(str(self.server.path))
-            client.sendall(b"".join(map(encode, _items(data))) or data)
+            client.sendall(b"".join(map(encode, items_of(data))) or data)
             client.shutdown(socket.SHUT_WR)
             while True:
                 self.server.turn()
@@ -120,7 +116,7 @@ class Requests(Target):
         Random(0).shuffle(self.sweep)  # a short run gets some of each verb
 
     def take(self, data):
-        requests = [each for each in _items(data)[:4] if self._reaches_a_service(each)]
+        requests = [each for each in items_of(data)[:4] if self._reaches_a_service(each)]
         if not requests:
             return False
         adopts = any(verb == "key_store" for _, _, verb, _ in requests)
@@ -227,20 +223,17 @@ class ReplicaSnapshots(Target):
     inputs, errors = 30_000, (SnapshotError,)
 
     def prepare(self):
-        self.seeds = [SAMPLE[37 : 37 + int.from_bytes(SAMPLE[29:37])], packb(("orders", "", None)), b"\0" + SAMPLE]
+        self.sample = sample = b"".join(snapshot_file.exported("orders", "shop", (12, 1, 5), 1, [b"s"], [[b"w"]]))
+        self.seeds = [sample[37 : 37 + int.from_bytes(sample[29:37])], packb(("orders", "", None)), b"\0" + sample]
 
     def take(self, data):
-        body = len(data).to_bytes(8) + data + b"state"
-        sealed = SAMPLE[:29] + body + hashlib.sha256(SAMPLE[:25] + body).digest()
-        (self.folder / "snapshot").write_bytes(data[1:] if data[:1] == b"\0" else sealed)
-        with contextlib.closing(SnapshotFile(Disk(), str(self.folder / "snapshot"), "orders")) as file:
-            contents = file.open()
-        group = SimpleNamespace(name="orders", me=Process(1, 1, "program"))
-        member = Member(group, Machine(len, bytes, len), b"name")
-        member.start_from("snapshot", file.id, contents)
-        assert member.copy.claim_data()
-        assert len(member.copy.seen) == 4
-        return contents.condition is not Condition.CORRUPT
+        body, path = len(data).to_bytes(8) + data + b"state", self.folder / "snapshot"
+        sealed = self.sample[:29] + body + hashlib.sha256(self.sample[:25] + body).digest()
+        path.write_bytes(data[1:] if data[:1] == b"\0" else sealed)
+        file = snapshot_file.read(str(path), with_state=True)
+        if file is not None and file.position is not None:
+            packb((file.rank, Imported.of(str(path), file).queued))
+        return file is not None
 
 
 class ReplicaRecords(Target):
@@ -281,7 +274,7 @@ class FlightRecordings(Target):
         self.seeds = [msgpack.Packer().pack_array_header(len(objects)) + b"".join(objects)]
 
     def take(self, data):
-        body = self.magic + (b"".join(map(packb, _items(data))) or data)
+        body = self.magic + (b"".join(map(packb, items_of(data))) or data)
         checksum = hashlib.blake2b(body, digest_size=flight_recorder.DIGEST_BYTES).digest()
         rerun(flight_recorder.Recording.read(body + checksum, "file"), "file")
         return True
@@ -301,7 +294,7 @@ class LockRecordings(Target):
         self.seeds = [*(packb([*begin, row]) for row in rows), b"".join(map(recording.frame, begin))]
 
     def take(self, data):
-        body = b"".join(map(recording.frame, _items(data))) or data
+        body = b"".join(map(recording.frame, items_of(data))) or data
         replay = recording.Replay(recording.read(recording.header() + body, "file")[0], "file")
         replay.run()
         return not replay.problems

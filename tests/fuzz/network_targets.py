@@ -41,7 +41,7 @@ from vsync.transport.key_change import Fingerprints, Keys, encode_notice
 from vsync.transport.link_monitor import LinkTiming
 from vsync.transport.udp_encryption import Decryptor, Encryptor
 from vsync.types import Member, RingId
-from vsync.wire import call_frame, frames, membership_frames, report_frame
+from vsync.wire import call_frame, frames, membership_frames, report_frame, state_frame
 from vsync.wire.frames import HEADER_SIZE, FrameType, PacketFlag
 
 TAG = frames.cluster_tag(NAME)
@@ -77,6 +77,7 @@ DECODERS = {
     FrameType.RECEIPT: frames.decode_receipt,
     FrameType.FORWARD: _forward,
     FrameType.REPORT: report_frame.decode_report,
+    FrameType.STATE: state_frame.decode_state_frame,
 }
 
 
@@ -121,6 +122,8 @@ class Frames(Target):
         self.seeds.append(frames.encode_forward(engine.headers[FrameType.FORWARD], engine.ring.id, 48, body))
         report = report_frame.Report(0x1701, *engine.ring.id, 9, 8, True, False, "disk I/O error")
         self.seeds.append(report_frame.encode_report(engine.headers[FrameType.REPORT], report))
+        part = state_frame.Part(b"key", 1, 9, 0, 9, b"data")
+        self.seeds.append(state_frame.encode_state_frame(engine.headers[FrameType.STATE], engine.ring.id, part))
 
     def take(self, data):
         frames.claimed_sender(data)

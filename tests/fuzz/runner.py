@@ -29,7 +29,7 @@ GUIDES = (
     "vsync.transport.udp_encryption", "vsync.transport.cluster_key",
     "vsync.transport.redundant.RedundantLinks._link_frame", "vsync.runtime.record_file",
     "vsync.runtime.state_directory", "dlm.arguments", "dlm.table", "dlm.replication", "dlm.node",
-    "vsync.config", "vsync.timing", "vsync.transport.config", "vsync.transport.bundles",
+    "vsync.store", "vsync.config", "vsync.timing", "vsync.transport.config", "vsync.transport.bundles",
     "vsync.transport.key_change.decode_notice", "vsync.transport.udp.UdpTransport._take",
     "vsync.transport.datagrams.pieces",
     "vsync.ipc.socket_channel.welcomed", "vsync.ipc.lease_page", "vsync.client.events", "dlm.idle_page",

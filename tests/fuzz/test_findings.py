@@ -12,6 +12,7 @@ from dlm.replication.surviving_state import StateSummary
 from dlm.table.messages import TAG, Kind, decode, encode, key_of
 from tests.fuzz import local_targets as local
 from tests.fuzz import network_targets as network
+from tests.fuzz import state_targets as states
 from tests.fuzz.network_targets import RING
 from tests.fuzz.traffic import MANAGING, PEERS, ROOT, SECOND, Cluster, story
 from vsync.core.commit_entry import decode_payload
@@ -19,6 +20,7 @@ from vsync.errors import RecordingError
 from vsync.node_list import NodeList
 from vsync.ring import State
 from vsync.ring.state_record import StateRecord
+from vsync.services.states import StateService
 from vsync.wire.frames import HEADER_SIZE, MAX_RING_SEQ, MAX_U64, FrameType
 
 
@@ -150,3 +152,12 @@ def test_the_valid_inputs_reach_the_key_store(tmp_path):
     node_list = story().cluster.cores[1].node_list
     assert (node_list.is_managed, node_list.nodes) == (True, (1, 2, 3, 4))
     assert local.Requests(tmp_path).take(packb([[ROOT, *MANAGING[-1]]]))
+
+
+def test_the_seeds_of_states_have_every_verb_and_message_and_each_is_taken(tmp_path):
+    target = states.StateRequests(tmp_path)
+    taken = {verb for verb, args in states.valid_requests() if target.take(packb([[ROOT, verb, args]]))}
+    assert taken == {name.removeprefix("_request_") for name in vars(StateService) if name.startswith("_request_")}
+    for kind in states.StateMessages, states.StateFrames, states.StateCatalogs:
+        target = kind(tmp_path)
+        assert all(map(target.take, target.seeds))
