@@ -55,11 +55,11 @@ def test_the_other_worker_takes_over(cluster):
     cluster.holder(after=fence)
 
 
-def test_a_rolling_update_with_a_new_join_secret_suspends_no_lock(cluster):
+def test_a_rolling_update_with_a_new_join_secret_suspends_no_lock_and_loses_no_write(cluster):
     """The pod that later loses its volume joins with this secret."""
     create_secret, _, wait_for_update = commands_of("kubernetes.md", "Start").splitlines()
     holder, pods = cluster.holder(), cluster.pods()
-    with witnessed(cluster):
+    with witnessed(cluster, with_state=True):
         cluster.run(f"kubectl delete secret vsync-join; {create_secret}")
         cluster.run(f"{printed('kubernetes.md', 'kubectl rollout restart')}; {wait_for_update}")
         assert "join_secret_differs" in cluster.findings()
@@ -115,7 +115,7 @@ def test_a_new_pod_is_not_ready_while_one_node_may_still_have_its_old_address(cl
 
 def test_the_first_pod_loses_its_volume_and_joins_again(cluster):
     holder = cluster.holder()
-    with witnessed(cluster, victim="vsync-0.vsync"):
+    with witnessed(cluster, victim="vsync-0.vsync", with_state=True):
         cluster.run("kubectl delete persistentvolumeclaim/state-vsync-0 pod/vsync-0")
         cluster.wait_until_ready()
     assert "cluster_joined" in cluster.output("vsync-0")
@@ -139,7 +139,7 @@ def test_all_pods_are_deleted_and_the_workers_wait_without_a_crash_loop(cluster)
 
     eventually(lambda: all(map(is_ready, cluster.pods("worker").values())), "both workers")
     (_, fence), before, machines = cluster.holder(), restarts(), " ".join(cluster.machines)
-    with witnessed(cluster, may_suspend=True) as witnesses:
+    with witnessed(cluster, may_suspend=True, with_state=True) as witnesses:
         cluster.run(f"kubectl cordon {machines}; kubectl delete pod {' '.join(PODS)}")
         witnesses.wait_for_suspension()
         remains(lambda: restarts() <= before + 1, "only the holder exits, and only once", OUTAGE_S)

@@ -23,3 +23,12 @@ def turn(begin, end, fence):
 )
 def test_faults(event, may_suspend, found):
     assert [kind for kind, *_ in faults([turn(3, 5, fence=5), event], may_suspend)] == found
+
+
+@pytest.mark.parametrize(("witness", "value", "found"), [("a", 2, []), ("a", 1, ["lost write"]), ("b", 0, [])])
+def test_a_read_has_the_last_write_of_its_witness(witness, value, found):
+    events = [
+        {"event": "written", "witness": "a", "value": 2},
+        {"event": "read", "witness": witness, "value": value},
+    ]
+    assert [kind for kind, *_ in faults(events, may_suspend=True)] == found

@@ -1,6 +1,8 @@
 """A program for a container: it holds one lock all the time, takes turns on another, and prints what it sees.
 
-    python3 witness.py TRIAL NAME [PREFERRED_NODE]
+    python3 witness.py TRIAL NAME [PREFERRED_NODE] [--state]
+
+With ``--state`` it also counts in a replicated dictionary.
 
 All containers share the machine's monotonic clock, so the times of different witnesses can be compared.
 """
@@ -15,6 +17,7 @@ import threading
 import time
 
 import dlm
+import vsync
 
 
 def report(event, **fields):
@@ -45,9 +48,24 @@ def hold(locks):
                     break
 
 
-def watch(work, locks):
+def count(url):
+    """Each round has a new copy, so only the nodes can have kept the previous write."""
+    name = sys.argv[2]
+    while True:
+        with (
+            contextlib.suppress(vsync.NotConnected, vsync.NoQuorum, TimeoutError),
+            vsync.connect(url) as client,
+            vsync.ReplicatedDict(client, name) as shared,
+        ):
+            report("read", value=(value := shared.get("count", 0, timeout=30)))
+            shared.set("count", value + 1, timeout=30)
+            report("written", value=value + 1)
+        time.sleep(0.2)
+
+
+def watch(work, argument):
     try:
-        work(locks)
+        work(argument)
     finally:
         report("failed", work=work.__name__, error=repr(sys.exception()))
 
@@ -55,9 +73,12 @@ def watch(work, locks):
 if __name__ == "__main__":
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
     url = os.environ["VSYNC_URL"]
+    has_state = sys.argv[-1] == "--state" and sys.argv.pop()
     if sys.argv[3:]:
         url = url.replace("//", f"//{sys.argv[3]},") + "?order=listed"
     client = dlm.Client(url, patience=math.inf)
     for each in (take_turns, hold):
         threading.Thread(target=watch, args=(each, client)).start()
+    if has_state:
+        threading.Thread(target=watch, args=(count, url)).start()
     signal.pause()

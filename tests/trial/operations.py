@@ -34,6 +34,7 @@ def upgrade(site, chance):
         site.install_current_code(host)
         _restart(site, host)
         assert vsync.__version__ in _started_versions(host), f"{host} does not run the current code"
+    site.begin_to_store_dictionaries()
 
 
 def _started_versions(host):

@@ -10,7 +10,17 @@ from pathlib import Path
 
 import dlm
 import vsync
-from tests.trial.records import COUNTER, DICTIONARY, FACTS, ONCE, ONCE_PERIOD_S, PERIOD_S, Recorder
+from tests.trial.records import (
+    COUNTER,
+    DICTIONARY,
+    FACTS,
+    OLD_DICTIONARY,
+    ONCE,
+    ONCE_PERIOD_S,
+    PERIOD_S,
+    UPGRADED,
+    Recorder,
+)
 
 SAMPLE_S = 0.1
 RETRY_S = 0.5
@@ -114,14 +124,16 @@ class Application:
                     self.record(COUNTER, "added", value=counter.add(timeout=CALL_S), before=before)
                 time.sleep(WRITE_PAUSE_S)
 
-    def replicate(self):
-        with vsync.connect() as client, vsync.ReplicatedDict(client, DICTIONARY) as counters:
+    def replicate(self, name, upgraded):
+        while name == DICTIONARY and not upgraded.exists():
+            time.sleep(RETRY_S)
+        with vsync.connect() as client, vsync.ReplicatedDict(client, name, permissions=0o666) as counters:
             while True:
-                with self._recording_errors(DICTIONARY):
-                    self._increment(DICTIONARY, counters)
+                with self._recording_errors(name):
+                    self.increment(name, counters)
                 time.sleep(WRITE_PAUSE_S)
 
-    def _increment(self, name, counters):
+    def increment(self, name, counters):
         """Each write builds on a recorded read, so it cannot hide the loss of the previous write."""
         before = time.monotonic()
         values = counters.copy(timeout=CALL_S)
@@ -140,7 +152,9 @@ def main(directory, name, is_old, holds):
     assert Path(dlm.__file__).is_relative_to(directory) == is_old, f"the wrong library: {dlm.__file__}"
     application = Application(Path(directory), name, dlm.Client(name=name))
     steps = {lock: functools.partial(application.hold, lock, seconds) for lock, seconds in holds.items()}
-    steps |= {"leader": application.lead, DICTIONARY: application.replicate}
+    dictionary = OLD_DICTIONARY if is_old else DICTIONARY
+    replicate = functools.partial(application.replicate, dictionary, Path(directory, UPGRADED))
+    steps |= {"leader": application.lead, dictionary: replicate}
     facts = dlm.Client(name=name, space=FACTS, create=False)
     with_facts = {"job": application.offer_job, ONCE: application.offer_once, COUNTER: application.count}
     steps |= {task: functools.partial(step, facts) for task, step in with_facts.items()}

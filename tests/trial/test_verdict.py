@@ -180,6 +180,13 @@ def test_a_read_must_see_the_writes_that_were_confirmed_before_it_began():
 CRASH = operator("disturbed", hosts=["a", "b"], cause=FULL_CRASH)
 
 
+def test_a_crash_of_all_nodes_and_of_the_writer_excuses_no_loss_in_a_dictionary():
+    before = read({}, 1), Record(5, "a", DICTIONARY, "written", {"value": 7}), CRASH, operator("killed", name="a")
+    assert judged(*before, read({"a": 7}, 6)).violations == {}
+    assert judged(*before, read({}, 6, "second")).violations == {"lost write": 1, "lost state": 1}
+    assert judged(*before, error("b", DICTIONARY, "StateLost")).violations == {"unexpected error": 1}
+
+
 @pytest.mark.parametrize("program", HOSTS)
 @pytest.mark.parametrize("task", ["turns", f"{UNCONTENDED}-a"])
 def test_a_crash_of_all_nodes_excuses_every_lost_lock(program, task):

@@ -15,7 +15,7 @@ OVERLOAD_FACTOR = 2  #: a burst must make at least so many calls for each grant
 RESTART = "restart"  #: the only disturbance that is not a failure
 STALL = "stalled"  #: of a majority, so that no node can renew its lease
 OUTAGE = "in an outage"  #: of all nodes, for longer than the keep time
-FULL_CRASH = "in a crash of all nodes"  #: It ends every lock, but no job record and no counter.
+FULL_CRASH = "in a crash of all nodes"  #: It ends every lock, but no job record, counter or dictionary.
 ANYONE = "any program"
 #: The exceptions that the manual announces for a program whose node fails.
 FAILURE_ERRORS = {
@@ -258,7 +258,7 @@ class Verdict:
         self.counts[f"additions, {'old' if self._programs[record.program].is_old else 'new'} library"] += 1
         self._succeeded(record)
 
-    # The dictionaries, in which each program increments a counter of its own
+    # The dictionaries, in which each program increments a counter of its own. No operation excuses a loss.
 
     def _on_written(self, record, value):
         self._writes[record.task, record.program].append((record.time, value))
