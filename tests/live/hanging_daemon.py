@@ -1,4 +1,4 @@
-"""``vsyncd`` whose writes of facts hang while the file ``STATE_DIR.hung`` exists."""
+"""``vsyncd`` whose stores hang while the file ``STATE_DIR.hung`` exists, or with ``.blocks`` only for blocks."""
 
 import sys
 import time
@@ -9,10 +9,11 @@ from vsync.runtime.store_file import StoreFile
 commit = StoreFile._commit
 
 
-def hanging_commit(self, *arguments):
-    while self._stem.parent.with_suffix(".hung").exists():
+def hanging_commit(self, db, write, *arguments):
+    signs = (".hung", ".blocks") if write.blocks else (".hung",)
+    while any(self._stem.parent.with_suffix(sign).exists() for sign in signs):
         time.sleep(0.02)
-    commit(self, *arguments)
+    commit(self, db, write, *arguments)
 
 
 if __name__ == "__main__":

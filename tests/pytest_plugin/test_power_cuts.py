@@ -3,6 +3,7 @@
 import pytest
 
 import dlm
+import vsync
 from dlm.testing.clusters import ClusterError, DaemonCluster, MemoryCluster
 from tests.live.facts import add, run_job
 
@@ -30,6 +31,23 @@ def test_a_majority_continues_with_the_facts_but_without_the_locks(kind):
         assert (run_job(locks), add(locks)) == (False, 3)
         assert "private" in [space.name for space in locks.spaces()]
         assert locks.try_lock("x").fence > held.fence
+
+
+@pytest.mark.parametrize("kind", [MemoryCluster, DAEMONS])
+def test_a_majority_continues_with_a_replicated_state(kind):
+    content = {"small": 1, "in a block": bytes(100_000)}
+    with kind() as cluster:
+        cluster.pause("c")
+        cluster.settle()
+        with vsync.connect(cluster.url("a")) as client, vsync.ReplicatedDict(client, "d") as shared:
+            for key, value in content.items():
+                shared[key] = value
+        cluster.cut_power()
+        for node in "bc":
+            cluster.restart(node)
+        cluster.settle()
+        with vsync.connect(cluster.url("c")) as client, vsync.ReplicatedDict(client, "d") as shared:
+            assert shared.copy() == content
 
 
 def test_a_single_node_keeps_its_facts():

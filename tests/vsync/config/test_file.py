@@ -185,3 +185,18 @@ def test_not_text(tmp_path: Path) -> None:
     path.write_bytes(b"\xff\xfe")
     with pytest.raises(ConfigError, match="is not UTF-8"):
         load(path)
+
+
+def test_the_limits_of_states(tmp_path: Path) -> None:
+    assert "states" not in load(write(tmp_path, GOOD + "[states]")).cluster.sections
+    limits = "[states]\nstate_mb = 5\nuser_mb = 50\nuser_states = 2"
+    found = load(write(tmp_path, GOOD + limits)).cluster.sections["states"]
+    assert found == {"state_mb": 5, "user_mb": 50, "user_states": 2}
+
+
+@pytest.mark.parametrize(
+    "line", ["state_mb = 0", "state_mb = 2001", 'user_mb = "5"', "user_states = true", "mb = 1"]
+)
+def test_a_wrong_limit_of_states_is_named(tmp_path: Path, line: str) -> None:
+    with pytest.raises(ConfigError, match=line.partition(" ")[0]):
+        load(write(tmp_path, f"{GOOD}[states]\n{line}"))
