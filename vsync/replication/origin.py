@@ -6,6 +6,7 @@ from a snapshot file of 0.6.0 that is proven to be the newest. All else needs ``
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -35,19 +36,25 @@ class Origin:
 
     def __init__(self, link: Link, source: Source | None) -> None:
         self._link, self._source = link, source
-        self._lost_at: float | None = None
+        self._returning_until = math.inf  # set when it first finds no intact state
+        self._importers: set[tuple[int, int]] = set()
+        self._importing_until = 0.0
 
     def hints(self) -> Answer:
         """Return the arguments of ``follow`` that tell the node about the files."""
-        return {} if self._source is None else {"files": self._source.ids, "used": self._source.used()}
+        if self._source is None:
+            return {}
+        others = [number for peer in self._link.peers.values() for number in peer.files]
+        return {"files": [*self._source.ids, *others], "used": self._source.used()}
 
     def found(self) -> None:
         """The member follows a state."""
-        self._lost_at = None
+        self._returning_until = math.inf
 
     def decide(self, answer: Answer, known: Place | None, is_ahead: bool, resumes: bool) -> Step:
         """``known``: the generation that it has followed. ``is_ahead``: its copy is newer than the nodes'."""
         source, peers = self._source, self._link.peers.values()
+        self._returning_until = min(self._returning_until, self._link.now + RETURNING_S)
         if source is not None:
             source.scan()
         if not answer["exists"] and known is None:
@@ -64,13 +71,19 @@ class Origin:
         return Step(waits=waits) if not answer["exists"] and (waits := self._awaited(answer)) else Step(lost=lost)
 
     def _awaited(self, answer: Answer) -> str:
-        link, returning = self._link, answer["record"]["returning"]
-        self._lost_at = link.now if self._lost_at is None else self._lost_at
-        if self._source is not None and returning and link.now < self._lost_at + RETURNING_S:
-            return f"it is waiting for the newest snapshot file, last seen at node {', '.join(returning)}"
-        if any(peer.rank for peer in link.peers.values()) and link.now < self._lost_at + IMPORTING_S:
+        link = self._link
+        importers = {key for key, peer in link.peers.items() if peer.rank or peer.files}
+        if not importers <= self._importers:
+            self._importers, self._importing_until = importers, link.now + IMPORTING_S
+        if importers and link.now < self._importing_until:
             return "another member may be importing its snapshot file"
-        return ""
+        return self._returning(answer)
+
+    def _returning(self, answer: Answer) -> str:
+        nodes = answer["record"]["returning"] if self._source is not None and "record" in answer else ()
+        if not nodes or self._link.now >= self._returning_until:
+            return ""
+        return f"it is waiting for the newest snapshot file, last seen at node {', '.join(nodes)}"
 
     def _resume(self, answer: Answer, known: Place | None, is_ahead: bool) -> Step:
         """Continue from the newest of the stored state, this member's copy, and the files of all members."""
@@ -78,13 +91,18 @@ class Origin:
         is_newer = _newer_than(
             cluster, max(tuple(answer["cleared"]), tuple(answer.get("generation", known or NOWHERE)))
         )
+        if source is not None and "record" in answer and (file := source.proven(answer)) and is_newer(file.rank):
+            return Step(file)
         own = source.best(cluster, is_newer) if source is not None else None
         others = [
             order_of(peer.rank, cluster) for peer in self._link.peers.values() if peer.rank and is_newer(peer.rank)
         ]
-        if others and (own is None or max(others) > order_of(own.rank, cluster)):
+        is_outranked = others and (own is None or max(others) > order_of(own.rank, cluster))
+        waits = self._returning(answer)
+        if is_outranked or (others and waits):  # a file of the same rank may have a proof
             self._link.tell_others(RESUME)
-            return Step(waits="it has asked the member with the newest snapshot file to resume")
+        if is_outranked or waits:
+            return Step(waits=waits or "it has asked the member with the newest snapshot file to resume")
         return Step(own, own=own is None and (is_ahead or not answer["exists"]))
 
 

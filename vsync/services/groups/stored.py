@@ -46,6 +46,7 @@ class Stored(NamedTuple):
     records: Sequence[Any] = ()  #: see ``Epochs.stored_rows``
     files: Sequence[tuple[str, int]] = ()  #: group and number of this node's places of snapshot files
     claims: Claims = Claims()
+    is_of_former_release: bool = False  #: The last process may have run 0.6.0. This is not in the file.
 
     def encode(self) -> bytes:
         """Return the bytes to store."""

@@ -40,6 +40,14 @@ class Former:
         self._marks = {key[1:].decode(): unpacked(row, PLACE) for key, row in log.copy.own_rows(_ROW).items()}
         self._unheard: set[int] = set()  # members whose marks have not been delivered in this view
         self._is_sending = self._may_have_settled_records = False
+        if host.groups.stored.is_of_former_release:
+            self._mark_records()
+
+    def _mark_records(self) -> None:
+        """After a crash, a record no longer says when its state was continued, so assume the last primary ring."""
+        epochs, last = self._host.groups.stream.epochs, self._host.engine.record.last_primary
+        for name, record in sorted(epochs.records.items()):
+            self._note(name, epochs.last_claim(name) if record.epoch.position else (last.seq, last.rep, 0))
 
     # -- what the service asks
 
@@ -86,11 +94,14 @@ class Former:
 
     def mark(self, name: str, place: Place) -> None:
         """A library of 0.6.0 has continued a state of this name at this place."""
+        self._note(name, place)
+        self._log.disk_changed()
+
+    def _note(self, name: str, place: Place) -> None:
         name = name if name in self._marks or len(self._marks) < PASTS_KEPT else ""
         if place > max(self._marks.get(name, NOWHERE), self._past(name).cleared):
             self._marks[name] = place
             self._log.copy.set_own_row(_ROW + name.encode(), msgpack.packb(place))
-            self._log.disk_changed()
             self.due = self._host.now
 
     def aside(self) -> dict[int, bytes]:
@@ -145,5 +156,6 @@ class Former:
         """An import ends the proof of its file. Otherwise 0.6.0 would continue from that after a downgrade."""
         self._may_have_settled_records = False
         records = self._host.groups.stream.epochs.records
-        if cleared := {name: past.cleared for name in records if (past := self._past(name)).cleared != NOWHERE}:
+        places = {name: self._past(name).cleared for name in records}
+        if cleared := {name: at for name, at in places.items() if at != NOWHERE and self.last_use(name) <= at}:
             self._log.when_confirmed(partial(self._host.groups.end_records, cleared))

@@ -14,7 +14,7 @@ from vsync.services.host import NodeHost, check_administrator
 from vsync.services.known_arguments import STATES
 from vsync.services.states import description, messages, start
 from vsync.services.states.arguments import checked_name
-from vsync.services.states.catalog import Change
+from vsync.services.states.catalog import USED, Change
 from vsync.services.states.followers import CREDIT_BYTES, SERVICE, Follower, Followers, Request
 from vsync.services.states.former import Former
 from vsync.services.states.log import Log
@@ -235,9 +235,11 @@ class StateService(Service):
         pending = catalog.states.get(name)
         found["uploading"] = pending is not None and self._is_uploading(name, pending)
         found["cleared"] = past.cleared if (past := catalog.pasts.get(name)) else NOWHERE
+        if state is None or lost == USED:
+            found["record"] = former.record_of(name, args.get("files") or ())
         if state is None:
             follower = Follower(args["writer"], NOWHERE, 0, since, 0, 0)
-            found |= {"whole_since": catalog.whole_since, "record": former.record_of(name, args.get("files") or ())}
+            found["whole_since"] = catalog.whole_since
         else:
             history = tuple(args.get("generation") or ()), args.get("reloads")
             index = args.get("index") if history == (state.generation, state.reloads) else None

@@ -11,7 +11,7 @@ from tests.lab.ring.simulator.options import quiet
 from tests.lab.ring.simulator.plugin import Plugin
 from tests.mutation import fails_with, reverted
 from vsync.core.core import Core
-from vsync.replication import messages
+from vsync.replication.importing.file import place_of
 from vsync.ring.state_record import StateRecord
 from vsync.service import Credentials
 from vsync.services.groups.epochs import END_OF_RING, Epoch, Epochs, _Record
@@ -22,10 +22,15 @@ from vsync.types import FILE_IDS, REPLICA_DATA
 
 EMPTY, PROBE = (0, 0, 0), (0, 0, 1)
 HOLD_S = HOLD_US / 1e6
+WRITES, RESUME, OUTCOME = 0, 6, 10  #: kinds of the messages of the library of 0.6.0
+
+
+def encode(*fields):
+    return msgpack.packb(fields)
 
 
 def writes(epoch, *data):
-    return messages.encode(messages.WRITES, epoch, bytes(16), 1, 0, data)
+    return encode(WRITES, epoch, bytes(16), 1, 0, data)
 
 
 class World(Plugin):
@@ -86,7 +91,7 @@ class Member:
 
     def write(self, epoch, *data):
         push = self.ask("messages", "sends", batch=msgpack.packb([writes(epoch, *data)]), order="safe")
-        return list(messages.place_of(push["seq"])[:3])
+        return list(place_of(push["seq"])[:3])
 
     def end(self, code=""):
         if code:
@@ -257,14 +262,14 @@ def test_a_survivor_is_not_believed_about_a_ring_that_it_has_missed():
 
 def test_the_nodes_recognize_the_writes_of_the_library():
     epoch = (1 << 40, 2, 3 << 16)
-    verdict = messages.encode(messages.OUTCOME, epoch, 1, [], True, "", 0)
-    others = [writes(epoch), writes((1, 2, 3), b"w"), messages.encode(messages.RESUME, "round")]
-    others.append(messages.encode(messages.OUTCOME, epoch, 1, [0], False, "a report", 0))
+    verdict = encode(OUTCOME, epoch, 1, [], True, "", 0)
+    others = [writes(epoch), writes((1, 2, 3), b"w"), encode(RESUME, "round")]
+    others.append(encode(OUTCOME, epoch, 1, [0], False, "a report", 0))
     assert not has_write(msgpack.packb(others), epoch)
     for write in (writes(epoch, b""), writes(epoch, b"\x90"), writes(epoch, bytes(9000)), verdict):
         assert has_write(msgpack.packb([*others, write]), epoch)
     assert has_write(b"\xc1", epoch)
-    raised = messages.encode(messages.OUTCOME, epoch, 1, [0], True, "ValueError", 0)
+    raised = encode(OUTCOME, epoch, 1, [0], True, "ValueError", 0)
     assert has_write(msgpack.packb([raised]), epoch, counts_success=False)
     assert not has_write(msgpack.packb([verdict]), epoch, counts_success=False)
 
