@@ -27,7 +27,14 @@ import time
 from collections import Counter
 from pathlib import Path
 
-MODULES = ("vsync", "dlm", "vsync.daemon", "dlm.testing.cuttable_daemon", "tests.lab.locks.power_cuts.daemon")
+MODULES = (
+    "vsync",
+    "dlm",
+    "vsync.daemon",
+    "dlm.testing.cuttable_daemon",
+    "tests.lab.locks.power_cuts.daemon",
+    "tests.lab.locks.power_cuts.writer",
+)
 SCRIPTS = ("vsync", "dlm", "vsyncd")
 PRELOADED_PACKAGES = (
     "vsync.cli", "vsync.health", "vsync.setup", "vsync.management", "vsync.transport", "vsync.ipc", "dlm.cli",

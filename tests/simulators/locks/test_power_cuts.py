@@ -1,8 +1,11 @@
 """The judge of the storm of power cuts notices each kind of violation."""
 
+from random import Random
+
 import pytest
 
 from tests.lab.locks.power_cuts.ledger import Ledger
+from tests.lab.locks.power_cuts.writers import Writers
 
 
 @pytest.fixture
@@ -41,3 +44,14 @@ def test_a_job_may_start_once(ledger):
     assert not ledger.violations
     ledger.start(1)
     assert ledger.violations
+
+
+@pytest.mark.parametrize(
+    ("note", "is_right"),
+    [("confirmed 0.0", True), ("confirmed 0.1", False), ("seen 0.1", False), ("violation twice", False)],
+)
+def test_a_dictionary_must_have_all_writes_that_were_confirmed_or_seen(tmp_path, note, is_right):
+    writers = Writers(ledger := Ledger(), tmp_path, Random(0))
+    (tmp_path / "notes").write_text(f"{note}\nconfirmed half a li")
+    writers.judge({"0.0"})
+    assert bool(ledger.violations) != is_right

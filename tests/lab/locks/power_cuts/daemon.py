@@ -12,6 +12,7 @@ from typing import Any
 
 from vsync import daemon
 from vsync.runtime.store_file import StoreFile
+from vsync.services.states import catalog, quotas
 from vsync.store import store
 
 #: Each process draws its longest delay, so that some disks are far behind the others at a crash.
@@ -28,6 +29,7 @@ def main() -> int:
         commit(*arguments)
 
     StoreFile._commit = late_commit  # type: ignore[method-assign,assignment]
+    catalog.TAIL_BYTES, quotas.LEAST_LOG = 500, 2_000  # so that crashes meet blocks and checkpoints
     if sys.argv[1] == "one":
         store.is_quorum = lambda view, nodes: True  # type: ignore[attr-defined]
     return daemon.main(sys.argv[2:])

@@ -21,6 +21,10 @@ FAILURES = (dlm.NotConnected, dlm.NoQuorum, dlm.LockLost, dlm.LockTimeout)
 class Programs:
     """At each node, one program adds to the counter and one runs jobs. Another one reads at each node."""
 
+    store = "facts"
+    progress = {"additions": 3, "reads": 1, "jobs": 1}  # noqa: RUF012 - at least, between two crashes that count
+    verdict = "no number and no job has repeated, and no confirmed addition is lost"
+
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger
         self._is_over = threading.Event()
@@ -42,6 +46,19 @@ class Programs:
             self._is_over.set()
             for thread in threads:
                 thread.join()
+
+    def crash(self) -> None:
+        """They survive the daemons."""
+
+    def update(self) -> None:
+        """They write to the ledger themselves."""
+
+    def audit(self, url: str) -> None:
+        """A lost record stays lost, so one offer of each job at the end finds it."""
+        with contextlib.closing(dlm.Client(url)) as locks:
+            for job in sorted(self._ledger.started):
+                self.offer(locks, job)
+            self.read(locks)
 
     def add(self, locks: dlm.Client) -> None:
         with locks.counter(COUNTER) as counter:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import contextlib
 import shutil
 import sys
 import tempfile
@@ -13,9 +12,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from random import Random
 
-import dlm
 from tests.lab.locks.power_cuts.ledger import Ledger
 from tests.lab.locks.power_cuts.programs import Programs
+from tests.lab.locks.power_cuts.writers import Writers
 from vsync.helpers.option_types import SEED, whole
 from vsync.testing.local_cluster import ClusterError, LocalCluster, LocalNode
 from vsync.testing.violation import Violation
@@ -25,7 +24,6 @@ TIMING = {
     "token_ms": 400, "token_retransmit_ms": 120, "hold_ms": 80, "join_ms": 25, "consensus_ms": 150, "merge_ms": 50,
     "lease_ms": 600, "keep_ms": 300,
 }  # fmt: skip
-PROGRESS = {"additions": 3, "reads": 1, "jobs": 1}  #: at least, between two crashes that count
 RECOVERY_S = 1.5  #: about the time from a start to the first grant
 EARLY = 0.2  #: the chance of a further crash within that time
 
@@ -33,16 +31,16 @@ EARLY = 0.2  #: the chance of a further crash within that time
 class Storm(LocalCluster):
     """``with`` starts the nodes. ``quorum`` is the argument of their daemons."""
 
-    def __init__(self, folder: Path, seed: int, quorum: str) -> None:
+    def __init__(self, folder: Path, seed: int, quorum: str, has_states: bool = False) -> None:
         super().__init__(folder=folder, timing=TIMING)
         self.ledger, self.faults = Ledger(), Counter[str]()
         self._chance, self._quorum = Random(f"power cuts/{seed}"), quorum
-        self._programs = Programs(self.ledger)
+        self.programs = Writers(self.ledger, folder, self._chance) if has_states else Programs(self.ledger)
 
     def run(self, crashes: int) -> None:
         """Raises ``Violation``, or ``ClusterError`` if the programs make no progress."""
         self._wait(lambda: all(map(self._has_copy, self.names)), "not all nodes have stored a copy")
-        with self._programs.running([node.url for node in self.nodes]):
+        with self.programs.running([node.url for node in self.nodes]):
             self._wait_for_progress()
             for _ in range(crashes):
                 time.sleep(self._chance.uniform(0, 0.2))
@@ -63,16 +61,13 @@ class Storm(LocalCluster):
             self.stop(name)
         for name in running:
             self.kill(name)
+        self.programs.crash()
         self.faults[kind] += 1
         for name in self._chance.sample(self.names, self._chance.choice((2, 2, 3))):
             self.restart(name)
 
     def _audit(self) -> None:
-        """A lost record stays lost, so one offer of each job at the end finds it."""
-        with contextlib.closing(dlm.Client(self.nodes[0].url)) as locks:
-            for job in sorted(self.ledger.started):
-                self._programs.offer(locks, job)
-            self._programs.read(locks)
+        self.programs.audit(self.nodes[0].url)
         self._wait(lambda: True, "")
         for node in self.nodes:
             for word in ("Traceback", "copy_lost", "diverged"):
@@ -80,17 +75,23 @@ class Storm(LocalCluster):
                     raise Violation("LOG", f"the log of node {node.name} says {word!r}")
 
     def _wait_for_progress(self) -> None:
-        wanted = self.ledger.counts + Counter(PROGRESS)
+        wanted = self.ledger.counts + Counter(self.programs.progress)
         self._wait(lambda: self.ledger.counts >= wanted, f"no progress after {self.faults.total()} crashes")
 
     def _wait(self, condition: Callable[[], bool], failure: str) -> None:
-        self.wait(lambda: bool(self.ledger.violations) or condition(), failure)
+        def is_over() -> bool:
+            self.programs.update()
+            return bool(self.ledger.violations) or condition()
+
+        self.wait(is_over, failure)
         if self.ledger.violations:
-            raise Violation("FACTS", f"{self.ledger.violations[0]}, after {self.faults.total()} crashes")
+            raise Violation(
+                self.programs.store.upper(), f"{self.ledger.violations[0]}, after {self.faults.total()} crashes"
+            )
 
     def _has_copy(self, name: str) -> bool:
         status = self.status(name)
-        return bool(status and status["stores"]["facts"]["has_copy"])
+        return bool(status and status["stores"][self.programs.store]["has_copy"])
 
     def _command(self, node: LocalNode) -> list[str]:
         module = "tests.lab.locks.power_cuts.daemon"
@@ -102,11 +103,12 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.lab.locks.power_cuts", description=__doc__)
     parser.add_argument("--crashes", type=whole(1, 10_000), default=20, help="under load (default 20)")
     parser.add_argument("--seed", type=SEED, default=1, help="chooses the times, and the nodes that return")
+    parser.add_argument("--states", action="store_true", help="write to a replicated dictionary instead")
     parser.add_argument("--control", action="store_true", help="let one disk suffice, which must fail")
     args = parser.parse_args(argv)
     folder, began = Path(tempfile.mkdtemp(prefix="cuts-")), time.monotonic()
     try:
-        with Storm(folder, args.seed, "one" if args.control else "majority") as storm:
+        with Storm(folder, args.seed, "one" if args.control else "majority", args.states) as storm:
             storm.run(args.crashes)
     except (Violation, ClusterError) as error:
         print(f"bad: {error}\nthe logs are in {folder}")
@@ -114,5 +116,5 @@ def main(argv: Sequence[str] | None = None) -> int:
     shutil.rmtree(folder)
     counts = ", ".join(f"{number} {what}" for what, number in (storm.faults + storm.ledger.counts).items())
     print(f"{counts}, in {time.monotonic() - began:.0f} s")
-    print("good: no number and no job has repeated, and no confirmed addition is lost")
+    print(f"good: {storm.programs.verdict}")
     return 0

@@ -33,7 +33,7 @@ MUTANTS = (
         (start.start_of, "default=EMPTY)", "default=EMPTY, key=lambda stamp: stamp.position)")),
     Mutant("states: a view continues without a quorum of copies", "STATE-ORDER",
         (copies._have_all_changes, FIRST, "return True")),
-    Mutant("states: last_man_standing takes a majority of old copies", "STATE-ORDER",
+    Mutant("states: last_man_standing takes a majority of old copies", "STATE-STALE",
         (copies._have_all_changes, "if not any(", "if True or not any(")),
     Mutant("states: a blank disk counts beside an older copy", "STATE-ORDER",
         (copies.choose, " <= best.view", "")),

@@ -1,0 +1,160 @@
+"""Replicated states under faults of disks. The simulator's ledger judges each answer."""
+
+from contextlib import ExitStack, closing
+
+import pytest
+
+from tests.lab.locks.swarm.budgets import shrunk
+from tests.lab.ring.disks.plan import TIMING
+from tests.lab.ring.simulator.machine import FULL, HUNG
+from tests.lab.ring.simulator.options import LinkOptions, Options
+from tests.lab.ring.states.episodes import Episodes
+from tests.lab.ring.states.plan import Plan
+from tests.lab.ring.states.world import World
+from vsync.types import QuorumConfig
+
+#: Each write becomes a block, and only the disk has it.
+BLOCKS = {"vsync.services.states.catalog.TAIL_BYTES": 1, "vsync.store.blocks.CACHE_BYTES": 0}
+
+
+@pytest.fixture
+def begin():
+    """Return a function that starts three nodes, and returns their operator and their hosts."""
+    with ExitStack() as stack:
+
+        def begin(budgets=BLOCKS, quorum=None, diskless=(), is_former=False):
+            options = Options(1, 3, timing=TIMING, links=LinkOptions(100, 200), quorum=quorum or QuorumConfig())
+            stack.enter_context(shrunk(budgets))
+            operator = Episodes(stack.enter_context(closing(World(Plan(options, diskless=diskless)))))
+            for node in diskless:
+                operator.cluster[node].has_state_dir = False
+            operator.cluster[3].former = is_former
+            operator.mend()
+            return operator, *operator.cluster.nodes.values()
+
+        yield begin
+
+
+def outcome(operator, host, verb, leases=10):
+    """That of a call of a new program; empty if it still waits."""
+    world = operator.world
+    call = world.call(world.program(host, is_new=True), verb)
+    world.wait(leases, lambda: call.outcome)
+    return call.outcome
+
+
+def cut_power(operator, returning):
+    for program in list(operator.world.programs):
+        program.kill()
+    operator.kill(operator.hosts)
+    operator.repair(operator.hosts)
+    operator.start(returning)
+
+
+def test_a_confirmed_write_survives_a_crash_of_all_nodes_and_programs(begin):
+    operator, a, b, c = begin()
+    operator.spoil([c], HUNG)
+    assert outcome(operator, a, "write") == "ok"
+    cut_power(operator, [b, c])
+    assert outcome(operator, c, "read") == "ok"
+
+
+def test_nobody_sees_a_write_that_only_one_disk_has(begin):
+    operator, a, b, c = begin()
+    (sequence,) = operator.world.ledgers["dictionary-0"].sequences.values()
+    confirmed = list(sequence)
+    operator.spoil([b, c], FULL)
+    operator.world.call(operator.world.programs[0], "write")
+    operator.world.wait(1)
+    cut_power(operator, [b, c])
+    assert outcome(operator, b, "read") == "ok"
+    assert sequence == confirmed
+
+
+def test_a_blank_and_a_stale_disk_wait_for_the_third(begin):
+    operator, a, b, c = begin()
+    operator.spoil([c], HUNG)
+    assert outcome(operator, a, "write") == "ok"
+    cut_power(operator, [])
+    b.lose_copies()
+    operator.start([b, c])
+    operator.world.wait(1)
+    b.reform()
+    assert outcome(operator, b, "read", 2) == ""
+    a.start()
+    assert outcome(operator, b, "read") == "ok"
+
+
+def test_after_most_disks_are_lost_calls_raise_until_resume(begin):
+    operator, a, b, c = begin()
+    cut_power(operator, [])
+    for host in (a, b):
+        host.lose_copies()
+    operator.guarantee.copy_lost()
+    operator.start([a, b, c])
+    assert [outcome(operator, a, verb) for verb in ("read", "resume", "write")] == ["StateLost", "ok", "ok"]
+
+
+def test_replacing_all_disks_one_after_another_loses_nothing(begin):
+    operator, a, _, _ = begin()
+    operator.renew_disks()
+    assert operator.world.met["disk renewed"] == 3
+    assert outcome(operator, a, "read") == "ok"
+
+
+@pytest.mark.parametrize("fault", [HUNG, FULL])
+def test_a_node_with_a_bad_disk_fetches_the_blocks_that_its_programs_need(begin, fault):
+    operator, a, _, c = begin()
+    assert outcome(operator, a, "write") == "ok"
+    operator.spoil([c], fault)
+    assert outcome(operator, a, "write") == "ok"
+    assert outcome(operator, c, "write") == "ok"
+
+
+def test_a_node_keeps_fetched_blocks_that_exceed_its_bound_for_unwritten_ones(begin):
+    operator, a, _, c = begin({**BLOCKS, "vsync.services.states.own_copy.UNWRITTEN_BYTES": 0})
+    operator.kill([c])
+    assert outcome(operator, a, "write") == "ok"
+    c.start()
+    assert operator.world.wait(2, operator.world.have_disks_all_rows)
+
+
+def test_a_view_of_mostly_diskless_nodes_records_that_writes_may_be_lost(begin):
+    """That view refuses all calls, but under this policy a smaller one before and after it serves."""
+    operator, a, b, c = begin(quorum=QuorumConfig("last_man_standing", auto_tie_breaker=True), diskless=(1, 2))
+
+    def leave_one():
+        for host in (c, b):
+            operator.leave([host])
+            operator.world.wait(1)
+
+    leave_one()
+    assert outcome(operator, a, "write") == "ok"
+    operator.start([b, c])
+    operator.spoil([c], FULL)
+    operator.world.wait(1)
+    cut_power(operator, [a, b, c])
+    operator.world.wait(1)
+    leave_one()
+    assert outcome(operator, a, "read") == "StateLost"
+
+
+def test_calls_wait_until_the_last_node_is_upgraded(begin):
+    operator, a, _, c = begin(is_former=True)
+    assert outcome(operator, a, "write", 2) == ""
+    operator.leave([c])
+    c.former = False
+    c.start()
+    assert outcome(operator, a, "write") == "ok"
+
+
+def test_where_both_sides_may_act_a_confirmed_write_is_lost(begin):
+    operator, a, b, _ = begin(quorum=QuorumConfig("none", unsafe=True))
+    operator.split([a])
+    operator.world.wait(2)
+    assert [outcome(operator, host, "write") for host in (a, b)] == ["ok", "ok"]
+    confirmed = {program.copy.numbers[-1] for program in operator.world.programs[-2:]}
+    operator.heal()
+    operator.world.wait(2)
+    assert outcome(operator, a, "read") == "ok"
+    assert len(confirmed.intersection(operator.world.programs[-1].copy.numbers)) == 1
