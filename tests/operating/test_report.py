@@ -72,8 +72,9 @@ def test_a_daemon_that_runs_stands_still_and_is_dead(report, monkeypatch):
         assert "(exit code " in texts["status.txt"]
         assert "Usage" not in texts["check.txt"] + texts["status.txt"]
         assert {"nodes.json", "settings.json", "host.txt", "process.txt"} <= set(texts)
-        assert "facts.db" in texts["state-directory.txt"]
-        assert not [name for name, text in texts.items() if "facts" in name or "SQLite format" in text]
+        assert all(f"{store}.db" in texts["state-directory.txt"] for store in ("facts", "states"))
+        assert not [name for name in texts if "facts" in name or "states" in name]
+        assert not [name for name, text in texts.items() if "SQLite format" in text]
 
         monkeypatch.setattr(collect, "ANSWER_S", 0.2)
         cluster.stop("a")

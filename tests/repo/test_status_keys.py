@@ -10,11 +10,12 @@ from typing import is_typeddict
 import pytest
 
 from vsync.health.finding import Details
-from vsync.status import locks, node, rows, stores
+from vsync.status import locks, node, rows, states, stores
 
 ROOT = Path(__file__).parents[2] / "vsync"
 READERS = [*ROOT.glob("health/*.py"), *ROOT.glob("metrics/*.py"), *ROOT.glob("web/[clm]*.py")]
-TYPES = [each for module in (locks, node, rows, stores) for each in vars(module).values() if is_typeddict(each)]
+MODULES = locks, node, rows, states, stores
+TYPES = [each for module in MODULES for each in vars(module).values() if is_typeddict(each)]
 KEYS = {key for each in TYPES for key in each.__annotations__}
 OTHER_TEXT = {"Accept", ":", "after", "text"}  #: that is looked up in something else
 
