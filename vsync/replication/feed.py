@@ -47,6 +47,11 @@ class Feed:
         """True if the applier has all that the node has sent or named."""
         return not self._keys and self._checkpoint is None
 
+    @property
+    def has_caught_up(self) -> bool:
+        """True if it is drained, and the plan has reached the end of the log."""
+        return self.is_drained and self.history is not None and not self._plan["last"]
+
     def start(self, plan: Answer) -> None:
         """Follow a new plan."""
         self.stop()
@@ -93,7 +98,7 @@ class Feed:
             self._load(self._checkpoint)
         while self.is_drained and self._entries:
             self._take_all(self._entries.popleft())
-        if self.is_drained and self.history is not None and (entries := self._machine.entries) is not None:
+        if self.has_caught_up and (entries := self._machine.entries) is not None:
             entries.publish()
 
     def _load(self, checkpoint: Answer) -> None:

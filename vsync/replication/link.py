@@ -160,6 +160,7 @@ class Asker:
         elif on_refusal is None or error.code == "denied":
             raise error
         else:
+            link.obstacle = error.message if error.code in ("busy", "save_first") else ""
             on_refusal(error)
 
 

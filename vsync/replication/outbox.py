@@ -46,14 +46,14 @@ class Call:
     def give_up(self) -> None:
         """Withdraw it. The caller's thread frees the memory, because the member's may be blocked."""
         self.is_over = True
-        for queue in self.queues:
+        for queue in reversed(self.queues):
             queue.pop(self, None)
 
     def finish(self, result: Any, error: Exception | None) -> None:
         """Answer it, unless it is over."""
         was_over, self.is_over = self.is_over, True
+        self.give_up()
         if not was_over:
-            self.give_up()
             self.done(result, error)
 
 
@@ -98,11 +98,13 @@ class Outbox:
         """Take a call. ``is_submitted``: its caller does not wait, and may read next."""
         if call.is_write:
             self._added += 1
-            call.queues = (self._submitted, self._writes) if is_submitted else (self._writes,)
+            call.queues = (self._writes, self._submitted) if is_submitted else (self._writes,)
         else:
             call.after, call.queues = list(self._submitted.copy()), (self._reads,)
         for queue in call.queues:
             queue[call] = None
+        if call.is_over:  # the member was faster
+            call.give_up()
 
     def calls(self) -> list[Call]:
         """Return those that somebody waits for."""
@@ -165,7 +167,9 @@ class Outbox:
         taken: list[Call] = []
         size = 0
         for call in self._writes.copy():
-            if call.index is not None or (call.version and self._fails_by_version(call)):
+            if call.is_over:  # a signal handler may have interrupted this
+                call.give_up()
+            if call.is_over or call.index is not None or (call.version and self._fails_by_version(call)):
                 continue
             size += len(call.data)
             if taken and (size > BATCH_BYTES or len(taken) >= BATCH_CALLS):

@@ -35,6 +35,9 @@ class Rig(Plugin):
         self.sim.settle()
         self.sim[4].crash()
         self.sim.settle()
+        for store in self.sim[1].core.stores.values():  # otherwise a change of votes first waits for these reports
+            self.sim[1]._do(lambda _, store=store: store.ask())
+        self.sim.advance(50 * STEP_S)
         self.client = object.__new__(Client)
         self.client.channel = self
 

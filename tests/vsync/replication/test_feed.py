@@ -8,7 +8,7 @@ from tests.vsync.replication.programs import Log, blocked, calls_of, listed, mem
 from tests.waiting import until
 from vsync import MISSING, ReplicatedDict
 from vsync.replication import admin
-from vsync.services.states import catalog, quotas, service
+from vsync.services.states import catalog, description, quotas, service
 
 
 @pytest.fixture
@@ -22,7 +22,9 @@ def discard(node, name):
         admin.ask(client, "discard", {"group": name}, WAIT)
 
 
-def test_a_new_dictionary_reports_its_entries_and_not_their_history(nodes, name, monkeypatch):
+@pytest.mark.parametrize("blocks", [1, 100], ids=["several plans", "one plan"])
+def test_a_new_dictionary_reports_its_entries_and_not_their_history(nodes, name, monkeypatch, blocks):
+    monkeypatch.setattr(description, "BLOCKS_AT_ONCE", blocks)
     monkeypatch.setattr(catalog, "TAIL_BYTES", 100)
     changes = []
     with ReplicatedDict(nodes[1], name) as one:

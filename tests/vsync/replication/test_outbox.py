@@ -8,7 +8,7 @@ import pytest
 
 import vsync
 from tests.vsync.memory_nodes import WAIT
-from tests.vsync.replication.programs import Log, blocked, member_of
+from tests.vsync.replication.programs import Log, blocked, calls_of, member_of
 from tests.waiting import until
 from vsync import ReplicatedDict
 from vsync.replication import outbox
@@ -113,3 +113,26 @@ def test_a_repetition_omits_the_write_that_was_given_up(nodes, name):
             return await futures[0], await futures[2]
 
     assert (asyncio.run(main()), log.text) == ((1, 2), b"ac")
+
+
+@pytest.mark.parametrize("queue", ["_writes", "_submitted"])
+@pytest.mark.parametrize("step", ["__setitem__", "pop"])
+def test_a_signal_handler_that_interrupts_a_call_blocks_no_later_one(nodes, name, queue, step):
+    def interrupt(*_):
+        delattr(Interrupted, step)
+        raise KeyboardInterrupt
+
+    class Interrupted(dict):
+        pass
+
+    with Log().open(nodes[1], name) as replica:
+        replica.sync(WAIT)
+        box = member_of(replica).outbox
+        with blocked(replica):
+            setattr(Interrupted, step, interrupt)
+            setattr(box, queue, Interrupted())
+            with pytest.raises(KeyboardInterrupt):
+                calls_of(replica).start(b"x", lambda *_: None, is_submitted=True).give_up()
+        replica.sync(5)
+        replica.write(b".", WAIT)
+        until(lambda: not box.calls(), "empty queues", 5)

@@ -1,5 +1,6 @@
 """Checkpoints: the first one, those that compact the log, those that fail, and the size limit."""
 
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
@@ -11,7 +12,7 @@ from tests.vsync.replication.programs import Log, calls_of, listed, wait_for_che
 from tests.waiting import until
 from vsync import ReplicatedDict
 from vsync.replication import upload
-from vsync.services.states import catalog, quotas
+from vsync.services.states import catalog, quotas, service
 
 
 @pytest.fixture(autouse=True)
@@ -142,3 +143,23 @@ def test_a_new_state_that_exceeds_the_limit_of_its_user_is_refused(small_node):
                 replica.sync(WAIT)
             assert refusal.value.code == "quota"
     until(lambda: listed(small_node, "large") is None)
+
+
+def test_a_creator_that_stalls_is_named_and_then_replaced(nodes, name, monkeypatch):
+    entered, released, log = threading.Event(), threading.Event(), Log()
+
+    def times_out_with_the_cause():
+        with pytest.raises(TimeoutError) as raised:
+            second.sync(0.05)
+        return "another program is saving" in str(raised.value)
+
+    with log.open(nodes[1], name, save=lambda: entered.set() or (released.wait(WAIT) and b"first")) as first:
+        assert entered.wait(WAIT)
+        with Log(b"second").open(nodes[2], name) as second:
+            until(times_out_with_the_cause, "the cause", 10)
+            with monkeypatch.context() as patch:
+                patch.setattr(service, "UPLOAD_US", 0)
+                second.sync(WAIT)
+        released.set()
+        first.sync(WAIT)
+    assert log.loaded == [b"second"]
