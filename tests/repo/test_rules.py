@@ -7,6 +7,8 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+from vsync.runtime.state_directory import STORES
+
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs/design/rules.md"
 
@@ -35,5 +37,6 @@ def printed(path: Path) -> Iterator[str]:
 def test_every_id_is_defined_once() -> None:
     folders = ROOT / "vsync/testing", ROOT / "tests/lab/ring", ROOT / "tests/lab/locks"
     ids = {found for folder in folders for path in folder.rglob("*.py") for found in printed(path)}
+    ids |= {store.upper() for store in STORES}  # the storm of power cuts names the store that it checks
     defined = re.findall(r"^\| `([^`]+)` \|", PAGE.read_text(), re.M)
     assert sorted(defined) == sorted(ids)
