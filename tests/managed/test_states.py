@@ -84,7 +84,7 @@ def test_after_a_restore_every_name_is_lost_until_the_operator_accepts_that(host
 def test_a_node_that_leaves_deletes_its_copy_and_gets_a_new_one_when_it_joins_again(hosts):
     hosts.three()
     write(hosts.url("a"), "before")
-    hosts("c", "leave")
+    hosts("c", "leave", "--yes")
     assert not list((hosts.folder / "c").rglob("states.*"))
     write(hosts.url("a"), "after")
     hosts("c", "join", hosts.invite("a"))
