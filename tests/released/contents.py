@@ -6,7 +6,6 @@ value blocks, and the snapshot files. ``test_saved_state.py`` checks what is in 
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import enum
 import json
@@ -28,8 +27,8 @@ from vsync import ClusterKey
 from vsync.keystore.backup import read_backup
 from vsync.keystore.folder import Folder
 from vsync.keystore.wishes import Wishes
-from vsync.replication.snapshot.disk import Disk as SnapshotDisk
-from vsync.replication.snapshot.file import SnapshotFile
+from vsync.replication.importing.file import read as read_snapshot
+from vsync.replication.importing.source import Source
 from vsync.ring.state_record import StateRecord
 from vsync.runtime.seeds.disk import Disk
 from vsync.runtime.state_directory import StateDirectory
@@ -101,11 +100,10 @@ def _facts_in(rows: Mapping[bytes, bytes]) -> dict[str, Any]:
 
 
 def _read_snapshot(path: Path) -> dict[str, Any]:
-    with tempfile.TemporaryDirectory() as temporary:
-        copy = shutil.copytree(path.parent, Path(temporary) / "snapshots") / path.name
-        file = SnapshotFile(SnapshotDisk(), str(copy), SNAPSHOTS[path.name.partition("-")[0]])
-        with contextlib.closing(file):
-            return {"contents": file.open(), "id": file.id}
+    (number,) = Source(path, SNAPSHOTS[path.name.partition("-")[0]], 0).ids
+    file = read_snapshot(str(path), with_state=True)
+    assert file is not None
+    return {"contents": {"condition": "USED" if file.is_used else "GOOD", **file._asdict()}, "id": number}
 
 
 def _final_value_blocks(recording: Path) -> dict[str, bytes]:

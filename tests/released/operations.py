@@ -71,12 +71,13 @@ with vsync.connect(here) as first, vsync.connect(there) as second, tempfile.Temp
             pass
         assert (event.sender, event.data) == (sender.me, bytes(1 << 20))
 
-    name, snapshot = f"{space}/dict", f"{folder}/snapshot"
-    with vsync.ReplicatedDict(first, name, snapshot=snapshot) as mine:
-        mine.update({"a": 1, "b": 2}, timeout=LIMIT_S)
-        with vsync.ReplicatedDict(second, name) as theirs:
-            theirs.set("c", 3, timeout=LIMIT_S)
-        assert mine.copy(timeout=LIMIT_S) == {"a": 1, "b": 2, "c": 3}
-        generation = mine.generation
-    with vsync.ReplicatedDict(first, name, snapshot=snapshot) as mine:
-        assert (mine.copy(timeout=LIMIT_S), mine.generation) == ({"a": 1, "b": 2, "c": 3}, generation)
+    if vsync.__version__ == "0.6.0":  # a later library has states only when all nodes are upgraded
+        name, snapshot = f"{space}/dict", f"{folder}/snapshot"
+        with vsync.ReplicatedDict(first, name, snapshot=snapshot) as mine:
+            mine.update({"a": 1, "b": 2}, timeout=LIMIT_S)
+            with vsync.ReplicatedDict(second, name) as theirs:
+                theirs.set("c", 3, timeout=LIMIT_S)
+            assert mine.copy(timeout=LIMIT_S) == {"a": 1, "b": 2, "c": 3}
+            generation = mine.generation
+        with vsync.ReplicatedDict(first, name, snapshot=snapshot) as mine:
+            assert (mine.copy(timeout=LIMIT_S), mine.generation) == ({"a": 1, "b": 2, "c": 3}, generation)

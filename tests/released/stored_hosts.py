@@ -67,6 +67,12 @@ class StoredHosts(Hosts):
         threading.Thread(target=daemon.wait, daemon=True).start()
         until(lambda: self.pid(name), f"the start of {name}")
 
+    def start_standby(self) -> None:
+        """States are stored only once all nodes have been in one view. The voters are running."""
+        if (self.folder / "standby").exists():
+            self.start("standby")
+            self.together([*"pqr", "standby"])
+
     def set_date(self, date: datetime) -> None:
         os.utime(self.folder / "sitecustomize.py", (date.timestamp(),) * 2)
 

@@ -23,7 +23,7 @@ from vsync.ipc.remote.key_list import read_key_list
 from vsync.keystore.folder import Folder
 from vsync.management.certificates import invitation_secret, member_secret, pin_of
 from vsync.quorum.policy import _name as cluster_id
-from vsync.replication.copy import _next_mark
+from vsync.replication.importing.proof import _marks
 from vsync.transport.cluster_key import ClusterKey
 from vsync.transport.udp_encryption import _aead
 from vsync.transport.zmq_auth import Curve
@@ -32,6 +32,7 @@ from vsync.wire.frames import cluster_tag
 
 KEY = ClusterKey(bytes(range(32)))
 STORED = Folder(Path(__file__).with_name("68a3f4d") / "managed/p/state")
+BATCH = (1, 1), "4.1", (4, 1, 1), b"", 0, 0, [b""], 0
 DERIVED = {
     "cluster tag": (lambda: cluster_tag("released"), 9754635734458726494),
     "cluster id": (lambda: cluster_id(RingId(4, 1), [2, 1]), 7064802203887588089),
@@ -48,7 +49,7 @@ DERIVED = {
     "key store": (lambda: STORED.read().store.digest.hex(), "6e6e8987d919f7a18ff648e0ef5328de"),
     "ticket of a kept lock": (lambda: ticket_of(bytes(16)).hex(), "374708fff7719dd5979ec875d56cd228"),
     "mark of a replica": (
-        lambda: _next_mark(b"mark", SimpleNamespace(seq="4.1", writes=[b""])).hex(),
+        lambda: _marks(SimpleNamespace(mark=b"mark", verdicts=(0, 0, b""), tail=[BATCH]))[1].hex(),
         "cd2b0177916485d18b1b4498433d5f47",
     ),
     "group of a recipe": (lambda: group_of("jobs", "kind", b"a \xff"), "dlm:jobs:kind:a \\xff"),

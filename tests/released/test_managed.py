@@ -164,26 +164,19 @@ def test_a_stored_invitation_admits_a_host_unless_revoked_or_expired(release: Pa
 
 
 @for_releases(FOURTH)
-def test_the_stored_replica_records_await_the_moved_node_that_had_the_only_copy(release: Path) -> None:
+def test_the_stored_record_of_the_only_copy_at_a_moved_node_bars_an_empty_state(release: Path) -> None:
     with StoredHosts(release) as hosts:
-        for node in "pq":
+        for node in NODES:
             hosts.start(node)
-        hosts.together("pq")
-        with vsync.connect(hosts.url("p")) as client:
-            with vsync.ReplicatedDict(client, "sample/new") as new:  # without the records, this would wait too
-                new.set("key", 1, timeout=LIMIT_S)
-            with vsync.ReplicatedDict(client, "sample/dict") as awaited:
-                assert until(lambda: awaited_nodes(hosts), "an awaited node") == ["r"]
-                assert not awaited.current
-        hosts.start("r")
         hosts.together(NODES)
+        with vsync.connect(hosts.url("p")) as client:
+            with vsync.ReplicatedDict(client, "sample/new") as new:
+                new.set("key", 1, timeout=LIMIT_S)
+            with vsync.ReplicatedDict(client, "sample/dict") as lost, pytest.raises(vsync.StateLost):
+                lost.copy(timeout=LIMIT_S)
         addresses = {row["name"]: row["addresses"] for row in ask(hosts, "q", "nodes")["nodes"]}
         assert list(addresses) == list(NODES)
         assert addresses["r"] == [f"{hosts.host}:{MOVED_TO}"]
-
-
-def awaited_nodes(hosts: Hosts) -> list[str]:
-    return [node for row in ask(hosts, "p", "groups")["replicas"] for node in row["awaited"]]
 
 
 @for_releases(FOURTH, FIFTH)

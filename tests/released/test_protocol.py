@@ -14,6 +14,7 @@ TABLE = {
     "MAX_PER_USER": 100, "FIRST_BLOCK": 24, "OPERATION_BLOCK": 2,
 }  # fmt: skip
 TOKEN_KEY = "other members look for this key in the commit token"
+CATALOG = "every member computes the catalog of the states with it"
 #: Those that belong to other layers: the value, and what depends on it.
 OTHERS = {
     "dlm.arguments:PERMISSIONS": (0o660, "every member makes lockspaces with it"),
@@ -43,12 +44,19 @@ OTHERS = {
     "vsync.ring.membership.interrupted:MAX_NOT_RECOVERED": (16, "the quorum relies on what others remember"),
     "vsync.ring.membership.interrupted:MAX_PENDING": (16, "the quorum relies on what others remember"),
     "vsync.ring.ordering.window:MAX_OUTSTANDING": (2048, "a node drops packets that are much further ahead"),
-    "vsync.replication.copy:EPOCHS_KEPT": (256, "a replica judges by it whether another has forgotten epochs"),
     "vsync.services.groups.epochs:VOIDS": (16, "all members must remember the same void rings"),
+    "vsync.services.states.catalog:PASTS_KEPT": (10_000, CATALOG),
+    "vsync.services.states.catalog:TAIL_BYTES": (16 << 10, CATALOG),
+    "vsync.services.states.catalog:WRITERS_KEPT": (256, CATALOG),
+    "vsync.services.states.former:MARKS_ASIDE": (0x100, TOKEN_KEY),
+    "vsync.services.states.messages:TAG": (0, TOKEN_KEY),
     "vsync.settings:FILE_KEEP": (0x303, TOKEN_KEY),
     "vsync.settings:FILE_SETTINGS": (0x103, TOKEN_KEY),
+    "vsync.store.blocks:KEY_BYTES": (32, CATALOG),
     "vsync.types:INDEX_BITS": (16, "every member computes the position of a message with it"),
     "vsync.types:MAX_MESSAGE": (1 << 20, "every member must take the largest message of the others"),
+    "vsync.types:MEMBER_DATA": (b"vsync replica 2", "nodes and members recognize the member of a state by it"),
+    "vsync.types:REPLICA_DATA": (b"vsync replica 1", "nodes recognize a replica of 0.6.0 by it"),
     "vsync.wire.versions:CLAIMS_ASIDE": (0x402, TOKEN_KEY),
     "vsync.quorum.default_settings:FILE_DEFAULTS": (0xB03, TOKEN_KEY),
     "vsync.wire.versions:RELEASE_ASIDE": (0xA03, TOKEN_KEY),

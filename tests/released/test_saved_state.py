@@ -7,6 +7,7 @@ import pytest
 
 import vsync
 from tests.released.cluster import LIMIT_S, Cluster, saving_releases
+from tests.released.obstacles import waits
 from tests.released.saved_tables import ENTRIES, check_kept, continued
 from tests.released.stored_hosts import StoredHosts
 
@@ -23,7 +24,6 @@ class Stored(NamedTuple):
     static_period: str
     single_period: str
     single_fence: int
-    generations: tuple[str, str]  #: of ``sample/dict`` and ``sample/log``
 
 
 STORED = {
@@ -33,7 +33,6 @@ STORED = {
         "2027-01-01T17:48:47.373792Z",
         "2027-01-01T17:49:02.160528Z",
         406984851791544345,
-        ("1.5a5e68e:2359296", "1.5a5e68e:3932160"),
     ),
     "62f31b4c": Stored(
         (407902583223484465, 407902583223484491, 407902583223484543, 407902583223484749, 407902583223484517),
@@ -41,7 +40,6 @@ STORED = {
         "2027-01-04T04:58:37.508376Z",
         "2027-01-04T04:23:38.710091Z",
         407890458530807809,
-        ("1.5a9293d:3604480", "1.5a9293d:5308416"),
     ),
 }
 
@@ -113,22 +111,23 @@ def test_the_table_of_a_single_node_has_its_record_and_its_fencing_tokens(releas
         hosts.check_logs()
 
 
-def test_an_older_snapshot_waits_for_the_newest_one(managed, stored):
+def test_an_older_snapshot_waits_for_the_newest_one(managed):
     """Only the files ``replicas`` of the nodes say that there is a newer one."""
+    managed.start_standby()
     snapshots = managed.folder / "snapshots"
     with (
         vsync.connect(managed.url("p")) as p,
         vsync.connect(managed.url("q")) as q,
         vsync.ReplicatedDict(p, "sample/dict", snapshot=snapshots / "dict-p") as older,
     ):
-        with pytest.raises(TimeoutError):
-            older.copy(timeout=2)
+        waits(older.copy, "the newest snapshot file")
         with vsync.ReplicatedDict(q, "sample/dict", snapshot=snapshots / "dict-q") as newest:
             for each in (newest, older):
-                assert (each.copy(timeout=LIMIT_S), each.generation) == (ENTRIES, stored.generations[0])
+                assert each.copy(timeout=LIMIT_S) == ENTRIES
 
 
-def test_a_snapshot_remembers_the_version_of_its_writes(managed, stored):
+def test_a_snapshot_remembers_the_version_of_its_writes(managed):
+    managed.start_standby()
     loaded = []
     functions = {"apply": loaded.append, "save": lambda: loaded[0], "load": loaded.append}
     options = functions | {"snapshot": managed.folder / "snapshots/log"}
@@ -137,4 +136,7 @@ def test_a_snapshot_remembers_the_version_of_its_writes(managed, stored):
             log.sync(timeout=LIMIT_S)
         with vsync.Replica(client, "sample/log", version=2, **options) as log:
             log.sync(timeout=LIMIT_S)
-            assert (loaded, log.generation) == ([b"one,two"], stored.generations[1])
+            assert loaded == [b"one,two"]
+        del options["snapshot"]
+        with pytest.raises(vsync.OutdatedMember), vsync.Replica(client, "sample/log", version=1, **options) as log:
+            log.sync(timeout=LIMIT_S)

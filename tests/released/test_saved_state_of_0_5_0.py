@@ -58,9 +58,11 @@ def test_a_lock_with_a_hold_limit_and_a_declared_lockspace_continue(hosts):
 
 
 def test_a_directory_of_snapshots_continues_with_the_newest_file_of_each_state(hosts):
+    hosts.start("r")
+    hosts.start_standby()
     directory = hosts.folder / "snapshots/workers"
     with vsync.connect(hosts.url("p")) as client:
         with vsync.ReplicatedDict(client, "sample/größe", snapshot=directory) as shared:
-            assert (shared.copy(timeout=LIMIT_S), shared.generation) == ({"last": 2}, "1.5a9293d:6029312")
+            assert shared.copy(timeout=LIMIT_S) == {"last": 2}
         with vsync.ReplicatedDict(client, "sample/other", snapshot=directory) as shared:
             assert shared.copy(timeout=LIMIT_S) == {"other": True}

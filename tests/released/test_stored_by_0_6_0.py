@@ -8,6 +8,7 @@ import pytest
 import dlm
 import vsync
 from tests.released.cluster import LIMIT_S, SEVENTH
+from tests.released.obstacles import waits
 from tests.released.saved_tables import ENTRIES, check_kept, continued
 from tests.released.stored_hosts import StoredHosts
 from tests.waiting import until
@@ -80,11 +81,9 @@ def test_the_lock_table_and_the_snapshots_continue(hosts):
         vsync.connect(hosts.url("q")) as q,
         vsync.ReplicatedDict(p, "sample/dict", snapshot=snapshots / "dict-p") as older,
     ):
-        with pytest.raises(TimeoutError):
-            older.copy(timeout=2)
+        waits(older.copy, "the newest snapshot file")
         with vsync.ReplicatedDict(q, "sample/dict", snapshot=snapshots / "dict-q") as newest:
             assert newest.copy(timeout=LIMIT_S) == older.copy(timeout=LIMIT_S) == ENTRIES
-    assert not list(snapshots.glob("*.rejected"))
 
 
 def test_settings_keys_and_autopilot_stay_in_force(hosts):

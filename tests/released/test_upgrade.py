@@ -207,15 +207,15 @@ def check_pending_upgrade(hosts: Hosts, at: str, pending: str) -> None:
 def test_a_rolling_upgrade_of_a_managed_cluster_loses_no_lock_and_no_replicated_state(
     managed: Hosts, old: Package, today: Package
 ) -> None:
-    """The settings are those of ``vsync init``. Each node has the only copy of one state. At last, b goes back."""
+    """The settings are those of ``vsync init``. Each node has the only copy of a state. At last, b goes back."""
     sessions = [(node, *locks) for node in NAMES for locks in ((MANY, "kept"), (20, "default"))]
     with (
         holding(managed, old, sessions) as check_locks,
         at_work(managed, {"old": old, "new": today}) as workers,
         Fleet() as fleet,
     ):
-        for node, kind, library in (("a", "threads", old), ("b", "asyncio", old), ("c", "threads", today)):
-            fleet.start(kind, managed.url(node), (*SHARED, f"idle-{node}"), library.env)
+        for node, kind in (("a", "threads"), ("b", "asyncio"), ("c", "threads")):
+            fleet.start(kind, managed.url(node), (*SHARED, f"idle-{node}"), old.env)
         fleet.fill()
         all_take_turns(workers)
         for done, node in enumerate((*NAMES, "b"), 1):
@@ -534,20 +534,3 @@ def test_nodes_of_both_releases_move(managed: Hosts, old: Package, today: Packag
     for name in NAMES:
         rows = json.loads(managed(name, "nodes", "--json"))["nodes"]
         assert {row["name"]: row["addresses"][0] for row in rows}.items() >= moved.items()
-
-
-@pytest.mark.timing
-def test_replicated_state_survives_an_upgrade_of_the_library_and_its_rollback(
-    fresh: Cluster, old: Package, today: Package
-) -> None:
-    kinds = {"a": "threads", "b": "asyncio"}
-    start(fresh, {"a": old, "b": today, "c": today})
-    with Fleet() as fleet:
-        running = {node: fleet.start(kind, fresh.url(node), env=old.env) for node, kind in kinds.items()}
-        fleet.fill()
-        for library in (today, old):
-            for node, kind in kinds.items():
-                fleet.stop(running[node])
-                running[node] = fleet.start(kind, fresh.url(node), env=library.env)
-                fleet.fill()
-        fleet.verify()

@@ -1,39 +1,22 @@
 """Job records and counters in an upgrade from 0.6.0, which has them only in memory, and on the way back."""
 
 import contextlib
-import json
-import subprocess
 
 import pytest
 
 import dlm
 from tests.live.facts import add, run_job
-from tests.live.programs import python
-from tests.released.cluster import LAST, LIMIT_S, NAMES, version_of
+from tests.released.cluster import LIMIT_S, NAMES
+from tests.released.old_program import old_program
 from tests.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(300)]
 
 PROGRAM = """
-import json, math, sys, dlm, vsync
+import math, sys, dlm
 from tests.live.facts import add, run_job
 locks = dlm.Client(sys.argv[1], patience=math.inf)
-for line in sys.stdin:
-    print(json.dumps(eval(line), default=repr), flush=True)
 """
-
-
-@contextlib.contextmanager
-def old_program(old, url):
-    """Yield a function that evaluates an expression in a program with the last release's library."""
-    with python("-P", "-c", PROGRAM, url, env=old.env, stdin=subprocess.PIPE) as process:
-
-        def evaluate(expression):
-            print(expression, file=process.stdin, flush=True)
-            return json.loads(process.stdout.readline())
-
-        assert evaluate("vsync.__version__") == version_of(LAST)
-        yield evaluate
 
 
 def client(cluster, node="b"):
@@ -70,7 +53,7 @@ def wait_for_guarantee(cluster):
 
 def test_a_rolling_upgrade_keeps_records_and_locks_and_then_a_crash_keeps_the_records(fresh, old, today):
     found(fresh, old, keep_ms=10_000)
-    with old_program(old, fresh.url("a")) as former, client(fresh, "b") as locks:
+    with old_program(old, PROGRAM, fresh.url("a")) as former, client(fresh, "b") as locks:
         former(f"(held := locks.acquire('held/old', keep=True, timeout={LIMIT_S}))")
         former("(counter := locks.counter('ids').__enter__())")
         held, numbers, jobs = locks.acquire("held/new", keep=True), [], []
@@ -97,7 +80,7 @@ def test_a_rolling_upgrade_keeps_records_and_locks_and_then_a_crash_keeps_the_re
 
 def test_a_graceful_stop_of_all_old_nodes_passes_the_records_to_the_disks(fresh, old, today):
     found(fresh, old)
-    with old_program(old, fresh.url("a")) as former:
+    with old_program(old, PROGRAM, fresh.url("a")) as former:
         assert former("run_job(locks)")
     for node in NAMES:
         fresh.leave(node)

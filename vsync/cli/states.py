@@ -2,19 +2,31 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+from collections.abc import Iterator
 from pathlib import Path
 
 import click
 
 from vsync.cli.options import daemon_options, print_json
-from vsync.client.client import connect
+from vsync.client.client import Client, connect
 from vsync.helpers.files import replace_file
 from vsync.helpers.text import size_text
 from vsync.helpers.text_table import say, show_all
 from vsync.status.states import LOSSES, StateRow
 
 WAIT_S = 10.0  #: for each request
+
+
+@contextlib.contextmanager
+def _connected(url: str | None) -> Iterator[Client]:
+    """A timeout names its obstacle, which is rarely the daemon."""
+    with connect(url, "vsync") as client:
+        try:
+            yield client
+        except TimeoutError as error:
+            raise click.ClickException(str(error)) from None
 
 
 @click.group()
@@ -31,7 +43,7 @@ def ls(url: str | None, as_json: bool) -> int:
     """
     from vsync.replication.admin import list_states
 
-    with connect(url, "vsync") as client:
+    with _connected(url) as client:
         rows, doubt = list_states(client, WAIT_S)
     if as_json:
         print_json({"states": rows, "doubt": doubt})
@@ -74,7 +86,7 @@ def export(name: str, file: str, url: str | None, as_json: bool) -> int:
         earlier = read(str(target), with_state=False) if target.exists() and target.stat().st_size else False
     if earlier is None or (earlier and earlier.name != name):
         raise click.ClickException(f"{file} exists, and is no snapshot of {name!r}; choose a different file")
-    with connect(url, "vsync") as client:
+    with _connected(url) as client:
         chunks, lost = export_state(client, name, WAIT_S)
     if lost and earlier:
         raise click.ClickException(f"{file} may have writes that the cluster has lost; choose a different file")
@@ -108,7 +120,7 @@ def import_(file: str, name: str | None, mode: int | None, url: str | None, as_j
     """
     from vsync.replication.admin import import_state
 
-    with connect(url, "vsync") as client:
+    with _connected(url) as client:
         name = import_state(client, name, file, mode, WAIT_S)
     print_json({"name": name}) if as_json else say(f"Imported {name!r}.")
     return 0
@@ -126,7 +138,7 @@ def delete(name: str, url: str | None, as_json: bool) -> int:
     """
     from vsync.replication.admin import delete_state
 
-    with connect(url, "vsync") as client:
+    with _connected(url) as client:
         existed = delete_state(client, name, timeout=WAIT_S)
     if as_json:
         print_json({"existed": existed})
@@ -146,7 +158,7 @@ def discard(name: str, url: str | None, as_json: bool) -> int:
     """
     from vsync.replication.admin import ask
 
-    with connect(url, "vsync") as client:
+    with _connected(url) as client:
         ask(client, "discard", {"group": name}, WAIT_S)
     print_json({"name": name}) if as_json else say(f"Discarded the newest checkpoint of {name!r}.")
     return 0
@@ -164,7 +176,7 @@ def accept_loss(url: str | None, as_json: bool) -> int:
     """
     from vsync.replication.admin import ask
 
-    with connect(url, "vsync") as client:
+    with _connected(url) as client:
         had_loss = ask(client, "accept_loss", {}, WAIT_S)["had_loss"]
     if as_json:
         print_json({"had_loss": had_loss})

@@ -134,10 +134,13 @@ def _export(follower: _Follower, name: str, blocks: dict[bytes, bytes]) -> tuple
 
 def import_state(client: Client, name: str | None, path: str, permissions: int | None, timeout: float) -> str:
     """Create a state from a file, whether or not that is the newest. Return its name, by default the file's."""
-    file = read(path, with_state=True)
+    try:
+        file = read(path, with_state=True)
+    except OSError as error:
+        raise SnapshotError(f"{path} cannot be read: {error.strerror}") if error.errno else error from None
     if file is None or file.position is None:
         raise SnapshotError(f"{path} has no state: it is corrupt, is no snapshot, or was never saved")
-    name, content, upload = name or file.name, Imported.of(path, file), os.urandom(8)
+    name, content, upload = file.name if name is None else name, Imported.of(path, file), os.urandom(8)
     follower = _Follower(client, name, timeout)
 
     def follow() -> Answer:

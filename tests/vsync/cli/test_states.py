@@ -1,0 +1,224 @@
+"""``vsync states`` at an embedded node."""
+
+import json
+import shutil
+import tempfile
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+import vsync
+from tests.live.strangers import NOBODY, as_nobody
+from tests.released.cluster import SEVENTH
+from tests.timers import LiveCluster, timers
+from tests.vsync.cli.nodes import CONFIG
+from tests.vsync.memory_nodes import WAIT
+from tests.vsync.replication.programs import Log, wait_for_checkpoint
+from tests.waiting import until
+from vsync.cli import run, states
+from vsync.replication import admin
+from vsync.replication.importing.file import read
+from vsync.services.states import quotas
+from vsync.transport.memory import MemoryHub
+from vsync.types import REPLICA_DATA
+
+
+def started(folder, peers):
+    config = replace(CONFIG, peers=peers, timing=timers(keep=0))
+    options = {"services": [], "socket": folder / "socket", "state_dir": folder / "state"}
+    return vsync.Node(config=config, transport=MemoryHub().transport(1), **options)
+
+
+@pytest.fixture
+def folder(monkeypatch):
+    """The working directory, which every user may write to."""
+    with tempfile.TemporaryDirectory(prefix="vsync-") as path:
+        Path(path).chmod(0o777)
+        monkeypatch.chdir(path)
+        monkeypatch.setenv("VSYNC_URL", f"{path}/socket")
+        yield Path(path)
+
+
+@pytest.fixture
+def node(folder):
+    """It has the state ``log``, with the checkpoint ``a`` and the write ``b`` of version 2."""
+    with started(folder, CONFIG.peers[:1]) as node:
+        with Log(b"a").open(node, "log", version=2) as replica:
+            replica.write(b"b", WAIT, version=2)
+        yield node
+
+
+@pytest.fixture
+def command(capsys):
+    def command(*words, code=0):
+        found = run(["states", *map(str, words)])
+        out, err = capsys.readouterr()
+        assert found == code, err
+        fields = json.loads(out) if "--json" in words else {"v": 2}
+        assert fields.pop("v") == 2
+        return SimpleNamespace(out=out, err=err, json=fields)
+
+    return command
+
+
+def text_of(node, name):
+    log = Log()
+    with log.open(node, name, version=2) as replica:
+        replica.sync(WAIT)
+    return log.text
+
+
+def test_an_export_is_imported_with_its_log_and_its_version(node, command):
+    assert command("export", "log", "file", "--json").json["bytes"] == Path("file").stat().st_size
+    assert Path("file").stat().st_mode & 0o777 == 0o600
+    assert command("import", "file", "--name", "copy", "--mode", "640", "--json").json == {"name": "copy"}
+    rows = command("ls", "--json").json["states"]
+    assert [(row["name"], row["permissions"], row["version"]) for row in rows] == [
+        ("copy", 0o640, 2),
+        ("log", 0o660, 2),
+    ]
+    assert text_of(node, "copy") == b"ab"
+
+    assert "Wrote again" in command("export", "copy", "again").out  # its checkpoint has a queued write
+    assert [command("delete", "copy", "--json").json["existed"] for _ in range(2)] == [True, False]
+    assert command("import", "again").out == "Imported 'copy'.\n"
+    assert text_of(node, "copy") == b"ab"
+
+
+def test_an_export_has_all_blocks_and_pieces_and_the_writes_that_raised(node, command):
+    log = Log(bytes(600_000))
+    with log.open(node, "large") as replica:
+        for number in range(5):
+            replica.write(bytes([number]) * 200_000, WAIT)
+            with pytest.raises(ValueError, match="nothing"):
+                replica.write(b"", WAIT)
+    command("export", "large", "file")
+    command("import", "file", "--name", "copy")
+    assert text_of(node, "copy") == log.text
+
+
+def test_the_listing(node, command):
+    head, row = map(str.split, command("ls").out.splitlines())
+    assert head == ["NAME", "OWNER", "MODE", "SIZE", "LOG", "VERSION", "STATE"]
+    assert (row[0], row[2], *row[-2:]) == ("log", "0660", "2", "ok")
+    command("delete", "log")
+    assert command("ls").out == "No replicated states.\n"
+
+
+def test_an_export_overwrites_only_a_snapshot_of_its_own_state(node, command):
+    Path("notes").write_text("mine")
+    Path("empty").touch()
+    Path("directory").mkdir()
+    shutil.copy(SEVENTH / "managed/snapshots/dict-p", "other")
+    for file in ("notes", "other", "directory", "missing/file"):
+        assert file in command("export", "log", file, code=1).err
+    assert (Path("notes").read_text(), read("other", with_state=True).name) == ("mine", "sample/dict")
+    for _ in range(2):
+        command("export", "log", "empty")
+    assert read("empty", with_state=True).name == "log"
+
+
+def test_bad_input_changes_nothing(node, command):
+    command("export", "log", "file")
+    Path("truncated").write_bytes(Path("file").read_bytes()[:-1])
+    refused = [
+        ["export", "unknown", "new"], ["export", "", "new"], ["delete", ""], ["delete", "n" * 129],
+        ["discard", "unknown"], ["discard", "log"], ["import", "file"], ["import", "truncated", "--name", "new"],
+    ]  # fmt: skip
+    wrong = [["import", "missing"], ["import", "."], ["delete", "\udcff"]]
+    wrong += [["import", "file", "--name", "new", "--mode", mode] for mode in ("400", "6x0", "")]
+    before = command("ls", "--json").json
+    for code, commands in ((1, refused), (2, wrong)):
+        for words in commands:
+            done = command(*words, code=code)
+            assert (done.out, bool(done.err)) == ("", True), words
+    assert (command("ls", "--json").json, Path("new").exists()) == (before, False)
+    command("delete", "log")
+    command("import", "file", "--name", "", code=1)
+
+
+@pytest.fixture
+def daemon(folder, monkeypatch):
+    """An embedded node would change its user together with the command."""
+    with LiveCluster(1) as cluster, vsync.connect(cluster["a"].url) as client:
+        cluster.folder.chmod(0o755)
+        monkeypatch.setenv("VSYNC_URL", cluster["a"].url)
+        for name, permissions in (("log", 0o600), ("open", 0o666)):  # the other user keeps the group
+            with Log(b"ab").open(client, name, permissions=permissions) as replica:
+                replica.sync(WAIT)
+        yield client
+
+
+@pytest.mark.live
+@pytest.mark.long
+def test_another_user_has_only_the_states_that_it_may_use(daemon, command):
+    for file in ("private", "public"):
+        command("export", "log", file)
+    Path("public").chmod(0o644)
+    with as_nobody():
+        for words in (["export", "log", "new"], ["delete", "log"], ["discard", "open"], ["accept-loss"]):
+            assert command(*words, code=1).err
+        assert "Permission denied" in command("import", "private", "--name", "own", code=1).err
+        command("import", "public", code=1)
+        command("import", "public", "--name", "own")
+        rows = command("ls", "--json").json["states"]
+        assert [(row["name"], row["owner"]) for row in rows] == [("open", 0), ("own", NOBODY)]
+        command("delete", "own")
+    assert text_of(daemon, "log") == b"ab"
+
+
+def test_discarding_a_faulty_checkpoint_restores_the_state(node, command, monkeypatch):
+    with monkeypatch.context() as patch, Log().open(node, "log", version=2, save=lambda: b"wrong") as faulty:
+        patch.setattr(quotas, "LEAST_LOG", 100)
+        faulty.write(b"c" * 100, WAIT)
+        wait_for_checkpoint(faulty)
+    assert text_of(node, "log") == b"wrong"
+    assert command("discard", "log", "--json").json == {"name": "log"}
+    assert text_of(node, "log") == b"ab" + b"c" * 100
+
+
+def override(node):
+    until(lambda: node.status()["view"], "a view")
+    with vsync.connect(node) as client:
+        assert client.bootstrap(override=True)
+
+
+def test_after_an_override_an_export_warns_and_accept_loss_resumes_all(folder, command):
+    peers = (replace(CONFIG.peers[0], votes=1), CONFIG.peers[1])
+    with started(folder, peers) as node:
+        override(node)
+        command("accept-loss")
+        assert command("accept-loss", "--json").json == {"had_loss": False}
+        with Log(b"a").open(node, "log") as replica:
+            replica.sync(WAIT)
+        command("export", "log", "earlier")
+    with started(folder, peers) as node:
+        override(node)
+        listed = command("ls", "--json").json
+        assert (listed["doubt"], listed["states"][0]["lost"]) == ("overridden", "overridden")
+        assert "accept-loss" in command("ls").out
+        assert "may have writes" in command("export", "log", "earlier", code=1).err
+        assert command("export", "log", "file", "--json").json["lost"] == "overridden"
+        command("import", "earlier", "--name", "imported")
+        assert text_of(node, "imported") == b"a"
+        for name in ("log", "new"):
+            with pytest.raises(vsync.StateLost):
+                text_of(node, name)
+        assert command("accept-loss", "--json").json == {"had_loss": True}
+        assert (text_of(node, "log"), text_of(node, "new")) == (b"a", b"")
+
+
+def test_a_command_that_times_out_names_the_obstacle(node, command, monkeypatch):
+    command("export", "log", "file")
+    with vsync.connect(node) as client, client.join("old", REPLICA_DATA):
+        monkeypatch.setattr(states, "WAIT_S", 0.3)
+        monkeypatch.setattr(admin, "LONGEST_PAUSE_S", 0.3)
+        for words in (["delete", "old"], ["import", "file", "--name", "old"]):
+            assert "the library of 0.6.0" in command(*words, code=1).err
+
+
+def test_without_a_daemon(folder, command):
+    for words in (["ls"], ["export", "log", "file"], ["delete", "log"], ["discard", "log"], ["accept-loss"]):
+        assert command(*words, code=4).err
