@@ -70,16 +70,17 @@ def test_a_blocked_callback_and_a_stopped_process_show_on_another_node(cluster, 
     unblocked = threading.Event()
     writer = replica(stack, cluster["a"])
     writer.write(b"before", 60)
-    replica(stack, cluster["b"], lambda _: unblocked.wait(300)).sync(60)
+    replica(stack, cluster["b"], lambda data: data == b"before" or unblocked.wait(300)).sync(60)
     stack.callback(unblocked.set)
     process = member_process(stack, cluster["b"])
     until(lambda: shown(command, "version") == [("current", 0)] * 3)
     process.send_signal(signal.SIGSTOP)
     for _ in range(3):
         writer.write(b"more", 60)
-    until(lambda: shown(command, "behind") == [("current", 0), ("current", 3), ("no answer", 3)])
-    until(lambda: "no answer 0 0..3" in command("groups"))
-    causes = "on b is 3 batches of writes behind", f"(pid {process.pid}) on b does not answer"
+    # Each write of a ``Replica`` is followed by its verdict in the log.
+    until(lambda: shown(command, "behind") == [("current", 0), ("current", 6), ("no answer", 6)])
+    until(lambda: "no answer 0 0..6" in command("groups"))
+    causes = "on b is 6 ", f"(pid {process.pid}) on b does not answer"
     until(lambda: (text := command("check")) and all(cause in text for cause in causes))
     unblocked.set()
     process.send_signal(signal.SIGCONT)

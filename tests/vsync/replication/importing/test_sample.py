@@ -1,6 +1,7 @@
 """A whole file of the format *replica snapshot 1*. Users have such files, so never change it."""
 
-from vsync.replication.snapshot.position import Position
+from vsync.replication.entries import Entries
+from vsync.replication.importing.file import Batch, read
 
 #: The dictionary "orders" of the cluster "shop/1f", in which "next" is 42.
 SAMPLE = bytes.fromhex(
@@ -13,13 +14,9 @@ SAMPLE = bytes.fromhex(
 )
 
 
-def _batch(position):
-    return (2, 7), f"1.c:{position}.0", (12, 1, 5), b"writer", position, 1, (b"write",), 0
-
-
-#: Its head, in which every list has an item.
-POSITION = Position(
-    generation="1.c:5", epoch=(12, 1, 5), seen="1.c:9.0", has_gap=True, skipped=False, version=1, mark=bytes(16),
-    length=3, lengths=(((12, 1, 5), 3),), writers=((((2, 7), b"writer", 1, ((1, (b"\xc2",)),)),), (), 0),
-    verdicts=(1, 0, b"", ()), unsettled=(2, ((_batch(7), 2, (b"",)),), (0,), (_batch(9),)), tail=(_batch(11),),
-)  # fmt: skip
+def test_a_file_in_whose_head_every_list_has_an_item_is_read(tmp_path):
+    (tmp_path / "orders").write_bytes(SAMPLE)
+    file, entries = read(str(tmp_path / "orders"), with_state=True), Entries()
+    entries.load(file.state)
+    assert (file.name, file.cluster, entries.copy()) == ("orders", "shop/1f", {"next": 42})
+    assert (file.position.version, [Batch(*batch).writes for batch in file.position.tail]) == (1, [(b"write",)])
