@@ -53,7 +53,7 @@ def count(url):
     name = sys.argv[2]
     while True:
         with (
-            contextlib.suppress(vsync.NotConnected, vsync.NoQuorum, TimeoutError),
+            contextlib.suppress(vsync.NotConnected, TimeoutError),
             vsync.connect(url) as client,
             vsync.ReplicatedDict(client, name) as shared,
         ):
