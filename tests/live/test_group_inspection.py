@@ -80,7 +80,7 @@ def test_a_blocked_callback_and_a_stopped_process_show_on_another_node(cluster, 
     # Each write of a ``Replica`` is followed by its verdict in the log.
     until(lambda: shown(command, "behind") == [("current", 0), ("current", 6), ("no answer", 6)])
     until(lambda: "no answer 0 0..6" in command("groups"))
-    causes = "on b is 6 ", f"(pid {process.pid}) on b does not answer"
+    causes = "on b is 6 log entries behind", f"(pid {process.pid}) on b does not answer"
     until(lambda: (text := command("check")) and all(cause in text for cause in causes))
     unblocked.set()
     process.send_signal(signal.SIGCONT)

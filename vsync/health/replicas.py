@@ -41,8 +41,8 @@ def _findings(status: Status, before: Sequence[ReplicaRow], after: Sequence[Repl
         elif row["state"] == earlier["state"] == "no answer":
             yield warning("replicas", "replica_silent", f"{who} does not answer", node)
         elif _still_lags(earlier, row):
-            batches = "1 batch" if row["behind"] == 1 else f"{row['behind']} batches"
-            yield warning("replicas", "replica_lags", f"{who} is {batches} of writes behind", node)
+            entries = "1 log entry" if row["behind"] == 1 else f"{row['behind']} log entries"
+            yield warning("replicas", "replica_lags", f"{who} is {entries} behind", node)
     for group, row in without_state.items():
         if awaited := row["awaited"]:  # only the library of 0.6.0 waits for other members
             cause = f"no replica with the newest state of {group!r} is present"

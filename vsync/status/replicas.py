@@ -6,7 +6,7 @@ from typing import TypedDict
 
 
 class ReplicaRow(TypedDict):
-    """``None`` stands for what is unknown. Writes are counted in batches, as their writers have sent them."""
+    """``None`` stands for what is unknown. The counts are of log entries: batches of writes, and verdicts."""
 
     group: str
     node: int
