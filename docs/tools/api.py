@@ -23,7 +23,7 @@ INTERNAL = {
     "kept_until", "lease_rest_s", "loss_error", "loss_now",
     "on_close", "on_fork", "on_push", "remark_with", "send_buffer", "serial",
     "start_leaving", "still_suspended", "take", "take_blocking", "wake", "who_with",
-    "ask_states", "has_lost_session", "redial", "reporter",
+    "ask_states", "ask_states_and_wait", "on_state_push", "has_lost_session", "redial", "reporter",
     "vsync.Client.disconnect",
     "dlm.CancelOnLost.start", "dlm.CancelOnLost.stop",
     "dlm.Client.over", "dlm.Client.session", "dlm.Client.watch", "dlm.Flag.args",

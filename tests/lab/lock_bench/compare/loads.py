@@ -20,7 +20,7 @@ from tests.lab.lock_bench.measuring import Daemons
 from tests.lab.lock_bench.pairs import ENTITY, SPARSE, TIMEOUT_S, at_daemon
 from tests.lab.lock_bench.peers.services import Server
 from tests.lab.ring_bench.ordering.group_members import Members, client_jobs
-from tests.lab.ring_bench.replication.members import as_client
+from tests.lab.ring_bench.replication.members import as_member
 from tests.lab.ring_bench.report.rounds import Measure
 from tests.lab.ring_bench.report.rows import Sample, sample
 from tests.lab.ring_bench.worker_processes import Workers
@@ -89,12 +89,12 @@ def _group(stack: ExitStack, site: Site, seconds: float) -> Measure:
 
 
 def _dict_writes(stack: ExitStack, site: Site, seconds: float) -> Measure:
-    members = stack.enter_context(Workers((as_client, (node.url,)) for node in site.daemons.nodes))
+    members = stack.enter_context(Workers((as_member, (node.url,)) for node in site.daemons.nodes))
     members.each("join")
 
     def turn() -> Sample:
         before = site.daemons.spent()
-        times_us = members.ask(0, "single", seconds)
+        _, times_us = members.ask(0, "repeat", "write", 1, seconds)
         costs = site.daemons.spent_since(before).per_operation(len(times_us))
         return sample(times_us, len(times_us) / sum(times_us) * 1e6, **costs)
 
