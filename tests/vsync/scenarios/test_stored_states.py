@@ -11,6 +11,8 @@ from tests.lab.ring.simulator.options import LinkOptions, Options
 from tests.lab.ring.states.episodes import Episodes
 from tests.lab.ring.states.plan import Plan
 from tests.lab.ring.states.world import World
+from tests.mutation import fails_with, reverted
+from vsync.services.states.log import Log
 from vsync.types import QuorumConfig
 
 #: Each write becomes a block, and only the disk has it.
@@ -60,7 +62,7 @@ def test_a_confirmed_write_survives_a_crash_of_all_nodes_and_programs(begin):
 
 
 def test_nobody_sees_a_write_that_only_one_disk_has(begin):
-    operator, a, b, c = begin()
+    operator, _, b, c = begin()
     (sequence,) = operator.world.ledgers["dictionary-0"].sequences.values()
     confirmed = list(sequence)
     operator.spoil([b, c], FULL)
@@ -69,6 +71,22 @@ def test_nobody_sees_a_write_that_only_one_disk_has(begin):
     cut_power(operator, [b, c])
     assert outcome(operator, b, "read") == "ok"
     assert sequence == confirmed
+
+
+@fails_with(reverted(Log.announce, "self._stop()", "pass"))
+@pytest.mark.parametrize("verb", ["write", "read"])
+def test_nodes_that_have_announced_their_stamps_confirm_nothing_in_the_old_view(begin, verb):
+    """The next view continues with those stamps. The window is too short for random faults, so it is held open."""
+    operator, a, b, c = begin()
+    world, program = operator.world, operator.world.program(a, is_new=True)
+    first = world.call(program, "write")
+    assert world.wait(1, lambda: first.outcome == "ok")
+    for host in (b, c):
+        host.core.states.announce()
+    call = world.call(program, verb)
+    assert not world.wait(2, lambda: call.outcome)
+    a.reform()
+    assert world.wait(2, lambda: call.outcome == "ok")
 
 
 def test_a_blank_and_a_stale_disk_wait_for_the_third(begin):

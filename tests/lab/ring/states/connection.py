@@ -29,8 +29,28 @@ class Connection(SimSession):
         self.is_open = True  #: at the node; the program learns of the end only after the unread frames
         self._scheduler = program.runtime.scheduler
         self._will_read = False
+        self._delayed: list[tuple[Any, ...]] | None = None  # requests, while the path is stuck
+
+    def get_stuck(self, duration: int) -> None:
+        """The program soon gives the connection up, but its last requests still reach the node, much later."""
+        if self.is_open and self._delayed is None:
+            self._delayed = []
+            self._scheduler.after(1_000, self._give_up)
+            self._scheduler.after(duration, self._come_unstuck)
+
+    def _give_up(self) -> None:
+        if not self.program.runtime.is_halted:
+            self._end("the node does not answer")
+
+    def _come_unstuck(self) -> None:
+        delayed, self._delayed = self._delayed, None
+        for request in delayed or ():
+            self._transmit(*request)
+        self.hang_up()
 
     def take(self, frame: list[Any]) -> None:
+        if self._delayed is not None:
+            return
         self.unread.append(msgpack.unpackb(msgpack.packb(frame), strict_map_key=False))
         self._read_soon()
 
@@ -38,6 +58,7 @@ class Connection(SimSession):
         """The node's end closes. The last ``lost_frames`` never arrive."""
         for _ in range(lost_frames):
             self.unread.pop()
+        self._delayed = None
         self._release()
         self._read_soon()
 
@@ -56,11 +77,13 @@ class Connection(SimSession):
             self._end("the connection was lost")
 
     def _transmit(self, rid: int, service: str, verb: str, args: Mapping[str, Any]) -> None:
-        if self.is_open:
+        if self._delayed is not None:
+            self._delayed.append((rid, service, verb, args))
+        elif self.is_open:
             super()._transmit(rid, service, verb, msgpack.unpackb(msgpack.packb(args)))
 
     def _release(self) -> None:
-        if self.is_open:
+        if self.is_open and self._delayed is None:
             self.is_open = False
             del self.program.world.sessions[self.number]
             super()._release()

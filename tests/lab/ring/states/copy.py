@@ -26,7 +26,7 @@ class ListCopy:
     def __init__(self, first: int, on_applied: Callable[[], None], is_fragile: bool) -> None:
         self.numbers = [first]  #: negative if ``apply`` has raised
         self.machine = Machine(self._apply, lambda: msgpack.packb(self.numbers), self._load)
-        self._on_applied, self._is_fragile = on_applied, is_fragile
+        self._on_applied, self.is_fragile = on_applied, is_fragile
 
     @staticmethod
     def encode(number: int, kind: str) -> bytes:
@@ -35,7 +35,7 @@ class ListCopy:
 
     def _apply(self, data: bytes) -> int:
         number, kind = data.decode().split()
-        raises = kind == INVALID or (kind == RISKY and self._is_fragile)
+        raises = kind == INVALID or (kind == RISKY and self.is_fragile)
         self.numbers.append(-int(number) if raises else int(number))
         self._on_applied()
         if raises:

@@ -7,6 +7,9 @@ from collections.abc import Iterable
 from tests.lab.ring.disks.faults import Faults
 from tests.lab.ring.simulator.host import SimNode
 from tests.lab.ring.simulator.machine import FULL, HUNG
+from tests.lab.ring.states.copy import RISKY, ListCopy
+from tests.lab.ring.states.plan import REPLICA
+from tests.lab.ring.states.program import Program
 from tests.lab.ring.states.world import World
 from vsync.store.blocks import PLENTY
 from vsync.store.copies import EMPTY
@@ -68,21 +71,58 @@ class Episodes(Faults):
         self._work()
 
     def crowd(self) -> None:
-        """A writer loses its connection and stalls, while so many others write that the nodes forget it."""
-        self.mend()
-        world, kind = self.world, self.rng.choice(self.world.plan.kinds)
-        writer = world.program(self.hosts[0], kind)
-        first = world.call(writer, "write")
-        world.wait(0.2, lambda: first.outcome)
-        if writer in world.programs:
+        """A write or its answer is late, while so many others write that the nodes forget its writer."""
+        world, writer = self.world, self._writer()
+        if writer.session is not None and self.rng.random() < 0.5:
+            writer.session.get_stuck(world.timing.lease // 2)
+            world.call(writer, "write")
+            world.wait(0.2)
+        else:
             world.call(writer, "write")
             world.wait(self.rng.uniform(0, 0.005))
             writer.stalled_until = self.cluster.scheduler.now + world.timing.lease // 2
             world.disturb(writer, "disconnect")
         for _ in range(self.rng.randint(2, 5)):
-            call = world.call(world.program(self.hosts[0], kind, is_new=True), "write")
+            call = world.call(world.program(self.hosts[0], is_new=True), "write")
             world.wait(0.15, lambda call=call: call.outcome)
+        world.wait(0.3)
         self._work()
+
+    def overtake(self) -> None:
+        """A write is late. Its repetition is refused because the disks are full, but they are not for long."""
+        world, writer = self.world, self._writer()
+        if writer.session is not None:
+            writer.session.get_stuck(world.timing.lease // 2)
+        world.call(writer, "write")
+        for host in self.hosts:
+            world.set_room(host, 1 << 20)
+        world.wait(0.4)
+        self.repair(self.hosts)
+        world.wait(0.2)
+        self._work()
+
+    def dispute(self) -> None:
+        """A write succeeds at the only member, which then dies. It raises at the next one."""
+        world = self.world
+        if REPLICA not in world.plan.kinds or RISKY not in world.plan.traits:
+            return
+        self.mend()
+        for is_fragile in (False, True):
+            for program in list(world.programs):
+                program.kill()
+            program = world.program(self.hosts[0], REPLICA)
+            assert isinstance(program.copy, ListCopy)
+            program.copy.is_fragile = is_fragile
+            call = world.call(program, "read" if is_fragile else "write", kind=RISKY)
+            world.wait(1, lambda call=call: call.outcome)
+
+    def _writer(self) -> Program:
+        """Return a program that has just written, in a calm cluster."""
+        self.mend()
+        writer = self.world.program(self.hosts[0])
+        call = self.world.call(writer, "write")
+        self.world.wait(0.2, lambda: call.outcome)
+        return writer if writer in self.world.programs else self.world.program(self.hosts[0], is_new=True)
 
     def blank(self) -> None:
         """Changes miss some disks. Those return with a node that has lost its copy, and form several views."""
@@ -107,7 +147,7 @@ class Episodes(Faults):
         for host in [each for each in self.hosts if self.is_majority(self.others([each]))]:
             world.insist("the readiness of all nodes", self._are_ready, self.help_out)
             self._busy()
-            self.kill([host]) if self.rng.random() < 0.5 else self.leave([host])
+            self.kill(self.rng.choice([[host], self.hosts])) if self.rng.random() < 0.6 else self.leave([host])
             how = self.rng.choice(["disk", "copy", "blocks"])
             world.say(f"node {host.id} loses its {how}")
             if how == "blocks":
@@ -115,8 +155,8 @@ class Episodes(Faults):
                 world.corrupted.add(host)
             else:
                 host.lose_disk() if how == "disk" else host.lose_copies()
-            host.sync_time *= self.rng.choice([1, 50])
-            host.start()
+            host.sync_time *= self.rng.choice([1, 50, 500])
+            self.start(self.hosts)
             world.met["disk renewed"] += 1
         world.insist("the readiness of all nodes", self._are_ready, self.help_out)
 

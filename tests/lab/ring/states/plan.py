@@ -13,12 +13,12 @@ EPISODES = {
     "crash": 0.4, "stop": 0.2, "partition": 0.4, "sicken": 0.5, "lose": 0.3, "vote": 0.2, "resize": 0.15,
     "override": 0.12, "downgrade": 0.06, "split_disks": 0.2, "outvote": 0.15, "shrink": 0.1, "strand": 0.12,
     "replace": 0.1, "configure": 0.1, "renew_disks": 0.15, "fill": 0.15, "pause": 0.15, "reform": 0.3,
-    "blank": 0.15, "crowd": 0.2,
+    "blank": 0.15, "crowd": 0.2, "overtake": 0.1, "dispute": 0.3,
 }  # fmt: skip
 #: What happens besides plain reads and writes, with the share of the seeds that have it.
 TRAITS = {
     "invalid": 0.5, "risky": 0.2, "kill": 0.6, "close": 0.4, "disconnect": 0.6, "stall": 0.4, "delete": 0.2,
-    "discard": 0.3, "moves": 0.5,
+    "discard": 0.3, "moves": 0.5, "stuck": 0.5,
 }  # fmt: skip
 DICTIONARY, REPLICA = "dictionary", "replica"
 MB = "vsync.services.states.quotas.MB"  #: If it is tiny, states reach their limit.

@@ -13,7 +13,7 @@ from tests.lab.ring.disks.guarantee import Guarantee
 from tests.lab.ring.disks.stage import Stage
 from tests.lab.ring.groups.sessions import SessionsPlugin
 from tests.lab.ring.simulator.host import SimNode
-from tests.lab.ring.states.connection import Connection
+from tests.lab.ring.states.connection import RETRY, Connection
 from tests.lab.ring.states.copy import INVALID, PLAIN, RISKY
 from tests.lab.ring.states.ledger import Ledger
 from tests.lab.ring.states.plan import MB, Plan
@@ -202,12 +202,16 @@ class World(Stage):
 
     def _act(self, hosts: Sequence[SimNode]) -> None:
         rng, host = self.rng, self.rng.choice(hosts or self.running() or list(self.cluster.nodes.values()))
-        trait = rng.choice(["invalid", "risky", "kill", "close", "disconnect", "stall", "delete", "discard", ""])
+        trait = rng.choice(
+            ["invalid", "risky", "kill", "close", "disconnect", "stall", "delete", "discard", "stuck"]
+        )
         trait = trait if trait in self.plan.traits and rng.random() < 0.7 else ""
         if trait in ("delete", "discard"):
             self.command(host, trait)
             return
         program, lease = self.program(host, is_new=rng.random() < 0.1), self.timing.lease
+        if trait == "stuck" and program.session is not None:
+            program.session.get_stuck(rng.randint(RETRY, 2 * RETRY))
         for _ in range(rng.choice([1, 1, 1, 3])):
             limit = rng.choice([rng.randint(1, 5_000), lease, *[4 * lease] * 3, None, None])
             verb = "read" if rng.random() < 0.2 else "write"
