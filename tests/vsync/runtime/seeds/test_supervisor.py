@@ -169,7 +169,7 @@ def test_calls_without_a_timeout_fail_when_the_node_has_really_stopped(end, tmp_
         assert has_logged == (node.failure is not None) == (end is end_by_kill)
 
 
-def test_a_dictionary_catches_up_after_the_child_process_has_dropped_it_as_slow(tmp_path):
+def test_a_slow_dictionary_catches_up_without_being_dropped_by_the_child_process(tmp_path):
     config = vsync.ClusterConfig("t", 1, (vsync.Peer(1, "a", (new_address(),)),), timers(keep=0))
 
     async def main(node, writer):
@@ -180,7 +180,7 @@ def test_a_dictionary_catches_up_after_the_child_process_has_dropped_it_as_slow(
                 writer.set("large", bytes(100_000), timeout=PATIENCE_S)
             writer.set("k", "new", timeout=PATIENCE_S)
             assert await shared.get("k", timeout=PATIENCE_S) == "new"
-            assert first.has_lost_session()
+            assert not first.has_lost_session()
 
     node = vsync.Node(config=config, state_dir=tmp_path, process=True)
     with node, vsync.ReplicatedDict(node, "d") as writer:
