@@ -10,6 +10,7 @@ from tests.live.disks import small_disk
 from tests.released.cluster import NAMES
 from tests.released.obstacles import waits
 from tests.released.old_program import Raised, old_program
+from tests.vsync.replication.programs import Log
 from tests.waiting import until
 from vsync.replication.importing.file import read
 
@@ -213,6 +214,34 @@ def test_a_use_after_going_back_is_noticed_even_if_a_power_cut_has_ended_it(expo
         assert content(cluster, "b", "s", "export", resumes=True) == {"x": 1, "y": 2}  # 0.6.0 has saved nothing
         assert content(cluster, "b", "unused") == {"x": 1, "y": 2}
         stop(cluster)
+
+
+def test_an_old_member_that_is_not_stopped_for_the_second_upgrade_loses_no_write(fresh, old, today, former):
+    """The export has a version, and a write that has raised."""
+    start(fresh, today)
+    file, log = fresh.folder / "export", Log(b"a")
+    with vsync.connect(fresh.url("a")) as client, log.open(client, "s", version=2) as replica:
+        with pytest.raises(ValueError, match="nothing"):
+            replica.write(b"", WAIT_S)
+        replica.write(b"b", WAIT_S, version=2)
+    states(fresh, today, "export", "s", file)
+    stop(fresh)
+    start(fresh, old)
+    functions = "apply=lambda data: text.append(data[0]), save=lambda: bytes(text), load=text.extend"
+    former(f"(text := bytearray(), client := vsync.connect({fresh.url('a')!r}))")
+    with pytest.raises(Raised, match="OutdatedMember"):
+        former(f"vsync.Replica(client, 's', {functions}, snapshot={str(file)!r}).resume(T)")
+    former(f"(log := vsync.Replica(client, 's', {functions}, snapshot={str(file)!r}, version=2)).resume(T)")
+    assert former("log.write(b'c', T), text.decode()")[1] == "abc"
+    roll(fresh, today)
+    with pytest.raises(Raised, match="upgrade this program"):
+        former("log.sync(T)")
+    former("log.close()")
+    with vsync.connect(fresh.url("b")) as client, log.open(client, "s", version=2, snapshot=file) as replica:
+        with pytest.raises(vsync.StateLost):
+            replica.sync(WAIT_S)
+        replica.resume(WAIT_S)
+    assert log.text == b"abc"
 
 
 def test_a_rolling_downgrade_without_a_use_keeps_the_states(fresh, old, today):

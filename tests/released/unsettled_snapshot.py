@@ -1,10 +1,10 @@
 """Makes a snapshot with a version, a write that has raised, queued writes and a tail: ``unsettled_snapshot FILE``.
 
 Run it with release 0.6.0, as ``conftest.py`` describes. It prints the writes that a complete import has applied.
+The tail depends on timing, so delete the file and repeat the command if its exit code is 1.
 """
 
 import contextlib
-import itertools
 import os
 import sys
 import threading
@@ -12,10 +12,11 @@ import time
 
 import vsync
 from tests.released.cluster import LIMIT_S, NAMES, SIXTH, Cluster, Package
+from tests.waiting import until
 
 
 def attempt(cluster, name, file):
-    """Another member never reports on the write that raises, and then the other nodes stall amid a burst."""
+    """Another member never reports on the write that raises, and then the other nodes stall during further writes."""
     from vsync.replication.snapshot.disk import Disk
     from vsync.replication.snapshot.file import SnapshotFile
 
@@ -31,17 +32,21 @@ def attempt(cluster, name, file):
     replica = vsync.Replica(vsync.connect(cluster.url("a")), name, apply=apply, snapshot=file, **functions)
     replica.write(b"saved", LIMIT_S, version=2)
     vsync.Replica(vsync.connect(cluster.url("a")), name, apply=hang, **functions).sync(LIMIT_S)
-    replica.submit(b"raises")
+    others = [vsync.Replica(vsync.connect(cluster.url(node)), name, apply=int, **functions) for node in "aabb"]
+    for other in others:
+        other.sync(LIMIT_S)
+    for data in (b"raises", b"1", b"2"):
+        replica.submit(data, version=3)
+        time.sleep(0.1)
+    others[0].submit(b"3")
+    time.sleep(0.001)
     with contextlib.ExitStack() as stalls:
-        for number in range(60):
-            replica.submit(b"%d" % number, version=3 if number else 0)
-            time.sleep(0.001)
-            if number == 10:
-                stalls.enter_context(cluster.paused("c"))
-                stalls.enter_context(cluster.paused("b"))
-        cluster_of_one = lambda: len(cluster.status("a")["view"]["members"]) == 1  # noqa: E731
-        while not cluster_of_one():
-            time.sleep(0.1)
+        stalls.enter_context(cluster.paused("c"))
+        for number, other in enumerate(others[1:], 4):
+            other.submit(b"%d" % number)
+        time.sleep(0.2)
+        stalls.enter_context(cluster.paused("b"))
+        until(lambda: not cluster.status("a")["view"]["primary"], "the loss of the quorum")
         with contextlib.suppress(TimeoutError, vsync.VsyncError):
             replica.close()
     with contextlib.closing(SnapshotFile(Disk(), file, name)) as saved:
@@ -49,17 +54,14 @@ def attempt(cluster, name, file):
     queued, tail = (
         [write for batch in part for write in batch[6]] for part in (position.unsettled[3], position.tail)
     )
-    return [*log, *queued, *tail] if position.unsettled[2] and queued and tail else None
+    return [*log, *queued, *tail] if position.unsettled[2] and queued and tail else []
 
 
 if __name__ == "__main__":
-    for _ in itertools.count():
-        with Cluster(SIXTH, states=False) as nodes:
-            for node in NAMES:
-                nodes.start(node, Package.from_environment())
-            nodes.together()
-            if writes := attempt(nodes, "sample/unsettled", sys.argv[1]):
-                print(b",".join(writes).decode(), flush=True)
-                break
-        os.remove(sys.argv[1])
-    os._exit(0)
+    with Cluster(SIXTH, states=False) as nodes:
+        for node in NAMES:
+            nodes.start(node, Package.from_environment())
+        nodes.together()
+        writes = attempt(nodes, "sample/unsettled", sys.argv[1])
+    print(b",".join(writes).decode(), flush=True)
+    os._exit(not writes)  # a thread hangs
