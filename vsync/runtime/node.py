@@ -392,9 +392,9 @@ class Node:
 
         loop, has_returned = asyncio.get_running_loop(), threading.Event()
 
-        def start() -> Self:
+        def start() -> None:
             try:
-                return self.start()
+                self.start()
             finally:
                 has_returned.set()
 
@@ -404,10 +404,11 @@ class Node:
             self.__exit__(True)
 
         try:
-            return await asyncio.shield(loop.run_in_executor(None, start))
+            await asyncio.shield(loop.run_in_executor(None, start))
         except asyncio.CancelledError:
             await asyncio.shield(loop.run_in_executor(None, undo))
             raise
+        return self
 
     async def __aexit__(self, kind: object = None, *_: object) -> None:
         import asyncio
