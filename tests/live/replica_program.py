@@ -15,6 +15,7 @@ import vsync
 
 TIMEOUT_S = 60
 PAUSE_S = 0.005
+PERMISSIONS = 0o666  # a remote program is another user
 
 
 class InLoop:
@@ -45,7 +46,7 @@ def opener(kind, url):
 
 class Dictionary:
     def __init__(self, open_replica, name):
-        self.replica = open_replica("ReplicatedDict", name)
+        self.replica = open_replica("ReplicatedDict", name, permissions=PERMISSIONS)
 
     def increment(self, key, count):
         """Add one, and return whether the key had this count."""
@@ -58,7 +59,9 @@ class Dictionary:
 class Tally:
     def __init__(self, open_replica, name):
         self.counts = {}
-        self.replica = open_replica("Replica", name, apply=self.apply, save=self.save, load=self.load)
+        self.replica = open_replica(
+            "Replica", name, apply=self.apply, save=self.save, load=self.load, permissions=PERMISSIONS
+        )
 
     def apply(self, data):
         key = data.decode()
