@@ -59,14 +59,14 @@ Since 62f31b4c the configurations of ``managed/`` are declared ones, the join se
     lone/                       the only node of a cluster of ``vsync up --expect 1``
 
 0a57a15a has only ``managed/``, ``contents.json`` and ``shipped/``, because its only new format is that of ``seeds``
-at ``managed/standby``, a host of ``vsync up --no-vote``. Its ``unsettled.snapshot`` has a version, queued writes and a
-tail; ``tests/released/unsettled_snapshot.py`` has made it, and has printed ``unsettled.writes``.
+at ``managed/standby``, a host of ``vsync up --no-vote``. Its ``unsettled.snapshot`` has a version, queued writes
+and a tail; ``tests/released/unsettled_snapshot.py`` has made it, and has printed ``unsettled.writes``.
 
 ``recordings/roll-call.rec`` is a flight recording from the simulator of 62f31b4c.
 
-No folder has a sample of ``facts.db`` or ``states.db``, of the file ``stores``, or of a backup with facts yet.
-Kill the nodes for those files: a graceful stop leaves no ``facts.db-wal``, and a saved table would take the place of
-the facts.
+No folder has a sample of ``facts.db`` or ``states.db``, of the file ``stores``, or of a backup with facts yet. Kill
+the nodes for those files: a graceful stop leaves no ``facts.db-wal``, and a saved table would take the place of the
+facts.
 
 To add a release, store samples of its new formats with its own programs, and append it to ``VERSIONS`` in
 ``cluster.py``. Run the scripts with ``python -P -m``, with the release's package in ``PYTHONPATH`` and its programs

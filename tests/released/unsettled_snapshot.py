@@ -16,7 +16,7 @@ from tests.waiting import until
 
 
 def attempt(cluster, name, file):
-    """Another member never reports on the write that raises, and then the other nodes stall during further writes."""
+    """One member never reports on the write that raises, and then the other nodes stall during later writes."""
     from vsync.replication.snapshot.disk import Disk
     from vsync.replication.snapshot.file import SnapshotFile
 
