@@ -83,8 +83,9 @@ def export(name: str, file: str, url: str | None, as_json: bool) -> int:
 
     target = Path(os.path.realpath(file))
     with writing(target):
-        earlier = read(str(target), with_state=False) if target.exists() and target.stat().st_size else False
-    if earlier is None or (earlier and earlier.name != name):
+        has_content = target.exists() and target.stat().st_size > 0
+        earlier = read(str(target), with_state=False) if has_content else None
+    if has_content and (earlier is None or earlier.name != name):
         raise click.ClickException(f"{file} exists, and is no snapshot of {name!r}; choose a different file")
     with _connected(url) as client:
         chunks, lost = export_state(client, name, WAIT_S)
