@@ -29,5 +29,5 @@ def test_no_write_to_a_dictionary_is_lost_in_crashes_of_all_nodes_and_programs(c
 def test_the_storm_of_states_fails_if_one_disk_suffices(capsys, monkeypatch):
     with tempfile.TemporaryDirectory() as folder:
         monkeypatch.setattr(tempfile, "tempdir", folder)
-        assert main(["--states", "--crashes", "40", "--control"]) == 1
+        assert main(["--states", "--crashes", "150", "--control"]) == 1
     assert re.search("bad: .*(taken back|are lost|StateLost|NotMember)", capsys.readouterr().out)

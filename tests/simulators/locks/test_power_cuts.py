@@ -53,5 +53,6 @@ def test_a_job_may_start_once(ledger):
 def test_a_dictionary_must_have_all_writes_that_were_confirmed_or_seen(tmp_path, note, is_right):
     writers = Writers(ledger := Ledger(), tmp_path, Random(0))
     (tmp_path / "notes").write_text(f"{note}\nconfirmed half a li")
+    writers.update()
     writers.judge({"0.0"})
     assert bool(ledger.violations) != is_right

@@ -49,6 +49,9 @@ class Storm(LocalCluster):
                     time.sleep(self._chance.uniform(0, RECOVERY_S))
                     self._crash("crashes soon after a start")
                 self._wait_for_progress()
+                if isinstance(self.programs, Writers):  # one read suffices, so a loss need not wait for the end
+                    self.wait_view(self.running)
+                    self.programs.audit(self[self.running[0]].url)
             for name in set(self.names).difference(self.running):  # so that all calls return
                 self.restart(name)
             self.wait_view(self.names)
@@ -75,6 +78,7 @@ class Storm(LocalCluster):
                     raise Violation("LOG", f"the log of node {node.name} says {word!r}")
 
     def _wait_for_progress(self) -> None:
+        self.programs.update()
         wanted = self.ledger.counts + Counter(self.programs.progress)
         self._wait(lambda: self.ledger.counts >= wanted, f"no progress after {self.faults.total()} crashes")
 

@@ -66,13 +66,13 @@ class Writers:
             self._ledger.counts["confirmed writes"] += kind == "confirmed"
 
     def audit(self, url: str) -> None:
-        """No key is ever deleted, so one read at the end finds every loss."""
+        """No key is ever deleted, so a read must have all that was known before it."""
+        self.update()
         with vsync.connect(url) as client, vsync.ReplicatedDict(client, writer.NAME) as shared:
             self.judge(shared.copy(timeout=30))
 
     def judge(self, keys: Container[object]) -> None:
-        """The dictionary has these keys after all programs have exited."""
-        self.update()
+        """The dictionary has these keys, and was read after the last ``update``."""
         if lost := sorted(key for key in self._known if key not in keys):
             self._ledger.violations.append(f"{len(lost)} of {len(self._known)} writes are lost, such as {lost[0]}")
 
