@@ -40,7 +40,7 @@ def begin():
 def outcome(operator, host, verb, leases=10):
     """That of a call of a new program; empty if it still waits."""
     world = operator.world
-    call = world.call(world.program(host, is_new=True), verb)
+    call = world.call(world.program_at(host, is_new=True), verb)
     world.wait(leases, lambda: call.outcome)
     return call.outcome
 
@@ -78,7 +78,7 @@ def test_nobody_sees_a_write_that_only_one_disk_has(begin):
 def test_nodes_that_have_announced_their_stamps_confirm_nothing_in_the_old_view(begin, verb):
     """The next view continues with those stamps. The window is too short for random faults, so it is held open."""
     operator, a, b, c = begin()
-    world, program = operator.world, operator.world.program(a, is_new=True)
+    world, program = operator.world, operator.world.program_at(a, is_new=True)
     first = world.call(program, "write")
     assert world.wait(1, lambda: first.outcome == "ok")
     for host in (b, c):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 
 from tests.lab.ring.disks.faults import Faults
 from tests.lab.ring.simulator.host import SimNode
@@ -55,7 +56,7 @@ class Episodes(Faults):
         self._busy()
         host.pause()
         self._attempt((rest or [host])[0], self.rng.choice([0.02, 1.5]))
-        self.world.call(self.world.program(host), "read")
+        self.world.call(self.world.program_at(host), "read")
         self.world.wait(0.01)
         host.resume()
         self._work()
@@ -83,8 +84,8 @@ class Episodes(Faults):
             writer.stalled_until = self.cluster.scheduler.now + world.timing.lease // 2
             world.disturb(writer, "disconnect")
         for _ in range(self.rng.randint(2, 5)):
-            call = world.call(world.program(self.hosts[0], is_new=True), "write")
-            world.wait(0.15, lambda call=call: call.outcome)
+            call = world.call(world.program_at(self.hosts[0], is_new=True), "write")
+            world.wait(0.15, partial(getattr, call, "outcome"))
         world.wait(0.3)
         self._work()
 
@@ -110,19 +111,19 @@ class Episodes(Faults):
         for is_fragile in (False, True):
             for program in list(world.programs):
                 program.kill()
-            program = world.program(self.hosts[0], REPLICA)
+            program = world.program_at(self.hosts[0], REPLICA)
             assert isinstance(program.copy, ListCopy)
             program.copy.is_fragile = is_fragile
             call = world.call(program, "read" if is_fragile else "write", kind=RISKY)
-            world.wait(1, lambda call=call: call.outcome)
+            world.wait(1, partial(getattr, call, "outcome"))
 
     def _writer(self) -> Program:
         """Return a program that has just written, in a calm cluster."""
         self.mend()
-        writer = self.world.program(self.hosts[0])
+        writer = self.world.program_at(self.hosts[0])
         call = self.world.call(writer, "write")
         self.world.wait(0.2, lambda: call.outcome)
-        return writer if writer in self.world.programs else self.world.program(self.hosts[0], is_new=True)
+        return writer if writer in self.world.programs else self.world.program_at(self.hosts[0], is_new=True)
 
     def blank(self) -> None:
         """Changes miss some disks. Those return with a node that has lost its copy, and form several views."""

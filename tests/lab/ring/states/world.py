@@ -147,7 +147,7 @@ class World(Stage):
         for program in [each for each in self.programs if each.node is not self.cluster.nodes.get(each.node.id)]:
             program.kill()
 
-    def program(self, host: SimNode, kind: str = "", is_new: bool = False) -> Program:
+    def program_at(self, host: SimNode, kind: str = "", is_new: bool = False) -> Program:
         """Return a program at this host that has a state of the current era."""
         kind = kind or self.rng.choice(self.plan.kinds)
         name = f"{kind}-{self.guarantee.era}"
@@ -170,7 +170,7 @@ class World(Stage):
 
     def command(self, host: SimNode, verb: str) -> Call:
         """Start a command."""
-        program = self.program(host, is_new=True)
+        program = self.program_at(host, is_new=True)
         program.is_closing = True
         return self._start(program, verb, program.command(verb))
 
@@ -209,7 +209,7 @@ class World(Stage):
         if trait in ("delete", "discard"):
             self.command(host, trait)
             return
-        program, lease = self.program(host, is_new=rng.random() < 0.1), self.timing.lease
+        program, lease = self.program_at(host, is_new=rng.random() < 0.1), self.timing.lease
         if trait == "stuck" and program.session is not None:
             program.session.get_stuck(rng.randint(RETRY, 2 * RETRY))
         for _ in range(rng.choice([1, 1, 1, 3])):
@@ -235,14 +235,14 @@ class World(Stage):
     def probe(self, host: SimNode) -> Call:
         """Write. Beside a node of 0.6.0 that must wait, so it counts as done."""
         if self.guarantee.has_former_nodes:
-            self.call(self.program(host), "write", self.timing.lease)
+            self.call(self.program_at(host), "write", self.timing.lease)
             return Call("no write", "ok")
-        return self.call(self.program(host), "write")
+        return self.call(self.program_at(host), "write")
 
     def audit(self, host: SimNode, most: int | None = None) -> None:
         """Read each state. A new program notices a loss that an older one would report by itself."""
         for kind in self.plan.kinds:
-            program = self.program(host, kind, is_new=most is None or self.rng.random() < 0.5)
+            program = self.program_at(host, kind, is_new=most is None or self.rng.random() < 0.5)
             self.call(program, "read", most and 4 * self.timing.lease)
 
     def do_chores(self, desk: SimNode) -> None:
@@ -253,4 +253,4 @@ class World(Stage):
             if verb != "resume":
                 self._chore = self.command(desk, verb)
             for kind in self.plan.kinds if verb == "resume" else ():
-                self._chore = self.call(self.program(desk, kind), verb, 4 * self.timing.lease)
+                self._chore = self.call(self.program_at(desk, kind), verb, 4 * self.timing.lease)
