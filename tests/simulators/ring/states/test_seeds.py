@@ -35,7 +35,7 @@ def test_the_command_repeats_a_seed(capsys):
 @pytest.mark.long
 @pytest.mark.timeout(600)
 def test_further_seeds_break_no_rule_and_meet_all_that_matters():
-    met = met_by(range(6, 151))
+    met = met_by([*range(6, 151), 173])  # the first that adds or removes a node
     wanted = (
         "a majority must continue", "disk renewed", "nodes: set", "accept_loss: ok", "delete: ok", "discard: ok",
         "resume: ok", "read: StateLost", "write: Rejected", "write: Diverged", "write: ResultLost",
