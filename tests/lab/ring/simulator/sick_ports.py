@@ -10,7 +10,7 @@ from typing import NamedTuple
 from tests.lab.ring.frame_faults import TYPE_AT
 from vsync.services.states.messages import TAG
 from vsync.testing.scheduler import Scheduler
-from vsync.wire.frames import FrameType
+from vsync.wire.frames import MAGIC, FrameType
 from vsync.wire.report_frame import decode_report
 
 Link = tuple[int, int]  #: from which node to which
@@ -24,7 +24,7 @@ def store_of(frame: bytes) -> str:
 
     Each store has its own random numbers, so that its frames move no other frame.
     """
-    kind = frame[TYPE_AT : TYPE_AT + 1]
+    kind = frame[TYPE_AT : TYPE_AT + 1] if frame.startswith(MAGIC) else b""
     if kind == _REPORT:
         return "states" if decode_report(frame).key == TAG else "facts"
     return "states" if kind == _STATE else ""

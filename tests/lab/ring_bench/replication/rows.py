@@ -66,7 +66,7 @@ def _calls(transport: str, calls: Iterable[str], rounds: int, with_peer: bool, t
         for call in calls:
             for threads in THREADS:
                 entrants = {name: partial(turn, workers, call, threads) for name, workers in systems.items()}
-                found = contest(entrants, rounds, lambda text, call=call: tell(f"{transport}, {call}: {text}"))
+                found = contest(entrants, rounds, lambda text: tell(f"{transport}: {text}"))
                 row = _row(f"dict-{call}s", "one at a time", transport, 64, "1/s") | {"callers": threads}
                 yield from rows_of(row, found.pop(""), found)
             if call == "write":
