@@ -16,6 +16,7 @@ from vsync.wire.state_frame import Fetch, Part, StateFrame
 
 ROWS = b""  #: in place of a block's key
 AT_ONCE = 2  #: blocks
+REPEATS = 2  #: of a request to the member that has begun to send the rows
 BURST_BYTES, BURST_PARTS = 128 << 10, 16  #: The answer to one request has no more, so the token never waits long.
 _PART_HEAD = 100  # bytes
 
@@ -101,8 +102,12 @@ class Fetcher:
         return None
 
     def fire(self, now: int) -> None:
-        """Ask the next member for what has not come in time."""
-        if late := [(key, wanted) for key, wanted in self._wanted.items() if now >= wanted.due]:
+        """Ask the next member for what has not come in time.
+
+        The rows of another member are usually of another position, so a lost frame is no reason to begin again.
+        """
+        late = [(key, wanted) for key, wanted in self._wanted.items() if now >= wanted.due]
+        if any(key != ROWS or not wanted.data or wanted.misses >= REPEATS for key, wanted in late):
             self._donors.rotate(-1)
         for key, wanted in late:
             wanted.misses += 1
