@@ -144,6 +144,8 @@ class Blocks:
         """The disk has lost all blocks but those of the write that is under way."""
         lost = sorted(self._on_disk - self._writing.keys())
         self.damaged.update(dict.fromkeys(key for key in lost if self._is_needed_on_disk(key)))
+        self._on_disk.difference_update(lost)
+        self._unneeded.difference_update(lost)
 
     def get(self, key: bytes, done: Callable[[bytes | None], None]) -> None:
         """Call ``done`` with a block, now or later, or with ``None`` if this node does not have it."""
