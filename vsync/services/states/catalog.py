@@ -163,15 +163,13 @@ class Catalog:
         state.version = max(state.version, version)
         change = self._append(name, state, writer, serial, version, writes)
         state.logged += len(change.entry)
-        if len(state.tail) >= TAIL_BYTES:
-            self._add_block(name, state, LOG, state.index, state.tail)
-            state.tail = b""
         return change
 
     def _verdict(self, name: str, generation: Place, index: int, seen: int, raised: Any, text: str) -> Change:
         """The first verdict counts. One whose sender did not know that a write has raised may contradict that."""
         state = self._intact(name, generation)
-        if not state.decided < index <= state.index or seen < state.last_raised:
+        _, last_batch = next(reversed(state.writers.values()), (0, 0))
+        if not state.decided < index <= last_batch or seen < state.last_raised:
             return Change({"index": state.index})
         state.decided = index
         if raised:
@@ -182,6 +180,9 @@ class Catalog:
         state.index += 1
         entry = msgpack.packb((state.index, *fields))
         state.tail += entry
+        if len(state.tail) >= TAIL_BYTES:
+            self._add_block(name, state, LOG, state.index, state.tail)
+            state.tail = b""
         self._unencoded.add(name)
         return Change({"index": state.index}, entry)
 

@@ -334,7 +334,7 @@ class StateService(Service):
         self._followers.of(request)
         upload, number, data = args["upload"], args["number"], args["data"]
         state = self.log.catalog.states.get(request.name)
-        if state is not None and state.upload == upload and number == len(state.blocks.get(upload, ())):
+        if state is not None and state.upload == upload and number >= len(state.blocks.get(upload, ())):
             self._quotas.check_disks()
             self._quotas.check_upload(request.name, state, len(data), not state.exists or bool(args.get("first")))
         self._send(request, messages.PIECE, upload, number, data, size=len(data))
