@@ -2,6 +2,7 @@
 
 import os
 from collections import Counter
+from concurrent.futures import Future
 
 import pytest
 
@@ -86,7 +87,7 @@ def test_by_default_only_the_user_and_the_group_of_the_creator_may_use_a_state(n
         for use in lambda: ReplicatedDict(other, name).copy(timeout=WAIT), lambda: vsync.delete_state(other, name):
             with pytest.raises(vsync.RequestFailed) as refusal:
                 use()
-            assert refusal.value.code == "denied"
+            assert refusal.value.code == "denied" and "[group.NAME]" in str(refusal.value)
 
 
 def test_a_deletion_stops_the_open_members_and_the_next_one_creates_the_state_again(nodes, name):
@@ -102,3 +103,21 @@ def test_a_deletion_stops_the_open_members_and_the_next_one_creates_the_state_ag
         assert type(future.exception(WAIT)) is vsync.NotMember
     with ReplicatedDict(nodes[1], name) as last:
         assert (last.copy(), last.generation == prompt.generation) == ({"new": 1}, False)
+
+
+def test_a_client_can_open_a_state_again_as_soon_as_a_call_has_reported_its_deletion(nodes, name):
+    with vsync.connect(nodes[1]) as client, ReplicatedDict(client, name) as old:
+        old["k"] = 1
+        reopened = Future()
+
+        def reopen(_):  # a callback of the failed write runs before any other thread could
+            try:
+                reopened.set_result(ReplicatedDict(client, name))
+            except vsync.RequestFailed as error:
+                reopened.set_exception(error)
+
+        with blocked(old):
+            old.submit("k", 2).add_done_callback(reopen)
+            vsync.delete_state(nodes[2], name, timeout=WAIT)
+        with reopened.result(WAIT) as new:
+            assert new.copy(timeout=WAIT) == {}

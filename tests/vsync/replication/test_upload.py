@@ -1,5 +1,6 @@
 """Checkpoints: the first one, those that compact the log, those that fail, and the size limit."""
 
+import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -151,7 +152,7 @@ def test_a_creator_that_stalls_is_named_and_then_replaced(nodes, name, monkeypat
     def times_out_with_the_cause():
         with pytest.raises(TimeoutError) as raised:
             second.sync(0.05)
-        return "another program is saving" in str(raised.value)
+        return f"within 0.05 s: another program (pid {os.getpid()} at node" in str(raised.value)
 
     with log.open(nodes[1], name, save=lambda: entered.set() or (released.wait(WAIT) and b"first")) as first:
         assert entered.wait(WAIT)

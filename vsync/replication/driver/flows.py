@@ -63,8 +63,9 @@ class Driver:
 
     def stop(self, cause: BaseException) -> Reply:
         """Fail all calls and leave. Return the reply to the leave. ``run`` must not step again."""
+        left = self.calls.group.gone = self.calls.leave()  # first: a caller may answer its error with a new replica
         self.calls.end(cause)
-        return self.calls.leave()
+        return left
 
     def _close_after_cancellation(self) -> None:
         """A shutdown cancels all tasks, including this one, and the program's ``close`` still needs it.

@@ -66,8 +66,10 @@ class Rules:
     def state_refusal(self, who: Credentials, wanted: int, name: str) -> str:
         """Return why this user may not do that with a replicated state, or nothing."""
         stored = self.stored(name)
-        access = self._obstacle(who, wanted, name, () if stored is None else (stored,))
-        return "" if access is None else f"user {who.uid} may not use the state {name!r}: it has {access}"
+        if (access := self._obstacle(who, wanted, name, () if stored is None else (stored,))) is None:
+            return ""
+        remedy = "Use another name, or let an operator grant read and write access in [group.NAME]"
+        return f"user {who.uid} may not use the state {name!r}: it has {access}. {remedy}"
 
     def check_permissions(self, name: str, permissions: int | None) -> None:
         """Raise ``RequestFailed`` if a program expects other permissions than its state has."""

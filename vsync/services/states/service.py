@@ -318,7 +318,10 @@ class StateService(Service):
         if state is None:
             self._quotas.check_creation(who.uid)
         elif state.upload != args["upload"] and state.uploader != me and self._is_uploading(request.name, state):
-            raise RequestFailed("busy", "another program is saving the state")
+            other = self.host.groups.table.get(request.name).members[state.uploader]
+            where = f"pid {other.pid} at node {self.host.config.name(other.node)}"
+            until = f"it is replaced after {UPLOAD_US // 1_000_000} s without progress"
+            raise RequestFailed("busy", f"another program ({where}) is saving the state; {until}")
         self._quotas.check_disks()
         access = who.uid, who.gid, args.get("permissions") or PERMISSIONS
         self._send_claim(request, args["upload"], state.upload if state else b"", access)
