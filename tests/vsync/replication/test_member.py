@@ -87,7 +87,8 @@ def test_by_default_only_the_user_and_the_group_of_the_creator_may_use_a_state(n
         for use in lambda: ReplicatedDict(other, name).copy(timeout=WAIT), lambda: vsync.delete_state(other, name):
             with pytest.raises(vsync.RequestFailed) as refusal:
                 use()
-            assert refusal.value.code == "denied" and "[group.NAME]" in str(refusal.value)
+            assert refusal.value.code == "denied"
+            assert "[group.NAME]" in str(refusal.value)
 
 
 def test_a_deletion_stops_the_open_members_and_the_next_one_creates_the_state_again(nodes, name):
