@@ -13,7 +13,7 @@ import msgpack
 
 from vsync.helpers.shapes import COUNT, PAIR, either, unpacked
 from vsync.quorum.counted_node_list import node_list_of
-from vsync.quorum.policy import PolicyFlags, eligible, is_founder, known_cluster_id, newest_primary
+from vsync.quorum.policy import MemberFlags, PolicyFlags, eligible, is_founder, known_cluster_id, newest_primary
 from vsync.types import NO_RING, RingId, View
 
 #: Why the rows may lack confirmed changes.
@@ -127,7 +127,7 @@ def choose(view: View, key: int, excuses_diskless: bool = True) -> Choice:
     copies += [
         node for node in voters if node not in copies and NO_RING < (said[node].blank_since or NO_RING) <= best.view
     ]
-    if not voters or _have_all_changes(view, copies, best):
+    if not voters or _have_all_changes(view, copies, best) or _is_running_half(view, copies, best):
         return Choice(source, doubt="" if best.is_binding else NOT_BINDING)
     if _are_all_voters(view, view.entries):
         # After a failed attempt to found the cluster, nobody knows of a view or of a copy, as at its first start.
@@ -158,6 +158,21 @@ def _have_all_changes(view: View, copies: Collection[int], best: Stamp) -> bool:
     # Each view has other voters. A copy of the newest one has all that earlier views have confirmed.
     voters = next((dict(base) for entry in entries for ring, base in entry.voter_sets if ring == best.view), {})
     return best.view == newest_primary(entries) and _is_majority(view, copies, voters)
+
+
+def _is_running_half(view: View, copies: Collection[int], best: Stamp) -> bool:
+    """Under ``manual``, half of the voters of the newest view share a node with each of its quorums.
+
+    The other half cannot have continued meanwhile if one of them has been running since, and so was never off.
+    """
+    entries = [view.entries[node] for node in copies]
+    voters = next((dict(base) for entry in entries for ring, base in entry.voter_sets if ring == best.view), {})
+    return (
+        view.quorum.chained
+        and best.view == newest_primary(view.entries.values())
+        and any(entry.policy & PolicyFlags.MANUAL and not entry.flags & MemberFlags.WAITING for entry in entries)
+        and 2 * sum(voters.get(node, 0) for node in copies) >= sum(voters.values()) > 0
+    )
 
 
 def _are_all_voters(view: View, nodes: Collection[int]) -> bool:

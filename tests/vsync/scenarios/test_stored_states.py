@@ -24,8 +24,9 @@ def begin():
     """Return a function that starts three nodes, and returns their operator and their hosts."""
     with ExitStack() as stack:
 
-        def begin(budgets=BLOCKS, quorum=None, diskless=(), is_former=False):
-            options = Options(1, 3, timing=TIMING, links=LinkOptions(100, 200), quorum=quorum or QuorumConfig())
+        def begin(budgets=BLOCKS, quorum=None, diskless=(), is_former=False, votes=()):
+            links, quorum = LinkOptions(100, 200), quorum or QuorumConfig()
+            options = Options(1, 3, timing=TIMING, links=links, quorum=quorum, votes=votes)
             stack.enter_context(shrunk(budgets))
             operator = Episodes(stack.enter_context(closing(World(Plan(options, diskless=diskless)))))
             for node in diskless:
@@ -111,6 +112,21 @@ def test_after_most_disks_are_lost_calls_raise_until_resume(begin):
     operator.guarantee.copy_lost()
     operator.start([a, b, c])
     assert [outcome(operator, a, verb) for verb in ("read", "resume", "write")] == ["StateLost", "ok", "ok"]
+
+
+@pytest.mark.parametrize(
+    ("votes", "restarts", "expected"),
+    [((1, 1, 0), False, "ok"), ((1, 1, 0), True, "StateLost"), ((1, 1, 1), False, "StateLost")],
+)
+def test_under_manual_half_of_the_votes_continue_unless_the_others_may_have(begin, votes, restarts, expected):
+    operator, a, b, c = begin(quorum=QuorumConfig("manual"), votes=votes)
+    assert outcome(operator, b, "write") == "ok"
+    operator.kill([a, b, c] if restarts else [b, c])
+    operator.start([a])
+    operator.world.wait(2)
+    operator.guarantee.cause = "an operator has named only some nodes"
+    operator.command("nodes", "set_view", a, nodes=[1], off=[2, 3])
+    assert outcome(operator, a, "read") == expected
 
 
 def test_replacing_all_disks_one_after_another_loses_nothing(begin):
