@@ -44,6 +44,9 @@ def delete_state(
         TimeoutError: The call did not complete in time. The state may still be deleted.
         NotConnected: The daemon is unavailable.
     """
+    if not isinstance(node, Client | Embedded | str | os.PathLike | None):
+        remedy = "with asyncio, await asyncio.to_thread(vsync.delete_state, url, name)"
+        raise TypeError(f"expected a blocking vsync.Client, a Node or a URL, not {type(node).__name__}; {remedy}")
     with contextlib.nullcontext(node) if isinstance(node, Client) else connect(node) as client:
         return bool(ask(client, "delete", {"group": name}, timeout)["existed"])
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
 from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from typing import Any, Self
@@ -120,6 +121,8 @@ class AsyncReplica:
         version: int = 0,
         snapshot: SnapshotPath = None,
     ) -> None:
+        if not isinstance(client, Embedded) and not inspect.iscoroutinefunction(getattr(client, "join", None)):
+            raise TypeError(f"expected a vsync.AsyncClient or a vsync.Node, not {type(client).__name__}")
         plain(apply=apply, save=save, load=load)
         check_version(version)
         self.name = name  #: The name of the state.

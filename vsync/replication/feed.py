@@ -19,6 +19,8 @@ from vsync.errors import VsyncError
 from vsync.replication.applier import Applier
 from vsync.replication.link import Answer, Asker, Link, Place
 
+_NOT_LOADED = "load cannot read the stored state. Fix it, or use another name if the state is another program's"
+
 
 class Feed:
     """``on_load`` gets the plan and the checkpoint's last entry when the program has loaded one."""
@@ -112,6 +114,7 @@ class Feed:
             self._machine.load(state)
         except Exception as error:
             if not checkpoint["has_older"]:
+                error.add_note(_NOT_LOADED)
                 raise
             self._fall_back(checkpoint, error)
             return

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import inspect
 import threading
 from collections.abc import Callable, Coroutine, Iterable
 from concurrent.futures import Future
@@ -124,6 +125,11 @@ class Replica:
         version: int = 0,
         snapshot: SnapshotPath = None,
     ) -> None:
+        if isinstance(node, str | bytes) or not hasattr(node, "join") or inspect.iscoroutinefunction(node.join):
+            remedy = "with asyncio, use AsyncReplica or AsyncReplicatedDict"
+            raise TypeError(
+                f"expected a client from vsync.connect() or a Node, not {type(node).__name__}; {remedy}"
+            )
         plain(apply=apply, save=save, load=load)
         check_version(version)
         self.name = name  #: The name of the state.

@@ -92,6 +92,8 @@ class Upload:
 
 def pieces_of(contents: Contents) -> Iterator[tuple[bytes, bool]]:
     """Yield the pieces, each with whether it has queued writes."""
+    if isinstance(contents.state, str | int | dict | None):
+        raise TypeError(f"save must return bytes or an iterable of bytes, not {type(contents.state).__name__}")
     state = [contents.state] if isinstance(contents.state, bytes | bytearray | memoryview) else contents.state
     for chunks, is_extra in (state, False), (map(msgpack.packb, contents.queued), True):
         piece = bytearray()

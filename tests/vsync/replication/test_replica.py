@@ -190,3 +190,26 @@ def test_the_name_of_a_program_cannot_forge_lines_in_a_divergence(nodes, name, c
                 second.sync(WAIT)
     assert r"forger\n\x1b[2J" in str(caught.value)
     assert all(text.isprintable() for text in [str(caught.value), *caplog.messages])
+
+
+def test_the_wrong_kind_of_client_is_refused_with_the_right_one(nodes, name):
+    async def main():
+        async with vsync.AsyncClient(nodes[1]) as client:
+            for wrong in client, "unix:///node.sock", object():
+                with pytest.raises(TypeError, match=r"vsync\.connect"):
+                    ReplicatedDict(wrong, name)
+            with pytest.raises(TypeError, match="to_thread"):
+                vsync.delete_state(client, name)
+        with vsync.connect(nodes[1]) as blocking, pytest.raises(TypeError, match="AsyncClient"):
+            await vsync.AsyncReplicatedDict(blocking, name).open()
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(("function", "result"), [("save", "text"), ("save", None), ("load", None)])
+def test_the_error_of_a_stopped_replica_names_the_function_that_has_failed(nodes, name, function, result):
+    functions = {"apply": len, "save": bytes, "load": int if function == "load" else len}
+    functions |= {"save": lambda: result} if function == "save" else {}
+    with vsync.Replica(nodes[1], name, **functions) as replica, pytest.raises(vsync.VsyncError) as raised:
+        replica.sync(WAIT)
+    assert f"{function} " in str(raised.value).partition("has stopped")[2]
