@@ -12,7 +12,7 @@ import pytest
 
 
 @contextlib.contextmanager
-def small_disk(folder: Path, kib: int = 256) -> Iterator[Path]:
+def small_disk(folder: Path, kib: int = 1024) -> Iterator[Path]:
     """Mount a file system of this size at a new directory."""
     folder.mkdir()
     mounted = subprocess.run(

@@ -22,7 +22,7 @@ class Hanging(LiveCluster):
 
 def test_one_bad_disk_stops_nothing_and_two_stop_only_the_facts():
     cluster = Hanging()
-    with contextlib.closing(cluster), small_disk(cluster.folder / "b", kib=1024) as disk:
+    with contextlib.closing(cluster), small_disk(cluster.folder / "b") as disk:
         cluster.start()
         with dlm.connect(cluster["a"].url) as locks:
             locks.create_space("existing")
