@@ -54,7 +54,7 @@ END_S = 30.0
 WHOLE_S = 40.0  #: until all nodes are in one view again, with the lease of the plan
 RECOVERY_SHARE = 0.3  #: of the faults in a rough storm: the cluster recovers before the next one
 WRITTEN_US = 500_000  #: the longest time until a note is in its file
-SMALL_DISK = "256k"
+SMALL_DISK = "1024k"
 DELIVERY = '\n[dlm.lockspace.default]\nanswer = "delivery"\n'
 NEMESIS = "nemesis"
 PROOF = "proof"
