@@ -88,13 +88,16 @@ class LockTimeout(LockError, TimeoutError):
 
     If the timeout expires while the client cannot connect, the exception is also a :exc:`~dlm.NotConnected`.
 
-    Attributes: timeout (float | None): The timeout in seconds. 0 means that the call did not wait and the lock was
-    not free. reason (str): Why the lock was not granted. ``held`` means that another owner holds it, ``no_quorum``
-    that the node has no quorum or no lease, ``recovery`` that grants are delayed after a failure, ``disks`` that
-    most nodes cannot store a job record, counter or lockspace, and ``no_daemon`` that the daemon is unavailable or
-    overloaded. holders (tuple[dlm.Holder, ...]): Up to three locks that were held on the name when the request was
-    refused. The message also names them. For a semaphore, this is the holder of one of its permits. Empty for
-    barriers, and if the node reported no holders, for example because it has no quorum or is overloaded.
+    Attributes:
+        timeout (float | None): The timeout in seconds. 0 means that the call did not wait and the lock was not
+            free.
+        reason (str): Why the lock was not granted. ``held`` means that another owner holds it, ``no_quorum`` that
+            the node has no quorum or no lease, ``recovery`` that grants are delayed after a failure, ``disks`` that
+            most nodes cannot store a job record, counter or lockspace, and ``no_daemon`` that the daemon is
+            unavailable or overloaded.
+        holders (tuple[dlm.Holder, ...]): Up to three locks that were held on the name when the request was refused.
+            The message also names them. For a semaphore, this is the holder of one of its permits. Empty for
+            barriers, and if the node reported no holders, for example because it has no quorum or is overloaded.
     """
 
     holders: tuple[Holder, ...] = ()
