@@ -21,11 +21,11 @@ WITH_TOKENS = [
 WITHOUT = [
     "dlm failures", "dlm fences", "dlm space ls", "dlm space create new", "dlm space set new --recovery",
     "vsync members", "vsync groups", "vsync check", "vsync watch -n 1", "vsync nodes ls",
-    "vsync nodes export", "vsync config diff", "vsync drain --undo", "vsync version",
+    "vsync nodes export", "vsync config diff", "vsync drain --undo", "vsync version", "vsync states ls",
 ]  # fmt: skip
 #: They say nothing of locks. A command with ``--json`` that is in none of the lists fails a test.
 NOT_RUN = (
-    "vsync up", "vsync autopilot",
+    "vsync up", "vsync autopilot", "vsync states",
     "dlm bench", "vsync bench", "vsync adopt", "vsync bootstrap", "vsync clients", "vsync config", "vsync demo",
     "vsync init", "vsync invite", "vsync join", "vsync keygen", "vsync keys", "vsync nodes", "vsync record",
     "vsync view", "vsync backup", "vsync restore", "vsync start", "vsync stop", "vsync leave", "vsync move",

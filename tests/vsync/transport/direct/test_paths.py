@@ -97,7 +97,7 @@ def test_only_small_frames_of_a_working_ring_take_the_direct_path(pair):
         if takes_direct_path(a, frame := frame_of(kind)):
             direct.add(kind)
         arrives(b, frame)
-    assert direct == {"DATA", "TOKEN", "HOLD_CANCEL", "RECEIPT", "FORWARD"}
+    assert direct == {"DATA", "TOKEN", "HOLD_CANCEL", "RECEIPT", "FORWARD", "REPORT", "STATE"}
     assert path_of(a) == "direct"
     tap = Tap(a)
     assert takes_direct_path(a, frame_of(size=a._direct.room))
