@@ -179,10 +179,12 @@ def test_an_old_script_reaches_a_daemon_whose_state_directory_is_not_in_the_file
 def test_a_cluster_with_a_node_that_would_forget_its_keys_is_not_adopted(hosts):
     by_hand(hosts, "ab")
     hosts.start("a")
-    with vsync.Node(config=config(hosts, "b")):
+    diskless = hosts.folder / "b/diskless.toml"
+    diskless.write_text(re.sub(r"state_dir = .*\n", "", config(hosts, "b").read_text()))
+    with vsync.Node(config=diskless):
         until(lambda: hosts.status("a")["view"] and hosts.status("a")["view"]["primary"], "the quorum")
         assert "node b has no state directory" in hosts.refusal("a", "adopt")
-    with vsync.Node(config=config(hosts, "b"), state_dir=hosts.folder / "b/state"):
+    with vsync.Node(config=config(hosts, "b")):
         until(lambda: len(hosts.status("a")["view"]["members"]) == 2, "the return of b")
         assert "manages" in hosts("a", "adopt")
 
