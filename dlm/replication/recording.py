@@ -9,9 +9,9 @@ begins with one of the words below. A file may end anywhere, because a recorder 
 | head | map: node, cluster, position, every (positions between marks), now |
 | table | a piece of the snapshot |
 | message | now, node, incarnation, kind, membership's ring, serial, body |
-| view | now, view, members, who continues, (node, membership's ring, split, knows the present rules) of the |
-| | entries, messages before it, and behind it; under policy ``manual`` also the node list and the stored voters, |
-| | which tell who is a guest |
+| view | now, view, members, who continues, (node, membership's ring, split, knows the present rules, |
+| | ``all_upgraded``) of the entries, messages before it, and behind it; under policy ``manual`` also the |
+| | node list and the stored voters, which tell who is a guest |
 | mark | position, value (``dlm.table.checksum``) |
 | end | position, digest of the table, reason |
 
@@ -28,6 +28,7 @@ from zlib import crc32
 import msgpack
 
 from dlm.replication.old_recordings import OLDEST, ReplayedTable
+from dlm.replication.stored_facts import FACTS_ASIDE
 from dlm.replication.surviving_state import HeldMessage, StateSummary, primary_view
 from dlm.table.messages import TAG, Message
 from dlm.table.names.history import Event
@@ -36,10 +37,11 @@ from vsync.errors import RecordingError
 from vsync.helpers.shapes import fits, unpacked
 from vsync.node_list import NodeList
 from vsync.quorum.counted_node_list import node_list_of
+from vsync.store.copies import Announcement
 from vsync.types import NO_RING, Entry, Member, QuorumResult, RingId, View
 
 MAGIC = b"dlmrec"
-VERSION = 4
+VERSION = 5
 LONGEST = 1 << 26  #: bytes of one record
 
 Row = Sequence[Any]
@@ -60,8 +62,10 @@ def _view_from(ring: Row, members: Iterable[Row], memberships: Iterable[Row]) ->
     present = tuple(Member(*member) for member in members)
     incarnation = {member.node: member for member in present}
     entries = {}
-    for node, admitted, split, *_ in memberships:
+    for node, admitted, split, *more in memberships:
         said = {TAG: StateSummary(admitted=RingId(*admitted), split=split).encode()}
+        if any(more[1:]):
+            said[FACTS_ASIDE] = Announcement(None, True, True).encode()
         entries[node] = Entry(incarnation[node], NO_RING, 1, said)
     return View(RingId(*ring), present, (), (), QuorumResult(True), False, "recorded", entries, NO_RING)
 

@@ -89,6 +89,15 @@ def summaries_of(view: View) -> dict[int, tuple[Entry, StateSummary]]:
     }
 
 
+def all_upgraded(view: View) -> bool:
+    """True if no member runs 0.6.0. Only in such a view may the table have requests that 0.6.0 does not know.
+
+    A node sends one only while it has a ``Replica.upgraded_view``. The message names that view, and is void in any
+    other: 0.6.0 ignores unknown kinds, so all members then do the same.
+    """
+    return all_store(view, FACTS_ASIDE)
+
+
 @dataclass(frozen=True, slots=True)
 class ViewDecision:
     """Which members' state continues, by node number.
@@ -332,7 +341,7 @@ def empty_view(me: int, view: View, load_spaces: Callable[[Table], None] | None 
     split = any(summary.split for summary in every)
     table.failures.started_without(table.spaces, absent, table.applied, table.now, split)
     had_table = load_spaces is not None or newest_primary(view.entries.values()) != NO_RING
-    if had_table and all_store(view, FACTS_ASIDE):  # a node of 0.6.0 builds its table without these failures
+    if had_table and all_upgraded(view):  # a node of 0.6.0 builds its table without these failures
         table.failures.table_lost(table.spaces, sorted(_configured_nodes(view)), table.applied, table.now)
     return table
 

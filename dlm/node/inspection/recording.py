@@ -19,7 +19,7 @@ from typing import Any
 from dlm.node.locks.handles import Sessions
 from dlm.replication.recording import message_row, word_row
 from dlm.replication.replica import Replica
-from dlm.replication.surviving_state import HeldMessage, summaries_of
+from dlm.replication.surviving_state import HeldMessage, all_upgraded, summaries_of
 from dlm.table import protocol
 from dlm.table.budget import ITEM_COST, BackgroundJobs
 from dlm.table.messages import Message
@@ -167,7 +167,7 @@ class Recorders:
         if not self.open:
             return
         lives = [
-            (node, tuple(summary.admitted), summary.split, True)  # it applies today's rules
+            (node, tuple(summary.admitted), summary.split, True, all_upgraded(view))  # True: today's rules
             for node, (_, summary) in summaries_of(view).items()
         ]
         members = [tuple(member) for member in view.members]
