@@ -14,28 +14,37 @@ from contextlib import closing
 import click
 
 import dlm
-from dlm.cli.break_lock import break_lock
-from dlm.cli.ctdb_mutex import ctdb_mutex
-from dlm.cli.facts import accept_loss, delete_counter, reset_once
-from dlm.cli.failures import failures, fence_ack, fence_check, fences, recovered
-from dlm.cli.history import history
-from dlm.cli.ls import ls
 from dlm.cli.node_names import node_names
 from dlm.cli.output import fresh_option, in_space, json_option, print_json, print_lock
 from dlm.cli.recipe_hints import RecipeInUse, recipe_hints, recipes_in_use
 from dlm.cli.recipe_state import state_of
-from dlm.cli.record import record, replay
-from dlm.cli.run.locked_command import UNREACHABLE
-from dlm.cli.space import space
 from dlm.cli.suspended import describe, suspended_locks
 from dlm.errors import NotStored
 from dlm.session.replies import suggest_demo
 from vsync import __version__
-from vsync.helpers.habits import url_option, with_habits
+from vsync.helpers.habits import LateCommands, url_option, with_habits
 from vsync.helpers.option_types import time_type
 from vsync.helpers.text_table import any_text, say
 
-NO_QUORUM = 3
+NO_QUORUM, UNREACHABLE = 3, 4
+
+_ELSEWHERE = {
+    "accept-loss": "dlm.cli.facts:accept_loss",
+    "break": "dlm.cli.break_lock:break_lock",
+    "ctdb-mutex": "dlm.cli.ctdb_mutex:ctdb_mutex",
+    "delete-counter": "dlm.cli.facts:delete_counter",
+    "failures": "dlm.cli.failures:failures",
+    "fence-ack": "dlm.cli.failures:fence_ack",
+    "fence-check": "dlm.cli.failures:fence_check",
+    "fences": "dlm.cli.failures:fences",
+    "history": "dlm.cli.history:history",
+    "ls": "dlm.cli.ls:ls",
+    "record": "dlm.cli.record:record",
+    "recovered": "dlm.cli.failures:recovered",
+    "replay": "dlm.cli.record:replay",
+    "reset-once": "dlm.cli.facts:reset_once",
+    "space": "dlm.cli.space:space",
+}
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -71,17 +80,13 @@ def _fail(text: str, code: int) -> int:
     return code
 
 
-@click.group(epilog='To run a command under a lock, use "dlm run NAME -- CMD". See "dlm run --help".')
+@click.group(
+    commands=LateCommands(_ELSEWHERE),
+    epilog='To run a command under a lock, use "dlm run NAME -- CMD". See "dlm run --help".',
+)
 @click.version_option(__version__, prog_name="dlm")
 def program() -> None:
     """Inspect and manage the cluster's distributed locks through this host's node."""
-
-
-for _command in (
-    ls, space, history, failures, recovered, fences, fence_ack, fence_check, record, replay, break_lock,
-    ctdb_mutex, reset_once, delete_counter, accept_loss,
-):  # fmt: skip
-    program.add_command(_command)
 
 
 @program.command("show")

@@ -6,6 +6,7 @@ primary, 4 daemon unreachable.
 
 from __future__ import annotations
 
+import gc
 import signal
 import sys
 from collections.abc import Sequence
@@ -30,6 +31,7 @@ with_habits(cli)
 def main() -> NoReturn:
     """Run the program."""
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if the parent ignored it, every exit code would be 0
+    gc.freeze()  # at the exit, the collector need not examine all the modules
     sys.exit(run())
 
 

@@ -4,41 +4,53 @@ from __future__ import annotations
 
 from dataclasses import asdict
 from datetime import UTC, datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 import vsync
 from vsync.cli import render
-from vsync.cli.check import check
-from vsync.cli.clients import clients
-from vsync.cli.config import config
-from vsync.cli.drain import drain
-from vsync.cli.host.backup import backup, restore
-from vsync.cli.host.move import move
-from vsync.cli.host.service import leave, start, stop
-from vsync.cli.host.setup import adopt, init, join
-from vsync.cli.host.up import autopilot, up
-from vsync.cli.install import install
-from vsync.cli.invite import invite
-from vsync.cli.keys import keys
-from vsync.cli.metrics import metrics
-from vsync.cli.nodes import nodes
 from vsync.cli.options import EXIT_NOT_PRIMARY, daemon_options, print_json
-from vsync.cli.record import record
-from vsync.cli.report import report
-from vsync.cli.states import states
-from vsync.cli.status import status
-from vsync.cli.view import view as view_command
-from vsync.cli.web import top, web
-from vsync.client.client import connect
+from vsync.helpers.habits import LateCommands
 from vsync.helpers.json_output import json_text
 from vsync.helpers.option_types import MAX_COUNT, time_type
 from vsync.helpers.text_table import say
-from vsync.replication.driver.report import survey
+
+if TYPE_CHECKING:
+    from vsync.client.client import Client
+
+_ELSEWHERE = {
+    "adopt": "vsync.cli.host.setup:adopt",
+    "autopilot": "vsync.cli.host.up:autopilot",
+    "backup": "vsync.cli.host.backup:backup",
+    "check": "vsync.cli.check:check",
+    "clients": "vsync.cli.clients:clients",
+    "config": "vsync.cli.config:config",
+    "drain": "vsync.cli.drain:drain",
+    "init": "vsync.cli.host.setup:init",
+    "install": "vsync.cli.install:install",
+    "invite": "vsync.cli.invite:invite",
+    "join": "vsync.cli.host.setup:join",
+    "keys": "vsync.cli.keys:keys",
+    "leave": "vsync.cli.host.service:leave",
+    "metrics": "vsync.cli.metrics:metrics",
+    "move": "vsync.cli.host.move:move",
+    "nodes": "vsync.cli.nodes:nodes",
+    "record": "vsync.cli.record:record",
+    "report": "vsync.cli.report:report",
+    "restore": "vsync.cli.host.backup:restore",
+    "start": "vsync.cli.host.service:start",
+    "states": "vsync.cli.states:states",
+    "status": "vsync.cli.status:status",
+    "stop": "vsync.cli.host.service:stop",
+    "top": "vsync.cli.web:top",
+    "up": "vsync.cli.host.up:up",
+    "view": "vsync.cli.view:view",
+    "web": "vsync.cli.web:web",
+}
 
 
-@click.group(context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(commands=LateCommands(_ELSEWHERE), context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(vsync.__version__, message="vsync %(version)s")
 def cli() -> None:
     """Create, manage and inspect a vsync cluster from one of its hosts.
@@ -47,28 +59,11 @@ def cli() -> None:
     """
 
 
-cli.add_command(up)
-cli.add_command(autopilot)
-cli.add_command(init)
-cli.add_command(join)
-cli.add_command(start)
-cli.add_command(stop)
-cli.add_command(leave)
-cli.add_command(move)
-cli.add_command(invite)
-cli.add_command(adopt)
-cli.add_command(backup)
-cli.add_command(restore)
-cli.add_command(status)
-cli.add_command(top)
-cli.add_command(web)
-
-
 @cli.command()
 @daemon_options
 def members(url: str | None, as_json: bool) -> int:
     """List the configured nodes, and show which are currently members."""
-    with connect(url, "vsync") as client:
+    with _connect(url) as client:
         answer = client.status(brief=True)
     if as_json:
         view = answer["view"]
@@ -86,7 +81,9 @@ def groups(url: str | None, as_json: bool) -> int:
 
     For replicated state, the list also shows which replicas have the state and which are lagging.
     """
-    with connect(url, "vsync") as client:
+    from vsync.replication.driver.report import survey
+
+    with _connect(url) as client:
         answer, cluster = client.groups(), client.cluster
         names = {row["id"]: row["name"] for row in client.members()}
         replicas = survey(client.channel, timeout=10)
@@ -107,7 +104,7 @@ def watch(url: str | None, as_json: bool, count: int | None) -> int:
 
     A view is the list of members that the nodes have agreed on. With --json, each line is one JSON object.
     """
-    with connect(url, "vsync") as client:
+    with _connect(url) as client:
         for number, view in enumerate(client.views(), 1):
             now = datetime.now(UTC).isoformat(timespec="milliseconds")
             if as_json:
@@ -146,7 +143,7 @@ def bootstrap(url: str | None, as_json: bool, override: bool, yes: bool) -> int:
             abort=True,
             err=True,
         )
-    with connect(url, "vsync") as client:
+    with _connect(url) as client:
         needed = client.bootstrap(override)
     if as_json:
         print_json({"needed": needed})
@@ -169,20 +166,6 @@ def _warn_of_running_nodes(url: str | None) -> None:
     status = probe(url, patience=2).status
     if status is not None and not is_primary(status) and (signs := signs_of_life(status)):
         say(f"Warning: another node seems to be running, and may have the quorum: {'; '.join(signs)}.", err=True)
-
-
-cli.add_command(check)
-cli.add_command(install)
-cli.add_command(report)
-cli.add_command(nodes)
-cli.add_command(view_command)
-cli.add_command(metrics)
-cli.add_command(config)
-cli.add_command(keys)
-cli.add_command(clients)
-cli.add_command(states)
-cli.add_command(drain)
-cli.add_command(record)
 
 
 @cli.command()
@@ -255,6 +238,12 @@ def bench(url: str | None, seconds: float, size: int, as_json: bool) -> int:
     from vsync.cli.bench import run
 
     return run(url, seconds, size, as_json)
+
+
+def _connect(url: str | None) -> Client:
+    from vsync.client.client import connect
+
+    return connect(url, "vsync")
 
 
 def _primary(answer: dict[str, Any]) -> bool:

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from vsync.client.client import Client
 from vsync.helpers.habits import url_option
 from vsync.helpers.json_output import json_text
 from vsync.helpers.option_types import time_type
 from vsync.presets import PRESETS
+
+if TYPE_CHECKING:
+    from vsync.client.client import Client
 
 __all__ = [
     "EXIT_ERROR",

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import inspect
 import re
+from collections import UserDict
 from collections.abc import Callable
+from importlib import import_module
 from typing import Any
 
 import click
@@ -29,6 +31,20 @@ def url_option(command: Callable[..., Any]) -> Callable[..., Any]:
     return click.option("-u", "--url", metavar="URL", help=URL_HELP)(command)
 
 
+class LateCommands(UserDict[str, Any]):
+    """The commands of a group, by name. One that is given as ``MODULE:FUNCTION`` is imported on first use.
+
+    To import all commands takes longer than most of them run.
+    """
+
+    def __getitem__(self, name: str) -> Any:
+        if isinstance(home := self.data[name], str):
+            module, _, function = home.partition(":")
+            self.data[name] = getattr(import_module(module), function)
+            _give(self.data[name])
+        return self.data[name]
+
+
 def with_habits(program: click.Group) -> click.Group:
     """Give the habits to a program that has all its commands, and return it."""
     program.context_settings["help_option_names"] = ["-h", "--help"]
@@ -38,7 +54,9 @@ def with_habits(program: click.Group) -> click.Group:
 
 def _give(command: click.Command) -> bool:
     """Give the habits to a command and those below it. Return whether any of them asks a daemon."""
-    below = [_give(each) for each in command.commands.values()] if isinstance(command, click.Group) else []
+    inner = command.commands if isinstance(command, click.Group) else {}
+    entries = inner.data if isinstance(inner, LateCommands) else inner
+    below = [_give(each) for each in entries.values() if not isinstance(each, str)]
     _tidy_help(command)
     for parameter in command.params:
         if parameter.name == "url" and parameter.expose_value:

@@ -92,3 +92,14 @@ def test_import_dlm_leaves_the_import_system_alone():
         assert import_system() == before
     """
     output_of(program)
+
+
+@pytest.mark.parametrize(("program", "name"), [("dlm", "ls"), ("vsync", "status")])
+def test_a_command_imports_no_other_command(program, name):
+    commands = import_module(f"{program}.cli").command_lines()[program].commands
+    others = {each.callback.__module__ for each in commands.values()} - {f"{program}.cli.{name}"}
+    main = "from dlm.cli import main" if program == "dlm" else "from vsync.cli import run as main"
+    quiet = "with contextlib.redirect_stdout(None):"
+    modules = imported_by(f"import contextlib\n{main}\n{quiet} assert main([{name!r}, '--help']) == 0")
+    assert modules & others == {f"{program}.cli.commands"}
+    assert not modules & {"asyncio", "dlm.table", "sqlite3", "ssl", "vsync.replication", "zmq"}
