@@ -104,3 +104,13 @@ def test_all_rules_hold_if_names_are_given_back_at_once(monkeypatch: pytest.Monk
     monkeypatch.setattr(unused_names, "EARLY_BATCH", 1)
     monkeypatch.setattr(unused_names, "EARLY_SPARED", 0)
     assert run(draw(seed, 3), lock_plugins(seed)).violation is None
+
+
+def test_all_members_together_keep_a_bounded_number_of_released_names(monkeypatch):
+    """A node that restarts has to fetch them, while the keep time of its locks runs."""
+    monkeypatch.setattr(unused_names, "UNUSED_KEPT", 30)
+    bus = Counting()
+    for number in range(120):
+        bus.pair(1 + number % 3, f"order/{number}")
+        assert len(bus[1].table.names) <= 30
+    assert bus[1].table.names
