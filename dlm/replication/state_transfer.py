@@ -6,9 +6,9 @@ part of a table, and only the donor needs a copy. The joiner stores the messages
 When the table is complete it applies them, a few at a time; new ones go to the end. Chunks are ordered messages,
 but their position in the order does not matter.
 
-The donor sends slowly, ``ROWS`` names in a chunk and ``RATE`` names a second, so that clients do not notice. For
-the joiner the same work costs twice as much. It keeps the chunks and reads them in small steps
-(``dlm.table.budget``): the token waits while a node works, and with it all members.
+The joiner's kept locks expire meanwhile, so both nodes work as fast as their CPUs allow. But the token waits while
+a node works, and with it all members. So both do only a short step in each turn (``dlm.table.budget``). Reading
+costs more than writing, so the joiner keeps the chunks until it gets to them.
 
 The copy also has the donor's watermarks (M23), and the rest of the time of each parked lock (M25).
 """
@@ -25,19 +25,18 @@ from dlm.replication.lease import stretched
 from dlm.table import bodies, budget
 from dlm.table.budget import ITEM_COST
 from dlm.table.messages import Kind, Message, encode
-from dlm.table.snapshot import Damage, NoteFor, StateCopy, StateReader
+from dlm.table.snapshot import Damage, NoteFor, StateCopy, StateReader, cost_of
 from dlm.table.table import Table
 from vsync.helpers.shapes import fits
 from vsync.types import Member, RingId
 
 CHUNK_SIZE = 16 * 1024  #: bytes in one message, about
-ROWS = 50  #: names in one message, at most
+STEP = 128 * ITEM_COST  #: units (``dlm.table.budget``) that the donor writes in one turn
+STEP_US = 200  #: from the start of one step to the next. A step takes longer, so this only ends the turn
 LARGEST = 256 * 1024  #: a larger name is sent in pieces of this size
-WINDOW = 4  #: chunks in flight at once
-READ = 32 * ITEM_COST  #: units of a turn (``dlm.table.budget``) for reading, which costs more than other work
+WINDOW = 8  #: chunks in flight at once
+READ = 48 * ITEM_COST  #: units of a turn for reading, which costs more than other work
 FREED = 64  #: effects that are freed in one step
-RATE = 12_000  #: names a second
-BURST = 4 * ROWS  #: names sent at once without a pause, which is enough for a small table
 _TIMES_LEFT = [(int, int, bytes, int)]  #: for each parked lock of a name: two parts of its key, its ticket, and µs
 
 
@@ -51,7 +50,7 @@ class Donor:
         self._next = b""  #: the next part of the stream, not sent yet
         self._last = False  #: the stream has no further objects
         self._sent = self._delivered = 0
-        self._credit, self._at = BURST, now
+        self._left, self._step_at = STEP, now  #: of the present step, and its start
         self._rest = next(self._objects)  # the head is of this position
 
     @property
@@ -67,16 +66,12 @@ class Donor:
         """Return when the next chunk is to be made (``refill``, ``due``)."""
         if self._next or self._last or self._sent >= self._delivered + WINDOW:
             return None
-        if self._rest or self._credit >= ROWS:
-            return self._at
-        return self._at - (self._credit - ROWS) * 1_000_000 // RATE  # not before it is enough
+        return self._step_at if self._rest or self._left > 0 else self._step_at + STEP_US
 
     def refill(self, now: int) -> None:
-        """Time has passed, so more may be sent."""
-        gained = (now - self._at) * RATE // 1_000_000
-        if gained > 0:
-            self._credit = min(BURST, self._credit + gained)
-            self._at = now if self._credit == BURST else self._at + gained * 1_000_000 // RATE
+        """Time has passed, so the next step may begin."""
+        if now >= self._step_at + STEP_US:
+            self._left, self._step_at = STEP, now
 
     def due(self, made: bool = False) -> Iterator[bytes]:
         """Yield the chunks that may be submitted now. One counts as sent when the next is asked for.
@@ -95,7 +90,7 @@ class Donor:
             return True
         self._next, self._rest = self._rest, b""
         found = b""
-        while not found and not self._last and self._credit >= ROWS:
+        while not found and not self._last and self._left > 0:
             found = self._take()
         self._next += found
         return bool(self._next)
@@ -104,14 +99,14 @@ class Donor:
         """Return the objects of the next names; names that were removed have none."""
         parts: list[bytes] = []
         size = 0
-        while size < CHUNK_SIZE and len(parts) < ROWS:
+        while size < CHUNK_SIZE and self._left > 0:
             each = next(self._objects, None)
             if each is None:
                 self._last = True
                 break
             parts.append(each)
             size += len(each)
-        self._credit -= len(parts)
+            self._left -= cost_of(each)
         return b"".join(parts)
 
     def on_chunk(self, message: Message) -> None:

@@ -39,6 +39,7 @@ MODULUS = 1 << 64
 NoteFor = Callable[[Resource], object]  #: returns the note for a name; something false if it has none
 
 _NAME_FIELDS = 8  #: in the row of a name, without a note
+_ITEM_BYTES = 48  #: The row of a private name is shorter, unless the name is long. Each lock adds about as much.
 _IS_CONFIRMED = 9  #: where that note is in the row of a lockspace
 _PACK: Callable[[Any], bytes] = msgpack.Packer().pack
 
@@ -63,6 +64,11 @@ def decode(table: TableState, data: bytes, now: int) -> None:
     reader.feed(data)
     if not reader.whole:
         raise Damage("it is truncated")
+
+
+def cost_of(row: bytes) -> int:
+    """Return what it costs to write or to read an object of the stream (``dlm.table.budget``)."""
+    return ITEM_COST if len(row) < _ITEM_BYTES else 2 * ITEM_COST * (len(row) // _ITEM_BYTES)
 
 
 # -- writing -------------------------------------------------------------------------------------------------
@@ -210,14 +216,14 @@ class StateReader:
         """Read the complete objects, and yield the cost of each. Raise ``Damage`` if one is wrong."""
         try:
             for each in self._unpacker:
-                self._take(each)
-                yield ITEM_COST
+                yield cost_of(self._take(each))
         except Damage:
             raise
         except Exception as error:
             raise Damage(f"it cannot be read: {error!r}") from error
 
-    def _take(self, row: tuple[Any, ...]) -> None:
+    def _take(self, row: tuple[Any, ...]) -> bytes:
+        """Add an object to the table, and return it as the table encodes it."""
         if self.whole:
             raise Damage("it has data after its end")
         if not self._count:
@@ -225,15 +231,15 @@ class StateReader:
             again = _head(self._table)
         elif len(row) == 2:
             self._finish(*row)
-            return
+            return b""
         elif isinstance(row[0], bytes):
-            _put(self._table, row)
-            again = _PACK(self._table.names[row[0]].encode(row[0]))
+            again = _PACK(_put(self._table, row).encode(row[0]))
             if len(row) > _NAME_FIELDS and self._on_note is not None:
                 self._on_note(row[0], row[_NAME_FIELDS])
         else:
             again = _PACK(self._table.failures.add_affected(row))
         self._count, self._total = self._count + 1, (self._total + _hash(again)) % MODULUS
+        return again
 
     def _finish(self, count: int, total: int) -> None:
         if (count, total) != (self._count, self._total):
@@ -260,7 +266,7 @@ def _put_head(table: TableState, row: tuple[Any, ...], now: int) -> None:
     table.history.began, table.history.rolling = applied, RollingChecksum(chain)
 
 
-def _put(table: TableState, row: tuple[Any, ...]) -> None:
+def _put(table: TableState, row: tuple[Any, ...]) -> DirectoryEntry:
     key = row[0]
     entry = DirectoryEntry.decode(row, table.context, table.now)
     entry.change_number = table.change_number
@@ -276,3 +282,4 @@ def _put(table: TableState, row: tuple[Any, ...]) -> None:
         table.handovers[key] = None
     elif entry.resource is not None:
         table.facts.put_name(entry.resource)
+    return entry

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import random
 
+import msgpack
 import pytest
 
 from dlm.modes import EX, NL, PR
 from dlm.replication import state_transfer as transfer
 from dlm.replication.catch_up import ReplayLog
-from dlm.replication.state_transfer import BURST, RATE, READ, ROWS, WINDOW, Donor, Joiner
+from dlm.replication.state_transfer import READ, STEP, STEP_US, WINDOW, Donor, Joiner
+from dlm.replication.stored_facts import load_names
 from dlm.table.budget import ITEM_COST, UNLIMITED
 from dlm.table.messages import Kind, Message, decode, encode, key_of
 from dlm.table.names.directory import Placement
@@ -18,12 +20,14 @@ from tests.dlm.bus import LEASE, MS, Bus
 from vsync.types import RingId
 
 R = key_of("default", b"R")
+ROWS = STEP // ITEM_COST  #: private names in one step
 
 
 @pytest.fixture
 def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Chunks of a few bytes, so that a small table takes many."""
     monkeypatch.setattr(transfer, "CHUNK_SIZE", 100)
+    monkeypatch.setattr(transfer, "WINDOW", 4)
 
 
 def populated(nodes: int = 3) -> Bus:
@@ -187,10 +191,10 @@ def test_chunks_of_another_transfer_are_ignored() -> None:
 
 class TestPace:
     def test_a_small_table_goes_at_once(self) -> None:
-        table = table_of(BURST - ROWS)
+        table = table_of(ROWS // 2)
         donor, joiner = Donor(RING, table, 0), Joiner(RING, 3, 0)
         chunks = send(donor)
-        assert len(chunks) == BURST // ROWS
+        assert len(chunks) == 1
         for chunk in chunks:
             donor.on_chunk(chunk)
             take(joiner, chunk)
@@ -198,35 +202,37 @@ class TestPace:
         assert joiner.whole
         assert joiner.table.encode() == table.encode()
 
-    def test_a_large_one_takes_its_time(self) -> None:
-        names = 10 * BURST
-        table = table_of(names)
-        now, sent, most = 0, 0, 0
+    def test_a_large_one_is_written_in_short_steps_without_a_rest(self) -> None:
+        table = table_of(20 * ROWS)
+        now, steps = 0, 0
         donor, joiner = Donor(RING, table, now), Joiner(RING, 3, 0)
         while not donor.done:
-            chunks = send(donor)
-            assert len(chunks) <= WINDOW
-            for chunk in chunks:
+            before = len(joiner.table.names)
+            for chunk in send(donor):
                 donor.on_chunk(chunk)
-                before = len(joiner.table.names)
                 take(joiner, chunk)
-                most = max(most, len(joiner.table.names) - before)
-                sent += len(joiner.table.names) - before
-            due = donor.next_deadline()
-            if due is not None:
-                assert due > now
-                assert not send(donor)
-                now = due
-                donor.refill(now)
-        assert sent == names
-        assert most <= ROWS
-        assert joiner.whole
-        assert abs(now - (names - BURST) * 1_000_000 / RATE) < 20_000
+            assert len(joiner.table.names) - before <= ROWS
+            assert not send(donor)
+            now, steps = donor.next_deadline() or now, steps + 1
+            donor.refill(now)
+        assert joiner.table.encode() == table.encode()
+        assert steps == 21
+        assert now == 20 * STEP_US
+
+    def test_a_step_has_fewer_names_if_they_have_locks(self) -> None:
+        table = table_of(0)
+        rows = {key_of("default", b"%d/counter" % number): msgpack.packb((7, b"1")) for number in range(ROWS)}
+        sum(load_names(table, rows, ""))
+        joiner = Joiner(RING, 3, 0)
+        for chunk in send(Donor(RING, table, 0)):
+            take(joiner, chunk)
+        assert 0 < len(joiner.table.names) <= ROWS // 2
 
     def test_time_alone_does_not_fill_the_send_queue(self) -> None:
-        donor = Donor(RING, table_of(10 * BURST), 0)
-        first = send(donor)
-        donor.refill(100_000_000)
+        donor, first = Donor(RING, table_of(2 * WINDOW * ROWS), 0), []
+        for second in range(2 * WINDOW):
+            donor.refill(1_000_000 * second)
+            first += send(donor)
         assert len(first) == WINDOW
         assert send(donor) == []
         donor.on_chunk(first[0])
@@ -247,7 +253,7 @@ class TestPace:
         assert joiner.table.encode() == table.encode()
 
     def test_the_joiner_reads_so_many_names_in_a_turn(self) -> None:
-        table = table_of(BURST - ROWS)
+        table = table_of(ROWS - 1)
         donor, joiner = Donor(RING, table, 0), Joiner(RING, 3, 0)
         chunks = send(donor)
         assert not joiner.busy
@@ -261,7 +267,7 @@ class TestPace:
             joiner.catch_up(10 * ITEM_COST, 0, ReplayLog())
             assert len(joiner.table.names) - before <= 10
             turns += 1
-        assert turns >= (BURST - ROWS) / 10
+        assert turns >= (ROWS - 1) / 10
         assert joiner.table.encode() == table.encode()
 
     def test_a_node_that_joins_goes_on_between_names(self, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,7 +4,7 @@ import pytest
 
 from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.replication.catch_up import ReplayLog
-from dlm.replication.state_transfer import BURST, Donor, Joiner
+from dlm.replication.state_transfer import Donor, Joiner
 from dlm.table.budget import ITEM_COST, UNLIMITED
 from dlm.table.messages import decode
 from dlm.table.snapshot import Damage
@@ -55,6 +55,7 @@ def test_a_lock_becomes_overdue_at_a_joiner_just_after_it_does_at_the_donor():
 def transfer(table, joiner, note_for, read_at=0):
     donor = Donor(joiner.ring, table, 0, note_for)
     while not donor.done:
+        donor.refill(donor.next_deadline() or 0)
         for chunk in map(decode, list(donor.due())):
             donor.on_chunk(chunk)
             joiner.on_chunk(chunk)
@@ -71,7 +72,7 @@ def test_a_joiner_counts_from_when_it_reads_the_time():
 
 @pytest.mark.long
 def test_many_times_are_adopted_in_several_turns_and_before_the_first_request(monkeypatch):
-    count, adopt, turns = 2 * BURST, ParkedLocks.adopt, []
+    count, adopt, turns = 400, ParkedLocks.adopt, []
     stage = parked(count)
     stage.until(lambda: overdue(stage, 1) == count)
     monkeypatch.setattr("dlm.replication.backlog.PORTION", 16 * ITEM_COST)

@@ -16,6 +16,7 @@ NAMES = [b"n%d" % i for i in range(40)]
 def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     """A table takes many messages, and others' messages fall between them."""
     monkeypatch.setattr(transfer, "CHUNK_SIZE", 90)
+    monkeypatch.setattr(transfer, "WINDOW", 4)
 
 
 def full_of_names(seed: int) -> tuple[Stage, list[Client]]:

@@ -132,14 +132,15 @@ class TestLater:
         scene.table.apply_some(20 * ITEM_COST)
         assert sum(3 not in name.resource.locks_per_node for name in scene.table.names.values()) == 20
 
-    def test_names_that_do_not_change_are_cheap(self) -> None:
+    def test_names_that_do_not_change_count_too(self) -> None:
+        """All members look at them simultaneously, so long turns would add up in each rotation of the token."""
         scene = self.crowd()
         scene.die(3)
         apply_all(scene.table)
         scene.die(3)
         left = scene.table.apply_some(1000 * ITEM_COST)
         assert not scene.table.deferred
-        assert left > 900 * ITEM_COST
+        assert left == (1000 - len(scene.table.names)) * ITEM_COST
 
     def test_whoever_looks_sees_it_done(self) -> None:
         scene = Scene()

@@ -69,16 +69,16 @@ TINY: dict[str, tuple[Value, ...]] = {
     # transfers
     "dlm.replication.catch_up.PIECE": (40, 200),
     "dlm.replication.state_transfer.CHUNK_SIZE": (64, 200),
-    "dlm.replication.state_transfer.ROWS": (1, 2),
+    "dlm.replication.state_transfer.STEP": (16, 64),
     "dlm.replication.state_transfer.LARGEST": (100,),
     "dlm.replication.state_transfer.WINDOW": (1, 2),
     "dlm.replication.state_transfer.READ": (16,),
     "dlm.replication.state_transfer.FREED": (1,),
-    "dlm.replication.state_transfer.RATE": (300, 2_000),
+    "dlm.replication.state_transfer.STEP_US": (3_000, 500),
     # what is kept
     "dlm.node.locks.cached_locks.MOST": (1, 2),
     "dlm.node.locks.unused_names.GIVE_BACK_BATCH": (1, 2),
-    "dlm.node.locks.unused_names.UNUSED_KEPT": (1, 3),
+    "dlm.node.locks.unused_names.UNUSED_KEPT": (3, 9),
     "dlm.node.locks.unused_names.LARGE": (1, 2),
     "dlm.node.locks.unused_names.EARLY_BATCH": (1, 2),
     "dlm.node.locks.unused_names.EARLY_SPARED": (0, 1),
@@ -169,10 +169,7 @@ LARGE_VALUES: Budgets = {
 def draw_budgets(rng: Random) -> Budgets:
     """Return the constants that a seed shrinks: none, half of them, or nearly all."""
     share = rng.choice([0.0, 0.5, 0.5, 0.9, 0.9])
-    chosen = {name: rng.choice(values) for name, values in TINY.items() if rng.random() < share}
-    if isinstance(rows := chosen.get("dlm.replication.state_transfer.ROWS"), int):
-        chosen["dlm.replication.state_transfer.BURST"] = 2 * rows  # with less than ROWS no chunk is ever made
-    return chosen
+    return {name: rng.choice(values) for name, values in TINY.items() if rng.random() < share}
 
 
 @contextmanager

@@ -56,9 +56,7 @@ _USUAL = 0.3
 #: With these budgets a node has no room for the locks of another one, or needs the keep time to fetch the table.
 _TOO_TIGHT = ("vsync.limits.", "dlm.replication.state_transfer.", "dlm.replication.catch_up.")
 #: With these a small table takes several rotations of the token to transfer.
-_SLOW_TRANSFER = {
-    f"dlm.replication.state_transfer.{name}": value for name, value in {"ROWS": 1, "BURST": 2, "RATE": 100}.items()
-}
+_SLOW_TRANSFER = {"dlm.replication.state_transfer.STEP": 16, "dlm.replication.state_transfer.STEP_US": 10_000}
 #: With this a node can acknowledge a packet, and leave before it has delivered it.
 _SLOW_DELIVERY = {"vsync.ring.engine_state.DELIVERIES": 1}
 #: A short run has about ten acts. If all were equally likely, two that matter together would seldom meet.
