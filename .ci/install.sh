@@ -106,7 +106,7 @@ install_compose() {
 install_programs() {
   local packages=(
     iproute2 nftables util-linux bubblewrap bindfs               # networks, containers and disks that fail
-    corosync libcpg4 redis-server etcd-server zookeeper          # peers
+    corosync libcpg4 redis-server etcd-{server,client} zookeeper # peers
     systemd cron man-db logrotate zsh fish prometheus jq ctdb    # programs that work with ours
     fence-agents chromium chromium-driver haproxy postgresql
     strace                                                       # counts the system calls of daemons

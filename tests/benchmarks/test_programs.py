@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from tests.lab.lock_bench.__main__ import main as lock_bench
-from tests.lab.lock_bench.peers.services import missing
 from tests.lab.ring_bench.__main__ import main as ring_bench
 from tests.lab.ring_bench.replication import rows as replication
 from tests.waiting import until
@@ -34,14 +33,11 @@ def test_help_and_errors(words, capsys):
 @pytest.mark.long
 @pytest.mark.timing
 def test_replication_prints_its_rows(capsys, monkeypatch):
-    if why := missing(replication.PEER):
-        pytest.skip(why)
     for name, value in {"SECONDS": 0.1, "IDLE_S": 0.2, "SIZES": (1_000_000,)}.items():
         monkeypatch.setattr(replication, name, value)
-    assert ring_bench(["replication", "--peers", "-n", "1", "-t", "udp", "--json"]) == 0
+    assert ring_bench(["replication", "-n", "1", "-t", "udp", "--json"]) == 0
     rows = json.loads(capsys.readouterr().out)["results"]
     assert {row["what"] for row in rows if row["value"] > 0} == set(replication.WHATS)
-    assert [row["ratio"] > 0 for row in rows if row["case"] == "one at a time"] == [True] * 4
 
 
 @pytest.mark.live

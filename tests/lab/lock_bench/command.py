@@ -11,7 +11,6 @@ from tests.lab.lock_bench import overview
 from tests.lab.lock_bench.answers import ANSWER, answers
 from tests.lab.lock_bench.busy import busy_threads
 from tests.lab.lock_bench.contention import CONTENDED, RIVALS, contention
-from tests.lab.lock_bench.counters import COUNTER, counters
 from tests.lab.lock_bench.crowded_semaphore import SEMAPHORE, crowded_semaphore
 from tests.lab.lock_bench.failover import outages
 from tests.lab.lock_bench.faults import lossy_host
@@ -41,7 +40,6 @@ PAIRS = ("lock-private", "lock-cached", "lock-shared", "lock-multi")  #: rows wi
 OTHERS = (
     (contention, (CONTENDED,)),
     (crowded_semaphore, (SEMAPHORE,)),
-    (counters, (COUNTER,)),
     (overload, (OVERLOAD,)),
     (waits, (BYSTANDER,)),
     (answers, (ANSWER,)),
@@ -63,7 +61,7 @@ COMPARED = (
     ((CONTENDED,), RIVALS),
     ((BYSTANDER, LOSS), (ETCD,)),
     ((CLIENTS,), TLS_PEERS),
-    ((OVERLOAD, COUNTER), (PEER,)),
+    ((OVERLOAD,), (PEER,)),
 )
 WHATS = (*PAIRS, *overview.WHATS, *(what for _, whats in OTHERS for what in whats), *LOSSES, *SIMULATED_WHATS, ALL)
 

@@ -95,13 +95,11 @@ def view_change(rounds: int, transports: tuple[str, ...], no_peers: bool, as_jso
     show_default=True,
     help="How many times to repeat each measurement.",
 )
-@click.option("--peers", is_flag=True, help="Also measure etcd in the same run.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a table.")
 def replication(as_json: bool, **options: Any) -> int:
     """Benchmark a replicated dictionary.
 
-    The benchmark measures confirmed writes, linearizable reads, and how a new member and a returning node get a
-    large dictionary.
+    The benchmark measures many writes in flight, and how a new member and a returning node get a large dictionary.
     """
     from tests.lab.ring_bench import command
     from tests.lab.ring_bench.replication.rows import WHATS, run

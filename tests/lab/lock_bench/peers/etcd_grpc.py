@@ -7,13 +7,16 @@ The few messages are encoded here, so that no generated code is needed. The fiel
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing, suppress
+from functools import cache
 from pathlib import Path
-from typing import NamedTuple
+from queue import SimpleQueue
+from typing import Any, NamedTuple
 
 from tests.lab.lock_bench.peers.certificate import Tls
 from tests.lab.lock_bench.peers.etcd import LEASE_S, RETRY_S, Etcd
+from tests.lab.lock_bench.peers.protobuf import field
 from vsync.errors import VsyncError
 
 _CREATE = 1  # Compare.target: the revision that created the key, which is 0 if the key does not exist
@@ -30,7 +33,7 @@ class EtcdGrpc:
         import grpc
 
         self._retry_s = retry_s
-        port = _leader(ports, tls)
+        self.port = port = leader(ports, tls)
         address = f"127.0.0.1:{port}"
         if tls:
             certificate, key = (Path(file).read_bytes() for file in tls)
@@ -42,40 +45,63 @@ class EtcdGrpc:
         self._delete = self._channel.unary_unary(_DELETE)
         self._range = self._channel.unary_unary("/etcdserverpb.KV/Range")
         self._put = self._channel.unary_unary("/etcdserverpb.KV/Put")
-        self._lease = new_lease(port, tls=tls)
+        self._method = cache(self._channel.unary_unary)
+        self.lease = new_lease(port, tls=tls)
+
+    def call(self, method: str, request: bytes) -> bytes:
+        """Send an encoded request, and return the encoded response."""
+        response: bytes = self._method(method)(request)
+        return response
+
+    def transact(self, *operations: bytes) -> bytes:
+        """Carry out encoded operations in one transaction, and return the encoded response."""
+        return self.call(_TRANSACTION, b"".join(field(2, each) for each in operations))
+
+    def create(self, keys: Iterable[bytes]) -> bool:
+        """Create all of these keys under the client's lease, unless one of them exists."""
+        return _succeeded(self._transaction(b"".join(_creation(key, self.lease) for key in keys)))
+
+    def watch(self, prefix: bytes, revision: int = 0) -> Any:
+        """Return an iterator over the encoded responses of a new watch. Its ``cancel()`` ends the watch."""
+        requests: SimpleQueue[bytes | None] = SimpleQueue()
+        requests.put(field(1, key_range(prefix) + field(3, revision)))
+        stream = self._channel.stream_stream("/etcdserverpb.Watch/Watch")(iter(requests.get, None))
+        stream.add_done_callback(lambda _: requests.put(None))
+        next(stream)  # the confirmation
+        return stream
 
     def put(self, name: str, value: bytes) -> None:
         """Set a key."""
-        self._put(_field(1, name.encode()) + _field(2, value))
+        self._put(field(1, name.encode()) + field(2, value))
 
     def get(self, name: str) -> bytes:
         """Read a key, and return the encoded response."""
-        response: bytes = self._range(_field(1, name.encode()))
+        response: bytes = self._range(field(1, name.encode()))
         return response
 
     def add(self, name: str) -> int:
         """Add 1 to a number: read it, write it unless it has changed, and repeat that if it has."""
         key = name.encode()
         while True:
-            found = self._range(_field(1, key))
+            found = self._range(field(1, key))
             # The value is the last field of the only pair. The count, 1, follows in two bytes.
             before = found[-2 - _NUMBER_BYTES : -2] if len(found) > 2 + found[1] else b""
             after = int.from_bytes(before) + 1
-            expected = _field(2, _VALUE) + _field(3, key) + _field(7, before) if before else _is_absent(key)
-            put = _field(2, _field(1, key) + _field(2, after.to_bytes(_NUMBER_BYTES)))
-            if _succeeded(self._transaction(_field(1, expected) + _field(2, put))):
+            expected = field(2, _VALUE) + field(3, key) + field(7, before) if before else _is_absent(key)
+            put = field(2, field(1, key) + field(2, after.to_bytes(_NUMBER_BYTES)))
+            if _succeeded(self._transaction(field(1, expected) + field(2, put))):
                 return after
 
     def acquire(self, name: str) -> Held:
         """Wait for the lock."""
         key = name.encode()
-        while not _succeeded(self._transaction(_creation(key, self._lease))):
+        while not self.create([key]):
             time.sleep(self._retry_s)
         return Held(self, key)
 
     def release(self, key: bytes) -> None:
         """Release the lock with this key."""
-        self._delete(_field(1, key))
+        self._delete(field(1, key))
 
 
 class Held(NamedTuple):
@@ -104,7 +130,7 @@ class AsyncEtcdGrpc:
         with suppress(self._error):
             if _succeeded(await self._transaction(_creation(name.encode(), self._lease), timeout=timeout_s)):
                 on_grant()
-                await self._delete(_field(1, name.encode()))
+                await self._delete(field(1, name.encode()))
 
 
 def new_lease(port: int, seconds: int = LEASE_S, tls: Tls | None = None) -> int:
@@ -121,23 +147,29 @@ def keep_alive(port: int, lease: int, seconds: int) -> None:
     renew, expiry = channel.stream_stream("/etcdserverpb.Lease/LeaseKeepAlive"), time.monotonic() + seconds
     while (asked := time.monotonic()) < expiry:
         with suppress(grpc.RpcError):
-            (reply,) = renew(iter([_field(1, lease)]), timeout=expiry - asked)
-            if not reply.endswith(_field(3, seconds)):
+            (reply,) = renew(iter([field(1, lease)]), timeout=expiry - asked)
+            if not reply.endswith(field(3, seconds)):
                 return
             expiry = asked + seconds
         time.sleep(max(expiry - seconds * 2 / 3 - time.monotonic(), RETRY_S))
 
 
+def key_range(prefix: bytes) -> bytes:
+    """Encode the two fields that select all keys with this prefix."""
+    return field(1, prefix) + field(2, prefix[:-1] + bytes([prefix[-1] + 1]))
+
+
 def _creation(key: bytes, lease: int) -> bytes:
     """Return the transaction that creates a key unless it exists."""
-    return _field(1, _is_absent(key)) + _field(2, _field(2, _field(1, key) + _field(3, lease)))
+    return field(1, _is_absent(key)) + field(2, field(2, field(1, key) + field(3, lease)))
 
 
 def _is_absent(key: bytes) -> bytes:
-    return _field(2, _CREATE) + _field(3, key) + _field(5, 0)
+    return field(2, _CREATE) + field(3, key) + field(5, 0)
 
 
-def _leader(ports: Sequence[int], tls: Tls | None) -> int:
+def leader(ports: Sequence[int], tls: Tls | None = None) -> int:
+    """Return the port of the leader."""
     for port in ports:
         with closing(Etcd(("127.0.0.1", port), tls=tls)) as member:
             if member.leads():
@@ -147,20 +179,4 @@ def _leader(ports: Sequence[int], tls: Tls | None) -> int:
 
 def _succeeded(response: bytes) -> bool:
     """Read the field that follows the header. That has four integers, so its length fits into one byte."""
-    return response.startswith(_field(2, True), 2 + response[1])
-
-
-def _field(number: int, value: int | bytes) -> bytes:
-    """Encode one field of a protocol buffer."""
-    if isinstance(value, int):
-        return _varint(number << 3) + _varint(value)
-    return _varint(number << 3 | 2) + _varint(len(value)) + value
-
-
-def _varint(value: int) -> bytes:
-    encoded = bytearray()
-    while value > 0x7F:
-        encoded.append(value & 0x7F | 0x80)
-        value >>= 7
-    encoded.append(value)
-    return bytes(encoded)
+    return response.startswith(field(2, True), 2 + response[1])

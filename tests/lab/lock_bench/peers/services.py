@@ -12,6 +12,7 @@ import glob
 import importlib.util
 import json
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -27,7 +28,7 @@ from tests.lab.lock_bench.peers.etcd_grpc import EtcdGrpc
 from tests.lab.lock_bench.peers.redlock import Redlock
 from tests.lab.ring_bench.opened import Opened
 from vsync.errors import VsyncError
-from vsync.testing.local_cluster import die_with_parent, free_ports
+from vsync.testing.local_cluster import free_ports, start_child
 
 Acquire = Callable[[str], Any]  #: waits for the lock of a name, and returns something with ``release()``
 Started = tuple[list[int], Sequence[Sequence[str]]]  #: the port of each server for clients, and their commands
@@ -93,6 +94,7 @@ class Server(Opened):
         self.ports: list[int] = []
         self.tls: Tls | None = None
         self._encrypted = encrypted
+        self._processes: dict[int, subprocess.Popen[bytes]] = {}
 
     def _open(self, stack: contextlib.ExitStack) -> None:
         servers = ALL_PEERS[self.peer].servers
@@ -103,15 +105,25 @@ class Server(Opened):
         stack.callback(shutil.rmtree, folder, True)
         self.tls = new_identity(folder) if self._encrypted else None
         self.ports, commands = servers(folder, self.tls) if self.tls else servers(folder)
-        log = folder / "log"
-        with open(log, "ab") as out:
-            for command in commands:
-                process = subprocess.Popen(
-                    command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, preexec_fn=die_with_parent()
-                )
-                stack.callback(process.wait)
-                stack.callback(process.kill)
-        self._wait_ready(log)
+        self._log, self._commands = folder / "log", dict(zip(self.ports, commands, strict=True))
+        for port in self.ports:
+            self.start(port)
+            stack.callback(self.stop, port)
+        self._wait_ready(self._log)
+
+    def start(self, port: int) -> None:
+        """Start the server that has this port for clients, without waiting for it."""
+        self._processes[port] = start_child(self._commands[port], self._log)
+
+    def stop(self, port: int, number: int = signal.SIGKILL) -> None:
+        """Send a signal to a server, and wait for its exit."""
+        self._processes[port].send_signal(number)
+        self._processes[port].wait()
+
+    @property
+    def pids(self) -> list[int]:
+        """The process ids of the servers, except PostgreSQL's."""
+        return [process.pid for process in self._processes.values()]
 
     def _wait_ready(self, log: Path) -> None:
         """Wait until a client can lock and unlock. Raises ``VsyncError``."""

@@ -1,4 +1,4 @@
-"""The programs of the bench, a process each: members of a ``ReplicatedDict``, a client of etcd, and a locker."""
+"""The programs of the bench, a process each: members of a ``ReplicatedDict``, and a locker."""
 
 from __future__ import annotations
 
@@ -8,12 +8,11 @@ import os
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from typing import Any
 
 import dlm
-from tests.lab.lock_bench.peers.etcd_grpc import EtcdGrpc
 from tests.lab.ring_bench.worker_processes import Handler
 from vsync.client import client
 from vsync.helpers.clock import boot_us
@@ -38,27 +37,21 @@ class _Program:
     def handle(self, what: str, *how: Any) -> Any:
         return getattr(self, what)(*how)
 
-    def repeat(self, call: str, threads: int, seconds: float) -> tuple[float, list[int]]:
-        """Return the calls per second, and the time of each."""
-        began = time.monotonic()
-        with ThreadPoolExecutor(threads) as pool:
-            runs = [pool.submit(_one_at_a_time, self.calls[call], seconds) for _ in range(threads)]
-        times = [each for run in runs for each in run.result()]
-        return len(times) / (time.monotonic() - began), times
-
     def begin(self, call: str, pause_s: float = 0) -> None:
         """Repeat a call until ``end``."""
 
         def repeat() -> None:
             while not self._stop.wait(pause_s):
-                self._times += _one_at_a_time(self.calls[call], 0)
+                began = boot_us()
+                self.calls[call](len(self._times) % KEYS)
+                self._times.append(boot_us() - began)
 
         self._stop, self._times = threading.Event(), []
         self._thread = threading.Thread(target=repeat, daemon=True)
         self._thread.start()
 
     def end(self) -> list[int]:
-        """Return the times of the calls since ``begin``."""
+        """Return the times of the calls since ``begin``, in µs."""
         self._stop.set()
         self._thread.join()
         return self._times
@@ -70,7 +63,7 @@ class _Member(_Program):
     def __init__(self, session: client.Client) -> None:
         super().__init__()
         self._session = session
-        self.calls = {"write": lambda key: self._shared.set(key, VALUE), "read": lambda key: self._shared.get(key)}
+        self.calls = {"write": lambda key: self._shared.set(key, VALUE)}
 
     def join(self) -> tuple[float, int]:
         """Return the seconds until it has the state, and the most memory that this has taken."""
@@ -108,14 +101,6 @@ def as_member(url: str) -> Iterator[Handler]:
 
 
 @contextlib.contextmanager
-def as_etcd(ports: Sequence[int]) -> Iterator[Handler]:
-    """A client of etcd's leader. Its reads are linearizable too."""
-    etcd, program = EtcdGrpc(ports, 0), _Program()
-    program.calls = {"write": lambda key: etcd.put(str(key), VALUE), "read": lambda key: etcd.get(str(key))}
-    yield program.handle
-
-
-@contextlib.contextmanager
 def as_locker(url: str, other_url: str) -> Iterator[Handler]:
     """Takes a lock that two nodes share, so that each call needs the ring."""
     with contextlib.closing(dlm.connect(url)) as locks, contextlib.closing(dlm.connect(other_url)) as other:
@@ -123,16 +108,6 @@ def as_locker(url: str, other_url: str) -> Iterator[Handler]:
         program.calls = {"lock": lambda _: locks.acquire("bench", cache=False, timeout=WAIT_S).release()}
         with other.lock("bench", dlm.Mode.NL, timeout=WAIT_S):
             yield program.handle
-
-
-def _one_at_a_time(call: Callable[[int], object], seconds: float) -> list[int]:
-    """Return the time of each call, in µs."""
-    times: list[int] = []
-    end = boot_us() + seconds * 1e6
-    while (began := boot_us()) < end or not times:
-        call(len(times) % KEYS)
-        times.append(boot_us() - began)
-    return times
 
 
 def _memory(field: str) -> int:

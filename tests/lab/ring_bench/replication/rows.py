@@ -2,26 +2,20 @@
 
 from __future__ import annotations
 
-import contextlib
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import partial
 from typing import Any
 
-from tests.lab.lock_bench.peers.services import Server, absent_peers
-from tests.lab.ring_bench.replication.members import LOCK_PAUSE_S, WAIT_S, as_etcd, as_locker, as_member
+from tests.lab.ring_bench.replication.members import LOCK_PAUSE_S, WAIT_S, as_locker, as_member
 from tests.lab.ring_bench.report.options import Options, Tell
-from tests.lab.ring_bench.report.rounds import contest
 from tests.lab.ring_bench.report.rows import Row, Sample, middle, rows_of, sample
 from tests.lab.ring_bench.worker_processes import Workers
 from vsync.errors import VsyncError
 from vsync.testing.local_cluster import LocalCluster
 
-WHATS = ("dict-writes", "dict-reads", "dict-load", "dict-catch-up")
+WHATS = ("dict-writes", "dict-load", "dict-catch-up")
 NODES = 3
-PEER = "etcd-grpc"
 SECONDS = 1.0  #: of one measurement
-THREADS = 1, 12
 UNDER_WAY = 2000
 SIZES = (10_000_000, 100_000_000)  #: of states; the others are compared with the first
 IDLE_S = 3.0  #: for which locks are timed before a node catches up
@@ -30,15 +24,14 @@ Figures = dict[tuple[str, str], float]  #: by case and unit
 
 
 def run(options: Options, tell: Tell) -> tuple[Iterable[Row], dict[str, str]]:
-    """Return the rows as they are measured, and why the peer is absent."""
-    absent = absent_peers(options.peers, [PEER])
-    return _rows(options, not absent, tell), absent
+    """Return the rows as they are measured, and no absent peers."""
+    return _rows(options, tell), {}
 
 
-def _rows(options: Options, with_peer: bool, tell: Tell) -> Iterator[Row]:
+def _rows(options: Options, tell: Tell) -> Iterator[Row]:
     for transport in options.transports:
-        if calls := [call for call in ("write", "read") if options.wants(f"dict-{call}s")]:
-            yield from _calls(transport, calls, options.rounds, with_peer, tell)
+        if options.wants("dict-writes"):
+            yield from _writes(transport, options.rounds)
         for what, measure in ("dict-load", _load), ("dict-catch-up", _catch_up):
             if options.wants(what):
                 yield from _large(what, measure, transport, options.rounds, tell)
@@ -48,31 +41,13 @@ def _cluster(transport: str) -> LocalCluster:
     return LocalCluster(NODES, settings={"transport": transport})
 
 
-def _calls(transport: str, calls: Iterable[str], rounds: int, with_peer: bool, tell: Tell) -> Iterator[Row]:
-    """One program makes all calls."""
-
-    def turn(workers: Workers, call: str, threads: int) -> Sample:
-        rate, times = workers.ask(0, "repeat", call, threads, SECONDS)
-        return sample(times, value=rate)
-
-    with contextlib.ExitStack() as stack:
-        cluster = stack.enter_context(_cluster(transport))
-        systems = {"": stack.enter_context(Workers([(as_member, (cluster.nodes[0].url,))]))}
-        systems[""].ask(0, "join")
-        if with_peer:
-            systems[PEER] = stack.enter_context(Workers([(as_etcd, (stack.enter_context(Server(PEER)).ports,))]))
-        for workers in systems.values():
-            turn(workers, "write", max(THREADS))  # it also creates the keys
-        for call in calls:
-            for threads in THREADS:
-                entrants = {name: partial(turn, workers, call, threads) for name, workers in systems.items()}
-                found = contest(entrants, rounds, lambda text: tell(f"{transport}: {text}"))
-                row = _row(f"dict-{call}s", "one at a time", transport, 64, "1/s") | {"callers": threads}
-                yield from rows_of(row, found.pop(""), found)
-            if call == "write":
-                rates = [Sample(systems[""].ask(0, "submitted", UNDER_WAY, SECONDS)) for _ in range(rounds)]
-                row = _row("dict-writes", f"{UNDER_WAY} under way", transport, 64, "1/s") | {"callers": 1}
-                yield from rows_of(row, middle(rates), {})
+def _writes(transport: str, rounds: int) -> list[Row]:
+    """One program keeps many writes in flight."""
+    with _cluster(transport) as cluster, Workers([(as_member, (cluster.nodes[0].url,))]) as workers:
+        workers.ask(0, "join")
+        rates = [Sample(workers.ask(0, "submitted", UNDER_WAY, SECONDS)) for _ in range(rounds)]
+    row = _row("dict-writes", f"{UNDER_WAY} under way", transport, 64, "1/s") | {"callers": 1}
+    return rows_of(row, middle(rates), {})
 
 
 def _large(

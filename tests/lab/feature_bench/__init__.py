@@ -1,0 +1,1 @@
+"""Every feature through every interface, beside etcd and ZooKeeper in the same run."""

@@ -1,0 +1,259 @@
+"""The recipes of etcd, over gRPC to its leader.
+
+Contended locks and elections use etcd's own services. It has no other recipe for Python, so the rest are
+transactions and watches, with waiters in the order of their revisions as in its recipes for Go. The field numbers
+are those of ``rpc.proto``, ``v3lock.proto`` and ``v3election.proto``.
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+import random
+import threading
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+
+import grpc
+
+from tests.lab.feature_bench.callers import KEYS, VALUE, WAIT_S, Caller
+from tests.lab.lock_bench.peers.etcd_grpc import EtcdGrpc, key_range, new_lease
+from tests.lab.lock_bench.peers.protobuf import field, fields, first
+from tests.lab.lock_bench.peers.services import RETRY_S
+
+Admitted = Callable[[Mapping[bytes, None]], Iterable[bytes]]  #: selects the holders from the keys of a queue
+
+READER, WRITER = b"/r", b"/w"
+
+
+class Etcd:
+    """A program with one connection."""
+
+    def __init__(self, ports: Sequence[int]) -> None:
+        self._etcd = EtcdGrpc(ports, RETRY_S)
+
+    def lock(self, caller: Caller) -> None:
+        while caller.again():
+            self._etcd.acquire(*caller.names()).release()
+
+    def contend(self, caller: Caller) -> None:
+        request = field(1, caller.name.encode()) + field(2, new_lease(self._etcd.port))
+        while caller.again():
+            key = first(self._etcd.call("/v3lockpb.Lock/Lock", request), 2)
+            caller.hold()
+            self._etcd.release(key)
+
+    def read_or_write(self, caller: Caller, writes: float) -> None:
+        def admitted(keys: Mapping[bytes, None]) -> list[bytes]:
+            return [*itertools.takewhile(lambda key: key.startswith(name + READER), keys)] or [*keys][:1]
+
+        name, queue = caller.name.encode(), self._queue(caller, admitted)
+        while caller.again():
+            is_writer = random.random() < writes
+            key = queue.enter(WRITER, b"/", 1) if is_writer else queue.enter(READER, WRITER, 0)
+            caller.hold()
+            self._etcd.release(key)
+        queue.leave(caller)
+
+    def try_lock(self, caller: Caller) -> None:
+        while caller.again():
+            assert not self._etcd.create([caller.name.encode()])
+
+    def keep_locked(self, caller: Caller) -> None:
+        held = self._etcd.acquire(caller.name)
+        caller.stay()
+        held.release()
+
+    def update_value(self, caller: Caller) -> None:
+        while caller.again():
+            held = self._etcd.acquire(f"{caller.name}/lock")
+            number = int(self._value(caller.name) or 0)
+            self._etcd.transact(_put(caller.name.encode(), b"%d" % (number + 1)), _delete(held.key))
+
+    def lock_all(self, caller: Caller, count: int) -> None:
+        while caller.again():
+            keys = [name.encode() for name in caller.names(count)]
+            while not self._etcd.create(keys):
+                time.sleep(RETRY_S)
+            self._etcd.transact(*map(_delete, keys))
+
+    def connect_and_lock(self, caller: Caller) -> None:
+        options = [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
+        while caller.again():
+            with grpc.insecure_channel(f"127.0.0.1:{self._etcd.port}", options) as channel:
+                lease = first(channel.unary_unary("/etcdserverpb.Lease/LeaseGrant")(field(1, 10)), 2)
+                channel.unary_unary("/v3lockpb.Lock/Lock")(field(1, caller.names()[0].encode()) + field(2, lease))
+                channel.unary_unary("/etcdserverpb.Lease/LeaseRevoke")(field(1, lease))
+
+    def semaphore(self, caller: Caller, permits: int) -> None:
+        queue = self._queue(caller, lambda keys: itertools.islice(keys, permits))
+        while caller.again():
+            key = queue.enter(b"/", b"/", permits)
+            caller.hold()
+            self._etcd.release(key)
+        queue.leave(caller)
+
+    def leave_one_permit(self, caller: Caller, permits: int) -> None:
+        prefix = f"{caller.name}/".encode()
+        self._etcd.create(b"%s%d" % (prefix, number) for number in range(permits - 1))
+        caller.stay()
+        self._etcd.transact(field(3, key_range(prefix)))
+
+    def barrier(self, caller: Caller, parties: int) -> None:
+        """Each party adds a key and counts. The last one writes the key that all of them watch."""
+        opened = f"{caller.name}/open".encode()
+        watch = self._etcd.watch(opened)
+        while caller.again():
+            prefix = f"{caller.name}/{caller.operations}/".encode()
+            if _add_and_count(self._etcd, _unique(prefix), prefix) == parties:
+                self._etcd.transact(_put(opened, b""), field(3, key_range(prefix)))
+            next(watch)
+        watch.cancel()
+
+    def campaign(self, caller: Caller) -> None:
+        lease = new_lease(self._etcd.port)
+        while caller.again():
+            resign = self._win(caller.name, lease)
+            caller.hold()
+            resign()
+
+    def lead(self, caller: Caller) -> None:
+        resign = self._win(caller.name, self._etcd.lease)
+        caller.stay()
+        resign()
+
+    def ask_for_leader(self, caller: Caller) -> None:
+        while caller.again():
+            assert first(self._etcd.call("/v3electionpb.Election/Leader", field(1, caller.name.encode())), 2)
+
+    def send(self, caller: Caller, count: int) -> None:
+        """The messages are the events of one transaction, which arrive together and are not decoded."""
+        prefix = f"{caller.name}/".encode()
+        watch = self._etcd.watch(prefix)
+        while caller.again():
+            self._etcd.transact(*(_put(b"%s%d" % (prefix, number), VALUE) for number in range(count)))
+            next(watch)
+        watch.cancel()
+
+    def listen(self, caller: Caller, count: int) -> None:
+        watch = self._etcd.watch(f"{caller.name}/".encode())
+        _follow(watch, lambda response: None)
+        caller.stay()
+        watch.cancel()
+
+    def once_per(self, caller: Caller, periods_per_call: int) -> None:
+        """The record is read again under the lock, because another caller may have run the job meanwhile."""
+        while caller.again():
+            period = b"%d" % (caller.operations * periods_per_call)
+            if self._value(caller.name) != period:
+                held = self._etcd.acquire(f"{caller.name}/lock")
+                assert self._value(caller.name) != period
+                self._etcd.transact(_put(caller.name.encode(), period), _delete(held.key))
+
+    def count(self, caller: Caller) -> None:
+        while caller.again():
+            caller.turn.record.numbers.append(self._etcd.add(caller.name))
+
+    def write(self, caller: Caller) -> None:
+        while caller.again():
+            self._etcd.put(f"{caller.name}/{random.randrange(KEYS)}", VALUE)
+
+    def read(self, caller: Caller) -> None:
+        self._etcd.put(caller.name, VALUE)
+        while caller.again():
+            assert VALUE in self._etcd.get(caller.name)
+
+    def _value(self, name: str) -> bytes | None:
+        value: bytes | None = first(self._etcd.get(name), 2, 5)
+        return value
+
+    def _win(self, name: str, lease: int) -> Callable[[], object]:
+        """Wait for a term, and return the function that ends it."""
+        won = self._etcd.call("/v3electionpb.Election/Campaign", field(1, name.encode()) + field(2, lease))
+        return partial(self._etcd.call, "/v3electionpb.Election/Resign", field(1, first(won, 2)))
+
+    def _queue(self, caller: Caller, admitted: Admitted) -> _Queue:
+        queue = caller.turn.shared(lambda: _Queue(self._etcd, caller.name.encode(), admitted))
+        queue.users.add(caller)
+        return queue
+
+
+class _Queue:
+    """The keys of a name in the order of their creation. A program has one watch, from its first wait on."""
+
+    def __init__(self, etcd: EtcdGrpc, name: bytes, admitted: Admitted) -> None:
+        self._etcd, self._name, self._admitted = etcd, name, admitted
+        self._mutex = threading.Lock()
+        self._keys: dict[bytes, None] = {}
+        self._waiters: dict[bytes, threading.Event] = {}
+        self._watch: grpc.Future | None = None
+        self.users: set[Caller] = set()
+
+    def enter(self, kind: bytes, rivals: bytes, room: int) -> bytes:
+        """Add a key, and return it when it is admitted. That needs no watch with at most ``room`` rivals."""
+        key = _unique(self._name + kind)
+        if _add_and_count(self._etcd, key, self._name + rivals) > room:
+            with self._mutex:
+                if self._watch is None:
+                    self._start_watch()
+                self._waiters[key] = admitted = threading.Event()
+                self._wake()
+            assert admitted.wait(WAIT_S)
+        return key
+
+    def leave(self, caller: Caller) -> None:
+        self.users.remove(caller)
+        if self._watch is not None and not self.users:
+            self._watch.cancel()
+
+    def _start_watch(self) -> None:
+        prefix = self._name + b"/"
+        response = fields(self._etcd.call("/etcdserverpb.KV/Range", key_range(prefix)))
+        pairs = sorted(map(fields, response[2]), key=lambda pair: pair[2])
+        self._keys = {pair[1][0]: None for pair in pairs}
+        self._watch = self._etcd.watch(prefix, first(response[1][0], 3) + 1)
+        _follow(self._watch, self._apply)
+
+    def _apply(self, response: bytes) -> None:
+        with self._mutex:
+            for event in map(fields, fields(response)[11]):
+                key = first(event[2][0], 1)
+                if event[1]:
+                    del self._keys[key]
+                else:
+                    self._keys[key] = None
+            self._wake()
+
+    def _wake(self) -> None:
+        for key in self._waiters.keys() & self._admitted(self._keys):
+            self._waiters.pop(key).set()
+
+
+def _follow(watch: Iterable[bytes], handle: Callable[[bytes], None]) -> None:
+    def until_cancelled() -> None:
+        with suppress(grpc.RpcError):
+            for response in watch:
+                handle(response)
+
+    threading.Thread(target=until_cancelled, daemon=True).start()
+
+
+def _add_and_count(etcd: EtcdGrpc, key: bytes, prefix: bytes) -> int:
+    """Create a key, and return how many keys have the prefix then."""
+    count = field(1, key_range(prefix) + field(9, True))
+    response = etcd.transact(field(2, field(1, key) + field(3, etcd.lease)), count)
+    return first(fields(response)[3][1], 1, 4) or 0
+
+
+def _unique(prefix: bytes) -> bytes:
+    return prefix + os.urandom(8).hex().encode()
+
+
+def _put(key: bytes, value: bytes) -> bytes:
+    return field(2, field(1, key) + field(2, value))
+
+
+def _delete(key: bytes) -> bytes:
+    return field(3, field(1, key))

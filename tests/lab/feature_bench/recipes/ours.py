@@ -1,0 +1,184 @@
+"""The recipes of ``dlm`` and ``vsync``. Each is written once, as a coroutine that suspends only under asyncio."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+import dlm
+import vsync
+from tests.lab.feature_bench.callers import KEYS, VALUE, WAIT_S, Caller
+
+PERIOD_S = 60
+
+
+async def done(result: Any) -> Any:
+    """Return the result of a call of either client."""
+    return await result if hasattr(result, "__await__") else result
+
+
+class Ours:
+    """A program with one client for locks and one for groups. ``target`` is an address or an embedded node."""
+
+    def __init__(self, target: Any, is_async: bool) -> None:
+        self._target, self._is_async = target, is_async
+        self._client: Any = dlm.AsyncClient if is_async else dlm.Client
+
+    async def open(self) -> None:
+        """Connect, and wait until the cluster grants locks."""
+        self._locks, self._groups = self._client(self._target), self._target
+        await done((await done(self._locks.acquire("first", timeout=WAIT_S))).release())
+        if self._is_async:
+            self._groups = await vsync.AsyncClient(self._target).open()
+        elif isinstance(self._target, str):
+            self._groups = vsync.connect(self._target)
+
+    async def lock(self, caller: Caller) -> None:
+        while await done(caller.again()):
+            held = await done(self._locks.acquire(*caller.names(), timeout=WAIT_S))
+            await done(held.release())
+
+    async def contend(self, caller: Caller) -> None:
+        await self.read_or_write(caller, 1)
+
+    async def read_or_write(self, caller: Caller, writes: float) -> None:
+        while await done(caller.again()):
+            mode = dlm.Mode.EX if random.random() < writes else dlm.Mode.PR
+            held = await done(self._locks.acquire(caller.name, mode, timeout=WAIT_S))
+            await done(caller.hold())
+            await done(held.release())
+
+    async def try_lock(self, caller: Caller) -> None:
+        while await done(caller.again()):
+            assert await done(self._locks.try_lock(caller.name)) is None
+
+    async def keep_locked(self, caller: Caller, mode: dlm.Mode = dlm.Mode.EX) -> None:
+        held = await done(self._locks.acquire(caller.name, mode, timeout=WAIT_S))
+        await done(caller.stay())
+        await done(held.release())
+
+    async def keep_replicated(self, caller: Caller) -> None:
+        await self.keep_locked(caller, dlm.Mode.NL)
+
+    async def convert(self, caller: Caller) -> None:
+        held = await done(self._locks.acquire(caller.name, dlm.Mode.PR, timeout=WAIT_S))
+        while await done(caller.again()):
+            await done(held.convert(dlm.Mode.EX, timeout=WAIT_S))
+            await done(held.convert(dlm.Mode.PR, timeout=WAIT_S))
+        await done(held.release())
+
+    async def update_value(self, caller: Caller) -> None:
+        while await done(caller.again()):
+            held = await done(self._locks.acquire(caller.name, timeout=WAIT_S))
+            held.value = b"%d" % (int(held.value or 0) + 1)
+            await done(held.release(wait=True))
+
+    async def lock_all(self, caller: Caller, count: int) -> None:
+        while await done(caller.again()):
+            held = await done(self._locks.acquire_all(*caller.names(count), timeout=WAIT_S))
+            await done(held.release())
+
+    async def connect_and_lock(self, caller: Caller) -> None:
+        while await done(caller.again()):
+            locks = self._client(self._target)
+            await done((await done(locks.acquire(*caller.names(), timeout=WAIT_S))).release())
+            await done(locks.close())
+
+    async def semaphore(self, caller: Caller, permits: int) -> None:
+        semaphore = self._locks.semaphore(caller.name, permits)
+        while await done(caller.again()):
+            permit = await done(semaphore.acquire(timeout=WAIT_S))
+            await done(caller.hold())
+            await done(permit.release())
+
+    async def leave_one_permit(self, caller: Caller, permits: int) -> None:
+        semaphore = self._locks.semaphore(caller.name, permits)
+        taken = [await done(semaphore.acquire(timeout=WAIT_S)) for _ in range(permits - 1)]
+        await done(caller.stay())
+        for permit in taken:
+            await done(permit.release())
+
+    async def barrier(self, caller: Caller, parties: int) -> None:
+        barrier = self._locks.barrier(caller.name, parties, WAIT_S)
+        while await done(caller.again()):
+            await done(barrier.wait())
+
+    async def campaign(self, caller: Caller) -> None:
+        election = self._locks.election(caller.name)
+        while await done(caller.again()):
+            term = await done(election.campaign(timeout=WAIT_S))
+            await done(caller.hold())
+            await done(term.resign())
+
+    async def lead(self, caller: Caller) -> None:
+        term = await done(self._locks.election(caller.name).campaign(timeout=WAIT_S))
+        await done(caller.stay())
+        await done(term.resign())
+
+    async def ask_for_leader(self, caller: Caller) -> None:
+        election = self._locks.election(caller.name)
+        while await done(caller.again()):
+            assert await done(election.leader())
+
+    async def send(self, caller: Caller, count: int) -> None:
+        group = await done(self._groups.join(caller.name))
+        while await done(caller.again()):
+            for _ in range(count):
+                await done(group.send(VALUE))
+            for _ in range(count):
+                await _next_message(group)
+        await done(group.send(b""))
+        await done(group.leave())
+
+    async def listen(self, caller: Caller, count: int) -> None:
+        group = await done(self._groups.join(caller.name))
+        caller.ready.set_result(None)
+        while await _next_message(group):
+            pass
+        await done(group.leave())
+
+    async def once_per(self, caller: Caller, periods_per_call: int) -> None:
+        def clock() -> float:
+            return PERIOD_S * (1_000_000 + caller.operations * periods_per_call)
+
+        job = done if self._is_async else id
+        await done(self._locks.once_per(caller.name, PERIOD_S, job, clock=lambda: clock() - PERIOD_S))
+        while await done(caller.again()):
+            await done(self._locks.once_per(caller.name, PERIOD_S, job, clock=clock))
+
+    async def count(self, caller: Caller) -> None:
+        counter = self._locks.counter(caller.name)
+        while await done(caller.again()):
+            caller.turn.record.numbers.append(await done(counter.add()))
+
+    async def write(self, caller: Caller) -> None:
+        async with self._dictionary(caller) as shared:
+            while await done(caller.again()):
+                await done(shared.set(random.randrange(KEYS), VALUE))
+
+    async def read(self, caller: Caller) -> None:
+        async with self._dictionary(caller) as shared:
+            while await done(caller.again()):
+                assert await done(shared.get(0)) == VALUE
+
+    @asynccontextmanager
+    async def _dictionary(self, caller: Caller) -> AsyncIterator[Any]:
+        """All callers of a program use one dictionary, which the last of them closes."""
+        kind: Any = vsync.AsyncReplicatedDict if self._is_async else vsync.ReplicatedDict
+        shared, users = caller.turn.shared(lambda: (kind(self._groups, caller.name), set[Caller]()))
+        if self._is_async and not users:
+            await shared.open()
+        users.add(caller)
+        await done(shared.set(0, VALUE))
+        yield shared
+        users.remove(caller)
+        if not users:
+            await done(shared.close())
+
+
+async def _next_message(group: Any) -> bytes:
+    while not isinstance(event := await done(group.receive(WAIT_S)), vsync.Message):
+        pass
+    return event.data

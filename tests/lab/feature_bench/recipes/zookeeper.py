@@ -1,0 +1,178 @@
+"""The recipes of ZooKeeper, with kazoo at its leader. They are kazoo's own, unless plain znodes are faster."""
+
+from __future__ import annotations
+
+import logging
+import random
+import threading
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any
+
+from kazoo.client import KazooClient
+from kazoo.exceptions import BadVersionError, NodeExistsError
+
+from tests.lab.feature_bench.callers import VALUE, WAIT_S, Caller
+from tests.lab.lock_bench.peers.services import RETRY_S
+from vsync.errors import VsyncError
+
+
+class ZooKeeper:
+    """A program with one session."""
+
+    def __init__(self, ports: Sequence[int]) -> None:
+        logging.getLogger("kazoo").setLevel(logging.CRITICAL)
+        for self._port in ports:
+            self._client = self._connect()
+            if "Mode: leader" in self._client.command(b"srvr"):
+                return
+            self._client.stop()
+        raise VsyncError("ZooKeeper has no leader")
+
+    def lock(self, caller: Caller) -> None:
+        while caller.again():
+            self._client.delete(self._take(self._client, *caller.names()))
+
+    def contend(self, caller: Caller) -> None:
+        lock = self._client.Lock(f"/{caller.name}")
+        _repeat(caller, lambda: lock)
+
+    def read_or_write(self, caller: Caller, writes: float) -> None:
+        write, read = self._client.WriteLock(f"/{caller.name}"), self._client.ReadLock(f"/{caller.name}")
+        _repeat(caller, lambda: write if random.random() < writes else read)
+
+    def try_lock(self, caller: Caller) -> None:
+        while caller.again():
+            assert not _create(self._client, f"/{caller.name}")
+
+    def keep_locked(self, caller: Caller) -> None:
+        path = self._take(self._client, caller.name)
+        caller.stay()
+        self._client.delete(path)
+
+    def update_value(self, caller: Caller) -> None:
+        path = self._client.create(f"/{caller.name}", b"0")
+        while caller.again():
+            lock = self._take(self._client, f"{caller.name}/lock")
+            self._set_and_release(path, b"%d" % (int(self._client.get(path)[0]) + 1), lock)
+
+    def lock_all(self, caller: Caller, count: int) -> None:
+        while caller.again():
+            paths = [f"/{name}" for name in caller.names(count)]
+            create, delete = self._client.transaction(), self._client.transaction()
+            for path in paths:
+                create.create(path, ephemeral=True)
+                delete.delete(path)
+            assert create.commit() == paths
+            delete.commit()
+
+    def connect_and_lock(self, caller: Caller) -> None:
+        while caller.again():
+            client = self._connect()
+            self._take(client, *caller.names())
+            client.stop()
+            client.close()
+
+    def semaphore(self, caller: Caller, permits: int) -> None:
+        semaphore = self._client.Semaphore(f"/{caller.name}", max_leases=permits)
+        _repeat(caller, lambda: semaphore)
+
+    def leave_one_permit(self, caller: Caller, permits: int) -> None:
+        taken = [self._client.Semaphore(f"/{caller.name}", max_leases=permits) for _ in range(permits - 1)]
+        for semaphore in taken:
+            semaphore.acquire()
+        caller.stay()
+        for semaphore in taken:
+            semaphore.release()
+
+    def barrier(self, caller: Caller, parties: int) -> None:
+        """The version of a znode counts the arrivals. The last party creates the znode that the others watch."""
+        self._client.ensure_path(path := f"/{caller.name}")
+        while caller.again():
+            opened = f"{path}/{caller.operations}"
+            if self._client.set(path, b"").version % parties:
+                self._wait_for(opened)
+            else:
+                self._client.create(opened)
+
+    def campaign(self, caller: Caller) -> None:
+        lock = self._client.Election(f"/{caller.name}", "bench").lock
+        _repeat(caller, lambda: lock)
+
+    def lead(self, caller: Caller) -> None:
+        self._client.Election(f"/{caller.name}", "bench").run(caller.stay)
+
+    def ask_for_leader(self, caller: Caller) -> None:
+        election = self._client.Election(f"/{caller.name}")
+        while caller.again():
+            assert election.contenders()
+
+    def once_per(self, caller: Caller, periods_per_call: int) -> None:
+        path = self._client.create(f"/{caller.name}")
+        while caller.again():
+            period = b"%d" % (caller.operations * periods_per_call)
+            if self._client.get(path)[0] != period:
+                lock = self._take(self._client, f"{caller.name}/lock")
+                assert self._client.get(path)[0] != period
+                self._set_and_release(path, period, lock)
+
+    def count(self, caller: Caller) -> None:
+        """kazoo's counter does the same, but sleeps after a conflict."""
+        self._client.ensure_path(path := f"/{caller.name}")
+        while caller.again():
+            caller.turn.record.numbers.append(self._add(path))
+
+    def write(self, caller: Caller) -> None:
+        path = self._client.create(f"/{caller.name}-", sequence=True)
+        while caller.again():
+            self._client.set(path, VALUE)
+
+    def read(self, caller: Caller) -> None:
+        """A read is only up to date after a ``sync``. Both are sent together."""
+        path = self._client.create(f"/{caller.name}", VALUE)
+        while caller.again():
+            self._client.sync_async(path)
+            assert self._client.get(path)[0] == VALUE
+
+    def _connect(self) -> KazooClient:
+        client = KazooClient(f"127.0.0.1:{self._port}")
+        client.start(WAIT_S)
+        return client
+
+    def _take(self, client: KazooClient, name: str) -> str:
+        """Lock a name that is rarely contended, and return the path whose deletion releases it."""
+        while not _create(client, path := f"/{name}"):
+            time.sleep(RETRY_S)
+        return path
+
+    def _set_and_release(self, path: str, value: bytes, lock: str) -> None:
+        with self._client.transaction() as transaction:
+            transaction.set_data(path, value)
+            transaction.delete(lock)
+
+    def _add(self, path: str) -> int:
+        while True:
+            value, stat = self._client.get(path)
+            number = int(value or 0) + 1
+            with suppress(BadVersionError):
+                self._client.set(path, b"%d" % number, stat.version)
+                return number
+
+    def _wait_for(self, path: str) -> None:
+        created = threading.Event()
+        assert self._client.exists(path, lambda _: created.set()) or created.wait(WAIT_S)
+
+
+def _create(client: KazooClient, path: str) -> bool:
+    try:
+        client.create(path, ephemeral=True)
+    except NodeExistsError:
+        return False
+    return True
+
+
+def _repeat(caller: Caller, choose: Callable[[], Any]) -> None:
+    while caller.again():
+        with choose():
+            caller.hold()
