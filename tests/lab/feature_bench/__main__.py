@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import itertools
 import json
-from collections.abc import Sequence
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from fnmatch import filter as matching
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
+from unittest.mock import patch
 
 import click
 
@@ -49,14 +53,25 @@ def bench(as_json: bool, **chosen: Any) -> None:
     _validate(options)
     found: list[Line] = []
     try:
-        for line in itertools.chain(rates(options), operations(options)):
-            found.append(line)
-            tell(" ".join(_cells(line)[:4]))
+        with _bytecode_cache():
+            for line in itertools.chain(rates(options), operations(options)):
+                found.append(line)
+                tell(" ".join(_cells(line)[:4]))
     finally:  # a run takes minutes, so an error does not discard the finished rows
         if as_json:
             print(json.dumps([line._asdict() for line in found]))
         elif found:
             show_all(COLUMNS, [_cells(line) for line in found])
+
+
+@contextmanager
+def _bytecode_cache() -> Iterator[None]:
+    """Let new processes reuse compiled modules as in an installation, even if their tree is read-only."""
+    with (
+        TemporaryDirectory() as cache,
+        patch.dict(os.environ, PYTHONPYCACHEPREFIX=cache, PYTHONDONTWRITEBYTECODE=""),
+    ):
+        yield
 
 
 def _validate(options: Options) -> None:

@@ -1,7 +1,7 @@
 """The recipes of etcd, over gRPC to its leader.
 
-Contended locks and elections use etcd's own services. It has no other recipe for Python, so the rest are
-transactions and watches, with waiters in the order of their revisions as in its recipes for Go. The field numbers
+They are transactions and watches, with waiters in the order of their revisions as in etcd's recipes for Go. Its own
+services for locks and elections hand over more slowly, because each waiter starts a new watch. The field numbers
 are those of ``rpc.proto``, ``v3lock.proto`` and ``v3election.proto``.
 """
 
@@ -14,12 +14,11 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 
 import grpc
 
 from tests.lab.feature_bench.callers import KEYS, VALUE, WAIT_S, Caller
-from tests.lab.lock_bench.peers.etcd_grpc import EtcdGrpc, key_range, new_lease
+from tests.lab.lock_bench.peers.etcd_grpc import EtcdGrpc, key_range
 from tests.lab.lock_bench.peers.protobuf import field, fields, first
 from tests.lab.lock_bench.peers.services import RETRY_S
 
@@ -39,11 +38,7 @@ class Etcd:
             self._etcd.acquire(*caller.names()).release()
 
     def contend(self, caller: Caller) -> None:
-        request = field(1, caller.name.encode()) + field(2, new_lease(self._etcd.port))
-        while caller.again():
-            key = first(self._etcd.call("/v3lockpb.Lock/Lock", request), 2)
-            caller.hold()
-            self._etcd.release(key)
+        self.semaphore(caller, 1)
 
     def read_or_write(self, caller: Caller, writes: float) -> None:
         def admitted(keys: Mapping[bytes, None]) -> list[bytes]:
@@ -113,16 +108,13 @@ class Etcd:
         watch.cancel()
 
     def campaign(self, caller: Caller) -> None:
-        lease = new_lease(self._etcd.port)
-        while caller.again():
-            resign = self._win(caller.name, lease)
-            caller.hold()
-            resign()
+        self.semaphore(caller, 1)
 
     def lead(self, caller: Caller) -> None:
-        resign = self._win(caller.name, self._etcd.lease)
+        request = field(1, caller.name.encode()) + field(2, self._etcd.lease)
+        term = first(self._etcd.call("/v3electionpb.Election/Campaign", request), 2)
         caller.stay()
-        resign()
+        self._etcd.call("/v3electionpb.Election/Resign", field(1, term))
 
     def ask_for_leader(self, caller: Caller) -> None:
         while caller.again():
@@ -168,11 +160,6 @@ class Etcd:
     def _value(self, name: str) -> bytes | None:
         value: bytes | None = first(self._etcd.get(name), 2, 5)
         return value
-
-    def _win(self, name: str, lease: int) -> Callable[[], object]:
-        """Wait for a term, and return the function that ends it."""
-        won = self._etcd.call("/v3electionpb.Election/Campaign", field(1, name.encode()) + field(2, lease))
-        return partial(self._etcd.call, "/v3electionpb.Election/Resign", field(1, first(won, 2)))
 
     def _queue(self, caller: Caller, admitted: Admitted) -> _Queue:
         queue = caller.turn.shared(lambda: _Queue(self._etcd, caller.name.encode(), admitted))
