@@ -171,7 +171,7 @@ class CounterBase(ProcessBound):
         finally:
             session.counts.discard(reply)
             if session.root.phase:  # the client may be waiting to leave this node
-                session.changed.notify()
+                session.changed.notify_only()
         if reply.error is None:
             return reply.result
         code = reply.error.code if isinstance(reply.error, RequestFailed) else None

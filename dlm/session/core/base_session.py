@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Self, cast
 from dlm.arguments import VALUE_LIMIT
 from dlm.errors import DLMError, ForkedProcess, InvalidRequest, LockTimeout, NoQuorum, NotConnected
 from dlm.session import replies
+from dlm.session.core.changes import Changes
 from dlm.session.core.lock_cache import CachedLocks
 from dlm.session.core.states import DAEMON_GONE, EVICTED, FORKED, RESUMABLE_REASONS, SUSPENDED
 from dlm.session.core.window import Unsent, Window
@@ -24,7 +25,7 @@ from dlm.session.loss_log import LossLog
 from dlm.session.transaction import checked_xid, current_xid
 from vsync import errors as vsync_errors
 from vsync.helpers.shared_words import SharedMemory
-from vsync.ipc.reply import Reply, Signal
+from vsync.ipc.reply import Reply
 from vsync.ipc.socket_channel import SocketChannel, clocks_of
 
 if TYPE_CHECKING:
@@ -51,7 +52,7 @@ class BaseSession:
     root: Self  #: the session of which this is a view; see ``within``
 
     def __init__(
-        self, channel: Channel, driver: Driver, clock_us: Callable[[], int], client_key: object, changed: Signal,
+        self, channel: Channel, driver: Driver, clock_us: Callable[[], int], client_key: object, changed: Changes,
         keeper: KeptLocks, losses: LossLog,
     ) -> None:  # fmt: skip
         self.channel, self.driver, self.keeper, self.losses = channel, driver, keeper, losses
@@ -278,10 +279,16 @@ class BaseSession:
         if is_unexplained and (trouble := await self.disk_trouble()):
             raise replies.disks_too_late(late.name, late.timeout, trouble) from None
 
-    async def wait(self, ready: Callable[[], object], timeout: Timeout, poll: Callable[[], float]) -> bool:
-        """Wait until ``ready()``. It is checked after each change, and after ``poll()`` seconds: for the lease."""
+    async def wait(
+        self, ready: Callable[[], object], timeout: Timeout, poll: Callable[[], float], locks: Sequence[Record] = ()
+    ) -> bool:
+        """Wait until ``ready()``. It is checked after each change, and after ``poll()`` seconds: for the lease.
+
+        If it depends only on some ``locks``, changes of the others are ignored.
+        """
+        signals = [self.changed.of_all, *[record.observe() for record in locks]] if locks else [self.changed]
         deadline = Deadline(0 if isinstance(timeout, int | float) and timeout < 0 else timeout)
-        while not await self.driver.wait(ready, deadline.within(poll()), self.changed):
+        while not await self.driver.wait(ready, deadline.within(poll()), *signals):
             if deadline.over:
                 return False
         return True

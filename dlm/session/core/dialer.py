@@ -19,6 +19,7 @@ from typing import Generic, TypeVar
 from dlm.errors import ForkedProcess, NotConnected
 from dlm.session import replies
 from dlm.session.core.base_session import STOPPING, BaseSession
+from dlm.session.core.changes import Changes
 from dlm.session.deadline import GRACE_S, Deadline
 from dlm.session.flows import Driver, Flow
 from vsync.errors import DaemonTooOld, NoRemoteNode, VsyncError
@@ -65,7 +66,7 @@ class Dialer(ABC, Generic[S]):
     def _reset(self) -> None:
         """Forget what belongs to another process or event loop."""
         self.former: set[S] = set()  #: sessions that have ended while the program relied on their locks
-        self.changed = Signal()  #: a lock has ended or moved, or a lease may have changed
+        self.changed = Changes()  #: a lock has ended or moved, or a lease may have changed
         self._back_by = 0  #: a daemon that has stopped in order is expected until then
         self._noted_until = 0  #: the same according to its note, but only for failed attempts to connect
         self._setbacks = 0  #: attempts in a row that have found no node that serves

@@ -18,7 +18,7 @@ from dlm.keep_secrets import secret_from
 from dlm.session import replies
 from dlm.session.core import states
 from dlm.session.core.states import BROKEN, EVICTED, FORKED, MAX_HOLD, RESUMABLE_REASONS, SUSPENDED, Protection
-from vsync.ipc.reply import Reply, Signal
+from vsync.ipc.reply import Reply
 
 if TYPE_CHECKING:
     from dlm.session.core.base_session import BaseSession
@@ -30,7 +30,7 @@ UNCONFIRMED = "no node has confirmed the release"
 class KeptLocks(ABC):
     """The locks of one connection that have a ticket. Any thread may change them, and then wakes the keeper."""
 
-    def __init__(self, seed: bytes, changed: Signal) -> None:
+    def __init__(self, seed: bytes) -> None:
         self.locks: dict[int, Kept] = {}  #: by the number of the lock
         self.tickets: set[int] = set()  #: those that have only a ticket, or have asked for that
         self.releasing: dict[Kept, None] = {}
@@ -39,7 +39,6 @@ class KeptLocks(ABC):
         self.before_resume: Callable[[Any], object] = bool  #: called with the new session
         self.seed, self._secrets = seed, itertools.count()
         self._has_news = False
-        self._signal = changed
 
     @abstractmethod
     def poll_soon(self) -> None:
@@ -66,7 +65,7 @@ class KeptLocks(ABC):
         self.locks.pop(record.serial, None)
         self.tickets.discard(record.serial)
         if record.keep is False:  # ``make_ordinary`` may be waiting for this
-            self._signal.notify()
+            record.notify()
 
 
 class Place:
@@ -328,4 +327,4 @@ class Kept:
         self.end_wait(None if known else NotConnected(UNCONFIRMED))
         self.keeper.releasing.pop(self, None)
         self.keeper.changed[self] = None
-        self.place.session.changed.notify()
+        self.record.notify()

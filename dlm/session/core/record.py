@@ -38,7 +38,7 @@ from dlm.session.core.states import (
 from dlm.session.loss_log import Loss
 from dlm.types.locks import Mode, Outcome
 from dlm.types.names import name_text
-from vsync.ipc.reply import Reply
+from vsync.ipc.reply import Reply, Signal
 
 if TYPE_CHECKING:
     from dlm.session.core.base_session import BaseSession
@@ -120,7 +120,7 @@ class Record:
     holder: tuple[int, int] | None  #: the transaction and the owner in its ``with`` block; ``None``: anybody
     conversion: Converting | None = None  #: the latest one
     invalidates = False  #: the release marks the value block as not valid
-    observed = False  #: somebody may wait for its end
+    observed: Signal | None = None  #: see ``observe``
     doubt: bool  #: the program has seen the lock invalid, and no ``wait_valid`` has succeeded since
     attention = Attention.ATTENDED
     interest = Interest.WANTED
@@ -231,6 +231,15 @@ class Record:
     def ends_with_block(self) -> bool:
         """True if the end of the ``with client`` block around its request must release this lock."""
         return self.is_in_use() and self.relied_on and self.holder is None
+
+    def observe(self) -> Signal:
+        """Return the signal of changes that concern only this lock. Simultaneous callers get the same one."""
+        signal: Signal = self.observed or vars(self).setdefault("observed", Signal())
+        return signal
+
+    def notify(self) -> None:
+        """Wake those who wait for a change of this lock. Its callbacks must not run in a forked child."""
+        self.session.changed.notify_only(None if self.session.foreign else self.observed)
 
     # -- the request
 
@@ -383,7 +392,7 @@ class Record:
             self.lost = self.lost or reason
             self._log_loss(reason)
             if self.observed:
-                self.session.changed.notify()
+                self.notify()
         return self.lost or reason
 
     def lose_if_unattended(self, reason: str) -> bool:
@@ -394,7 +403,7 @@ class Record:
         )
         if self.lost and not was_lost:
             self._log_loss(reason)
-            self.session.changed.notify()
+            self.notify()
         return bool(self.lost)
 
     def _log_loss(self, reason: str) -> None:
@@ -464,7 +473,7 @@ class Record:
                 if session.cache.store(entry, self.user):
                     self.life, self.entry, self.handle = ENDED, None, _UNWATCHED
                     if self.observed:
-                        session.changed.notify()
+                        self.notify()
                     return None, ()
         reason = self.lost or self.check()
         if reason == FORKED:
@@ -497,7 +506,7 @@ class Record:
             freed = kept.release(args)
             self.session.registered.pop(self.serial, None)
             self.life, self.entry = ENDED, None
-            self.session.changed.notify()
+            self.notify()
             return [(freed, len(args) > 1)] if wait else ()
         session = self.session
         if (entry := self.entry) is not None:  # a later use may have the lock
@@ -513,7 +522,7 @@ class Record:
             session.registered.pop(self.serial, None)
         self.life, self.entry, self.handle = ENDED, None, _UNWATCHED
         if self.observed:
-            session.changed.notify()
+            self.notify()
         return unlocks
 
     def withdraw_if_given_up(self) -> None:
@@ -522,13 +531,19 @@ class Record:
         After a grant the number may already belong to the next use of a cached lock.
         """
         if (self.released or not self.is_registered) and not self.held_since:
-            self.session.post("unlock", self.begin_release(False))
+            self.withdraw_again()
+
+    def withdraw_again(self) -> None:
+        """Send an unlock for a request that the node may have read after the request seemed to have ended."""
+        self.session.post("unlock", self.begin_release(False))
 
     def mark_withdrawn(self) -> None:
         """Note that the caller ends the lock or its request with a message of its own, or that none is needed."""
         self.released = True
         self.session.registered.pop(self.serial, None)
         self.handle = _UNWATCHED
+        if self.observed:
+            self.notify()
 
     def take_back(self, reason: str) -> None:
         """Release the lock at the end of a ``with client`` block. Its handle reports a loss."""

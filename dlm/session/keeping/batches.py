@@ -10,7 +10,8 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Generic, TypeVar
 
 from dlm.session.core.base_session import BaseSession
-from vsync.ipc.reply import Reply, Signal
+from dlm.session.core.changes import Changes
+from vsync.ipc.reply import Reply
 
 T = TypeVar("T")
 BATCH = 512  #: requests of one kind that a client has in flight
@@ -19,7 +20,7 @@ BATCH = 512  #: requests of one kind that a client has in flight
 class Batches(Generic[T]):
     """A queue of locks that wait for a request. Only the keeper adds and takes them; any thread reports replies."""
 
-    def __init__(self, wake: Callable[[], None], changed: Signal) -> None:
+    def __init__(self, wake: Callable[[], None], changed: Changes) -> None:
         self.size = BATCH  #: The simulator draws other values.
         self.queue: OrderedDict[T, None] = OrderedDict()
         self.in_flight: set[T] = set()
@@ -60,4 +61,4 @@ class Batches(Generic[T]):
         if len(self.in_flight) <= (self.size // 2 if self.queue else 0):
             self._wake()
         if self.idle:
-            self._changed.notify()
+            self._changed.notify_only()

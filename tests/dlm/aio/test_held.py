@@ -96,7 +96,7 @@ async def test_lost_wait_gives_up_in_time_and_leaves_nothing() -> None:
         with pytest.raises(asyncio.CancelledError):
             await task
         assert not locks.session.watch._entries
-        assert locks.session.changed.listeners == {locks.session.watch.notice}
+        assert locks.session.changed.of_all.listeners == {locks.session.watch.notice}
         await held.release()
 
 

@@ -156,7 +156,7 @@ def test_a_job_of_a_plain_pool_with_a_timeout_waits_for_an_earlier_job(client, n
     held = one.plain(next, first)
     with pytest.raises(dlm.LockTimeout):
         one.plain(use, client.lock(name, timeout=BRIEF_S, reentrant=True))
-    held._record.observed = False  # the next waiter sets it again
+    vars(held._record).pop("observed", None)  # the next waiter sets it again
     waiting = one.submit(use, client.lock(name, timeout=LONG_S, reentrant=True))
     until(lambda: held._record.observed or waiting.done())
     two.plain(list, first)

@@ -53,7 +53,7 @@ def _copy_of(held: LockHandle) -> LockHandle:
     for name in _FIELDS:
         setattr(twin, name, getattr(record, name))
     vars(twin).update(vars(record))
-    twin.observed, twin.handle = False, bool  # it never counts as dropped
+    twin.observed, twin.handle = None, bool  # it never counts as dropped
     if record.kept is not None:
         kept = twin.kept = copy(record.kept)
         kept.record, kept.place, kept.keeper = twin, copy(kept.place), _NO_KEEPER
