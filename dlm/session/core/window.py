@@ -7,6 +7,9 @@ does not count, however long its reply takes. A multi-lock counts for all its na
 
 Only ``_step`` sends what waits here, in FIFO order. It runs in the janitor or the event loop. The program's
 threads add and remove entries in single steps, and ``room`` may be off by a few, so nothing needs a mutex.
+
+In an event loop, a signal handler may raise an exception at any point of a step. The next step then sends the whole
+batch again, because nobody knows how far it got. The node refuses a number that it already has.
 """
 
 from __future__ import annotations
@@ -41,12 +44,16 @@ class Requester(Protocol):
     def withdraw_if_given_up(self) -> None:
         """The window has just sent the request, perhaps behind the unlock that was meant to withdraw it."""
 
+    def withdraw_again(self) -> None:
+        """The request has failed, but the node may have accepted its repetition."""
+
 
 class Unsent(Reply):
     """A request that had to wait, and its reply."""
 
     is_sent = False  #: or it is about to be
     is_passed_over = False  #: it will never be sent, and its caller waits until its time is over
+    is_repeated = False  #: the node may get it twice
 
     def __init__(self, verb: str, args: dict[str, Any], records: Sequence[Requester], deadline: Deadline) -> None:
         super().__init__()
@@ -68,6 +75,14 @@ class Unsent(Reply):
         for record in self.records if self.is_passed_over else ():
             record.life = NEW
 
+    def take_reply(self, result: Any, error: Exception | None) -> None:
+        """The first reply counts, unless it only says that the node has the request already."""
+        if self.settled or (self.is_repeated and getattr(error, "code", "") == "exists"):
+            return
+        for record in self.records if self.is_repeated and error is not None else ():
+            record.withdraw_again()
+        self.settle(result, error)
+
     def final_args(self) -> Mapping[str, Any]:
         """Return the arguments with the time that is left now."""
         if timeout_us := self.args.get("timeout_us"):
@@ -88,6 +103,7 @@ class Window:
         # ``_step`` writes the rest.
         self._is_busy = False  #: it is sending, or waits for the node's answer
         self._answer: Reply | None = None
+        self._batch: list[tuple[int, Unsent]] = []  #: taken from ``unsent``, and not certain to have been sent
         self._asked_at = 0
         self._delays = 0.0, 0.0  #: of the last two answers, in seconds. A single stall says nothing about the next
 
@@ -102,7 +118,7 @@ class Window:
         if not self._channel.local:
             encode([request.args])  # the caller must get that error
         self.unsent[request.records[0].serial] = request
-        if not self._is_busy:  # read last, as ``_step`` reads ``unsent`` last
+        if (answer := self._answer) is None or answer.settled:  # read last; otherwise the answer wakes the window
             self._wake()
         return request
 
@@ -118,10 +134,12 @@ class Window:
 
     def _wake(self) -> None:
         self._driver.later(self._step)
+        if not self._driver.blocks:  # an exception may end the first step, even before it has begun
+            self._driver.later(self._step)
 
     def _step(self) -> None:
         answer = self._answer
-        if answer is not None and not answer.settled:
+        if not (self._is_busy or self.unsent) or (answer is not None and not answer.settled):
             return
         self._is_busy, self._answer = True, None
         room, self.room = self.room, 0
@@ -129,36 +147,44 @@ class Window:
             self._delays = self._delays[1], (self._clock_us() - self._asked_at) / 1e6
             offered = int(answer.result["requests"]) if answer.error is None else FIRST_SIZE
             room = self._size = min(offered, 2 * self._size) or 1  # many sessions may get the same large offer
-        room -= self._send(sys.maxsize if self._channel.end_reason else room)  # at the end, each gets its error
+        for _, request in self._batch:  # that of an interrupted step
+            request.is_repeated, request.is_sent = True, not request.is_passed_over
+        room -= self._take(sys.maxsize if self._channel.end_reason else room)  # at the end, each gets its error
+        self._send()
         if room <= 0 and self.unsent:
             self._ask()
-            return
-        self.room, self._is_busy = room, False
-        if self.unsent:
-            self._wake()
+        else:
+            self.room, self._is_busy = room, False
 
-    def _send(self, room: int) -> int:
-        """Send the first requests, and return for how many locks. Those that would be late yield to others."""
-        needed, batch, count = ANSWERS_PER_GRANT * min(self._delays), list[Unsent](), 0
+    def _take(self, room: int) -> int:
+        """Add the first requests to the batch, and return for how many locks. Those that would be late yield."""
+        needed, count = ANSWERS_PER_GRANT * min(self._delays), 0
         with contextlib.suppress(KeyError):
             while count < room:
-                _, request = self.unsent.popitem(last=False)
+                # One builtin call, so that no exception finds the request in neither place.
+                self._batch.extend(map(self.unsent.popitem, [False]))
+                _, request = self._batch[-1]
                 has_rivals = len(self.unsent) * len(request.records) >= room - count
                 if request.limit.over or (has_rivals and request.has_less_time_than(needed)):
                     request.is_passed_over = True
                 else:
                     request.is_sent = True
-                    batch.append(request)
                     count += len(request.records)
+        return count
+
+    def _send(self) -> None:
+        batch = [request for _, request in self._batch if request.is_sent and not request.settled]
         for verb, requests in itertools.groupby(batch, lambda each: each.verb):
-            self._channel.request_all(self._service, verb, [(each.final_args(), each.settle) for each in requests])
+            frames = [(each.final_args(), each.take_reply) for each in requests]
+            self._channel.request_all(self._service, verb, frames)
         for request in batch:
             for record in request.records:
                 record.withdraw_if_given_up()
             request.sent.notify()
-        return count
+        self._batch.clear()
 
     def _ask(self) -> None:
-        self._answer, self._asked_at = Reply(), self._clock_us()
-        self._answer.then(self._wake)
-        self._channel.request("node", "window", {}, self._answer.settle)
+        answer, self._asked_at = Reply(), self._clock_us()
+        answer.then(self._wake)
+        self._channel.request("node", "window", {}, answer.settle)
+        self._answer = answer  # last, or the window might wait for a question that was never sent

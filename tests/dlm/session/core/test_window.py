@@ -1,5 +1,6 @@
 """Excess lock requests wait in their own process. The tests pause a node, so that it reads nothing."""
 
+import itertools
 import threading
 
 import pytest
@@ -10,6 +11,7 @@ from dlm.session.core.window import FIRST_SIZE
 from dlm.session.deadline import GRACE_S
 from dlm.session.flows import Cancellation
 from tests.dlm.keeping import KeepStage
+from tests.dlm.session.scenarios.steps import Stepper, Strike, strike
 from tests.waiting import until
 from vsync.ipc.remote.pace import Step
 
@@ -263,3 +265,56 @@ def test_a_remote_try_stays_at_a_busy_node():
     crowd.node.request = lambda *request: None  # it only renews the lease
     assert type(crowd.stage.result(crowd.acquire("free", timeout=0))) is dlm.NotConnected
     assert not session.closed
+
+
+def queue_up(crowd, *flows):
+    """Let requests wait in a window with room for three locks. Return the calls, and the chores that are due."""
+    own, driver, chores = crowd.client.session.window, crowd.client.session.driver, []
+    later, driver.later = driver.later, chores.append
+    own.room, own.unsent[0] = 0, None
+    calls = [crowd.begin(flow) for flow in flows[:-1]]
+    chores.clear()  # those of one request must suffice
+    calls.append(crowd.begin(flows[-1]))
+    del own.unsent[0]
+    driver.later, own.room = later, 3
+    return calls, [chore for chore in chores if chore == own._step]
+
+
+@pytest.mark.parametrize("stride", [23, pytest.param(1, marks=pytest.mark.long)])
+def test_an_exception_at_any_step_loses_no_request(stride):
+    crowd = Crowd(nodes=1)
+    client, stage = crowd.client, crowd.stage
+    flows = [
+        lambda: client.acquire("a", cache=False),
+        lambda: client.all("b", "c").acquire(),
+        lambda: client.acquire("d", cache=False),
+    ]
+    with Stepper() as stepper:
+        for step in itertools.count(1, stride):
+            calls, (first, *others) = queue_up(crowd, *flows)
+            where, _ = stepper.run(first, step)
+            for chore in others:
+                chore()
+            stage.cluster.advance(0.05)
+            assert [call.ended() and call.result.valid for call in calls] == [True] * 3, where
+            for call in calls:
+                stage.call(crowd.program, call.result.release)
+            if where is None:
+                break
+    assert step > 200
+
+
+def test_the_repetition_of_a_refused_request_leaves_no_lock_behind():
+    crowd = Crowd(nodes=1)
+    client, channel = crowd.client, crowd.client.session.channel
+    (call,), chores = queue_up(crowd, lambda: client.try_lock("own"))
+    request_all = channel.request_all
+    channel.request_all = lambda *batch: (request_all(*batch), strike())
+    with pytest.raises(Strike):
+        chores[0]()
+    channel.request_all = request_all
+    crowd.own.abandon()  # so the node grants the repetition
+    chores[1]()
+    assert crowd.finish([call]) == [None]
+    assert crowd.count("lock") == 2
+    assert crowd.stage.call(crowd.program, lambda: client.try_lock("own")) is not None

@@ -43,7 +43,7 @@ OF_OVERLOAD = (
     Mutant("overload: the node always offers the largest window", "PROGRESS",
         (Admission.window, FIRST, "return MOST_WINDOW")),
     Mutant("overload: the window sends the newest request first", "ORDER",
-        (Window._send, "last=False", "last=True")),
+        (Window._take, "[False]", "[True]")),
     Mutant("overload: an unsent request is not withdrawn", "UNSENT",
         (Window.withdraw, FIRST, "return False")),
     Mutant("overload: an unsent try counts as taken", "UNSENT",
