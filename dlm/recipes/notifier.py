@@ -8,7 +8,9 @@ view reports its death, in the same order as the messages. So no change is misse
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 from typing import Any
 
 from dlm.errors import DLMError, LockTimeout
@@ -17,7 +19,7 @@ from dlm.session.flows import Claims
 from dlm.session.session import Session
 from dlm.types.names import name_text
 from vsync.helpers.cpython import sha256
-from vsync.ipc.reply import Reply
+from vsync.ipc.reply import Reply, Signal
 
 SERVICE = "group"
 MAX_GROUP = 128  #: bytes
@@ -29,6 +31,7 @@ class Membership:
 
     def __init__(self) -> None:
         self.notifications = 0  #: counts everything that may mean a change
+        self.changed = Signal()  #: of this group alone
         self.deaths = 0  #: counts the views that report one
         self.primary = True  #: false in a minority
         self.members: frozenset[tuple[int, int]] = frozenset()  #: node and session
@@ -71,7 +74,7 @@ class Notifier:
         self = cls(session, group_of(session.space, kind, key))
         claims.append(self)
         self._groups.add(self)
-        if not await self._until(self.joined.done, deadline.patient()):
+        if not await self._until(self.joined.done, deadline.patient(), self.joined):
             raise LockTimeout("could not join the process group in time", name=key, timeout=deadline.timeout)
         if self.joined.error is not None:
             raise DLMError(f"cannot join the group {self.group!r}: {self.joined.error}")
@@ -86,27 +89,30 @@ class Notifier:
     def notify(self) -> None:
         """Wake all who wait. If the session ends first, the group's view wakes them."""
         self.due = True
-        self._groups.wake()
+        self._groups.attend(self.group)
 
     def notify_session(self) -> None:
         """Wake only those who wait in this session."""
         self.heard.notifications += 1
-        self.session.changed.notify()
+        self.session.changed.notify_only(self.heard.changed)
 
     async def wait(self, seen: int, deadline: Deadline, stop: Callable[[], bool] = bool) -> bool:
         """Wait for more than ``seen`` notifications. Return ``False`` after ``stop()`` or at the deadline."""
-        await self._until(lambda: self.heard.notifications != seen or stop(), deadline)
+        signal = self.heard.changed if stop is bool else self.session.changed  # ``stop`` may depend on a lock
+        await self._until(lambda: self.heard.notifications != seen or stop(), deadline, signal)
         return self.heard.notifications != seen
 
     def abandon(self) -> None:
         """Leave the group, if nobody else in this session uses it."""
         self.due, self.over = self.due or self.farewell, True
         if not self.session.closed:
-            self._groups.wake()
+            self._groups.attend(self.group)
 
-    async def _until(self, ready: Callable[[], bool], deadline: Deadline) -> bool:
+    async def _until(self, ready: Callable[[], bool], deadline: Deadline, signal: Signal) -> bool:
         session = self.session
-        await session.driver.wait(lambda: ready() or session.closed, deadline.rest(), session.changed)
+        await session.driver.wait(
+            lambda: ready() or session.closed, deadline.rest(), signal, session.changed.of_all
+        )
         session.check_open()
         return ready()
 
@@ -118,30 +124,46 @@ class _Groups:
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self._notifiers: dict[Notifier, None] = {}
+        self._new: deque[Notifier] = deque()
+        self._users: dict[str, list[Notifier]] = {}  #: by group. Only the worker uses it
+        self._due: dict[str, None] = {}  #: the groups that it visits next
         self.memberships: dict[str, Membership] = {}
-        self.wake = session.driver.worker("dlm-notifier", self._work)
+        self._wake = session.driver.worker("dlm-notifier", self._work)
 
     def add(self, notifier: Notifier) -> None:
         self._session.channel.on_push(SERVICE, self._on_push)
-        self._notifiers[notifier] = None
-        self.wake()
+        self._new.append(notifier)
+        self._wake()
+
+    def attend(self, group: str) -> None:
+        self._due[group] = None
+        self._wake()
 
     def _on_push(self, kind: str, data: Any) -> None:
         if (membership := self.memberships.get(data.get("group", ""))) is not None:
             membership.on_push(kind, data)
-            self._session.changed.notify()
+            self._session.changed.notify_only(membership.changed)
 
     def _work(self) -> float | None:
-        users: dict[str, list[Notifier]] = {group: [] for group in self.memberships}
-        for notifier in self._notifiers.copy():
-            if notifier.over and not notifier.due:
-                del self._notifiers[notifier]
-            else:
-                users.setdefault(notifier.group, []).append(notifier)
-        full = [self._step(group, notifiers) for group, notifiers in users.items() if not self._session.closed]
-        self._session.changed.notify()
-        return FULL_POLL_S if any(full) else None
+        while self._new:
+            self._users.setdefault(self._new[0].group, []).append(self._new[0])
+            self._due[self._new[0].group] = None
+            self._new.popleft()
+        for group in self._due.copy():
+            stays_due = True  # also if a signal handler raises in the event loop
+            try:
+                del self._due[group]
+                stays_due = self._visit(group)
+            finally:
+                if stays_due:
+                    self._due[group] = None
+        return FULL_POLL_S if self._due else None
+
+    def _visit(self, group: str) -> bool:
+        users = self._users[group] = [user for user in self._users.get(group, ()) if not user.over or user.due]
+        if not users:
+            del self._users[group]
+        return bool(users or group in self.memberships) and not self._session.closed and self._step(group, users)
 
     def _step(self, group: str, users: list[Notifier]) -> bool:
         """Send the next request about a group. Return whether the node had no room for the last one."""
@@ -157,10 +179,11 @@ class _Groups:
             return True
         elif membership.verb == "leave" or (membership.verb == "join" and error is not None):
             del self.memberships[group]
-            for user in users if membership.verb == "join" else ():
-                user.joined.settle(None, error)
-                del self._notifiers[user]
-            self.wake()
+            if membership.verb == "join":
+                for user in users:
+                    user.joined.settle(None, error)
+                users.clear()
+            self.attend(group)
         else:
             self._serve(membership, group, users)
         return False
@@ -178,7 +201,7 @@ class _Groups:
 
     def _send(self, membership: Membership, verb: str, group: str, **more: Any) -> None:
         membership.verb, membership.reply = verb, Reply()
-        membership.reply.then(self.wake)
+        membership.reply.then(partial(self.attend, group))
         self._session.channel.request(SERVICE, verb, {"group": group, **more}, membership.reply.settle)
 
 

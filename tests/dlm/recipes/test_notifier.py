@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import dlm
-from dlm.recipes.notifier import Notifier, group_of
+from dlm.recipes.notifier import Notifier, _Groups, group_of
 from dlm.session.deadline import Deadline
 from dlm.session.flows import Claims, run
 from dlm.session.session import Session
@@ -207,3 +207,11 @@ def test_a_new_user_keeps_the_membership_whose_leave_was_refused(groups: Groups,
     second.notify()
     groups.wait_sent("join", "leave", "send")
     assert second.heard is first.heard
+
+
+def test_an_event_of_one_group_visits_no_other(groups: Groups, session: Session, monkeypatch: Any) -> None:
+    visits, step, count = [], _Groups._step, 100
+    monkeypatch.setattr(_Groups, "_step", lambda *args: visits.append(None) or step(*args))
+    for number in range(count):
+        run(Notifier.open(Claims(), session, "election", b"%d" % number, Deadline(60)))
+    assert len(visits) <= 3 * count
