@@ -16,7 +16,7 @@ from functools import lru_cache
 
 import msgpack
 
-from vsync.errors import ConfigError
+from vsync.helpers.shapes import parse_address
 from vsync.manual_membership import Word
 from vsync.settings import Settings
 
@@ -29,7 +29,6 @@ MAX_NODE = 2**32 - 1
 MAX_VOTES = 1000
 MAX_LINKS = 8  #: addresses of a node
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")  #: safe in paths, logs and tables
-_ADDRESS = re.compile(r"(?:\[([^\]\s]+)\]|([^\s:\[\]]+)):([0-9]{1,5})")
 MAX_BYTES = 8 * 1024  #: of a packed list: several of them must fit into a state record
 DIGEST_BYTES = 16  #: of a key store
 ADOPTING = b"?"  #: in the place of that digest: the nodes open their join ports, and their files still count
@@ -211,23 +210,3 @@ def own_addresses(file: tuple[str, ...], listed: tuple[str, ...]) -> tuple[str, 
     if len(file) != len(listed) and set(file) <= set(listed):
         return listed
     return (*file[: len(listed)], *listed[len(file) :])
-
-
-def parse_address(text: str) -> tuple[str, int]:
-    """``"10.0.0.1:7410"`` or ``"[::1]:7410"`` as (host, port). Raises ``ConfigError``."""
-    found = _ADDRESS.fullmatch(text)
-    if found is not None and 1 <= int(found[3]) <= 65535:
-        return found[1] or found[2], int(found[3])
-    if scheme := re.match(r"\w+://", text):
-        remedy = f": omit {scheme[0]}"
-    elif "," in text:
-        remedy = ": specify each address separately"
-    elif re.search(r"\s", text):
-        remedy = ": remove the whitespace"
-    elif found is not None:
-        remedy = ": a port is a number from 1 to 65535"
-    elif text.count(":") > 1 and "[" not in text and "." not in text.partition(":")[0]:
-        raise ConfigError(f"address {text!r}: put an IPv6 address in brackets, as in [::1]:7410")
-    else:
-        remedy = ", as in 127.0.0.1:7410"
-    raise ConfigError(f"address {text!r} is not host:port{remedy}")

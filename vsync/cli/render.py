@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from vsync.cli import render_facts
 from vsync.cli.render_facts import matrix
-from vsync.client.events import ClusterView
 from vsync.health import finding, stores
 from vsync.health.network import reached_by_tcp_only
 from vsync.health.remedies import with_remedy
@@ -16,6 +15,9 @@ from vsync.helpers.text import as_word, duration, setting
 from vsync.helpers.text_table import say, show
 from vsync.status.node import Status
 from vsync.status.replicas import ReplicaRow
+
+if TYPE_CHECKING:
+    from vsync.client.events import ClusterView
 
 __all__ = ["groups", "links", "matrix", "members", "replicas", "status", "view_line", "when_votes_come"]
 

@@ -17,9 +17,8 @@ from vsync.errors import DaemonTooOld, ProtocolError, VsyncError
 from vsync.helpers.text import duration
 from vsync.helpers.url import parse
 from vsync.ipc.framing import PROTOCOL_VERSION, Decoder, encode
-from vsync.ipc.listener import second_socket
 from vsync.ipc.portability import if_systemd
-from vsync.ipc.restart_note import why_waiting
+from vsync.ipc.restart_note import second_socket, why_waiting
 from vsync.ipc.socket_channel import (
     CONNECT_S,
     IS_IT_STOPPED,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from vsync.health.finding import Diagnosis, critical, fresh_facts, is_primary, names, quorum_code, warning
-from vsync.node_list import parse_address
+from vsync.helpers.shapes import parse_address
 from vsync.status.node import NodeRow, Sighting, Status
 
 _JOIN_PORT = 3  #: its distance from the ring's port

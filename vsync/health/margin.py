@@ -5,11 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from vsync.quorum.policy import evaluate, policy_flags
 from vsync.status.node import NodeRow, Status
-from vsync.types import NO_RING, Entry, Member, QuorumConfig, RingId
-
-_STORED = RingId(seq=1, rep=1)  #: stands for the last primary view
 
 
 class Margin(NamedTuple):
@@ -67,14 +63,18 @@ def _worst_first(status: Status) -> list[NodeRow]:
 
 def _goes_on(status: Status, before: Sequence[NodeRow], rest: Sequence[NodeRow]) -> bool:
     """True if ``rest`` is primary after a primary view of ``before``."""
+    from vsync.quorum.policy import evaluate, policy_flags  # only here, or ``vsync status`` would load it
+    from vsync.types import NO_RING, Entry, Member, QuorumConfig, RingId
+
+    last_primary = RingId(seq=1, rep=1)
     quorum, nodes = status["quorum"], status["nodes"]
     flags = policy_flags(QuorumConfig(quorum["policy"], auto_tie_breaker=quorum["auto_tie_breaker"]))
-    stored = ((_STORED, tuple(sorted((row["id"], row["votes"]) for row in before))),)
+    stored = ((last_primary, tuple(sorted((row["id"], row["votes"]) for row in before))),)
     expected = sum(row["votes"] for row in nodes)
     first = min((row["id"] for row in nodes if row["votes"]), default=0)
     entries = {
         row["id"]: Entry(
-            Member(row["id"], 1), NO_RING, row["votes"], {}, expected_votes=expected, last_primary=_STORED,
+            Member(row["id"], 1), NO_RING, row["votes"], {}, expected_votes=expected, last_primary=last_primary,
             cluster_id=1, voter_sets=stored, nodes=len(nodes), first=first, policy=int(flags),
         )
         for row in rest

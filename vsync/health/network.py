@@ -16,7 +16,7 @@ from vsync.health.finding import (
     warning,
 )
 from vsync.health.join_ports import explained_nodes, sightings
-from vsync.node_list import parse_address
+from vsync.helpers.shapes import parse_address
 from vsync.status.node import Corosync, Refusal, Status
 from vsync.status.problem import Problem
 

@@ -14,11 +14,15 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Any
 
 import msgpack
 
+from vsync.errors import ConfigError
+
+_ADDRESS = re.compile(r"(?:\[([^\]\s]+)\]|([^\s:\[\]]+)):([0-9]{1,5})")
 _COUNTS = 1 << 64
 COUNT = range(_COUNTS)
 PAIR = (COUNT, COUNT)  #: such as a ring id, or a member
@@ -62,3 +66,23 @@ def unpacked(data: bytes, shape: Any) -> Any:
     if not fits(value, shape):
         raise ValueError("it has an unknown form")
     return value
+
+
+def parse_address(text: str) -> tuple[str, int]:
+    """``"10.0.0.1:7410"`` or ``"[::1]:7410"`` as (host, port). Raises ``ConfigError``."""
+    found = _ADDRESS.fullmatch(text)
+    if found is not None and 1 <= int(found[3]) <= 65535:
+        return found[1] or found[2], int(found[3])
+    if scheme := re.match(r"\w+://", text):
+        remedy = f": omit {scheme[0]}"
+    elif "," in text:
+        remedy = ": specify each address separately"
+    elif re.search(r"\s", text):
+        remedy = ": remove the whitespace"
+    elif found is not None:
+        remedy = ": a port is a number from 1 to 65535"
+    elif text.count(":") > 1 and "[" not in text and "." not in text.partition(":")[0]:
+        raise ConfigError(f"address {text!r}: put an IPv6 address in brackets, as in [::1]:7410")
+    else:
+        remedy = ", as in 127.0.0.1:7410"
+    raise ConfigError(f"address {text!r} is not host:port{remedy}")

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import io
 import os
-import shutil
 import sys
 import textwrap
 from collections.abc import Iterator, Sequence
@@ -65,7 +64,7 @@ def show(
     if not sys.stdout.isatty():
         print("\n".join(lines(whole)))
         return
-    width = shutil.get_terminal_size().columns
+    width = _terminal_width()
     kept = fit(whole, width, spare)
     _print_on_terminal(kept)
     for line in textwrap.wrap(_missing(whole, kept), width):
@@ -78,10 +77,16 @@ def show_all(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
     if not sys.stdout.isatty():
         print("\n".join(lines(whole)))
         return
-    for number, part in enumerate(split(whole, shutil.get_terminal_size().columns)):
+    for number, part in enumerate(split(whole, _terminal_width())):
         if number:
             print()
         _print_on_terminal(part)
+
+
+def _terminal_width() -> int:
+    import shutil  # it loads the compression libraries
+
+    return shutil.get_terminal_size().columns
 
 
 def _print_on_terminal(columns: Sequence[Column]) -> None:

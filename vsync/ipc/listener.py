@@ -81,11 +81,6 @@ class Listener:
             os.close(self._spare)
 
 
-def second_socket(path: str) -> str:
-    """Return where the daemon at ``path`` says whether it waits for its disk."""
-    return f"{path}.why"
-
-
 def _lock(path: Path) -> int:
     """Hold ``<path>.lock``: only its holder may remove a socket that was left behind."""
     fd = os.open(f"{path}.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)

@@ -94,3 +94,8 @@ def why_waiting(socket: str | os.PathLike[str]) -> str:
             except BlockingIOError:
                 return file.read(_MAX_REASON_BYTES).decode(errors="replace")
     return ""
+
+
+def second_socket(path: str) -> str:
+    """Return where the daemon at ``path`` says whether it waits for its disk."""
+    return f"{path}.why"

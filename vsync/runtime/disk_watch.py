@@ -17,7 +17,8 @@ from vsync.helpers.clock import boot_us
 from vsync.helpers.forked import close_in_child
 from vsync.helpers.text import one_line
 from vsync.ipc.framing import encode
-from vsync.ipc.listener import listen, second_socket
+from vsync.ipc.listener import listen
+from vsync.ipc.restart_note import second_socket
 from vsync.runtime.state_directory import SLOW_US
 from vsync.status.node import Disk
 from vsync.status.stores import STALLED_US

@@ -102,4 +102,4 @@ def test_a_command_imports_no_other_command(program, name):
     quiet = "with contextlib.redirect_stdout(None):"
     modules = imported_by(f"import contextlib\n{main}\n{quiet} assert main([{name!r}, '--help']) == 0")
     assert modules & others == {f"{program}.cli.commands"}
-    assert not modules & {"asyncio", "dlm.table", "sqlite3", "ssl", "vsync.replication", "zmq"}
+    assert not modules & {"asyncio", "dlm.table", "sqlite3", "ssl", "vsync.node_list", "vsync.replication", "zmq"}
