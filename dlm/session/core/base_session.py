@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, Self, cast
 from dlm.arguments import VALUE_LIMIT
 from dlm.errors import DLMError, ForkedProcess, InvalidRequest, LockTimeout, NoQuorum, NotConnected
 from dlm.session import replies
-from dlm.session.core.changes import Changes
 from dlm.session.core.lock_cache import CachedLocks
 from dlm.session.core.states import DAEMON_GONE, EVICTED, FORKED, RESUMABLE_REASONS, SUSPENDED
 from dlm.session.core.window import Unsent, Window
@@ -25,7 +24,7 @@ from dlm.session.loss_log import LossLog
 from dlm.session.transaction import checked_xid, current_xid
 from vsync import errors as vsync_errors
 from vsync.helpers.shared_words import SharedMemory
-from vsync.ipc.reply import Reply
+from vsync.ipc.reply import Reply, Signal
 from vsync.ipc.socket_channel import SocketChannel, clocks_of
 
 if TYPE_CHECKING:
@@ -38,6 +37,28 @@ STOPPING = "stopping"  #: a phase of a node; the other one is ``draining``
 MARGIN_S = 0.05  #: the node counts a timeout; the client begins to doubt so long after it
 _HEARD_US = 1_500_000  #: less than a try waits for its node, and more than the pause between two renewals
 _CLIENT_FAULTS = frozenset({"slow", "protocol"})  #: codes with which a running daemon closes a local session
+
+
+class Changes(Signal):
+    """Wakes only those whom a change may concern, because thousands of locks may each have a waiter or a callback.
+
+    Its own listeners hear of every change in a connection, so there should be few of them. Whoever watches a lock
+    or a group listens to the signal of that, and to ``of_all``.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.of_all = Signal()  #: any lock may have changed
+
+    def notify(self) -> None:
+        """Wake everybody."""
+        self.notify_only(self.of_all)
+
+    def notify_only(self, signal: Signal | None = None) -> None:
+        """Report a change that concerns at most the lock or group that has this signal."""
+        if signal is not None:
+            signal.notify()
+        super().notify()
 
 
 class BaseSession:

@@ -18,8 +18,7 @@ from typing import Generic, TypeVar
 
 from dlm.errors import ForkedProcess, NotConnected
 from dlm.session import replies
-from dlm.session.core.base_session import STOPPING, BaseSession
-from dlm.session.core.changes import Changes
+from dlm.session.core.base_session import STOPPING, BaseSession, Changes
 from dlm.session.deadline import GRACE_S, Deadline
 from dlm.session.flows import Driver, Flow
 from vsync.errors import DaemonTooOld, NoRemoteNode, VsyncError

@@ -9,8 +9,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Generic, TypeVar
 
-from dlm.session.core.base_session import BaseSession
-from dlm.session.core.changes import Changes
+from dlm.session.core.base_session import BaseSession, Changes
 from vsync.ipc.reply import Reply
 
 T = TypeVar("T")
