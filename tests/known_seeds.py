@@ -16,6 +16,8 @@ from typing import NamedTuple
 from tests.lab.locks import mutants as locks
 from tests.lab.locks.facts import mutants as facts
 from tests.lab.locks.facts.seeds import run_seed as run_facts
+from tests.lab.locks.semaphores import mutants as semaphores
+from tests.lab.locks.semaphores.seeds import run_seed as run_semaphores
 from tests.lab.locks.swarm import mutants as swarm
 from tests.lab.ring import mutants as ring
 from tests.lab.ring.groups import mutants as groups
@@ -57,6 +59,7 @@ _ALL = (
     ),
     *(Seeded(mutant, partial(swarm.run_for, mutant), workload=mutant) for mutant in swarm.MUTANTS),
     *(Seeded(each, lambda seed: run_facts(seed).rule, workload=run_facts) for each in facts.MUTANTS),
+    *(Seeded(each, lambda seed: run_semaphores(seed).rule, workload=run_semaphores) for each in semaphores.MUTANTS),
     *(Seeded(each, lambda seed: run_groups(seed).rule, each.origin, run_groups) for each in groups.MUTANTS),
     *(Seeded(each, lambda seed: run_states(seed).rule, each.origin, run_states) for each in states.MUTANTS),
 )

@@ -19,6 +19,7 @@ from dlm.replication.saved_goodbyes import goodbyes_in
 from dlm.replication.saved_table import newest_saved
 from dlm.replication.stored_facts import FACTS_ASIDE
 from dlm.table.budget import ITEM_COST, Start
+from dlm.table.grants.permits import restore_anchors
 from dlm.table.lockspace_options import PLAIN, Options
 from dlm.table.messages import TAG, Message
 from dlm.table.table import Effects, Membership, Table
@@ -258,6 +259,8 @@ def primary_view(
        that waited there are applied.
     6. Grant what has become possible, in queue order, name by name.
     7. Withdraw the failures of nodes that bring a saved goodbye. Admit all other members, with serial number 0.
+    8. If a member runs 0.6.0, remove the anchors and the waiters of semaphores. Otherwise, a saved table gets its
+       anchors back.
 
     The steps are a job for ``start``. The result is complete when it is done.
 
@@ -301,6 +304,11 @@ def _enter(
         if freed := table.failures.withdraw(view.entries[node].member, position):
             done.effects.append(freed)
     admit_members(table, view, done.effects)
+    # 8
+    if not all_upgraded(view):
+        yield from table.removing_anchors(done.effects)
+    elif not going_on:
+        yield from restore_anchors(table, done.effects)
 
 
 def _follows_all_primary_views(view: View) -> bool:

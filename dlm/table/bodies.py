@@ -12,8 +12,8 @@ from typing import Any, NamedTuple, TypeVar
 __all__ = [
     "KEY", "MODE", "Answer", "Batch", "Break", "Broken", "CancelAll", "CatchUp", "Cause", "Chunk", "Cleared",
     "ClearedUpTo", "Count", "End", "FenceTried", "GiveBack", "Goodbye", "LockAll", "Look", "Mark", "Operation",
-    "Ownership", "Pin", "Publish", "Purge", "Question", "RefillSome", "SpaceAnswer", "SpaceChange", "SpaceCreate",
-    "SpaceRelease", "SpaceSet", "Stop", "UnlockAll", "read",
+    "Ownership", "Permit", "Pin", "Publish", "Purge", "Question", "RefillSome", "SpaceAnswer", "SpaceChange",
+    "SpaceCreate", "SpaceRelease", "SpaceSet", "Stop", "UnlockAll", "read",
 ]  # fmt: skip
 
 Body = TypeVar("Body", bound=NamedTuple)
@@ -121,6 +121,20 @@ class Count(NamedTuple):
     uid: int
     is_operator: bool
     quota: int  #: how many counters this user may have
+    view_seq: int
+    view_rep: int
+
+
+class Permit(NamedTuple):
+    """PERMIT: a request for a permit of a semaphore (``dlm.table.grants.permits``)."""
+
+    key: bytes  #: of the gate
+    session: int
+    h: int
+    is_try: bool
+    pid: int
+    program: str
+    owner: int  #: has the size of the semaphore (``dlm.permits.Size``)
     view_seq: int
     view_rep: int
 

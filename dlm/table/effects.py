@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from dlm.table.grants.lock import Effect
+from dlm.table.grants.lock import Effect, Key
 
 
 class SendContents(NamedTuple):
@@ -83,6 +83,13 @@ class Counted(NamedTuple):
     result: bytes | str
 
 
+class PermitChosen(NamedTuple):
+    """The request ``lock`` has left the gate of a semaphore. The next effect is its grant on the name ``key``."""
+
+    lock: Key
+    key: bytes
+
+
 class FailureStarted(NamedTuple):
     """Nodes have failed at a view: for the log."""
 
@@ -104,5 +111,6 @@ FailureEvent = FailureStarted | FailureResolved
 LockspaceEvent = LockspaceReply | AskForLocks | KeptInTheWay | TicketsInTheWay | LockspaceEnded
 
 Effects = list[
-    Effect | SendContents | ReviewName | PurgeOrphans | Expired | Counted | LockspaceEvent | FailureEvent
-]
+    Effect | SendContents | ReviewName | PurgeOrphans | Expired | Counted | PermitChosen | LockspaceEvent
+    | FailureEvent
+]  # fmt: skip

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dlm.modes import COMPATIBLE, NONE, NOQUEUE
 from dlm.table import multilock
+from dlm.table.grants import permits
 from dlm.table.grants.lock import NOBODY, State
 from dlm.table.grants.lock_counts import UNITS
 from dlm.table.grants.resource import Resource
@@ -37,6 +38,7 @@ def check(table: TableState) -> None:
         resource = contents(key, entry)
         if resource is not None:
             check_resource(resource)
+            permits.check(table, resource)
             parts = sum(bool(lock.multilock) for lock in resource.waiting)
             assert resource.queued_multilock == parts, f"{key!r}: parts of multi-locks are miscounted"
             assert not parts or not multilock.grantable(table, key), f"{key!r}: a multi-lock could be granted"

@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from dlm.recipes import gate_watch
+from dlm.recipes import former_semaphore
 from dlm.recipes.counter import BUSY_S
 from dlm.recipes.pins import FIRST_PAUSE_S
 from dlm.session.deadline import FOREVER
@@ -39,15 +39,27 @@ def start_semaphore_users(crowd, name):
     crowd.start(blocking, asynchronous)
 
 
+def test_the_waiters_of_a_semaphore_wait_with_one_request_each(crowd, name):
+    permits = [crowd.bystander.semaphore(name, 2).acquire() for _ in range(2)]
+    start_semaphore_users(crowd, name)
+    crowd.wait_until_queued(f"{name}/permits", SIZE)
+    assert crowd.traffic.verbs == ["lock"] * SIZE
+    for permit in permits:
+        permit.release()
+    assert set(crowd.results()) <= {0, 1}
+    assert crowd.traffic.work() <= 2 * SIZE
+
+
 @pytest.mark.timing
-def test_the_waiters_of_a_semaphore_poll_at_a_constant_rate(crowd, name):
+def test_the_waiters_of_the_former_semaphore_poll_at_a_constant_rate(crowd, name, former_recipe):
     permits = [crowd.bystander.semaphore(name, 2).acquire() for _ in range(2)]
     began = time.monotonic()
     start_semaphore_users(crowd, name)
     crowd.wait_until_queued(f"{name}/permits", SIZE - 1)
     until(lambda: crowd.traffic.count("summary") >= 2 * (crowd.sessions + 2), "polls after the first ones", LONG_S)
-    polls, pauses = crowd.traffic.count("summary") / 2, (time.monotonic() - began) * 1000 / gate_watch.POLL_MS
-    polls_per_pause = min(crowd.sessions, 4 * gate_watch.FEW_SESSIONS)  # twice the mean, as the pauses are random
+    polls = crowd.traffic.count("summary") / 2
+    pauses = (time.monotonic() - began) * 1000 / former_semaphore.POLL_MS
+    polls_per_pause = min(crowd.sessions, 4 * former_semaphore.FEW_SESSIONS)  # twice the mean of random pauses
     assert polls <= crowd.sessions + polls_per_pause * pauses
     assert crowd.traffic.work() <= SIZE + 5
     for permit in permits:
@@ -56,8 +68,8 @@ def test_the_waiters_of_a_semaphore_poll_at_a_constant_rate(crowd, name):
     assert crowd.traffic.work() <= 8 * SIZE
 
 
-def test_a_crowd_gets_past_a_paused_holder_of_the_gate(crowd, name, monkeypatch):
-    monkeypatch.setattr(gate_watch, "LONGEST_PAUSE_MS", 2000)
+def test_a_crowd_gets_past_a_paused_holder_of_the_gate(crowd, name, monkeypatch, former_recipe):
+    monkeypatch.setattr(former_semaphore, "LONGEST_PAUSE_MS", 2000)
     with crowd.bystander.acquire(f"{name}/permits"):
         start_semaphore_users(crowd, name)
         assert set(crowd.results()) <= {0, 1}

@@ -13,7 +13,9 @@ from msgpack import packb, unpackb
 from dlm import idle_page
 from dlm.errors import InvalidRequest
 from dlm.modes import EX
+from dlm.permits import Size
 from dlm.recipes import barrier, counter, election, semaphore, term
+from dlm.recipes.former_semaphore import FormerRecipe
 from dlm.recipes.notifier import Membership
 from dlm.tooz_driver.layout import Record
 from tests.fuzz.freezing import frozen
@@ -204,7 +206,7 @@ class ValueBlocks(Target):
         self.barrier = barrier.Barrier(None, "x", 2)
         readers = {
             barrier._STATE.pack(barrier._MAGIC, 2, 2**64 - 2): self._generation,
-            semaphore._COUNT.pack(semaphore._MAGIC, 2): semaphore.Semaphore(None, "x", 2)._agree,
+            Size(2, False).recorded(b""): FormerRecipe(semaphore.Semaphore(None, "x", 2))._agree,
             term.LEADER_HEAD.pack(1, 2, 3) + "wéb".encode(): election.leader_in,
             b"-12": lambda held: counter.Counter(None, "x")._number(held.value),
             Record(1, 2, 3, b"x").pack(): lambda held: Record.read(held.value),

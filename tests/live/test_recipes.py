@@ -155,7 +155,7 @@ def test_a_killed_holders_permits_come_back(unharmed: LiveCluster) -> None:
             assert there.semaphore("pool", 2).try_acquire() is None
             semaphores = [locks.semaphore("pool", 2) for locks in (there, third)]
             waits = [Later(lambda mine=mine: mine.acquire(LONG_S)) for mine in semaphores]
-            until(lambda: len(there.contenders("pool/permits") or ()) == 1, "one in line behind the first")
+            until(lambda: len(there.contenders("pool/permits") or ()) == 2, "both waiters")
             holder.kill()
             permits: list[Permit] = [each.result() for each in waits]
         assert {permit.number for permit in permits} == {0, 1}
@@ -169,7 +169,7 @@ def test_permits_of_a_killed_node_come_back(cluster: LiveCluster) -> None:
     with dlm.connect(cluster["c"].url) as here, dlm.connect(cluster["a"].url) as there:
         permit = here.semaphore("pool", 1).acquire(LONG_S)
         waits = Later(lambda: there.semaphore("pool", 1).acquire(LONG_S))
-        until(lambda: (info := there.show("pool/permits/0")) and info.waiters, "somebody waits for the permit")
+        until(lambda: there.contenders("pool/permits"), "somebody waits for the permit")
         cluster.kill("c")
         after: Permit = waits.result()
         assert not permit.valid

@@ -29,7 +29,7 @@ def start_farm(programs, a, b, c):
     for _ in range(4):
         in_background(three.semaphore("gpus", 2).acquire)
     in_background(lambda: three.acquire("catalogue"))
-    until(lambda: len(leader.contenders("gpus/permits") or ()) == 3 and leader.contenders("catalogue"), "the waits")
+    until(lambda: len(leader.contenders("gpus/permits") or ()) == 4 and leader.contenders("catalogue"), "the waits")
     shop = programs.start(c, "shop-web", ["orders"])
     for _ in range(3):
         in_background(lambda: shop.acquire("stock/tea"))

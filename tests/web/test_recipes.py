@@ -21,11 +21,11 @@ def url():
         render, chief = programs.start(url, "render"), programs.start(url, "chief")
         held = [render.semaphore("licences", 2).acquire() for _ in range(2)], chief.election("cron").campaign()
         in_background(programs.start(url, "first").semaphore("licences", 2).acquire)
-        until(lambda: render.contenders("licences/permits/1"))
+        until(lambda: render.contenders("licences/permits"))
         second = programs.start(url, "second")
         in_background(lambda: (second.acquire("report"), second.semaphore("licences", 2).acquire()))
         in_background(programs.start(url, "standby").election("cron").campaign)
-        until(lambda: render.contenders("licences/permits") and render.contenders("cron/leader"))
+        until(lambda: len(render.contenders("licences/permits")) == 2 and render.contenders("cron/leader"))
         programs.start(url, "mailer", wants="report")
         yield url
         assert held[1].valid

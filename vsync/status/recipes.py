@@ -1,7 +1,7 @@
 """How to recognize semaphores and elections among the locks, so that tools can speak of permits and leaders.
 
 The leader of an election holds ``NAME/leader``. The holders of a semaphore hold ``NAME/permits/0`` and so on. Its
-waiters queue for the *gate* ``NAME/permits``, so the gate's exclusive holder is only the first waiter.
+waiters queue for the *gate* ``NAME/permits``, whose exclusive holder, if any, is only the first waiter.
 A program may give such names to plain locks, too. A name therefore counts only if its value block fits as well.
 """
 
@@ -15,6 +15,7 @@ from vsync.status.rows import Wait
 ELECTION, SEMAPHORE = "election", "semaphore"
 SUFFIXES = {ELECTION: b"/leader", SEMAPHORE: b"/permits"}
 MAX_PERMITS = 1024
+SEMAPHORE_MARK = b"sem1"  #: begins the value block of a gate
 _ANNOUNCEMENT_SIZE = 20  #: the bytes of term, node and session that a leader writes before its identity
 _WANTED = {ELECTION: "leadership", SEMAPHORE: "permit"}
 _PERMIT = re.compile(rb"(.*/permits)/(?:0|[1-9][0-9]{0,3})", re.DOTALL)
@@ -24,7 +25,7 @@ def recipe_of(name: bytes, value: bytes | None, fences: Iterable[int]) -> tuple[
     """Return the kind and the name of the recipe whose waiters queue for this lock. ``fences``: of its locks."""
     if not value:
         return None
-    if name.endswith(SUFFIXES[SEMAPHORE]) and value.startswith(b"sem1"):
+    if name.endswith(SUFFIXES[SEMAPHORE]) and value.startswith(SEMAPHORE_MARK):
         return SEMAPHORE, name.removesuffix(SUFFIXES[SEMAPHORE])
     term = int.from_bytes(value[:8], "big") if len(value) >= _ANNOUNCEMENT_SIZE else 0
     if name.endswith(SUFFIXES[ELECTION]) and term and term in fences:

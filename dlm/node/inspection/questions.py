@@ -133,7 +133,7 @@ class Questions:
             batch = self._batch(keys[start : start + (WIDE_BATCH if wide else BATCH)])
             start += len(batch)
             rows = yield from self.rows(question, batch)
-            for row in filter(question.selection.has_row, rows):
+            for row in (row for row in rows if question.selection.has_row(self._replica.table, row)):
                 size += listing.size(row)
                 if len(page) == limit or (page and size > PAGE_BYTES):
                     return page

@@ -7,9 +7,12 @@ from typing import Any, NamedTuple
 
 from dlm import arguments
 from dlm.node.inspection.listing import locks_of
+from dlm.node.inspection.recipes import holders_of
+from dlm.table.grants.permits import ANCHOR
 from dlm.table.grants.resource import Resource
 from dlm.table.names.directory import PRIVATE
 from dlm.table.table import Table
+from vsync.status.recipes import SEMAPHORE, SUFFIXES
 from vsync.status.rows import NameRow
 
 
@@ -36,15 +39,25 @@ class Selection(NamedTuple):
         return self.node in (0, node) and self.pid in (0, pid)
 
     def has_any(self, resource: Resource) -> bool:
-        """True if no process is selected, or if it has a lock on this name."""
-        return not self.pid or any(lock.pid == self.pid for lock in resource.locks.values())
+        """True if no process is selected, or if it may have a lock or a permit here."""
+        return (
+            not self.pid
+            or ANCHOR in resource.locks
+            or any(lock.pid == self.pid for lock in resource.locks.values())
+        )
 
-    def has_row(self, row: NameRow) -> bool:
-        """True if a name has a selected lock, or may have one: its master could not be asked."""
+    def has_row(self, table: Table, row: NameRow) -> bool:
+        """True if a name has a selected lock, or may have one: its master could not be asked.
+
+        A gate counts as a lock of those who hold its permits, because lists show a semaphore in its place.
+        """
         if not (self.node or self.pid) or row["holders"] is None:
             return True
-        locks = locks_of(row)
-        return any(self.has_lock(lock.get("node"), lock.get("pid")) for lock in locks)
+        if any(self.has_lock(lock.get("node"), lock.get("pid")) for lock in locks_of(row)):
+            return True
+        name = row["name"].removesuffix(SUFFIXES[SEMAPHORE])
+        holders = holders_of(table, row["space"], SEMAPHORE, name) if name != row["name"] else ()
+        return any(self.has_lock(lock.key[0], lock.pid) for lock, _ in holders)
 
     def candidates(self, table: Table, keys: list[bytes]) -> list[bytes]:
         """Return those keys of the table that are worth a question. A private name has only its master's locks."""

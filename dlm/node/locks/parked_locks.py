@@ -16,6 +16,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from heapq import heappop, heappush
 from typing import NamedTuple
 
+from dlm.modes import EX, PERMIT
 from dlm.node.jobs import WINDOW, PacedJobs
 from dlm.replication.lease import stretched
 from dlm.replication.replica import Replica
@@ -25,6 +26,7 @@ from dlm.table.budget import ITEM_COST
 from dlm.table.deadlocks.waits import WaitIndex
 from dlm.table.grants.kept_locks import SEALED
 from dlm.table.grants.lock import NOBODY, Lock
+from dlm.table.grants.permits import anchored_gate
 from dlm.table.grants.resource import Resource
 from dlm.table.messages import Kind
 
@@ -88,6 +90,9 @@ class ParkedLocks:
         for resource in list(itertools.islice(index.overdue.wanted, AT_ONCE)):
             del index.overdue.wanted[resource]
             modes = {lock.asked for lock in (*resource.converting, *resource.waiting)}
+            gate = anchored_gate(self._replica.table, resource.name)
+            if gate is not None and any(lock.flags & PERMIT for lock in gate.waiting):
+                modes.add(EX)
             self._to_expire.update(dict.fromkeys(index.overdue.to_expire(resource, modes)))
         self._review_lockspaces()
         self._expire_some(now)
@@ -195,6 +200,8 @@ class ParkedLocks:
             entry = self._replica.table.peek(key)  # this may park the locks of a node that has just failed
             if entry is not None and entry.resource is not None:
                 yield entry.resource, mode
+            if mode == EX:  # as a request for a permit has
+                yield from ((permit, EX) for permit in list(self._index.overdue.permits.get(key, ())))
 
     def expire_lockspace(self, prefix: bytes) -> Iterator[int]:
         """Steps of a job: send EXPIRE for all overdue locks of a lockspace."""

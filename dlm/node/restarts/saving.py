@@ -75,6 +75,7 @@ class Saving:
         for each in undelivered:
             for message in _operations(each.payload) if each.ring == table.ring else ():
                 table.apply(each.origin, message)
+        sum(table.removing_anchors([]))
         return table_pieces(table, replica.keep.empty_wait(replica.now), has_goodbye)
 
 

@@ -116,16 +116,16 @@ class Verdicts:
         if reason := states.reason_to_give_up(record.lapse, record.attention, record.is_loss_noticed, over):
             self.give_up(record, reason)
 
-    def make_way(self, new: Record) -> None:
+    def make_way(self, new: Record, name: bytes) -> None:
         """The program is about to request a name. Give up the locks on it that this caller believes to be lost.
 
         Only a lock that has left its session is given up. Within a session, the request meets its own lock.
         """
-        for key, reference in UNATTENDED.get(new.name, {}).copy().items():
+        for key, reference in UNATTENDED.get(name, {}).copy().items():
             verdicts = reference()
             record = None if verdicts is None else verdicts._unattended.get(key)
             if verdicts is None or record is None or verdicts._pid != os.getpid():  # that of a parent process
-                _unlist(new.name, key)
+                _unlist(name, key)
                 continue
             if not verdicts._is_open(record) or record.space != new.space or record.active_uses:
                 continue

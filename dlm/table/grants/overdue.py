@@ -10,10 +10,11 @@ from collections import Counter, OrderedDict
 from collections.abc import Iterable, Iterator, Mapping
 from copy import copy
 
-from dlm.modes import EX, NL, PW
+from dlm.modes import EX, NL, PERMIT, PW
 from dlm.table.grants.lock import Lock
 from dlm.table.grants.lock_counts import CONFLICTS, UNITS, mask_of
 from dlm.table.grants.resource import Resource
+from vsync.status.recipes import gate_of
 
 NOT_TIMED = 1 << 62  #: In place of the time at which a lock became overdue, until the node has looked at it.
 
@@ -26,20 +27,23 @@ _YIELDING = tuple(conflicts | _WRITERS | mask_of(NL) for conflicts in CONFLICTS)
 class Overdue:
     """The overdue locks of one table."""
 
-    __slots__ = ("held", "locks", "since", "wanted")
+    __slots__ = ("held", "locks", "permits", "since", "wanted")
 
     def __init__(self) -> None:
         self.locks: dict[Lock, Resource] = {}
         #: Those for which this node has sent no EXPIRE, oldest first, and when each became overdue.
         self.since: OrderedDict[Lock, int] = OrderedDict()
         self.held: dict[Resource, int] = {}  #: The part of ``Resource.held`` that is overdue; never 0.
+        self.permits: dict[bytes, dict[Resource, None]] = {}  #: Those names that are permits, by their gate.
         self.wanted: dict[Resource, None] = {}  #: Names in which a request may wait for one. The node takes them.
 
     def add(self, lock: Lock, resource: Resource, since: int) -> None:
         """A parked lock has become overdue."""
         self.locks[lock], self.since[lock] = resource, since
         self.held[resource] = self.held.get(resource, 0) + UNITS[lock.mode]
-        if resource.queued:
+        if gate := gate_of(resource.name):
+            self.permits.setdefault(gate, {})[resource] = None
+        if resource.queued or gate:
             self.wanted[resource] = None
 
     def discard(self, lock: Lock) -> None:
@@ -50,15 +54,21 @@ class Overdue:
             if not self.held[resource]:
                 del self.held[resource]
                 self.wanted.pop(resource, None)
+                if gate := gate_of(resource.name):
+                    del self.permits[gate][resource]
+                    if not self.permits[gate]:
+                        del self.permits[gate]
 
     def queued(self, lock: Lock, resource: Resource) -> None:
         """A request begins to wait."""
         if self.hinders(resource, lock.asked):
             self.wanted[resource] = None
+        if lock.flags & PERMIT:
+            self.wanted.update(self.permits.get(resource.name, {}))
 
     def clear(self) -> None:
         """The table is given up."""
-        for each in (self.locks, self.since, self.held, self.wanted):
+        for each in (self.locks, self.since, self.held, self.permits, self.wanted):
             each.clear()
 
     def hinders(self, resource: Resource, mode: int) -> bool:

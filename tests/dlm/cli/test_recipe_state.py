@@ -1,6 +1,7 @@
 """The commands name the holders of permits and the leaders, and do not mistake a waiter for one."""
 
 import json
+import os
 from contextlib import ExitStack, closing
 
 import pytest
@@ -29,15 +30,19 @@ def run(three, monkeypatch, capsys):
     return output
 
 
-@pytest.fixture(params=[False, True], ids=["fixed", "resizable"])
+@pytest.fixture(params=["fixed", "resizable", "former"])
 def semaphore(request, program, name, in_thread):
-    """``owner`` has both permits, ``first`` holds the gate, and ``second`` queues for it."""
+    """``owner`` has both permits, and ``first`` and ``second`` wait."""
+    if request.param == "former":
+        request.getfixturevalue("former_recipe")
+    resizable = request.param == "resizable"
+    gate = f"{name}/permits"
     locks, onlooker = program("owner"), program("onlooker", "c")
-    permits = [locks.semaphore(name, 2, resizable=request.param).try_acquire() for _ in range(2)]
-    in_thread(program("first", "b").semaphore(name, 2, resizable=request.param).acquire)
-    until(lambda: onlooker.contenders(f"{name}/permits/1"), "the first waiter")
-    in_thread(program("second", "b").semaphore(name, 2, resizable=request.param).acquire)
-    until(lambda: onlooker.contenders(f"{name}/permits"), "the second waiter")
+    permits = [locks.semaphore(name, 2, resizable=resizable).try_acquire() for _ in range(2)]
+    in_thread(program("first", "b").semaphore(name, 2, resizable=resizable).acquire)
+    until(lambda: onlooker.contenders(f"{gate}/1") or onlooker.contenders(gate), "the first waiter")
+    in_thread(program("second", "b").semaphore(name, 2, resizable=resizable).acquire)
+    until(lambda: "second" in [each.program for each in onlooker.contenders(gate) or ()], "the second waiter")
     return permits
 
 
@@ -81,10 +86,12 @@ def test_show_explains_an_election(election, name, run):
 def test_why_names_the_holders_of_permits(semaphore, name, program):
     why = program("onlooker", "c").why(f"{name}/permits")
     assert [each.party.program for each in why.waits[0].permit_holders] == ["owner", "owner"]
-    assert ("(owner)" in str(why), "(first)" in str(why)) == (True, False)
+    assert ["(owner)" in line for line in str(why).splitlines() if " holds " in line] == [True, True]
 
 
-@pytest.mark.parametrize("options", [[], ["--node", "b"], ["--limit", "1"]])
+@pytest.mark.parametrize(
+    "options", [[], ["--node", "a"], ["--node", "b"], ["--pid", str(os.getpid())], ["--limit", "1"]]
+)
 def test_ls_has_one_row_for_a_semaphore(semaphore, name, run, options):
     _, row = run("ls", name, *options).splitlines()
     cells = [cell.partition("/")[0] for cell in row.split()]

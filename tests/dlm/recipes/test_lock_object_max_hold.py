@@ -57,15 +57,15 @@ def test_a_permit_passes_on_when_its_limit_expires(cluster, locks, rival, name):
         with others.acquire(LONG_S) as successor:
             assert successor.fence > permit.fence
             assert successor.remaining_hold is None
-        with pytest.raises(dlm.InvalidRequest):  # the number of permits is still recorded
-            rival.semaphore(name, 2).acquire(LONG_S)
+            with pytest.raises(dlm.InvalidRequest):  # the number of permits is still recorded
+                rival.semaphore(name, 2).acquire(LONG_S)
     until(lambda: not rival.holders(f"{name}/permits", fresh=True), "the release of the gate")
 
 
 def test_the_wait_for_a_permit_does_not_count(cluster, locks, rival, name, in_thread):
     with rival.semaphore(name, 2), rival.semaphore(name, 2):
         waiter = in_thread(locks.semaphore(name, 2, max_hold=LIMIT_S).acquire)
-        until(lambda: rival.contenders(f"{name}/permits/1", fresh=True), "the wait")
+        until(lambda: rival.contenders(f"{name}/permits", fresh=True), "the wait")
         cluster.advance(1.1 * LIMIT_S)
     with waiter.outcome() as permit:
         assert LIMIT_S / 2 < permit.remaining_hold <= LIMIT_S

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 import dlm
-from dlm.recipes.summary import summary_of
 from dlm.session.core.record import Record
+from dlm.session.flows import run
 from dlm.testing.clusters import MemoryCluster
 from tests.waiting import until
 
@@ -19,70 +18,12 @@ Check = Callable[[dlm.Client, str], None]
 LONG_S = 20.0
 
 
-def _waiting(locks: dlm.Client, name: str) -> int:
-    """How many stand at the gate behind the first; -1 if there is no first."""
-    info = locks.show(f"{name}/permits")
-    if info is None or info.holders is None or info.waiters is None:
-        return -1
-    inside = any(holder.mode is dlm.Mode.EX for holder in info.holders)
-    return len(info.waiters) if inside else -1
-
-
-def test_what_this_node_knows_is_a_hint(three: Any, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A permit that was given back a moment ago, elsewhere, may still look taken here."""
-    locks = three.client("a")
-    with locks.acquire("other", dlm.Mode.EX):
-        info = locks.show("other")
-    semaphore = locks.semaphore(name, 2)
-
-    async def all_taken(*_: Any) -> Any:
-        return {0: info, 1: info}
-
-    monkeypatch.setattr(semaphore, "_taken", all_taken)
-    permits = [semaphore.acquire(0), semaphore.acquire(LONG_S)]
-    assert semaphore.try_acquire() is None
-    permits[0].release(wait=True)  # not the one had last
-    again = semaphore.acquire(0)
-    assert again.number == permits[0].number
-    again.release()
-    permits[1].release()
-
-
-def test_an_interrupted_wait_leaves_nothing(
-    three: Any, name: str, nothing_left: Check, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    locks = three.client("a")
-    held = locks.semaphore(name, 2).acquire(LONG_S), locks.semaphore(name, 2).acquire(LONG_S)
-
-    def interrupted(*_: Any) -> None:
-        raise KeyboardInterrupt
-
-    monkeypatch.setattr("dlm.recipes.semaphore.first_answered", interrupted)
-    with pytest.raises(KeyboardInterrupt):
-        locks.semaphore(name, 2).acquire(LONG_S)
-    for permit in held:
-        permit.release()
-    nothing_left(locks, name)
-
-
-def test_a_permit_that_is_lost_at_the_gate_is_not_entered(channel: Any, locks: dlm.Client) -> None:
-    def evicted(args: dict[str, Any]) -> Any:
-        channel.page = (2, channel.page[1])
-        channel.push("lost", h=args["h"], reason="evicted")
-        return channel.grant(args)
-
-    channel.script["convert"] = evicted
-    with pytest.raises(dlm.LockLost), locks.semaphore("s", 1):
-        pytest.fail("the block runs without a permit")
-    assert not locks.session.handles()
-
-
 @pytest.mark.long
 @pytest.mark.timing
 def test_a_permit_of_a_node_that_is_cut_off(fragile: Any, name: str, in_thread: InThread) -> None:
     permit = fragile.client("c").semaphore(name, 1).acquire(LONG_S)
     waiter = in_thread(lambda: fragile.client("a").semaphore(name, 1).acquire(LONG_S))
-    until(lambda: _waiting(fragile.client("b"), name) == 0, "somebody waits")
+    until(lambda: fragile.client("b").contenders(f"{name}/permits"), "somebody waits")
     fragile.cut_off(3)
     after = waiter.outcome()
     assert not permit.valid  # before anybody else has it
@@ -134,57 +75,57 @@ def test_a_waiter_of_the_smaller_size_does_not_block_the_additional_permits(
     old = three.client("a").semaphore(name, 1)
     with old:
         waiter = in_thread(old.acquire)
-        until(lambda: three.client("b").contenders(f"{name}/permits/0"), "the old waiter")
+        until(lambda: three.client("b").contenders(f"{name}/permits"), "the old waiter")
         assert three.client("b").semaphore(name, 2, resizable=True).acquire(LONG_S).number == 1
     assert waiter.outcome().number == 0
 
 
-def test_the_next_waiter_of_a_session_takes_over_the_polling(
-    three: Any, name: str, in_thread: InThread, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def fail_when_the_next_waits(*_: Any) -> None:
-        monkeypatch.undo()
-        until(lambda: len(locks.contenders(f"{name}/permits") or ()) == 2, "the second waiter")
-        raise KeyboardInterrupt
-
-    def second() -> dlm.Permit:
-        until(lambda: locks.session.shared.get("gate watches"), "the first waiter")
-        return locks.semaphore(name, 1).acquire(LONG_S)
-
-    locks = three.client("b")
-    with three.client("a").acquire(f"{name}/permits"):  # like a paused waiter
-        monkeypatch.setattr("dlm.recipes.gate_watch.summary_of", fail_when_the_next_waits)
-        waiter = in_thread(second)
-        with pytest.raises(KeyboardInterrupt):
-            locks.semaphore(name, 1).acquire(LONG_S)
-        assert waiter.outcome().valid
-    assert not locks.session.shared["gate watches"]
+def sent_by_all(cluster: MemoryCluster) -> int:
+    cluster.settle()
+    return sum(run(cluster.connect(node).session.call("stats", {}))["sent"] for node in "abc")
 
 
-@pytest.mark.parametrize("waiters", [1, 2])
-def test_a_semaphore_that_waits_through_a_grace_period_records_its_permits(waiters, in_thread, monkeypatch):
-    polls = []
-
-    def counted(session, name, deadline):
-        polls.append(name)
-        return summary_of(session, name, deadline)
-
-    monkeypatch.setattr("dlm.recipes.gate_watch.POLL_MS", 5)
-    monkeypatch.setattr("dlm.recipes.gate_watch.summary_of", counted)
+@pytest.mark.parametrize("size", [1, 100])
+def test_a_handover_takes_two_messages_for_any_number_of_permits(size: int, in_thread: InThread) -> None:
     with MemoryCluster(3) as cluster, cluster.frozen():
-        observer, threads = cluster.connect(), []
-        cluster.kill("c")
-        while "horizon" not in [each.reason for each in observer.waiting()]:
-            cluster.advance(0.05)
-        for _ in range(waiters):
-            threads.append(in_thread(functools.partial(cluster.connect().semaphore("s", 1).acquire, LONG_S)))
-            polls.clear()
-            until(lambda: len(polls) > 20 or observer.holders("s/permits/0"), "several polls")
-        cluster.settle()
-        for thread in threads:  # in FIFO order
-            with thread.outcome():
-                assert observer.show("s/permits", fresh=True).value.startswith(b"sem1")
-                if thread is threads[-1]:
-                    with pytest.raises(dlm.InvalidRequest) as caught:
-                        observer.semaphore("s", 2).acquire(LONG_S)
-                    assert caught.value.code == "mismatch"
+        holder, other = cluster.connect("a"), cluster.connect("b")
+        permits = [holder.semaphore("s", size, keep=False).acquire(LONG_S) for _ in range(size)]
+        before = sent_by_all(cluster)
+        waiter = in_thread(other.semaphore("s", size, keep=False).acquire)
+        until(lambda: holder.contenders("s/permits"), "the waiter")
+        permits[-1].release()
+        assert (permit := waiter.outcome()).number == size - 1
+        assert sent_by_all(cluster) - before == 2
+        assert permit.held.name == b"s/permits/%d" % permit.number
+
+
+def test_a_timeout_names_a_holder(three: Any, name: str) -> None:
+    with three.client("a").semaphore(name, 1) as permit, pytest.raises(dlm.LockTimeout) as caught:
+        three.client("b").semaphore(name, 1).acquire(0.01)
+    assert [holder.fence for holder in caught.value.holders] == [permit.fence]
+
+
+def test_a_semaphore_does_not_overwrite_a_job_record(three: Any, name: str) -> None:
+    locks = three.client("a")
+    assert locks.once_per(f"{name}/permits", 3600, lambda held: None, clock=lambda: 1e9)
+    with pytest.raises(dlm.InvalidRequest, match="as the job"):
+        locks.semaphore(name, 1).acquire(LONG_S)
+    assert not locks.once_per(f"{name}/permits", 3600, pytest.fail, clock=lambda: 1e9)
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        {"name": b"s"},
+        {"name": b"x" * 291 + b"/permits"},
+        {"permits": 0},
+        {"permits": 1025},
+        {"mode": 3},
+        {"persistent": True},
+        {"one_of": 1},
+    ],
+)
+def test_the_node_refuses_a_wrong_request_for_a_permit(three: Any, wrong: dict[str, Any]) -> None:
+    session = three.client("a").session
+    with pytest.raises(dlm.InvalidRequest):
+        run(session.call("lock", {"h": 1 << 30, "name": b"s/permits", "mode": 5, "permits": 1, **wrong}))

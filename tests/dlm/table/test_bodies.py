@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from dlm.permits import Size
 from dlm.table import bodies, messages
 from dlm.table.messages import Kind
 from vsync.types import NO_RING
@@ -16,6 +17,7 @@ EXAMPLES = [
     (Kind.CANCEL_ALL, bodies.CancelAll(1, 0, ((b"\0x", 2),))),
     (Kind.PURGE, bodies.Purge(1, 2)),
     (Kind.COUNT, bodies.Count(b"\0x/counter", 3, -2, 0, 1000, False, 10, 4, 1)),
+    (Kind.PERMIT, bodies.Permit(b"\0x/permits", 1, 2, False, 3, "p", Size(5, False).owner(2), 4, 1)),
     (Kind.PIN, bodies.Pin(b"\0x", True, 1000, 4, 1)),
     (Kind.REFILL_SOME, bodies.RefillSome(b"\0x", 1, 192)),
     (Kind.YIELD, bodies.Ownership(b"\0x", 1)),

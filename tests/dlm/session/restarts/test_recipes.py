@@ -9,6 +9,7 @@ import sys
 import pytest
 
 import dlm
+from dlm.recipes.former_semaphore import FormerRecipe
 from dlm.session.deadline import Deadline
 from tests.dlm.client.fakes import InThread
 from tests.dlm.session.restarts.site import LONG_S, Site
@@ -62,7 +63,7 @@ def test_a_stopped_waiter_costs_at_most_one_permit(site):
     with contextlib.ExitStack() as stack:
         stack.enter_context(waiter)
         stack.callback(waiter.kill)
-        until(lambda: sum(bool(info.waiters) for info in locks.ls("licences/permits/", fresh=True)) == 4)
+        until(lambda: locks.contenders("licences/permits"))
         waiter.send_signal(signal.SIGSTOP)
         os.waitid(os.P_PID, waiter.pid, os.WSTOPPED)
         for permit in permits:
@@ -85,7 +86,7 @@ def test_a_waiter_that_is_stopped_between_its_requests_costs_no_permit(site):
     assert gate.valid
 
 
-def test_a_permit_that_is_granted_at_the_deadline_gives_a_timeout(site, monkeypatch):
+def test_a_permit_that_is_granted_at_the_deadline_gives_a_timeout(site, monkeypatch, former_recipe):
     async def too_late(asked, deadline):
         while not deadline.over:
             await asked[0].held._session.driver.wait(lambda: False, deadline.rest())
@@ -96,9 +97,9 @@ def test_a_permit_that_is_granted_at_the_deadline_gives_a_timeout(site, monkeypa
     def without_node_timeout(self, claims, session, number, deadline, *flags, **more):
         return ask(self, claims, session, number, Deadline(None) if more else deadline, *flags, **more)
 
-    permits, ask = [site.local("a").semaphore("late", 2).acquire() for _ in range(2)], dlm.Semaphore._ask
-    monkeypatch.setattr("dlm.recipes.semaphore.first_answered", too_late)
-    monkeypatch.setattr(dlm.Semaphore, "_ask", without_node_timeout)
+    permits, ask = [site.local("a").semaphore("late", 2).acquire() for _ in range(2)], FormerRecipe._ask
+    monkeypatch.setattr("dlm.recipes.former_semaphore.first_answered", too_late)
+    monkeypatch.setattr(FormerRecipe, "_ask", without_node_timeout)
     with pytest.raises(dlm.LockTimeout):
         site.local("b").semaphore("late", 2).acquire(timeout=1)
 

@@ -223,7 +223,7 @@ def test_14_a_semaphore_never_has_more_valid_permits_than_it_may(hosts, in_threa
     semaphore, other = hosts.client().semaphore("s", 2), hosts.client("b").semaphore("s", 2)
     old = [semaphore.acquire(), semaphore.acquire()]
     asking = in_thread(lambda: (other.acquire(), [permit.valid for permit in old]))
-    hosts.wait_for_waiters("s/permits/0")
+    hosts.wait_for_waiters("s/permits")
     hosts.restart()
     assert asking.outcome()[1] == [False, False]
     new = semaphore.acquire(LONG_S)

@@ -65,7 +65,7 @@ def test_a_semaphore_whose_holders_are_overdue_can_have_another_size():
     permit = stage.call(holder, holder.client.semaphore("s", 2, keep=True).acquire)
     assert permit.valid
     holder.kill()
-    until_overdue(stage, 2)
+    until_overdue(stage, 1)
     assert stage.call(other, other.client.semaphore("s", 1).try_acquire).valid
 
 

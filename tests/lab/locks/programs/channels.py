@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any
 
+import vsync
 from dlm.node.service import DlmService
 from tests.lab.locks.programs.door import SILENT_LEASES, Door, LocalEnd, NodeEnd, RemoteEnd
 from tests.lab.locks.programs.process import Process
@@ -43,6 +44,7 @@ class SimChannel(Channel):
         self.welcome = {
             "session": end.number, "node": {"id": node.id, "name": f"n{node.id}"},
             "lease_us": node.core.config.timing.lease, "wanted": end.door.wants_clients(),
+            **({} if node.former else {"version": vsync.__version__}),
         }  # fmt: skip
         self._seat = seat
         self._sending = True

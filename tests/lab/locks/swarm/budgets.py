@@ -116,8 +116,8 @@ TINY: dict[str, tuple[Value, ...]] = {
     "dlm.node.holders.MAX_NAMED": (1,),
     "dlm.node.holders.MAX_SCANNED": (1, 2),
     # recipes
-    "dlm.recipes.gate_watch.POLL_MS": (5, 20),
-    "dlm.recipes.gate_watch.FEW_SESSIONS": (1,),
+    "dlm.recipes.former_semaphore.POLL_MS": (5, 20),
+    "dlm.recipes.former_semaphore.FEW_SESSIONS": (1,),
     # clients that rest
     "dlm.session.keeping.keeper.IDLE_TICKS": (0, 1),
     "dlm.session.keeping.renewal.RESTING_KEEP_LEASES": (1,),

@@ -94,7 +94,7 @@ OF_OUTAGES = (
     Mutant("late: an overdue lock expires without a request", "UNWANTED",
         (ParkedLocks._set_overdue, "if lock.kept.move == SEALED or", "if True or")),
     Mutant("late: an overdue lock does not expire for a waiter", "OVERDUE",
-        (Overdue.add, "if resource.queued:", "if False:")),
+        (Overdue.add, "if resource.queued or gate:", "if False:")),
     Mutant("late: an overdue lock stays for ever", "OVERDUE",
         (ParkedLocks._next_expiry, "if not since:", "if True:")),
     Mutant("late: no EXPIRE precedes a try", "OVERDUE",

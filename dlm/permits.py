@@ -1,0 +1,55 @@
+"""What the library, the node and the table of a semaphore have in common: its names and its size."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from vsync.status.recipes import MAX_PERMITS, SEMAPHORE_MARK, permits_of
+
+__all__ = ["FORMER_RECIPE", "MAX_PERMITS", "MISMATCH", "Size", "permit_name"]
+
+#: Refusals: the request must be made as in release 0.6.0; the semaphore is in use with another size.
+FORMER_RECIPE, MISMATCH = "former_recipe", "mismatch"
+
+_HANDLES = 1 << 41  #: above the owner numbers that the library chooses
+_SIZES = 2 * MAX_PERMITS
+
+
+def permit_name(gate: bytes, number: int) -> bytes:
+    """Return the name of the lock that is a permit."""
+    return b"%b/%d" % (gate, number)
+
+
+class Size(NamedTuple):
+    """How many permits a request expects.
+
+    The gate's value block records the number, only to detect mistakes. A *resizable* request accepts any number.
+    It records none, because programs that check the number would refuse it.
+    """
+
+    permits: int
+    is_resizable: bool
+
+    def fits(self, value: bytes) -> bool:
+        """False if this value block records another number. It is right even if it is marked as not valid."""
+        return self.is_resizable or permits_of(value) is None or value == self.recorded(value)
+
+    def recorded(self, value: bytes) -> bytes:
+        """Return what this value block must become. The mark alone tells tools that the name is a semaphore."""
+        if self.is_resizable:
+            return value if value.startswith(SEMAPHORE_MARK) else SEMAPHORE_MARK
+        return SEMAPHORE_MARK + self.permits.to_bytes(4, "big")
+
+    def owner(self, h: int) -> int:
+        """Return the ``owner`` of a request, and of its permit. Every copy of the table has that field.
+
+        Each request is an owner of its own, because it needs only one of the holders to release. Deadlock detection
+        would assume that it needs all.
+        """
+        return (self.is_resizable * _SIZES + self.permits) * _HANDLES + h % _HANDLES
+
+    @classmethod
+    def of(cls, owner: int) -> Size:
+        """The inverse of ``owner``. Other locks have 0 permits."""
+        is_resizable, permits = divmod(owner // _HANDLES, _SIZES)
+        return cls(permits, bool(is_resizable))

@@ -1,0 +1,66 @@
+"""Bugs on purpose in the rules for semaphores (docs/design/semaphores.md). Do the seeds find them?
+
+python -m tests.lab.locks.semaphores.mutants --seeds 1..100   how many of these seeds find each
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+
+from dlm.node.locks.operations import Operations
+from dlm.node.locks.parked_locks import ParkedLocks
+from dlm.node.restarts.saving import Saving
+from dlm.replication import surviving_state
+from dlm.table.grants import permits
+from dlm.table.table import Table
+from tests.lab.locks.semaphores.seeds import run_seed
+from tests.lab.ring.mutants import FIRST, Mutant
+from tests.lab.ring.tools.mutant_rates import print_rates
+
+MUTANTS = (
+    Mutant("permits: there is one too many", "N1",
+        (permits._enter, "< size.permits", "<= size.permits")),
+    Mutant("permits: one that is granted after its withdrawal stays", "N1",
+        (Operations.permit_chosen, "self._replica.send(Kind.END,", "(lambda *_: None)(Kind.END,")),
+    Mutant("permits: a private name counts as free", "N2",
+        (permits._shared, "if entry is None:", "if entry is None or entry.placement is PRIVATE:")),
+    Mutant("permits: a taken one becomes private", "N2",
+        (Table._review_shared, "permits.anchored_gate(self, key) is None", "True")),
+    Mutant("permits: the last waiter is served first", "N3",
+        (permits._first_waiter, "in gate.waiting", "in reversed(gate.waiting)")),
+    Mutant("permits: that of a failed node is not handed on", "N3",
+        (permits.review_all, FIRST, "return")),
+    Mutant("permits: an overdue one does not yield to a waiter", "N3",
+        (ParkedLocks.run, "modes.add(EX)", "pass")),
+    Mutant("permits: a waiter of a smaller size holds up the others", "N4",
+        (permits._first_waiter, "in gate.waiting", "in gate.waiting[:1]")),
+    Mutant("permits: a request of 0.6.0 stays behind one that has left", "N4",
+        (permits._scan, FIRST, "return")),
+    Mutant("permits: a request counts in another view", "N5",
+        (permits.on_request, "tuple(view) == table.ring", "True")),
+    Mutant("permits: a request is sent beside a node of 0.6.0", "N5",
+        (Operations._ask_for_permit, "self._replica.upgraded_view", "self._replica.primary")),
+    Mutant("permits: a node of 0.6.0 gets the anchors", "N6",
+        (surviving_state._enter, "yield from table.removing_anchors(done.effects)", "pass")),
+    Mutant("permits: the anchors are saved", "N6",
+        (Saving.pieces, "sum(table.removing_anchors([]))", "pass")),
+    Mutant("permits: a restart of all nodes forgets the size", "N7",
+        (permits.restore_anchors, FIRST, "return")),
+)  # fmt: skip
+
+
+def broken_rule(index: int, seed: int) -> str:
+    """Return the rule that this seed breaks because of ``MUTANTS[index]``; else empty."""
+    with MUTANTS[index].alive():
+        rule = run_seed(seed).rule
+    return rule if rule and not run_seed(seed).rule else ""
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Print which seeds find each mutant. Return 0 if all were found."""
+    return print_rates("tests.lab.locks.semaphores.mutants", __doc__, argv, MUTANTS, broken_rule, 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
