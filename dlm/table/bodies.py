@@ -33,7 +33,8 @@ class Operation(NamedTuple):
 
     KEEP has the keep time in ms as ``flags``, RESUME the move number. EXPIRE has the key of a parked lock in
     ``session`` and ``h``. All three have the ticket as ``value``. The KEEP of a cached lock may have its current
-    fencing token as ``xid``, and the sequence number of the view in which that counts as ``owner``.
+    fencing token as ``xid``, and any KEEP may have the mode ``REPLACE``. Both count only in the view whose sequence
+    number is ``owner``.
 
     These are most of all messages, so senders and the table pass the fields as arguments and make no such object.
     """

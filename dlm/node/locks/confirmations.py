@@ -36,6 +36,7 @@ class Confirmations:
         self._deferred = deferred
         self._ahead = ahead
         self.keeps = 0  #: locks that the table has kept for this node
+        self.repeats_keep: Callable[[Handle], bool] = lambda handle: False  #: True: another KEEP has been sent
 
     def reply_when_stable(self, session: int, rid: int, result: Confirmation) -> None:
         """Reply as soon as all members have everything that this node has applied so far."""
@@ -115,6 +116,8 @@ class Confirmations:
         if not done or not self._sessions.has_ticket(handle):  # a step back may be on its way already
             self.refuse_keep(handle, "not_supported", "this lock cannot be kept")
             self._sessions.drop_ticket(handle)
+            return
+        if self.repeats_keep(handle):
             return
         self.keeps += bool(self._sessions.keep_time(handle))
         rid, handle.keep_rid = handle.keep_rid, 0

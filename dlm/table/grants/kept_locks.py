@@ -22,13 +22,14 @@ if TYPE_CHECKING:
 
 
 SEAL = b""  #: in KEEP, in place of a ticket: the lock is being broken, so its holder may not escape by a move
+REPLACE = 1  #: as the mode of a KEEP: its keep time counts even if the lock has a longer one
 SEALED = 1 << 32  #: the move number of such a lock, which no RESUME can exceed
 
 
-def keep(resource: Resource, op: Op, allowed: bool, out: LockEffects) -> None:
+def keep(resource: Resource, op: Op, allowed: bool, replaces: bool, out: LockEffects) -> None:
     """KEEP. Give a lock its ticket, or seal it; without a value make it an ordinary lock again.
 
-    ``allowed``: the options of its lockspace admit kept locks.
+    ``allowed``: the options of its lockspace admit kept locks. ``replaces``: the keep time may fall.
     """
     key, history = (op.node, op.session, op.h), resource.context.history
     lock, index = resource.locks.get(key), resource.context.waits
@@ -38,6 +39,9 @@ def keep(resource: Resource, op: Op, allowed: bool, out: LockEffects) -> None:
         if lock is None or index is None or lock.state is State.WAITING or lock.persistent or not sound:
             out.append(Effect(EffectKind.KEEP_DONE, key, mode=0))
             return
+        if replaces and kept is not None:
+            history.ticket_changed(resource, lock, "ordinary", kept.keep_ms)
+            kept = None
         lock.kept = Keeping(op.value, max(op.flags, kept.keep_ms if kept else 0), 0)
         index.ticket_changed(lock, resource)
         history.ticket_changed(resource, lock, "kept", lock.kept.keep_ms)

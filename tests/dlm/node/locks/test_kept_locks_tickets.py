@@ -68,7 +68,7 @@ def test_the_shortest_keep_time_is_more_than_a_ticket():
     assert stage.cluster[1].clock() > valid_until
 
 
-@fails_with(reverted(KeptLocks._send_keep, ", *self._current_token(handle)", ""))
+@fails_with(reverted(KeptLocks._send_keep, "self._current_token(handle) or more", "more"))
 def test_a_cached_lock_gets_its_ticket_with_the_token_of_its_current_use():
     stage = stable_stage()
     Raw(stage, 2).lock(mode=NL)  # on a replicated name, only the holder's node knows that token

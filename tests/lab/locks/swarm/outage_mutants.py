@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dlm.node.inspection import listing
+from dlm.node.locks.kept_locks import KeptLocks
 from dlm.node.locks.operations import Operations
 from dlm.node.locks.parked_locks import ParkedLocks
 from dlm.node.operators.breaks import Breaks
@@ -118,6 +119,8 @@ OF_OUTAGES = (
     Mutant("late: a lock with only a ticket is overdue only after a lease", "OVERDUE",
         (ParkedLocks._time_over, "if not lock.kept.keep_ms:", "if False:"),
         (Overdue.add, FIRST, "if since == NOT_TIMED: return")),
+    Mutant("late: taking a keep time away is two steps", "UNWANTED",
+        (KeptLocks._view_for_replacing, FIRST, "return 0")),
     Mutant("late: a graceful stop gives no keep time to a lock with a ticket", "HELD",
         (Keeps.needs_longer, FIRST, "if not kept.keep_us: return False")),
 )  # fmt: skip

@@ -57,6 +57,33 @@ class Outages(Episodes):
                 task.is_done = rng.random() < 0.7
             if self._plan.mixed and self._nodes[-1].former and rng.random() < 0.6:
                 yield from self._upgrade(self._nodes[-1])
+        if self._aimed.random() < 0.3 and not self._nodes[-1].former:  # beside 0.6.0 this can cost a lock
+            yield from self._crash_after_restart(self._aimed.choice(self._nodes))
+
+    def _crash_after_restart(self, node: SimNode) -> Steps:
+        """A node falls silent while it takes the keep time from the locks that its programs have resumed."""
+        self._start_holders(node, are_remote=False)
+        yield 7 * LEASE // 4
+        yield from self._stop(node)
+        node.start()
+        frames_left = self._aimed.randint(1, 3)
+
+        def is_lost(source: int, destination: int, frame: bytes) -> bool:
+            nonlocal frames_left
+            if source != node.id or not node.up:
+                return False
+            if frame[TYPE_AT] in MESSAGE_FRAMES and self._world.doors[node.id].locker.sessions.tickets:
+                frames_left -= 1
+            return frames_left < 0
+
+        self._cluster.network.drop = is_lost
+        yield from self._at_most(2 * LEASE, lambda: frames_left < 0)
+        self._world.met["crash while keep times are taken away"] += frames_left < 0
+        node.crash()
+        for task in self._holders:
+            task.has_met_outage = True
+        yield from self._recovery()
+        yield LEASE
 
     def _start_holders(self, node: SimNode, are_remote: bool) -> None:
         rng, world = self._rng, self._world
