@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from dlm.node.facts.access import doubt_text
 from dlm.node.locks.losses import LOST, RecentLosses
 from dlm.node.lockspaces.owners import other_owners, without_room
-from dlm.node.operators.restart_size import restart_warnings
+from dlm.node.operators.restart_size import full_restart_warnings, restart_warnings
 from dlm.replication.lease import leases_of
 from dlm.table.lockspace_options import ANSWERS, Options
 from vsync.helpers.text import as_word, duration, shell_words
@@ -74,7 +74,8 @@ def findings(service: LockNode) -> list[ServiceFinding]:
     rows += _lost("programs at this node", service.losses.here, service.replica.now)
     rows += _lost("programs in the cluster", service.losses.elsewhere, service.replica.now)
     rows += service.memory.findings()
-    return rows + restart_warnings(service.sessions, service.replica.keep.setting)
+    replica, sessions = service.replica, service.sessions
+    return rows + (restart_warnings(replica, sessions) or full_restart_warnings(replica, sessions))
 
 
 def _lost(who: str, recent: RecentLosses, now: int) -> list[ServiceFinding]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import time
 from typing import Any
 
@@ -16,7 +15,6 @@ from vsync.helpers.text_table import say
 
 POLL_S = 0.1
 CALL_S = 10.0
-NAMES_PER_S = 7000  #: of keep time: so many a restart has time for (docs/restarts.md)
 WAY_BACK = "The node is still draining; run vsync drain --undo to cancel the drain."
 
 Report = dict[str, Any]
@@ -47,7 +45,6 @@ def drain(url: str | None, as_json: bool, timeout: float, undo: bool) -> int:
             for warning in report.get("warnings", ()):
                 say(f"warning: {warning['cause']}; {warning['remedy']}", err=True)
             report = _wait(client, report, timeout)
-            _warn_of_size(report)
     drained = bool(report["draining"]) and not report["held"]
     if as_json:
         print_json({"drained": drained, **report})
@@ -100,14 +97,6 @@ def _warn(report: Report, said: str) -> str:
     if text and text != said:
         say(f"warning: {text}", err=True)
     return text
-
-
-def _warn_of_size(report: Report) -> None:
-    """A daemon that starts needs the whole table before it can resume a lock."""
-    if report.get("kept") and report["names"] > NAMES_PER_S * report["keep_us"] / 1e6:
-        needed = f"vsync config set timing.keep_ms={math.ceil(report['names'] / NAMES_PER_S) * 1000}"
-        cause = f"with {report['names']} names in the lock table, kept locks may expire during a restart"
-        say(f"warning: {cause}; run vsync drain --undo, {needed}, and drain again", err=True)
 
 
 def _name_holders(heading: str, report: Report) -> None:

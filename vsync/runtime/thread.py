@@ -27,6 +27,7 @@ from vsync.keystore.wishes import Wishes
 from vsync.management.on_demand import OnDemand, attach
 from vsync.ring.state_record import stored_lease
 from vsync.runtime.loop import Loop
+from vsync.runtime.loop.cgroups import cpu_share
 from vsync.runtime.loop.memory_watch import MemoryWatch
 from vsync.runtime.recordings import Recordings
 from vsync.runtime.ring_note import RingNote
@@ -112,7 +113,7 @@ class NodeThread:
             if isinstance(storage, StateDirectory):
                 core.restore_services(storage.saved.read())
                 core.restore_copies({name: storage.open_store(name) for name in core.stores})
-            core.ring_clock = first_ring_seq
+            core.ring_clock, core.cpus = first_ring_seq, cpu_share()
             core.reload_keys = partial(_reload_keys, settings.transport, transport)
             self._core = core
             vitals = self._vitals(core, transport)

@@ -93,7 +93,7 @@ class Drain:
         kept = sum(len(each.kept) for each in self._sessions.values())
         table = self._replica.table
         sizes = {"kept": kept, "names": len(table.names), "keep_us": keep_us}
-        warnings = restart_warnings(self._sessions, self._replica.keep.setting)
+        warnings = restart_warnings(self._replica, self._sessions, keep_us)
         host.reply(session, rid, report | sizes | {"warnings": warnings})
 
     def _shortest_keep_time(self) -> Generator[int, None, int]:

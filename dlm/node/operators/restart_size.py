@@ -1,19 +1,45 @@
-"""Warnings about a node that has more locks or holders than a graceful restart can keep."""
+"""Warnings about more locks, holders or names than a graceful restart of this node, or of all nodes, can keep."""
 
 from __future__ import annotations
 
+import math
+
 from dlm import restart_limits
 from dlm.node.locks.handles import Session, Sessions
+from dlm.replication.replica import Replica
+from dlm.table.grants.pins import PIN
+from dlm.table.names.directory import SHARED
+from dlm.table.table import Table
 from vsync.helpers.text import as_word, process_text
 from vsync.status.locks import ServiceFinding
 
+ONE, ALL = "a restart", "a restart of all nodes"
+SAVE_AND_LOAD = 4 / 3  #: how much longer that takes than a transfer
+SMALL_TABLE = 10  #: a table that needs at most this part of the keep time is not why a restart is too slow
 
-def restart_warnings(sessions: Sessions, keep_us: int) -> list[ServiceFinding]:
-    """Return one warning for each limit that is exceeded. The limits do not apply without a keep time."""
-    if not keep_us:
+
+def restart_warnings(replica: Replica, sessions: Sessions, lock_keep_us: int = 0) -> list[ServiceFinding]:
+    """Return one warning for each limit that a restart of this node exceeds. None applies without a keep time.
+
+    ``lock_keep_us``: the keep time of a lock that has less than the cluster's.
+    """
+    if not (keep_us := replica.keep.setting):
         return []
-    found = [_large_session(sessions), _many_locks(sessions, keep_us), _many_remote_holders(sessions)]
+    found = (
+        _large_session(sessions),
+        _many_locks(sessions, keep_us, replica.host.cpus),
+        _many_remote_holders(sessions),
+        _large_table(replica, sessions, lock_keep_us or keep_us, ONE),
+    )
     return [warning for warning in found if warning is not None]
+
+
+def full_restart_warnings(replica: Replica, sessions: Sessions) -> list[ServiceFinding]:
+    """Return the same for the further limits of a restart of all nodes. Without a disk it keeps no lock."""
+    if not (replica.keep.setting and replica.host.has_disk):
+        return []
+    found = _many_locks_in_cluster(replica, sessions) or _large_table(replica, sessions, replica.keep.setting, ALL)
+    return [found] if found else []
 
 
 def _large_session(sessions: Sessions) -> ServiceFinding | None:
@@ -29,14 +55,13 @@ def _large_session(sessions: Sessions) -> ServiceFinding | None:
     return _warning(cause, "stop that program before a restart, or spread its locks over several clients")
 
 
-def _many_locks(sessions: Sessions, keep_us: int) -> ServiceFinding | None:
-    limit = restart_limits.max_locks_of_node(keep_us)
+def _many_locks(sessions: Sessions, keep_us: int, cpus: float) -> ServiceFinding | None:
+    limit = restart_limits.max_locks_of_node(keep_us, cpus)
     if sessions.counts.total <= limit or (count := sum(map(_held, sessions.values()))) <= limit:
         return None
     cause = f"the clients of this node hold {count} locks, and the limit is {limit}"
     if count <= restart_limits.MAX_KEPT_PER_NODE:
-        command = f"vsync config set timing.keep_ms={restart_limits.keep_ms_for(count)}"
-        return {**_warning(f"{cause} with this keep time", command), "command": command}
+        return _needs_keep_time(cause, cpus, restart_limits.keep_ms_for(count, cpus))
     return _warning(cause, "stop some programs before a restart, or move them to other nodes")
 
 
@@ -49,10 +74,52 @@ def _many_remote_holders(sessions: Sessions) -> ServiceFinding | None:
     return _warning(cause, "spread the remote clients over more nodes before a restart")
 
 
+def _many_locks_in_cluster(replica: Replica, sessions: Sessions) -> ServiceFinding | None:
+    limit = restart_limits.RESUMED_PER_S * replica.keep.setting // 1_000_000
+    elsewhere = _locks_elsewhere(replica.table)
+    if sessions.counts.total + elsewhere <= limit:
+        return None
+    if (count := sum(map(_held, sessions.values())) + elsewhere) <= limit:
+        return None
+    cause = f"the cluster has about {count} locks, and the limit is {limit}"
+    return _needs_keep_time(cause, 1.0, restart_limits.keep_ms_for(count), ALL)
+
+
+def _locks_elsewhere(table: Table) -> int:
+    """Only its master knows the locks of a private name, so each counts as one, even if it has been released."""
+    waits, private = table.waits, len(table.names) - table.placements[SHARED] - table.mastered
+    others = (owner for owner in waits.locks if owner[0] != table.me and owner[:2] != PIN[:2])
+    return private + sum(len(waits.locks[owner]) - len(waits.queued.get(owner, ())) for owner in others)
+
+
+def _large_table(replica: Replica, sessions: Sessions, keep_us: int, which: str) -> ServiceFinding | None:
+    table, cpus = replica.table, replica.host.cpus
+    names, replicated = len(table.names), table.placements[SHARED]
+    is_from_former = which == ONE and bool(replica.store.former_members())
+    table_us = restart_limits.fetch_us(names - replicated, replicated, cpus, is_from_former)
+    if which == ALL:
+        table_us = int(table_us * SAVE_AND_LOAD)
+    if table_us <= keep_us // SMALL_TABLE:
+        return None
+    resuming_us = 1000 * restart_limits.keep_ms_for(sum(map(_held, sessions.values())), cpus)
+    needed_us = table_us + max(restart_limits.start_us(replica.host.config.timing.lease, cpus), resuming_us)
+    if needed_us <= keep_us:
+        return None
+    cause = f"the lock table has {names} names, which a node may not {'fetch' if which == ONE else 'load'} in time"
+    cause += " from a node of 0.6.0" if is_from_former else ""
+    return _needs_keep_time(cause, cpus, 1000 * math.ceil(needed_us / 1e6), which)
+
+
 def _held(session: Session) -> int:
     return session.handles.count_held(b"", session.idle(), 0)[0] if session.handles else 0
 
 
-def _warning(cause: str, remedy: str) -> ServiceFinding:
-    cause = f"a restart may lose locks: {cause}"
+def _needs_keep_time(cause: str, cpus: float, keep_ms: int, which: str = ONE) -> ServiceFinding:
+    cause += " with this keep time" + (f" and a CPU limit of {round(1000 * cpus)} millicores" if cpus < 1 else "")
+    command = f"vsync config set timing.keep_ms={keep_ms}"
+    return {**_warning(cause, command, which), "command": command}
+
+
+def _warning(cause: str, remedy: str, which: str = ONE) -> ServiceFinding:
+    cause = f"{which} may lose locks: {cause}"
     return {"level": "warning", "code": "restart_too_large", "cause": cause, "check": "locks", "remedy": remedy}

@@ -6,27 +6,25 @@ reclaims, and under the limit of an ancestor also unrelated programs.
 
 from __future__ import annotations
 
-import contextlib
-import os
 import re
 import threading
-from collections.abc import Callable, Iterator
-from pathlib import Path, PurePosixPath
+from collections.abc import Callable
+from pathlib import Path
 
 from vsync.helpers.clock import boot_us
+from vsync.runtime.loop.cgroups import SELF, cgroups, read
 
 LONGEST_S, SHORTEST_S = 1.0, 0.05  #: between two measurements
 #: The next measurement is due when the free memory would last for so many bytes a second. That is far more than
 #: clients can fill, so they get only a small part of it in between.
 BYTES_PER_S = 512 << 20
 _UNLIMITED = 1 << 60  #: version 1 has a huge number instead of ``max``
-_SELF = Path("/proc/self")
 
 
 class MemoryWatch:
     """Calls ``report`` on its own thread, with the bytes in use and their limit. Both are 0 without a limit."""
 
-    def __init__(self, report: Callable[[int, int], None], process: Path = _SELF) -> None:
+    def __init__(self, report: Callable[[int, int], None], process: Path = SELF) -> None:
         self._report, self._process = report, process
         self._limit = self._limit_due = 0
         self._closed = threading.Event()
@@ -57,47 +55,18 @@ class MemoryWatch:
 
 def used_by(process: Path) -> int:
     """Return the bytes of a process that no file backs. Swapped ones count, or they would hide its growth."""
-    sizes = dict(re.findall(r"(?m)^(\w+):\s+(\d+) kB$", _read(process / "status")))
+    sizes = dict(re.findall(r"(?m)^(\w+):\s+(\d+) kB$", read(process / "status")))
     return 1024 * (int(sizes.get("RssAnon", sizes.get("VmRSS", 0))) + int(sizes.get("VmSwap", 0)))
 
 
 def limit_of(process: Path) -> int:
     """Return the lowest limit of a process's cgroup, its ancestors and its host; 0 if none can be read."""
-    total = re.findall(r"(?m)^MemTotal:\s+(\d+) kB$", _read(process.parent / "meminfo"))
+    total = re.findall(r"(?m)^MemTotal:\s+(\d+) kB$", read(process.parent / "meminfo"))
     found = [str(1024 * int(each)) for each in total]
-    for version, folders in _cgroups(process):
+    for version, folders in cgroups(process, "memory"):
         if version == 1:  # this includes the ancestors that a container does not see
-            found += re.findall(r"(?m)^hierarchical_memory_limit (\d+)$", _read(folders[0] / "memory.stat"))
+            found += re.findall(r"(?m)^hierarchical_memory_limit (\d+)$", read(folders[0] / "memory.stat"))
         # Above ``memory.high`` the kernel throttles the daemon, which then drops out of the ring.
         names = ("memory.limit_in_bytes",) if version == 1 else ("memory.max", "memory.high")
-        found += [_read(folder / name).strip() for folder in folders for name in names]
+        found += [read(folder / name).strip() for folder in folders for name in names]
     return min((int(text) for text in found if text.isdecimal() and 0 < int(text) < _UNLIMITED), default=0)
-
-
-def _cgroups(process: Path) -> Iterator[tuple[int, list[Path]]]:
-    """Yield the version of each mounted hierarchy, and the folders of the process's cgroup and its ancestors."""
-    groups = _read(process / "cgroup")
-    own = {
-        1: re.search(r"(?m)^\d+:(?:[^:\n]*,)?memory(?:,[^:\n]*)?:(/.*)$", groups),
-        2: re.search(r"(?m)^0::(/.*)$", groups),
-    }
-    mounts = (line for line in _read(process / "mountinfo").splitlines() if " - cgroup" in line)
-    for fields in map(str.split, mounts):
-        version = 2 if "cgroup2" in fields[-3:-1] else 1
-        group = own[version]
-        if group is not None and (version == 2 or "memory" in fields[-1].split(",")):
-            with contextlib.suppress(ValueError):  # this mount shows another part of the hierarchy
-                path = PurePosixPath(group[1]).relative_to(_unescaped(fields[3]))
-                if ".." not in path.parts:
-                    yield version, [Path(_unescaped(fields[4]), each) for each in (path, *path.parents)]
-
-
-def _unescaped(field: str) -> str:
-    return re.sub(r"\\([0-7]{3})", lambda digits: chr(int(digits[1], 8)), field)
-
-
-def _read(path: Path) -> str:
-    try:
-        return os.fsdecode(path.read_bytes())
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
-        return ""

@@ -8,10 +8,13 @@ import pytest
 from click.testing import CliRunner
 
 from dlm import restart_limits
+from dlm.modes import PR
+from dlm.node.operators.restart_size import SAVE_AND_LOAD
 from tests.dlm.bus import Bus
 from tests.dlm.caching import done, idle
 from vsync.health import services
 from vsync.service import Credentials
+from vsync.timing import Timing
 
 
 @pytest.fixture
@@ -68,3 +71,76 @@ def test_drain_prints_the_warning(bus, monkeypatch):
     monkeypatch.setattr(command, "_ask", lambda client, on: done(bus, bus.call(1, "drain", on=on)))
     result = CliRunner().invoke(command.drain, ["--timeout", "0"], catch_exceptions=False)
     assert "warning: a restart may lose locks: the clients of this node hold 2 locks" in result.output
+
+
+@pytest.fixture
+def slow(bus, monkeypatch):
+    """A node fetches one private name in a second, and a replicated one in two. Its start takes 4 of the 10 s."""
+    monkeypatch.setattr(restart_limits, "PRIVATE_PER_S", 1)
+    monkeypatch.setattr(restart_limits, "REPLICATED_PER_S", 0.5)
+    monkeypatch.setattr(restart_limits, "start_us", lambda lease_us, cpus: 4_000_000)
+    return bus
+
+
+def hold(bus, node, *names):
+    for name in names:
+        done(bus, bus.lock(node, name.encode(), PR)[0])
+
+
+def test_the_names_of_other_nodes_count_and_replicated_ones_count_more(slow):
+    hold(slow, 2, *"abcdef")
+    assert not warnings(slow)
+    hold(slow, 3, "a")
+    text = "the lock table has 6 names, which a node may not fetch in time with this keep time"
+    assert warnings(slow) == [f"a restart may lose locks: {text}"]
+    assert slow[1].service.status()["findings"][0]["command"] == "vsync config set timing.keep_ms=11000"
+    assert len(done(slow, slow.call(1, "drain", on=True))["warnings"]) == 1
+    done(slow, slow.call(1, "drain", on=False))
+    slow[1].service.replica.keep.setting = 11_000_000
+    assert not warnings(slow)
+
+
+def test_a_cpu_limit_lowers_the_limits(slow, monkeypatch):
+    monkeypatch.setattr(restart_limits, "RESUMED_PER_S", 1)
+    hold(slow, 1, *"ab")
+    assert not warnings(slow)
+    slow[1].service.host.cpus = 0.1
+    locks, names = warnings(slow)
+    assert locks.endswith("hold 2 locks, and the limit is 1 with this keep time and a CPU limit of 100 millicores")
+    assert "has 2 names" in names
+
+
+def test_a_node_of_the_last_release_sends_the_table_more_slowly(bus, monkeypatch):
+    monkeypatch.setattr(restart_limits, "FORMER_PER_S", 0.1)
+    hold(bus, 2, "a")
+    assert not warnings(bus)
+    monkeypatch.setattr(bus[1].service.store, "former_members", lambda: [2])
+    assert "in time from a node of 0.6.0" in warnings(bus)[0]
+
+
+def test_a_restart_of_all_nodes_also_has_to_save_the_table(slow):
+    hold(slow, 2, *"abcde")
+    assert not warnings(slow), "without a disk, no lock outlasts it"
+    slow[1].service.host.has_disk = True
+    assert warnings(slow)[0].startswith("a restart of all nodes may lose locks: the lock table has 5 names")
+    assert not done(slow, slow.call(1, "drain", on=True))["warnings"]
+
+
+def test_a_restart_of_all_nodes_counts_each_held_lock_of_the_cluster_once(bus, monkeypatch):
+    monkeypatch.setattr(restart_limits, "RESUMED_PER_S", 0.4)
+    bus[1].service.host.has_disk = True
+    hold(bus, 1, "shared", "own")
+    hold(bus, 2, "shared", "private")
+    bus.lock(3, b"shared")
+    bus.run()
+    assert not warnings(bus)
+    hold(bus, 3, "another")
+    (warning,) = warnings(bus)
+    assert warning.startswith("a restart of all nodes may lose locks: the cluster has about 5 locks")
+
+
+def test_the_default_keep_time_is_enough_for_the_counters_of_one_user():
+    needed_us = restart_limits.start_us(2_000_000, 1) + SAVE_AND_LOAD * restart_limits.fetch_us(
+        0, 100_000, 1, False
+    )
+    assert needed_us <= Timing().keep

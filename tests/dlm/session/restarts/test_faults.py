@@ -9,14 +9,12 @@ import sys
 import threading
 
 import pytest
-from click.testing import CliRunner
 
 import dlm
 from dlm.session.connection import Connection
 from tests.dlm.client.fakes import InThread
 from tests.dlm.session.restarts.site import KEEP_MS, LONG_S, Watch
 from tests.waiting import until
-from vsync.cli import drain
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(240)]
 
@@ -202,17 +200,6 @@ def test_a_drain_ends_beside_a_leader(site):
         assert "1 kept lock" in command.communicate(timeout=LONG_S)[0]
         assert command.returncode == 0
         site.restart("a")
-
-
-def test_a_drain_warns_of_a_table_that_is_too_large(site, monkeypatch):
-    def said(*options):
-        return CliRunner().invoke(drain.drain, [*options, "--url", site.cluster["a"].url]).output
-
-    with site.local("a").lock("large", keep=True):
-        assert "warning" not in said()
-        monkeypatch.setattr(drain, "NAMES_PER_S", 0.001)
-        assert "kept locks may expire during a restart; run vsync drain --undo" in said()
-        assert "grants locks again" in said("--undo")
 
 
 def test_a_remote_program_that_ends_is_not_waited_for(site):

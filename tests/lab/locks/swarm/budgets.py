@@ -137,6 +137,9 @@ TINY: dict[str, tuple[Value, ...]] = {
     "vsync.store.store.LISTEN_US": (2, 20_000),
     "vsync.store.store.STALL_US": (10_000, 50_000),
     "vsync.services.nodes.DISK_PATIENCE_US": (1, 100_000),
+    # warnings about the size of the table
+    "dlm.restart_limits.PRIVATE_PER_S": (1,),
+    "dlm.restart_limits.REPLICATED_PER_S": (1,),
 }
 
 #: Only for seeds with outages, and seldom, because they excuse losses.

@@ -7,10 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from vsync.runtime.loop.cgroups import cpu_share
 from vsync.runtime.loop.memory_watch import LONGEST_S, SHORTEST_S, MemoryWatch, limit_of, used_by
 
 V2 = "0::/a/b\n", "/", "cgroup2 cgroup2 rw"
 V1 = "5:cpu:/x\n4:blkio,memory:/a/b\n0::/\n", "/", "cgroup cgroup rw,blkio,memory"
+CPU_V1 = "5:cpuset:/x\n4:cpu,cpuacct:/a\n", "/", "cgroup cgroup rw,cpu,cpuacct"
 NONE_IN_V1 = "9223372036854771712"
 
 
@@ -53,6 +55,20 @@ def test_the_memory_of_the_host_is_a_limit_too(tmp_path, cgroup, limit):
     (tmp_path / "meminfo").write_text("MemTotal:       2 kB\nMemFree:       1 kB\n")
     (tmp_path / "7").mkdir()
     assert limit_of(process(tmp_path / "7", *V2, {"a/b/memory.max": cgroup})) == limit
+
+
+@pytest.mark.parametrize(
+    ("host", "files", "share"),
+    [
+        (V2, {"a/b/cpu.max": "max 100000", "a/cpu.max": "25000 100000"}, 0.25),
+        (V2, {"a/b/cpu.max": "200000 100000"}, 1),
+        (V2, {"a/b/cpu.max": "5 0"}, 1),
+        (CPU_V1, {"a/cpu.cfs_quota_us": 10_000, "a/cpu.cfs_period_us": 100_000}, 0.1),
+        (CPU_V1, {"a/cpu.cfs_quota_us": -1, "a/cpu.cfs_period_us": 100_000}, 1),
+    ],
+)
+def test_the_lowest_cpu_limit_counts(tmp_path, host, files, share):
+    assert cpu_share(process(tmp_path, *host, files)) == share
 
 
 def test_swap_counts_and_the_page_cache_does_not(tmp_path):
