@@ -8,7 +8,8 @@ but their position in the order does not matter.
 
 The joiner's kept locks expire meanwhile, so both nodes work as fast as their CPUs allow. But the token waits while
 a node works, and with it all members. So both do only a short step in each turn (``dlm.table.budget``). Reading
-costs more than writing, so the joiner keeps the chunks until it gets to them.
+costs more than writing, so the joiner keeps the chunks until it gets to them. A donor whose turns are long with
+its clients' work makes its steps longer in proportion, or the transfer would starve.
 
 The copy also has the donor's watermarks (M23), and the rest of the time of each parked lock (M25).
 """
@@ -33,6 +34,8 @@ from vsync.types import Member, RingId
 CHUNK_SIZE = 16 * 1024  #: bytes in one message, about
 STEP = 128 * ITEM_COST  #: units (``dlm.table.budget``) that the donor writes in one turn
 STEP_US = 200  #: from the start of one step to the next. A step takes longer, so this only ends the turn
+SLOW_TURN = 15  #: A step grows by ``STEP`` for each such multiple of ``STEP_US`` since the previous one ..
+LONGEST_STEP = 16  #: .. up to this multiple of ``STEP``
 LARGEST = 256 * 1024  #: a larger name is sent in pieces of this size
 WINDOW = 8  #: chunks in flight at once
 READ = 48 * ITEM_COST  #: units of a turn for reading, which costs more than other work
@@ -70,8 +73,9 @@ class Donor:
 
     def refill(self, now: int) -> None:
         """Time has passed, so the next step may begin."""
-        if now >= self._step_at + STEP_US:
-            self._left, self._step_at = STEP, now
+        if (passed := now - self._step_at) >= STEP_US:
+            self._left = STEP * min(max(passed // (SLOW_TURN * STEP_US), 1), LONGEST_STEP)
+            self._step_at = now
 
     def due(self, made: bool = False) -> Iterator[bytes]:
         """Yield the chunks that may be submitted now. One counts as sent when the next is asked for.

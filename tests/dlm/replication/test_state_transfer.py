@@ -219,6 +219,15 @@ class TestPace:
         assert steps == 21
         assert now == 20 * STEP_US
 
+    @pytest.mark.parametrize(("turn_us", "steps"), [(5_000, 1), (30_000, 10), (1_000_000, transfer.LONGEST_STEP)])
+    def test_a_busy_donor_makes_longer_steps(self, turn_us: int, steps: int) -> None:
+        donor, joiner = Donor(RING, table_of(20 * ROWS), 0), Joiner(RING, 3, 0)
+        chunks = send(donor)
+        donor.refill(turn_us)
+        for chunk in chunks + send(donor):
+            take(joiner, chunk)
+        assert len(joiner.table.names) == (1 + steps) * ROWS
+
     def test_a_step_has_fewer_names_if_they_have_locks(self) -> None:
         table = table_of(0)
         rows = {key_of("default", b"%d/counter" % number): msgpack.packb((7, b"1")) for number in range(ROWS)}
@@ -229,7 +238,7 @@ class TestPace:
         assert 0 < len(joiner.table.names) <= ROWS // 2
 
     def test_time_alone_does_not_fill_the_send_queue(self) -> None:
-        donor, first = Donor(RING, table_of(2 * WINDOW * ROWS), 0), []
+        donor, first = Donor(RING, table_of(100 * ROWS), 0), []
         for second in range(2 * WINDOW):
             donor.refill(1_000_000 * second)
             first += send(donor)

@@ -137,6 +137,9 @@ TINY: dict[str, tuple[Value, ...]] = {
     "vsync.store.store.LISTEN_US": (2, 20_000),
     "vsync.store.store.STALL_US": (10_000, 50_000),
     "vsync.services.nodes.DISK_PATIENCE_US": (1, 100_000),
+    # the steps of a busy donor
+    "dlm.replication.state_transfer.SLOW_TURN": (1,),
+    "dlm.replication.state_transfer.LONGEST_STEP": (2,),
     # warnings about the size of the table
     "dlm.restart_limits.PRIVATE_PER_S": (1,),
     "dlm.restart_limits.REPLICATED_PER_S": (1,),
