@@ -14,6 +14,8 @@ from functools import partial
 from typing import NamedTuple
 
 from tests.lab.locks import mutants as locks
+from tests.lab.locks.barriers import mutants as barriers
+from tests.lab.locks.barriers.seeds import run_seed as run_barriers
 from tests.lab.locks.facts import mutants as facts
 from tests.lab.locks.facts.seeds import run_seed as run_facts
 from tests.lab.locks.semaphores import mutants as semaphores
@@ -60,6 +62,7 @@ _ALL = (
     *(Seeded(mutant, partial(swarm.run_for, mutant), workload=mutant) for mutant in swarm.MUTANTS),
     *(Seeded(each, lambda seed: run_facts(seed).rule, workload=run_facts) for each in facts.MUTANTS),
     *(Seeded(each, lambda seed: run_semaphores(seed).rule, workload=run_semaphores) for each in semaphores.MUTANTS),
+    *(Seeded(each, lambda seed: run_barriers(seed).rule, workload=run_barriers) for each in barriers.MUTANTS),
     *(Seeded(each, lambda seed: run_groups(seed).rule, each.origin, run_groups) for each in groups.MUTANTS),
     *(Seeded(each, lambda seed: run_states(seed).rule, each.origin, run_states) for each in states.MUTANTS),
 )

@@ -103,7 +103,7 @@ class Transitions:
         node.tidy()
         node.replica.resume()
         yield from node.paced_outcomes(done.effects)
-        if node.operations.has_deferred_resumes:
+        if node.operations.has_deferred_requests:
             yield from node.operations.ask_again()
         for origin, message in done.applied:
             for key in keys_of(message) if origin == node.host.me else ():

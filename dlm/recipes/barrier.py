@@ -1,42 +1,46 @@
 """A barrier: N parties wait for each other, as often as they like. Dead parties do not count.
 
-A party that has arrived holds a *seat*: one of the N names ``NAME/barrier/GENERATION/0`` to ``N-1``, in EX. So its
-arrival ends with its process. Parties arrive one at a time, while they hold the lock ``NAME/barrier``, the *gate*,
-in EX. Who takes the last free seat opens the barrier: it writes the next generation into the gate's value block.
-All parties keep the gate in NL, which keeps the block, and a notifier tells them to read it again.
-
-A process group alone would not do. Its views order arrivals and deaths, but who joins does not know what was
-before, and a group goes on in a minority.
+A party is one request for the name ``NAME/barrier``, the *gate*. The table grants all when N are waiting
+(``dlm.table.grants.barriers``). In a double barrier each party first takes a *seat*, a random name below the
+gate, in EX. The grant names all seats, and a party leaves when all of them are free.
 """
 
 from __future__ import annotations
 
-import struct
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from random import Random
 from typing import Any
 
-from dlm.errors import InvalidRequest, LockBusy, LockTimeout
+from dlm.errors import DLMError, InvalidRequest, LockCancelled, LockLost, LockTimeout, NoQuorum, NotConnected
+from dlm.passage import (
+    GATE,
+    MAGIC,
+    MAX_PARTIES,
+    PASSAGE,
+    SEAT_SIZE,
+    STATE,
+    UNCONFIRMED,
+    VIEW_CHANGED,
+)
+from dlm.permits import FORMER_RECIPE, MISMATCH
 from dlm.recipes.copying import Portable
+from dlm.recipes.former_barrier import FormerRecipe
 from dlm.recipes.mistakes import needs_client
-from dlm.recipes.notifier import Notifier
 from dlm.session.any_handle import add_loss
 from dlm.session.blocks import Block
-from dlm.session.deadline import GRACE_S, Deadline, Timeout, checked_timeout
+from dlm.session.core.states import DAEMON_GONE
+from dlm.session.deadline import Deadline, Timeout, checked_timeout
 from dlm.session.flows import Claims, blocking_call, run
 from dlm.session.handle import LockHandle
 from dlm.session.lock_client import LockClient
-from dlm.session.replies import recipe_name
-from dlm.session.requests import LockRequest, first_answered
+from dlm.session.replies import LOST_TEXT, recipe_name
+from dlm.session.requests import LockRequest
 from dlm.session.session import Session
 from dlm.types.locks import NO_FLAGS, Flag, Mode
 from dlm.types.names import name_text
 
-MAX_PARTIES = 256
-FIRST_LOOK = 8  #: seats that an arriving party checks first
-_STATE = struct.Struct(">4sIQ")  #: the gate's value block: magic, parties, generation
-_MAGIC = b"bar1"
-_LAST_GENERATION = (1 << 64) - 1  #: no barrier opens so often
+#: The generation, the party's number, its seat if it has one, its lock on the gate, and the names of all seats.
+Passed = tuple[int, int, LockHandle | None, LockHandle, Sequence[bytes]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +51,7 @@ class Passage:
     number: int  #: This party's number, from 0 to ``parties - 1``. It is unique within the generation.
     seat: Any  #: a lock handle
     gate: Any
+    _seats: Sequence[bytes] = field(repr=False, compare=False)
     _claims: Claims = field(repr=False, compare=False)
 
     @property
@@ -73,7 +78,7 @@ class BarrierBase(Portable):
         #: The default timeout of all waits, in seconds. ``None`` waits forever.
         self.timeout: float | None = checked_timeout(timeout)
         self._client = client
-        self._gate = self.name + b"/barrier"
+        self._gate = self.name + GATE
 
     async def _wait(self, claims: Claims, timeout: Timeout = None) -> int:
         """Wait until all parties have arrived. If the call fails, this party does not count as arrived.
@@ -86,150 +91,99 @@ class BarrierBase(Portable):
 
         Raises:
             LockTimeout: Not all parties arrived in time.
-            LockLost: The node was partitioned from the cluster during the wait.
+            LockLost: The node was partitioned from the cluster, or has stopped, during the wait.
             InvalidRequest: The barrier is in use with a different number of parties.
             NotConnected: The daemon is unavailable.
         """
-        passage = await self._arrive(claims, self.timeout if timeout is None else timeout)
+        passage = await self._arrive(claims, self.timeout if timeout is None else timeout, stays=False)
         claims.abandon()
         return passage.number
 
     # -- arriving
 
-    async def _arrive(self, claims: Claims, timeout: Timeout) -> Passage:
+    async def _arrive(self, claims: Claims, timeout: Timeout, stays: bool = True) -> Passage:
         """A party whose daemon ends does not arrive again: the barrier may have opened with it."""
         deadline = Deadline(timeout)
-        return await self._client.attempt(
-            lambda session: self._through(claims, session, deadline), claims, deadline, self.name, repeat=False
-        )
 
-    async def _through(self, claims: Claims, session: Session, deadline: Deadline) -> Passage:
-        notifier = await Notifier.open(claims, session, "barrier", self.name, deadline)
-        gate = await self._ask(claims, session, self._gate, Mode.EX, deadline).granted()
-        known, generation = self._state(gate)
-        number, seat, last = await self._sit(claims, session, generation, deadline.patient())
-        since, notifier.farewell = (notifier.heard.notifications, notifier.heard.deaths), last
-        state = None if known and not last else _STATE.pack(_MAGIC, self.parties, generation + last)
-        await gate._convert(Mode.NL, deadline.patient().rest(), value=state)
-        if not last and not await self._opens(gate, seat, generation, notifier, since, deadline):
-            await self._give_up(gate, seat, generation, deadline)
-        notifier.abandon()
-        return Passage(generation, number, seat, gate, claims)
+        async def step(session: Session) -> Passage:
+            passed = await self._through(claims, session, deadline, stays)
+            return Passage(*passed or await FormerRecipe(self).arrive(claims, session, deadline), claims)
 
-    def _ask(
-        self, claims: Claims, session: Session, name: bytes, mode: Mode, deadline: Deadline, flags: Flag = NO_FLAGS
-    ) -> LockRequest[LockHandle]:
-        held = self._client.handle_class(session, name, mode)
-        held._choose_keep(False)  # a party counts by its place in a process group, which does not move
-        return LockRequest(claims, held, deadline, flags)
+        return await self._client.attempt(step, claims, deadline, self.name, repeat=False)
 
-    def _state(self, gate: LockHandle) -> tuple[bool, int]:
-        """True if the gate's value block is written and valid; and the generation that is arriving.
+    async def _through(self, claims: Claims, session: Session, deadline: Deadline, stays: bool) -> Passed | None:
+        """Wait until the barrier has opened. Return ``None`` if the party must use the recipe of 0.6.0."""
+        if "version" not in session.channel.welcome:  # a daemon of 0.6.0
+            return None
+        seat, mine = None, b""
+        if stays:
+            mine = session.connection.random_bytes(SEAT_SIZE)
+            seat = await self._ask(claims, session, self._seat(mine), Mode.EX, deadline).granted(relied_on=True)
+        if (gate := await self._queue(claims, session, deadline, mine)) is None:
+            claims.abandon()
+            return None
+        generation, number = PASSAGE.unpack_from(value := gate.value)
+        starts = range(PASSAGE.size, len(value) if stays else 0, SEAT_SIZE)
+        return generation, number, seat, gate, [self._seat(value[at : at + SEAT_SIZE]) for at in starts]
 
-        The bytes are right even if the block is not *valid*, as only a conversion changes them.
-        """
-        if len(gate.value) != _STATE.size:
-            return False, 0
-        magic, parties, generation = _STATE.unpack(gate.value)
-        if magic != _MAGIC or parties != self.parties:
-            text = f"barrier {name_text(self.name)!r} is in use with {parties} parties, not {self.parties}"
-            raise InvalidRequest(text, code="mismatch")
-        if generation == _LAST_GENERATION:
-            text = f"barrier {name_text(self.name)!r} cannot open: another program has written its value block"
-            raise InvalidRequest(text, code="mismatch")
-        return gate.value_valid, generation
-
-    async def _sit(
-        self, claims: Claims, session: Session, generation: int, deadline: Deadline
-    ) -> tuple[int, LockHandle, bool]:
-        """Take a free seat. Return its number and lock, and whether all others are taken.
-
-        Who holds the gate is the only one to take a seat. The exception is a party that was cut off, has lost the
-        gate and does not know it yet. It may still take one seat, and counts as arrived and dead. So no party may
-        take a second seat only to see whether it is free. It checks that with CR locks, which do not exclude each
-        other.
-        """
-        seats = [self._seat(generation, number) for number in range(self.parties)]
+    async def _queue(self, claims: Claims, session: Session, deadline: Deadline, seat: bytes) -> LockHandle | None:
+        """Return the granted request, or ``None`` if the table has not counted it."""
+        more: dict[str, Any] = {"parties": self.parties, "value": seat}
         while True:
-            free = await self._free_seats(claims, session, seats, deadline)
-            for number in free:
-                asked = self._ask(claims, session, seats[number], Mode.EX, deadline, Flag.NOQUEUE)
-                if seat := await asked.if_free(relied_on=True):
-                    return number, seat, len(free) == 1
-            if deadline.over:
-                raise self._too_late(deadline)
-            waits = [
-                LockRequest(claims, LockHandle(session, seat, Mode.EX), deadline, apart=True) for seat in seats
-            ]
-            (await first_answered(waits, deadline)).held.abandon()
+            gate = self._handle(session, self._gate, Mode.NL)
+            asked = LockRequest(claims, gate, deadline, apart=True, waits=True, more=more)
+            try:
+                return await asked.granted()
+            except DLMError as error:
+                code = getattr(error, "code", "")
+                if code == FORMER_RECIPE:
+                    return None
+                if code == UNCONFIRMED:
+                    more["confirms"] = True
+                elif code != VIEW_CHANGED:
+                    raise self._failure(error, asked) from None
+            gate.abandon()
 
-    async def _free_seats(
-        self, claims: Claims, session: Session, seats: list[bytes], deadline: Deadline
-    ) -> list[int]:
-        """Return the numbers of at least two free seats, or of all if there are fewer.
+    def _failure(self, error: DLMError, asked: LockRequest[LockHandle]) -> DLMError:
+        """Return the exception of the barrier for that of a party's request."""
+        refusal, closed = getattr(asked.reply.error, "more", {}), asked.held._session.closed
+        if isinstance(error, LockTimeout):
+            return self._too_late(asked.deadline) if error.reason == "held" else error
+        if isinstance(error, InvalidRequest) and error.code == MISMATCH:
+            return self._mismatch(refusal["value"])
+        if isinstance(error, LockCancelled):
+            reason = asked.held._record.lost or "purged"
+        elif isinstance(error, NotConnected) and not isinstance(error, NoQuorum) and closed in (None, DAEMON_GONE):
+            reason = refusal.get("reason") or closed or "leaving"
+        else:
+            return error
+        text = f"barrier {name_text(self.name)!r} no longer counts this party: {LOST_TEXT.get(reason, reason)}"
+        return LockLost(text, name=self.name, reason=reason)
 
-        Two are enough to know that this party is not the last. The seats are checked in random, growing portions,
-        because in a fixed order each party would check the seats of all who came before it.
-        """
-        unchecked, size = list(range(self.parties)), FIRST_LOOK
-        Random(session.clock_us()).shuffle(unchecked)
-        free: list[int] = []
-        while unchecked and len(free) < 2:
-            portion, unchecked, size = sorted(unchecked[:size]), unchecked[size:], 2 * size
-            looks = {n: self._ask(claims, session, seats[n], Mode.CR, deadline, Flag.NOQUEUE) for n in portion}
-            free += [number for number, look in looks.items() if await look.if_free()]
-            Claims([look.held for look in looks.values()]).abandon()
-        return free
-
-    def _seat(self, generation: int, number: int) -> bytes:
-        return b"%s/%x/%d" % (self._gate, generation, number)
-
-    # -- waiting
-
-    async def _opens(
-        self,
-        gate: LockHandle,
-        seat: LockHandle,
-        generation: int,
-        notifier: Notifier,
-        since: tuple[int, int],
-        deadline: Deadline,
-    ) -> bool:
-        """Wait until the barrier has opened. Return ``False`` at the deadline. Raises ``LockLost``."""
-        heard, deaths = since  # when the barrier was known not to be open
-        try:
-            while await notifier.wait(heard, deadline, lambda: _gone(seat)):
-                heard, now = notifier.heard.notifications, notifier.heard.deaths
-                thorough, deaths = now != deaths, now
-                if thorough:  # who died may have held the gate, and may have opened the barrier
-                    await gate._convert(Mode.EX, deadline.rest())
-                await gate._convert(Mode.NL, (deadline.patient() if thorough else deadline).rest())
-                if self._state(gate)[1] > generation:
-                    return True
-        except LockTimeout:
-            pass
-        if _gone(seat):
-            seat.check()
-        return False
-
-    async def _give_up(self, gate: LockHandle, seat: LockHandle, generation: int, deadline: Deadline) -> None:
-        """At the deadline: return if the barrier has opened, else raise ``LockTimeout``."""
-        try:
-            await gate._convert(Mode.EX, GRACE_S)
-            if self._state(gate)[1] > generation:
-                await gate._convert(Mode.NL, GRACE_S)
-                return
-        except (LockTimeout, LockBusy):  # busy: the last conversion has no outcome yet
-            pass
-        await seat._released_by(
-            None, seat._record.unlock(wait=gate.mode is Mode.EX)
-        )  # before the gate lets the next in
-        raise self._too_late(deadline)
+    def _mismatch(self, value: bytes) -> InvalidRequest:
+        magic, parties, _ = STATE.unpack(value)
+        why = "cannot open: another program has written its value block"
+        if magic == MAGIC and parties != self.parties:
+            why = f"is in use with {parties} parties, not {self.parties}"
+        return InvalidRequest(f"barrier {name_text(self.name)!r} {why}", code="mismatch")
 
     def _too_late(self, deadline: Deadline) -> LockTimeout:
         what = f"barrier {name_text(self.name)!r}: not all {self.parties} parties arrived"
         text = f"{what} within {deadline.timeout or 0:g} s"
         return LockTimeout(text, name=self.name, timeout=deadline.timeout)
+
+    def _ask(
+        self, claims: Claims, session: Session, name: bytes, mode: Mode, deadline: Deadline, flags: Flag = NO_FLAGS
+    ) -> LockRequest[LockHandle]:
+        return LockRequest(claims, self._handle(session, name, mode), deadline, flags)
+
+    def _handle(self, session: Session, name: bytes, mode: Mode) -> LockHandle:
+        held: LockHandle = self._client.handle_class(session, name, mode)
+        held._choose_keep(False)  # a party ends with its session
+        return held
+
+    def _seat(self, token: bytes) -> bytes:
+        return b"%s/%s" % (self._gate, token.hex().encode())
 
     # -- leaving
 
@@ -243,9 +197,8 @@ class BarrierBase(Portable):
             seat._interruption() if seat._is_doubted and error is None else None
         )
         seat.abandon()
-        for number in range(self.parties if error is None and lost is None else 0):
-            asked = self._ask(claims, session, self._seat(passage.generation, number), Mode.CR, deadline)
-            (await asked.granted()).abandon()
+        for name in passage._seats if error is None and lost is None else ():
+            (await self._ask(claims, session, name, Mode.CR, deadline).granted()).abandon()
         claims.abandon()
         if lost is not None:
             add_loss(error, lost)
@@ -272,8 +225,3 @@ class Barrier(BarrierBase, Block[Passage]):
 
     def _exit(self, value: Passage, error: BaseException | None) -> None:
         run(self._leave(value, error))
-
-
-def _gone(seat: LockHandle) -> bool:
-    """True if the seat is lost. A lease that has run out may come back."""
-    return seat.loss_now() not in (None, "lease")

@@ -259,8 +259,8 @@ def primary_view(
        that waited there are applied.
     6. Grant what has become possible, in queue order, name by name.
     7. Withdraw the failures of nodes that bring a saved goodbye. Admit all other members, with serial number 0.
-    8. If a member runs 0.6.0, remove the anchors and the waiters of semaphores. Otherwise, a saved table gets its
-       anchors back.
+    8. If a member runs 0.6.0, remove the anchors and the waiters of semaphores, and dismiss the waiting parties of
+       barriers. Otherwise, a saved table gets its anchors back.
 
     The steps are a job for ``start``. The result is complete when it is done.
 
@@ -307,6 +307,7 @@ def _enter(
     # 8
     if not all_upgraded(view):
         yield from table.removing_anchors(done.effects)
+        yield from table.dismissing_parties(done.effects)
     elif not going_on:
         yield from restore_anchors(table, done.effects)
 

@@ -10,10 +10,10 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple, TypeVar
 
 __all__ = [
-    "KEY", "MODE", "Answer", "Batch", "Break", "Broken", "CancelAll", "CatchUp", "Cause", "Chunk", "Cleared",
-    "ClearedUpTo", "Count", "End", "FenceTried", "GiveBack", "Goodbye", "LockAll", "Look", "Mark", "Operation",
-    "Ownership", "Permit", "Pin", "Publish", "Purge", "Question", "RefillSome", "SpaceAnswer", "SpaceChange",
-    "SpaceCreate", "SpaceRelease", "SpaceSet", "Stop", "UnlockAll", "read",
+    "KEY", "MODE", "Answer", "Arrive", "Batch", "Break", "Broken", "CancelAll", "CatchUp", "Cause", "Chunk",
+    "Cleared", "ClearedUpTo", "Count", "End", "FenceTried", "GiveBack", "Goodbye", "LockAll", "Look", "Mark",
+    "Operation", "Ownership", "Permit", "Pin", "Publish", "Purge", "Question", "RefillSome", "SpaceAnswer",
+    "SpaceChange", "SpaceCreate", "SpaceRelease", "SpaceSet", "Stop", "UnlockAll", "read",
 ]  # fmt: skip
 
 Body = TypeVar("Body", bound=NamedTuple)
@@ -108,6 +108,21 @@ class Pin(NamedTuple):
     key: bytes
     on: bool
     account: int
+    view_seq: int
+    view_rep: int
+
+
+class Arrive(NamedTuple):
+    """ARRIVE: the request of a barrier's party (``dlm.table.barrier_messages``)."""
+
+    key: bytes
+    session: int
+    h: int
+    is_try: bool
+    value: bytes  #: see ``dlm.passage.ARRIVAL``
+    pid: int
+    program: str
+    owner: int
     view_seq: int
     view_rep: int
 

@@ -14,7 +14,7 @@ from dlm import idle_page
 from dlm.errors import InvalidRequest
 from dlm.modes import EX
 from dlm.permits import Size
-from dlm.recipes import barrier, counter, election, semaphore, term
+from dlm.recipes import barrier, counter, election, former_barrier, semaphore, term
 from dlm.recipes.former_semaphore import FormerRecipe
 from dlm.recipes.notifier import Membership
 from dlm.tooz_driver.layout import Record
@@ -203,9 +203,9 @@ class ValueBlocks(Target):
     inputs, errors, msgpack_at = 600_000, (InvalidRequest,), None
 
     def prepare(self):
-        self.barrier = barrier.Barrier(None, "x", 2)
+        self.barrier = former_barrier.FormerRecipe(barrier.Barrier(None, "x", 2))
         readers = {
-            barrier._STATE.pack(barrier._MAGIC, 2, 2**64 - 2): self._generation,
+            barrier.STATE.pack(barrier.MAGIC, 2, 2**64 - 2): self._generation,
             Size(2, False).recorded(b""): FormerRecipe(semaphore.Semaphore(None, "x", 2))._agree,
             term.LEADER_HEAD.pack(1, 2, 3) + "wéb".encode(): election.leader_in,
             b"-12": lambda held: counter.Counter(None, "x")._number(held.value),
@@ -219,7 +219,7 @@ class ValueBlocks(Target):
 
     def _generation(self, gate):
         known, generation = self.barrier._state(gate)
-        barrier._STATE.pack(barrier._MAGIC, 2, generation + 1)  # the last party can write the next one
+        barrier.STATE.pack(barrier.MAGIC, 2, generation + 1)  # the last party can write the next one
         return known
 
 

@@ -178,8 +178,8 @@ def test_permits_of_a_killed_node_come_back(cluster: LiveCluster) -> None:
 
 
 def arrived(locks: dlm.Client, name: str) -> bool:
-    """Whether a party of this client's node waits at the barrier."""
-    return any(row.holders for row in locks.ls(f"{name}/barrier/"))
+    """Whether a party waits at the barrier."""
+    return any(row.waiters for row in locks.ls(f"{name}/barrier"))
 
 
 def test_a_killed_party_does_not_count(unharmed: LiveCluster) -> None:
@@ -224,7 +224,7 @@ def test_parties_whose_node_is_killed(cluster: LiveCluster) -> None:
         lost = Later(doomed)
         until(lambda: arrived(here, "meet"), "the party has arrived")
         cluster.kill("a")
-        assert isinstance(lost.result(), (dlm.LockLost, dlm.NotConnected))
+        assert isinstance(lost.result(), dlm.LockLost)
         waits = Later(lambda: second.barrier("meet", 2).wait(LONG_S))
         third.barrier("meet", 2).wait(LONG_S)
         waits.result()

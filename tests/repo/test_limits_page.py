@@ -64,7 +64,7 @@ SIZES = {
     "Lock delay": ["dlm.arguments:MAX_DELAY_MS/1000"],
     "Locks in one call": ["dlm.node.locks.multilocks:MAX_BATCH"],
     "Permits": ["dlm.recipes.semaphore:MAX_PERMITS"],
-    "Parties": ["dlm.recipes.barrier:MAX_PARTIES"],
+    "Parties": ["dlm.passage:MAX_PARTIES"],
     "Identity": ["dlm.recipes.election:MAX_IDENTITY"],
     "Period": ["dlm.types.periods:LONGEST_S/86400"],
     "Message": ["vsync.types:MAX_MESSAGE/1048576"],

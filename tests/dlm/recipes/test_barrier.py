@@ -10,10 +10,6 @@ from typing import Any
 import pytest
 
 import dlm
-from dlm.recipes.barrier import _MAGIC, _STATE
-from dlm.recipes.notifier import Notifier
-from dlm.session.deadline import Deadline
-from dlm.session.flows import Claims, run
 from tests.waiting import until
 
 InThread = Callable[[Callable[[], Any]], Any]
@@ -22,15 +18,8 @@ LONG_S = 20.0
 
 
 def arrived(locks: dlm.Client, name: str, parties: int, what: str) -> None:
-    """Wait until so many seats are taken by parties that wait, as this node knows it."""
-
-    def seats() -> int:
-        gate = locks.show(f"{name}/barrier")
-        if gate is None or any(holder.mode is dlm.Mode.EX for holder in gate.holders or ()):
-            return -1
-        return sum(bool(row.holders) for row in locks.ls(f"{name}/barrier/"))
-
-    until(lambda: seats() == parties, what)
+    """Wait until so many parties are queued, as this node knows it."""
+    until(lambda: (gate := locks.show(f"{name}/barrier")) and len(gate.waiters or ()) == parties, what)
 
 
 def test_nobody_goes_on_before_all_are_there(
@@ -43,7 +32,7 @@ def test_nobody_goes_on_before_all_are_there(
     arrived(three.client("b"), name, 2, "two parties")
     assert not any(thread._future.done() for thread in early)
     numbers = [barriers[2].wait(), *(thread.outcome() for thread in early)]
-    assert sorted(numbers) == [0, 1, 2]
+    assert numbers == [2, 0, 1]
     nothing_left(three.client("a"), name)
 
 
@@ -105,19 +94,29 @@ def test_a_try_is_for_the_last_one(three: Any, name: str, in_thread: InThread, n
     nothing_left(locks, name)
 
 
-def test_an_interrupted_party_leaves_nothing(
-    three: Any, name: str, nothing_left: Check, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def interrupted(*_: Any) -> None:
-        raise KeyboardInterrupt
+def test_generations_are_consecutive_while_the_barrier_is_in_use(three: Any, name: str) -> None:
+    barrier = three.client("a").barrier(name, 1)
+    with barrier as first, barrier as second, three.client("b").barrier(name, 1) as third:
+        assert [first.generation, second.generation, third.generation] == [0, 1, 2]
 
-    locks = three.client("a")
-    for place in ("dlm.recipes.notifier.Notifier.wait", "dlm.session.requests.LockRequest.if_free"):
-        with monkeypatch.context() as patch:
-            patch.setattr(place, interrupted)
-            with pytest.raises(KeyboardInterrupt):
-                locks.barrier(name, 2).wait(LONG_S)
-        nothing_left(locks, name)
+
+def test_one_node_can_have_all_parties_of_many_rounds(three: Any, name: str, in_thread: InThread) -> None:
+    locks, numbers = three.client("a"), []
+    for _ in range(12):  # enough for the name to become private in between
+        waits = in_thread(lambda: locks.barrier(name, 2).wait(LONG_S))
+        arrived(locks, name, 1, "the first party")
+        numbers.append((locks.barrier(name, 2).wait(LONG_S), waits.outcome()))
+    assert numbers == [(1, 0)] * 12
+
+
+@pytest.mark.parametrize(
+    "more", [{"mode": 5}, {"parties": 0}, {"parties": 257}, {"value": b"x"}, {"persistent": True}, {"name": b"x"}]
+)
+def test_the_node_refuses_a_malformed_party(three: Any, name: str, more: dict[str, Any]) -> None:
+    args = {"h": 1 << 30, "name": f"{name}/barrier".encode(), "mode": 0, "parties": 2, **more}
+    reply = three.client("a").session.request("lock", args)
+    until(reply.done, "the reply")
+    assert reply.error.code == "invalid"
 
 
 def test_the_dead_do_not_count(three: Any, name: str, in_thread: InThread, nothing_left: Check) -> None:
@@ -132,75 +131,6 @@ def test_the_dead_do_not_count(three: Any, name: str, in_thread: InThread, nothi
     comes.barrier(name, 2).wait(LONG_S)
     waits.outcome()
     nothing_left(stays, name)
-
-
-def test_whoever_opens_it_and_dies_over_it(
-    three: Any, name: str, in_thread: InThread, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The last one opens the barrier, and is gone before it can ring: the others go on all the same."""
-    waits = in_thread(lambda: three.client("a").barrier(name, 2).wait(LONG_S))
-    arrived(three.client("a"), name, 1, "the first party")
-    last = three.client("c")
-    abandon = Notifier.abandon  # which rings
-    monkeypatch.setattr(Notifier, "abandon", lambda self: last.close() if self.farewell else abandon(self))
-    try:
-        last.barrier(name, 2).wait(LONG_S)
-    except dlm.DLMError:
-        pass
-    waits.outcome()
-
-
-def test_whoever_dies_with_the_gate_held(
-    three: Any, name: str, in_thread: InThread, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """… has not arrived, and the block is not *valid* then; two more that live open the barrier."""
-    waits = in_thread(lambda: three.client("a").barrier(name, 2).wait(LONG_S))
-    arrived(three.client("a"), name, 1, "the first party")
-    last = three.client("c")
-
-    def dies(*_: Any) -> None:
-        last.close()
-        raise ZeroDivisionError
-
-    with monkeypatch.context() as patch:
-        patch.setattr("dlm.recipes.barrier.Barrier._sit", dies)
-        with pytest.raises(ZeroDivisionError):
-            last.barrier(name, 2).wait(LONG_S)
-    three.client("b").barrier(name, 2).wait(LONG_S)
-    waits.outcome()
-
-
-def test_news_of_a_death_may_come_before_what_the_dead_did(three: Any, name: str, in_thread: InThread) -> None:
-    """Whoever hears that somebody has died reads the generation under the gate: after all that had been begun."""
-    locks, opens, dies = (three.client(node) for node in "acb")
-    waits = in_thread(lambda: locks.barrier(name, 2).wait(3 * LONG_S))
-    arrived(locks, name, 1, "the first party")
-    gate = opens.acquire(f"{name}/barrier", dlm.Mode.EX, LONG_S)
-    run(Notifier.open(Claims(), dies.session, "barrier", name.encode(), Deadline(LONG_S)))
-    dies.close()
-    until(lambda: (info := opens.show(f"{name}/barrier")) and info.converting, "the party comes to look")
-    gate.convert(dlm.Mode.NL, value=_STATE.pack(_MAGIC, 2, 1))
-    waits.outcome()
-    gate.release()
-
-
-def test_who_looks_for_a_seat_has_none(three: Any, name: str, in_thread: InThread, nothing_left: Check) -> None:
-    """A party that has lost the gate without knowing still looks: that must not count as arrivals."""
-    locks, stray = three.client("a"), three.client("b")
-    seats = [b"%s/barrier/0/%d" % (name.encode(), number) for number in range(3)]
-    looks = [stray.acquire(seat, dlm.Mode.CR, LONG_S) for seat in seats]
-    waits = [in_thread(lambda node=node: three.client(node).barrier(name, 3).wait(LONG_S)) for node in "abc"]
-    until(lambda: (info := stray.show(seats[0])) and info.waiters, "a party waits for a seat")
-    for look in looks:
-        look.release()
-    assert sorted(thread.outcome() for thread in waits) == [0, 1, 2]
-    nothing_left(locks, name)
-
-
-def test_seats_that_others_look_at_are_free(three: Any, name: str) -> None:
-    locks, stray = three.client("a"), three.client("b")
-    with stray.lock(f"{name}/barrier/0/1", dlm.Mode.CR, LONG_S), pytest.raises(dlm.LockTimeout):
-        locks.barrier(name, 2).wait(0.2)
 
 
 def test_another_number_of_parties_is_refused(three: Any, name: str, in_thread: InThread) -> None:
@@ -283,8 +213,9 @@ def test_a_party_whose_locks_are_dropped(three: Any, name: str, in_thread: InThr
     waits = in_thread(lambda: locks.barrier(name, 2).wait(3 * LONG_S))
     arrived(locks, name, 1, "the first party")
     locks.purge(pid=os.getpid())
-    with pytest.raises(dlm.LockLost):
+    with pytest.raises(dlm.LockLost) as lost:
         waits.outcome()
+    assert lost.value.reason == "purged"
 
 
 @pytest.mark.timing
@@ -299,8 +230,27 @@ def test_a_party_that_is_cut_off(fragile: Any, name: str, in_thread: InThread) -
     waits.outcome()
     fragile.hub.heal()
     fragile.wait_members(3)
-    with pytest.raises(dlm.LockLost):
+    with pytest.raises(dlm.LockLost) as lost:
         away.outcome()
+    assert lost.value.reason == "evicted"
+
+
+@pytest.mark.timing
+def test_a_party_that_arrives_without_a_quorum_waits_for_it(fragile: Any, name: str, in_thread: InThread) -> None:
+    locks = fragile.client("c")
+    fragile.cut_off(3)
+    fragile.wait_members(2)
+
+    def has_no_quorum() -> bool:
+        with pytest.raises((dlm.NoQuorum, dlm.LockTimeout, dlm.LockLost)) as failure:
+            locks.barrier(name, 2).wait(0)
+        return failure.type is dlm.NoQuorum
+
+    until(has_no_quorum, "the view without a quorum")
+    waits = in_thread(lambda: locks.barrier(name, 2).wait(60))
+    until(lambda: locks.session.records(), "the request")
+    fragile.hub.heal()
+    assert {fragile.client("a").barrier(name, 2).wait(LONG_S), waits.outcome()} == {0, 1}
 
 
 def test_what_cannot_be_meant(three: Any, name: str) -> None:
