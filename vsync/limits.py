@@ -12,8 +12,8 @@ from vsync.errors import RequestFailed
 
 __all__ = [
     "CONNECTIONS", "FREE_REQUESTS", "GREETING_S", "GROUPS", "KEPT_CONNECTIONS", "LOCKS", "LOCK_MEMORY", "MEMORY",
-    "MEMORY_PERCENTS", "MEMORY_RELIEF", "MESSAGES", "MESSAGE_BYTES", "POSTPONED", "REQUESTS", "SLOW_S", "WATCHES",
-    "Limit", "MemoryUse", "Shares", "account_of", "notable_percent", "user_of",
+    "MEMORY_PERCENTS", "MEMORY_RELIEF", "MESSAGES", "MESSAGE_BYTES", "POSTPONED", "READ_AHEAD", "REQUESTS",
+    "SLOW_S", "WATCHES", "Limit", "MemoryUse", "Shares", "account_of", "notable_percent", "user_of",
 ]  # fmt: skip
 
 
@@ -39,6 +39,7 @@ STATE_SETTINGS = {"state_mb": 100, "user_mb": 1000, "user_states": 1000}
 MESSAGES = 256  #: of one user, operators too, that wait for the token; beyond that its sending sessions wait ..
 MESSAGE_BYTES = 4 << 20  #: .. and beyond so many bytes in them
 POSTPONED = 256  #: requests of one user, operators too, behind a long event; beyond that its sessions wait
+READ_AHEAD = 16 << 20  #: bytes of one user's waiting remote requests, which requests for the lease overtake
 KEPT_CONNECTIONS = 1000  #: beyond ``CONNECTIONS.node``, for operators
 FREE_REQUESTS = 16  #: waiting requests that each session may have beside its user's share
 GREETING_S = 5  #: a connection that has not sent its greeting by then is closed

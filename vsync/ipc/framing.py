@@ -49,13 +49,20 @@ class Decoder:
     def __init__(self) -> None:
         self._data = bytearray()
         self._at = 0
+        self._looked_at = 0  # where ``look_ahead`` continues, unless ``next`` has passed that
         self.has_bytes = False  #: something has arrived that ``next`` has not returned, perhaps part of a frame
+
+    @property
+    def size(self) -> int:
+        """How many bytes it keeps."""
+        return len(self._data)
 
     def feed(self, data: bytes) -> bool:
         """Append what was received, and return ``has_frame()``."""
         buffer = self._data
         if self._at:
             del buffer[: self._at]
+            self._looked_at -= self._at
             self._at = 0
         buffer += data
         self.has_bytes = bool(buffer)
@@ -78,6 +85,16 @@ class Decoder:
         for _ in range(frames):
             at += _HEAD + int.from_bytes(self._data[at : at + _HEAD], "big")
         return at < len(self._data)
+
+    def look_ahead(self, beginning: bytes) -> list[bytearray]:
+        """Return the whole frames that begin like this, once each and not decoded. ``next`` returns them too."""
+        data, at, found = self._data, max(self._looked_at, self._at), []
+        while (start := at + _HEAD) <= len(data) and (end := start + _length_at(data, at)[0]) <= len(data):
+            if data.startswith(beginning, start, end):
+                found.append(data[start:end])
+            at = end
+        self._looked_at = at
+        return found
 
     def next(self) -> Any:
         """Return the next frame, ``None`` if there is none yet. Raises ``ProtocolError`` for bytes that are no
