@@ -107,10 +107,28 @@ def grantable(table: TableState, key: bytes) -> list[Part] | None:
     if resource is None or not resource.queued_multilock or not resource.waiting:
         return None
     head = resource.waiting[0]
-    if not head.multilock or not _is_next(resource, head):
+    if not head.multilock or not _is_next(resource, head) or _has_blocked_member(table, key, head):
         return None
-    found = parts(table, key, head)
-    return found if found and _all_next(found) else None
+    return parts(table, key, head)
+
+
+def _has_blocked_member(table: TableState, key: bytes, lock: Lock) -> bool:
+    """True if another member of this waiting multi-lock has to wait, or is not visible here.
+
+    A message that frees many names asks this for each of them. It usually frees them in their order or in the
+    reverse one, so a search that begins with the neighbours ends soon.
+    """
+    names, (node, session, h) = lock.multilock, lock.key
+    own = names.index(key)
+    for distance in range(1, len(names)):
+        for offset in (distance, -distance):
+            if 0 <= own + offset < len(names):
+                entry = table.find(names[own + offset])
+                resource = entry.resource if entry is not None else None
+                part = resource.locks.get((node, session, h + offset)) if resource is not None else None
+                if resource is None or part is None or not _is_next(resource, part):
+                    return True
+    return False
 
 
 def _hopeless(table: TableState, key: bytes) -> Lock | None:
