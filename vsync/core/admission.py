@@ -4,9 +4,10 @@ Every member has to deliver what a visit sends before it can handle the token ag
 would stall a ring of slow ones for so long that the roll call excludes a healthy node. So the node measures what
 its clients' work costs, at whichever member that is, and derives an *allowance* from it:
 
-1. A service says how much new work a request brings (``Service.new_work``). Releases, and all that keeps or
-   recovers a lock, bring none. They wait here only behind earlier requests of their own session. A request that
-   has needed no message costs nothing, because the token never waits for more than one turn of the event loop.
+1. A service says how much new work a request brings (``Service.new_work``). The release of a single lock, and
+   all that keeps or recovers a lock, bring none. They wait here only behind earlier requests of their own session.
+   A request that has needed no message costs nothing, because the token never waits for more than one turn of the
+   event loop. Work that no request brings, such as a timeout, counts too (``Host.takes_turn``).
 2. When the allowance is spent, new work waits here. Each visit renews the allowance. The user who has got least
    goes first, and the sessions of a user take turns.
 3. If the time between two visits exceeds the target, the allowance shrinks to what would have fitted, but never
@@ -42,11 +43,12 @@ _UNKNOWN = 1 << 62
 
 
 class Waiting(NamedTuple):
-    """A request, or the end of a session, that the services have not seen yet."""
+    """A request, or the end of a session, that the services have not seen yet. Or see ``Host.takes_turn``."""
 
     user: int
     work: int
     handle: Callable[[int], None]  #: takes the time
+    is_request: bool = True  #: it comes from the client, and so counts in ``under_way``
 
 
 class Admission:
@@ -61,7 +63,7 @@ class Admission:
         self.left = LEAST  #: what remains of it. The core subtracts the work that it passes on
         self._rate = 0  #: the work that the ring has been seen to finish within the target
         self.refilled = 0  #: since the last visit
-        self.waiting: dict[int, deque[Waiting]] = {}  #: by session
+        self.waiting: dict[int, deque[Waiting]] = {}  #: by session, or its complement for ``Host.takes_turn``
         self._exempt: deque[int] = deque()
         self._was_exempt = False  #: the entry that was taken last
         self._turns: dict[int, deque[int]] = {}  #: by user: its sessions, the next one first

@@ -85,15 +85,18 @@ class Timeouts:
         return self._heap or self._older or None
 
     def due(self, now: int, most: int) -> list[Entry]:
-        """Remove and return the pending entries that are due, in order. This looks at only ``most`` entries."""
+        """Remove and return the pending entries that are due, in order. This stops after ``most`` locks."""
         found: list[Entry] = []
-        for _ in range(most):
+        while most > 0:
             heap = self._first()
             if heap is None or heap[0][0] > now:
                 break
             entry = heapq.heappop(heap)
             if self.is_pending(entry):
                 found.append(entry)
+                most -= len(entry[2].keys)
+            else:
+                most -= 1
         return found
 
     def is_pending(self, entry: Entry) -> bool:

@@ -11,6 +11,7 @@ from vsync.core.admission import LEAST, LEAST_WINDOW, MOST_WINDOW, TARGET
 from vsync.service import Credentials
 
 GREEDY, OTHER = 7, 8  #: sessions of two users
+FIRST = 10_000  #: a handle number that ``SlowCores.locks`` does not reach
 
 
 class SlowCores(Cores):
@@ -157,7 +158,7 @@ def test_releases_and_questions_do_not_wait_for_the_allowance():
     assert list(cores.admission.waiting) == [GREEDY]
 
 
-@pytest.mark.parametrize("verb", ["keep", "resume", "cancel", "unlock_all", "waiting"])
+@pytest.mark.parametrize("verb", ["keep", "resume", "cancel", "unlock", "waiting"])
 def test_what_keeps_or_ends_a_lock_is_no_new_work(verb):
     assert Cores(1)[1].by_name["dlm"].new_work(verb, {"h": 1, "mode": EX}) == 0
 
@@ -305,3 +306,68 @@ def test_a_resting_token_does_not_let_a_flood_of_releases_through():
         if not h % 16:  # the end of a turn
             cores[1].flush(cores.now)
     assert 0 < cores[1].engine.counters["messages_tx"] - before < 2 * limits.MESSAGES
+
+
+def waiting_crowd(count, names, **args):
+    """Return cores where the greedy user has so many waiting requests, each for so many names, and their keys."""
+    cores = SlowCores()
+    wanted = [(b"taken%d" % number, EX) for number in range(names)]
+    cores.call(2, "dlm", "lock_all", h=1, locks=wanted)
+    verb, what = ("lock_all", {"locks": wanted}) if names > 1 else ("lock", {"name": wanted[0][0], "mode": EX})
+    keys = [
+        cores.send(GREEDY, verb, h=h, owner=h, **what, **args) for h in range(FIRST, FIRST + count * names, names)
+    ]
+    cores.run(1_000_000)
+    assert not cores.admission.waiting
+    assert cores.answers.keys().isdisjoint(keys)
+    return cores, keys
+
+
+def time_out(cores):
+    """Let all timeouts expire between two visits."""
+    cores.run(cores[1].by_name["dlm"].operations.timeouts.next_deadline() - cores.now - 10_000)
+    cores.now += 100_000
+    for _ in range(10):
+        cores[1].fire(cores.now)
+
+
+def answers_before_another_user(cores, keys):
+    """Return how many of these requests get their reply before a lock that another user requests now."""
+    (other,) = cores.locks(OTHER, 1)
+    cores.until_answered([*keys, other])
+    order = list(cores.answers)
+    return len(set(order[: order.index(other)]).intersection(keys))
+
+
+@pytest.mark.parametrize(("count", "names"), [(100, 1), (10, 20)])
+def test_timeouts_take_turns_with_the_requests_of_other_users(count, names):
+    cores, keys = waiting_crowd(count, names, timeout_us=1_500_000)
+    time_out(cores)
+    assert answers_before_another_user(cores, keys) * names <= 4 * LEAST
+    assert {cores.answers[key].data["code"] for key in keys} == {"timeout"}
+
+
+def test_timeouts_of_conversions_take_turns_too():
+    cores, numbers = SlowCores(), range(FIRST, FIRST + 100)
+    cores.call(2, "dlm", "lock_all", h=1, locks=[(b"%d" % h, EX) for h in numbers])
+    cores.until_answered([cores.send(GREEDY, "lock", h=h, name=b"%d" % h, mode=NL) for h in numbers])
+    keys = [cores.send(GREEDY, "convert", h=h, mode=EX, timeout_us=1_500_000) for h in numbers]
+    cores.run(1_000_000)
+    time_out(cores)
+    assert answers_before_another_user(cores, keys) <= 4 * LEAST
+
+
+def test_withdrawals_of_multi_locks_take_turns_with_the_requests_of_other_users():
+    cores, keys = waiting_crowd(10, 20)
+    for first in range(FIRST, FIRST + 200, 20):
+        cores.send(GREEDY, "unlock_all", locks=[{"h": first + part} for part in range(20)])
+    assert answers_before_another_user(cores, keys) * 20 <= 4 * LEAST
+
+
+def test_a_release_does_not_wait_behind_the_timeouts_of_its_session():
+    cores, _ = waiting_crowd(100, 1, timeout_us=1_500_000)
+    cores.until_answered(cores.locks(GREEDY, 1))
+    time_out(cores)
+    cores.send(GREEDY, "unlock", h=1)
+    assert cores.admission.waiting
+    assert GREEDY not in cores.admission.waiting

@@ -17,6 +17,7 @@ from dlm.node.locks.unused_names import GIVE_BACK_AFTER_US
 from dlm.table.grants.lock import Lock, State
 from dlm.table.grants.resource import Context, Resource
 from dlm.table.messages import Kind, encode, key_of
+from dlm.table.table import Table
 from tests.dlm.bus import MS, Bus
 from tests.dlm.forms import FORMS, A, B, C, form, own, prepare, share
 from vsync.types import MAX_MESSAGE, RingId
@@ -312,3 +313,31 @@ def test_show_says_what_else_is_waited_for() -> None:
     key = key_of("default", A)
     waiters = queries.local_row(bus[3].table, key)["waiters"]
     assert [row["together"] for row in waiters] == [[A, B]]
+
+
+@pytest.mark.parametrize(("is_held", "order"), [(False, 1), (True, 1), (True, -1)])
+def test_the_end_of_a_multi_lock_checks_each_waiting_part_only_a_few_times(
+    is_held: bool, order: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bus, names = Bus(), [b"n%03d" % number for number in range(40)]
+    share(bus, *names)
+    if not is_held:
+        bus.lock_all(2, names[-1])
+        bus.run()
+    (_, first), _ = bus.lock_all(1, *names), bus.lock_all(1, *names)
+    bus.run()
+    looks, find = [], Table.find
+    monkeypatch.setattr(Table, "find", lambda table, key: looks.append(key) or find(table, key))
+    monkeypatch.setattr(Table, "invariants", lambda table: None)  # they would be counted too
+    bus.call(1, "unlock_all", 1, locks=[{"h": h} for h in range(first, first + len(names))][::order])
+    bus.run()
+    assert len(names) < len(looks) / len(bus.nodes) < 20 * len(names)
+
+
+def test_timeouts_on_private_names_are_spread_over_turns_by_their_size() -> None:
+    bus, names = Bus(), [b"n%03d" % number for number in range(50)]
+    bus.lock_all(1, *names)
+    bus.run()
+    rids = [bus.lock_all(1, *names, timeout_us=MS)[0] for _ in range(10)]
+    bus.nodes[1].service.fire(bus.now + 2 * MS)
+    assert 0 < sum(bus.result(rid) == "timeout" for rid in rids) <= 3
