@@ -1,6 +1,7 @@
 """End many locks: those of a client that has gone or is done with a lockspace, and those that are lost.
 
-There may be very many of them. So this is a background job: a few locks at once, the rest turn by turn.
+There may be very many of them. So this is a background job: a few locks at once, the rest turn by turn. Any number
+of sessions may end together, so those of one user share a window of locks whose END is in flight.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from dlm.node.locks.handles import Handle, Handles, Session, Sessions
 from dlm.node.locks.orphans import Orphan
 from dlm.node.locks.private_names import PrivateNames
 from dlm.node.locks.replies import Replies
+from dlm.replication.outbox import Mark
 from dlm.replication.replica import Replica
 from dlm.table import bodies
 from dlm.table.budget import ITEM_COST
@@ -48,6 +50,7 @@ class Closings:
         self._replies = replies
         self._private = private
         self._open: dict[Handles, _Closing] = {}
+        self._in_flight: dict[int, tuple[int, Mark]] = {}  # by user: at most so many locks, until this has passed
 
     def close(self, number: int, session: Session) -> None:
         """A client has gone: its locks go, here where this node decides alone, else by messages."""
@@ -152,14 +155,24 @@ class Closings:
             self._host.reply(handles.session, rid, {})
 
     def _release_all(self, closing: _Closing) -> Iterator[int]:
+        yield from self._wait_for_window(closing)
         for handle in closing.handles.drain():
             self._release(closing, handle)
             if len(closing.unsent) >= END_BATCH:
                 self._send(closing)
                 if len(closing.handles) > WINDOW:
-                    yield from self._jobs.delivered()
+                    yield from self._wait_for_window(closing)
             yield ITEM_COST
         self._send(closing)
+
+    def _wait_for_window(self, closing: _Closing) -> Iterator[int]:
+        while closing.handles and self._locks_in_flight(closing.who.uid) >= WINDOW:
+            yield from self._jobs.delivered()
+
+    def _locks_in_flight(self, uid: int) -> int:
+        if uid in self._in_flight and self._outbox.passed(self._in_flight[uid][1]):
+            del self._in_flight[uid]
+        return self._in_flight[uid][0] if uid in self._in_flight else 0
 
     def _release(self, closing: _Closing, handle: Handle) -> None:
         """Release one lock. A reply that it still waits for is dropped."""
@@ -187,3 +200,5 @@ class Closings:
         if locks and self._outbox.ring == closing.membership:
             body = bodies.End(closing.handles.session, locks)
             self._replica.send(Kind.END, body, sorted({key for key, _ in locks}))
+            uid = closing.who.uid
+            self._in_flight[uid] = self._locks_in_flight(uid) + len(locks), self._outbox.mark()

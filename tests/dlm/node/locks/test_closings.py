@@ -9,10 +9,12 @@ import pytest
 from dlm.modes import EX, NL, PR
 from dlm.table import budget
 from dlm.table.budget import ITEM_COST, UNLIMITED, BackgroundJobs
-from dlm.table.messages import Kind
+from dlm.table.messages import Kind, key_of
 from dlm.table.names.packing import contents
 from dlm.table.table import Table
 from tests.dlm.bus import LEASE, Bus
+from tests.dlm.forms import share
+from vsync.service import Credentials
 
 SOME = 10  #: in a turn
 MANY = 95
@@ -220,3 +222,27 @@ def test_a_deferred_multilock_is_not_answered_while_its_session_is_being_closed(
     again, _ = bus.lock_all(2, b"a", b"b")
     bus.run()
     assert bus.granted(again)
+
+
+def test_many_sessions_of_one_user_that_end_together_do_not_delay_those_of_another(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("dlm.node.locks.closings.WINDOW", 4)
+    bus, names, crowd, other = Bus(), [b"a", b"b", b"c", b"d"], range(10, 20), 20
+    share(bus, *names)
+    for session in (*crowd, other):
+        bus[1].service.open(session, Credentials(session, 1000 + (session == other), 1), bus.now)
+        bus.lock_all(1, *[(name, PR) for name in names], session=session)
+    bus.run()
+    sent = bus.submitted
+    for session in crowd:
+        bus.close(1, session)
+    assert bus.submitted == sent + 1
+    bus.close(1, other)
+    assert bus.submitted == sent + 2
+    bus.advance(LEASE)
+    assert not any(
+        lock.mode == PR
+        for name in names
+        for lock in bus[3].table.find(key_of("default", name)).resource.locks.values()
+    )
