@@ -46,6 +46,7 @@ def test_the_table_has_every_limit():
         "Messages queued for the ring": (0, limits.MESSAGES, 0, 0),
         "Bytes of messages queued for the ring": (0, limits.MESSAGE_BYTES, 0, 0),
         "Requests queued during an overload or a long event, such as a view change": (0, limits.POSTPONED, 0, 0),
+        "Bytes of waiting remote requests that a lease renewal overtakes": (0, limits.READ_AHEAD, 0, 0),
         "Bytes that the client has not read (soft limit)": (PAUSE_UNSENT, 0, 0, 0),
         "Bytes that the client has not read (hard limit)": (MAX_UNSENT, 0, 0, 0),
         "Buffer memory of slow connections": (0, *shares.pop("MEMORY"), 0),

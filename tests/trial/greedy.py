@@ -13,6 +13,7 @@ import os
 import random
 import sys
 import time
+import uuid
 from collections import Counter
 from pathlib import Path
 
@@ -23,17 +24,18 @@ TIMEOUT_S = 1
 TICK_S = 0.05
 BURST_CALLS = 200  #: per tick
 TALLY_S = 1
-#: For each library. Its processes share them, so that requests pass through the ring. A new name for each call
-#: would exceed the 14,000 names that the default keep time allows in a restart (see docs/restarts.md).
-NAMES = 2500
+NAMES = 2500  #: for each library. Its processes share them, so that requests pass through the ring
+MULTI_NAMES = 20  #: in one multi-lock
 CONTESTED_NAMES = 3  #: only their grants are recorded, because the verdict could not keep up with all grants
-CONTESTED_SHARE = 0.01  #: of the calls
 HOLD_S = 0.02
+#: Percentages of the calls. Each word is the end of the name of a method of ``Greedy``.
+CALLS = {"contested": 1, "shared": 44, "new": 40, "conversion": 10, "multi": 5}
 
 
 class Greedy:
     def __init__(self, record, locks, is_old):
-        self._record, self._locks, self._is_old = record, locks, is_old
+        self._record, self._locks = record, locks
+        self._prefix = f"{GREEDY}-{'old' if is_old else 'new'}"
         self._tally = Counter()
         self._is_bursting = self._must_exit = False
 
@@ -57,20 +59,40 @@ class Greedy:
             asyncio.get_running_loop().remove_reader(0)
 
     async def _call(self):
-        is_contested = random.random() < CONTESTED_SHARE
-        number = random.randrange(CONTESTED_NAMES) if is_contested else random.randrange(CONTESTED_NAMES, NAMES)
-        name = f"{GREEDY}-{'old' if self._is_old else 'new'}-{number}"
+        (kind,) = random.choices(list(CALLS), list(CALLS.values()))
         try:
-            async with self._locks.lock(name, timeout=TIMEOUT_S) as held:
-                self._tally["grants"] += 1
-                if is_contested:
-                    self._record_validity(name, held)
-                    await asyncio.sleep(HOLD_S)
-                    self._record_validity(name, held)
+            await getattr(self, f"_lock_{kind}")()
+            self._tally["grants"] += 1
         except dlm.LockTimeout:
             self._tally["timeouts"] += 1
         except dlm.DLMError as error:
             self._record(GREEDY, "error", kind=type(error).__name__, text=str(error))
+
+    async def _lock_contested(self):
+        name = f"{self._prefix}-{random.randrange(CONTESTED_NAMES)}"
+        async with self._locks.lock(name, timeout=TIMEOUT_S) as held:
+            self._record_validity(name, held)
+            await asyncio.sleep(HOLD_S)
+            self._record_validity(name, held)
+
+    async def _lock_shared(self):
+        async with self._locks.lock(*self._shared_names(1), timeout=TIMEOUT_S):
+            pass
+
+    async def _lock_new(self):
+        async with self._locks.lock(f"{self._prefix}-{uuid.uuid4().hex}", timeout=TIMEOUT_S):
+            pass
+
+    async def _lock_conversion(self):
+        async with self._locks.lock(*self._shared_names(1), "CR", timeout=TIMEOUT_S) as held:
+            await held.convert("CW", timeout=TIMEOUT_S)
+
+    async def _lock_multi(self):
+        async with self._locks.all(*self._shared_names(MULTI_NAMES), timeout=TIMEOUT_S):
+            pass
+
+    def _shared_names(self, count):
+        return [f"{self._prefix}-{number}" for number in random.sample(range(CONTESTED_NAMES, NAMES), count)]
 
     def _record_validity(self, name, held):
         before = time.monotonic()
