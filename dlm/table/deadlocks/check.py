@@ -9,14 +9,14 @@ which must be the same in all releases.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Collection, Container, Iterable, Iterator
 
 from dlm.modes import COMPATIBLE
 from dlm.table.budget import Steps
 from dlm.table.deadlocks.search import Graph, Holders, Node
 from dlm.table.deadlocks.wait_summaries import Summary, Targets
 from dlm.table.deadlocks.waits import MANY, WaitIndex
-from dlm.table.grants.lock import Key, Lock
+from dlm.table.grants.lock import Key, Lock, State
 from dlm.table.grants.resource import Resource
 from dlm.table.multilock import keys_of
 
@@ -26,14 +26,41 @@ NEAR = 32  #: how far the check looks around one request for a shorter way
 _PAUSE: Key = (-1, 0, 0)  #: an owner without requests: an edge to it only ends a step of the search
 
 
-def closed_a_cycle(waits: WaitIndex, owners: Container[Key]) -> Steps[bool]:
+def closed_a_cycle(waits: WaitIndex, owners: Collection[Key]) -> Steps[bool]:
     """True if there is a cycle. ``owners`` are the changed owners that may be in one."""
+    checked: dict[Key, bool] = {}
+    if all(_only_stands_in_line(waits, owner, checked) for owner in owners):
+        return False
     graph = _ShortGraph(waits)
     for owner in waits.changed_owners:
         if len(waits.queued.get(owner, ())) > FEW:
             yield from graph.on_cycles(graph.summarize(owner))  # now, or one later event has it all to do
         yield 1
     return bool((yield from graph.on_cycles(_roots(waits, owners))))
+
+
+def _only_stands_in_line(waits: WaitIndex, owner: Key, checked: dict[Key, bool]) -> bool:
+    """True if only a few owners wait for this one, none of them for a holder, and none of them for itself.
+
+    A new cycle consists of owners that wait for a changed one, so there is none then. This looks backwards, because
+    a recent multi-lock has few behind it, but may wait for all earlier ones. The handover of each of its names
+    would otherwise search them all. ``checked`` is False for the owners on the present path.
+    """
+    if owner in checked:
+        return checked[owner]
+    if len(checked) >= NEAR or len(waits.locks[owner]) > MANY:
+        return False
+    checked[owner] = False
+    for lock, resource in waits.locks[owner].items():
+        if lock.state is not State.WAITING:
+            if resource.waiting or resource.converting:
+                return False
+        elif resource.waiting[-1] is not lock:
+            last = resource.waiting[-NEAR:]
+            if lock not in last or not _only_stands_in_line(waits, last[last.index(lock) + 1].waiter, checked):
+                return False
+    checked[owner] = True
+    return True
 
 
 def _roots(waits: WaitIndex, owners: Container[Key]) -> Iterator[Node]:
