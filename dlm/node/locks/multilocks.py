@@ -47,6 +47,8 @@ class MultiLocks:
             assert handle.request is not None
             handle.sent = True
             asked.append((handle.key, handle.request.mode, handle.request.flags))
+        if self._private.queued:
+            self._private.yield_if_crowded(multilock.keys)
         if not self._private.all_local(multilock.keys):
             whose = who.pid, who.name, first.xid, first.owner
             body = bodies.LockAll(first.session, first.h, tuple(asked), *whose)

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import itertools
+from typing import Any
 
 import pytest
 
 from dlm.modes import NL, PR
+from dlm.node.locks import private_names
 from dlm.node.locks.private_names import YIELD_AFTER_US
 from dlm.node.locks.unused_names import GIVE_BACK_AFTER_US
+from dlm.replication.outbox import Outbox
 from dlm.table import multilock as multi
-from dlm.table.messages import key_of
+from dlm.table.deadlocks.search import Graph
+from dlm.table.messages import Kind, key_of
 from dlm.table.protocol import OPERATION_BLOCK
-from dlm.table.table import Effects
+from dlm.table.table import Effects, Table
 from tests.dlm.bus import LEASE, MS, Bus
 from tests.dlm.forms import FORMS, A, B, C, form, own, prepare, share, waiting
 
@@ -250,3 +254,70 @@ def test_a_deadlock_through_the_part_that_could_go() -> None:
     bus.call(2, "unlock", h=h)
     bus.run()
     assert bus.granted(rid)
+
+
+def kinds_sent(monkeypatch: pytest.MonkeyPatch) -> list[tuple[int, tuple[Any, ...]]]:
+    """Return a list that gets the kind and body of each new message."""
+    sent, add = [], Outbox.add
+    monkeypatch.setattr(Outbox, "add", lambda self, *message: sent.append(message[:2]) or add(self, *message))
+    return sent
+
+
+def test_each_name_of_a_waiting_multi_lock_is_yielded_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    bus, names = Bus(), [b"n%d" % number for number in range(20)]
+    for _ in range(2):
+        bus.lock_all(1, *names)
+        bus.run()
+    sent = kinds_sent(monkeypatch)
+    bus.advance(YIELD_AFTER_US + 100 * MS)
+    assert sorted(body[0] for kind, body in sent if kind == Kind.YIELD) == sorted(
+        key_of("default", n) for n in names
+    )
+
+
+def test_large_multi_locks_do_not_pile_up_in_private_names(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each part carries the names of all, so their handover would stall every member."""
+    bus, names, sent = Bus(), [b"n%d" % number for number in range(50)], kinds_sent(monkeypatch)
+    rids = []
+    for _ in range(6):
+        rids.append(bus.lock_all(1, *names))
+        bus.run()
+    bus.advance(YIELD_AFTER_US + 100 * MS)
+    waiting = [len(body[2][4]) for kind, body in sent if kind == Kind.PUBLISH]
+    assert waiting == [1] * len(names)
+    for rid, first in rids:
+        assert bus.granted(rid)
+        bus.unlock_all(1, first, len(names))
+        bus.run()
+
+
+def test_many_names_with_waiters_are_yielded_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(private_names, "AT_ONCE", 4)
+    bus, names = Bus(), [b"n%d" % number for number in range(2 * private_names.FEW_QUEUED)]
+    for name in 2 * names:
+        bus.lock(1, name)
+        bus.run()
+    sent = kinds_sent(monkeypatch)
+    bus.now += YIELD_AFTER_US
+    for _ in names:
+        bus[1].service.fire(bus.now)
+    assert len(sent) == 4
+    bus.advance(200 * MS)
+    assert sum(kind == Kind.YIELD for kind, _ in sent) == len(names)
+
+
+def test_a_handover_does_not_search_all_earlier_multi_locks_for_a_deadlock(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The second request overtakes the handover that the first has begun, so somebody waits behind the first."""
+    bus, edges, request = Bus(), [], Graph.request
+    own(bus, 1, A)
+    share(bus, B, C)
+    for _ in range(20):
+        bus.lock_all(2, B, C)
+    bus.run()
+    monkeypatch.setattr(Graph, "request", lambda graph, lock: edges.append(lock) or request(graph, lock))
+    monkeypatch.setattr(Table, "invariants", lambda table: None)  # they search too
+    bus.lock_all(2, A, B)
+    bus.lock_all(2, B, C)
+    bus.run()
+    assert form(bus, A) == "shared"
+    assert not edges

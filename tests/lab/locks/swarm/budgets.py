@@ -77,6 +77,7 @@ TINY: dict[str, tuple[Value, ...]] = {
     "dlm.replication.state_transfer.STEP_US": (3_000, 500),
     # what is kept
     "dlm.node.locks.cached_locks.MOST": (1, 2),
+    "dlm.node.locks.private_names.CROWDED": (0, 2),
     "dlm.node.locks.unused_names.GIVE_BACK_BATCH": (1, 2),
     "dlm.node.locks.unused_names.UNUSED_KEPT": (3, 9),
     "dlm.node.locks.unused_names.LARGE": (1, 2),
