@@ -10,7 +10,15 @@ from tests.lab.locks.programs.habits import CACHING, CONVERTING, HEALTHY, Habits
 from tests.lab.locks.random_clients import LockOptions
 from tests.lab.locks.swarm.budgets import LARGE_VALUES, SMALL_CAPS, Budgets, draw_budgets
 from tests.lab.locks.swarm.full_stops.scripts import Script, draw_script, with_rare_parts
-from tests.lab.locks.swarm.overload.scripts import NODES, SCALE, SCALED, SECOND, Overload, draw_overload_script
+from tests.lab.locks.swarm.overload.scripts import (
+    CONTENDING,
+    NODES,
+    SCALE,
+    SCALED,
+    SECOND,
+    Overload,
+    draw_overload_script,
+)
 from tests.lab.ring.faults.health import LEAST_LEASE, ROTATIONS
 from tests.lab.ring.simulator.options import LinkOptions, Options, scaled
 from vsync.settings import Settings
@@ -37,6 +45,7 @@ _OUTAGES = (
 )  # fmt: skip
 _PROGRAMS_ALONE = 0.06  #: the share of seeds that have only programs
 _KEPT = 0.15  #: the share of seeds that have a keep time
+_CONTENDING = 0.3  #: of the seeds with overload
 _LIMITED = 0.2  #: the share of all seeds in which programs use ``max_hold``
 _OPTS_IN = 7  #: ``locks.answer`` changes in one of so many seeds
 _MIXED = 5  #: one of so many seeds with a keep time has a node of the last release
@@ -150,6 +159,8 @@ def draw_overload(seed: int) -> Plan:
     """Return a run with the settings of ``vsync init``, slow CPUs, and a burst beside a few healthy programs."""
     rng = Random(f"swarm/overload/plan/{seed}")
     script = draw_overload_script(rng)
+    if Random(f"swarm/overload/contention/{seed}").random() < _CONTENDING:
+        script = replace(script, calls=script.calls + CONTENDING)
     plan = _with_episodes(_with_kept_locks(_draw(seed), rng), rng, planned=True)
     hop = rng.choice([200, 1_000])
     ring = replace(

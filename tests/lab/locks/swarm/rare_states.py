@@ -129,6 +129,8 @@ OVERLOAD_STATES = (
     "cancelled call ended unsent",
     "multi call ended unsent",
     "try call ended unsent",
+    "timeout waited for its turn",
+    "conversion in a burst",
     "all waiters queued",
     "program killed while its requests wait",
     "crowd without a quorum",

@@ -15,14 +15,16 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
+from dlm import Mode
 from tests.lab.locks.programs.incidents import Incidents
 from tests.lab.locks.programs.plugin import Programs
 from tests.lab.locks.programs.program import Program
 from tests.lab.locks.rules import contents_of
 from tests.lab.locks.swarm.episodes import Episodes, Steps
-from tests.lab.locks.swarm.overload.callers import GREEDY, HOT, Greedy, Worker
+from tests.lab.locks.swarm.overload.callers import GREEDY, HOT, PAGE, TAKEN, Greedy, Worker
 from tests.lab.locks.swarm.overload.order import NEW_LOCKS, OrderRules
 from tests.lab.locks.swarm.overload.scripts import FAST, SECOND, Overload
 from tests.lab.locks.swarm.plan import Plan
@@ -38,6 +40,7 @@ DRAINED_US = 60 * SECOND  #: calls without a timeout may need so long
 LEFT_US = 20 * SECOND  #: more than a lease and the keep time
 _GREEDY_USER, _OTHER_USERS = 1000, 2000
 _LOOK_US = 50_000
+_CROWD_US = 4 * SECOND  #: until the last multi-locks have timed out
 _SETTLING_US = SECOND  #: for a node that has returned to fetch the table and its lease
 
 
@@ -119,14 +122,17 @@ class Bursts(Episodes):
             self._workers.append(Worker(self._start(node, _OTHER_USERS, remote=self._rng.random() < 0.3)))
         holder = self._start(self._others(self._home)[0], _OTHER_USERS + 1)
 
-        async def hold() -> None:
-            held = await holder.client.acquire(HOT, timeout=None, cache=False)
+        async def hold(name: bytes, mode: Mode) -> None:
+            held = await holder.client.acquire(name, mode, timeout=None, cache=False)
             holder.got(held)
             while not self._may_release:
                 await holder.process.sleep(SECOND // 4)
             await held.release()
 
-        holder.process.spawn(hold)
+        holder.process.spawn(partial(hold, HOT, Mode.EX))
+        if script.contends:
+            holder.process.spawn(partial(hold, TAKEN, Mode.EX))
+            holder.process.spawn(partial(hold, PAGE, Mode.CR))
 
     def _begin_calls(self, count: int, kinds: tuple[str, ...]) -> None:
         for _ in range(count):
@@ -182,11 +188,13 @@ class Bursts(Episodes):
             missing = Violation("WAITERS", f"not all {waiters} waiters get into the queue")
             yield from self._within(DRAINED_US, lambda: self._locks_on(HOT) > waiters, missing)
             self._world.met["all waiters queued"] += 1
+        if script.contends:
+            yield _CROWD_US
         self._may_release = True
         yield from self._within(DRAINED_US, self._calls_have_ended, Violation("PROGRESS", "a call does not end"))
         self._begin_calls(1, ("patient",))
         yield from self._within(DRAINED_US, self._calls_have_ended, Violation("PROGRESS", "no new lock is granted"))
-        leaves_no_backlog = script.has_window and {"patient", "try", "waiter"}.isdisjoint(script.calls)
+        leaves_no_backlog = script.has_window and {"patient", "try", "waiter", "crowd"}.isdisjoint(script.calls)
         if leaves_no_backlog and (took := self._clock.now - ended) > RECOVERY_US + _SETTLING_US * self._was_cut:
             raise Violation("PROGRESS", f"a new lock is granted only {took // 1000} ms after the burst")
         yield from self._within(LEFT_US, lambda: not self._locks_on(GREEDY), Violation("UNSENT", "a lock is left"))

@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from dlm import errors
+from dlm import Mode, errors
 from dlm.aio.held import AsyncHandle, AsyncHeld
 from dlm.session.core.window import Unsent
 from tests.lab.locks.programs.process import Interrupted
@@ -21,7 +21,10 @@ from vsync.testing.violation import Violation
 
 GREEDY = b"greedy"  #: the beginning of the names that one call uses
 HOT = b"hot"  #: the name of all waiters
+TAKEN = GREEDY + b"-taken"  #: another user holds it, so all multi-locks that include it time out
+PAGE = GREEDY + b"-page"  #: another user holds it in CR, so each conversion is a message
 TIMEOUT_S = 1.0
+_CROWD_PERIOD = 3 * SECOND  #: those multi-locks give up together
 _MOST_WAITERS = 150
 
 
@@ -114,6 +117,20 @@ class Greedy:
 
     async def _do_multi(self, name: bytes) -> AsyncHandle:
         return await self.program.client.acquire_all(name, name + b"b", timeout=TIMEOUT_S)
+
+    async def _do_crowd(self, name: bytes) -> AsyncHandle:
+        timeout = TIMEOUT_S + -self._clock.now % _CROWD_PERIOD / SECOND
+        return await self.program.client.acquire_all(name, TAKEN, timeout=timeout)
+
+    async def _do_conversion(self, name: bytes) -> AsyncHandle:
+        held = await self.program.client.acquire(PAGE, Mode.CR, timeout=TIMEOUT_S, cache=False)
+        try:
+            await held.convert(Mode.CW, TIMEOUT_S)
+        except errors.DLMError:
+            await held.release()
+            raise
+        self._world.met["conversion in a burst"] += 1
+        return held
 
     async def _do_cancelled(self, name: bytes) -> AsyncHandle:
         return await self.program.process.interrupted_after(

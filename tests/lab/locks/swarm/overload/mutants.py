@@ -25,6 +25,8 @@ OF_OVERLOAD = (
         (Admission.take, "key=self._got.__getitem__", "key=lambda user: -self._got[user]")),
     Mutant("overload: releases count as new work", "EXEMPT",
         (DlmService.new_work, '"count"):', '"count", "unlock"):')),
+    Mutant("overload: the withdrawal of a multi-lock is no work", "TURNS",
+        (DlmService.new_work, ', "unlock_all"):', ",):")),
     Mutant("overload: a KEEP counts as new work", "EXEMPT",
         (DlmService.new_work, '"count"):', '"count", "keep"):')),
     Mutant("overload: a release overtakes the requests of its session", "ORDER",

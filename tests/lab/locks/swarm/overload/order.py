@@ -1,8 +1,9 @@
 """The rules for the order in which a node passes the requests that it has read to its services.
 
 ORDER   The requests of a session keep their order, and its end does not overtake them.
-EXEMPT  Only new work waits, and whatever follows it in its session. Releases, KEEP and RESUME are not new work.
-TURNS   While a user waits for a turn, no other user gets ahead by more than one large request.
+EXEMPT  Only new work waits, and whatever follows it in its session. The release of a single lock, KEEP and RESUME
+        are not new work.
+TURNS   While a user waits for a turn, no other user gets ahead by more than one large request. A timeout is a turn.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ NEW_LOCKS = frozenset({"lock", "lock_all"})
 
 
 def _is_new(verb: str, args: Mapping[str, Any]) -> bool:
-    return verb in NEW_LOCKS or verb in ("join", "send") or (verb == "convert" and bool(args["mode"]))
+    is_conversion = verb == "convert" and bool(args["mode"])
+    return verb in NEW_LOCKS or verb in ("unlock_all", "join", "send") or is_conversion
 
 
 class OrderRules:
@@ -32,7 +34,9 @@ class OrderRules:
         self._node, self._met, core = node, met, node.core
         self._overtaken: dict[int, Counter[int]] = {}  # by user: the turns of others since its last one
         self._largest = 1  # the locks in one request
-        vars(core).update(request=partial(self._read, core.request))
+        vars(core).update(
+            request=partial(self._read, core.request), takes_turn=partial(self._takes_turn, core.takes_turn)
+        )
         for service in core.by_name.values():
             self._watch(service)
 
@@ -69,12 +73,25 @@ class OrderRules:
         if _is_new(verb, args):
             self.progress_at = self._node.cluster.scheduler.now
             self._largest = max(self._largest, len(args.get("locks", ())))
-            self._count_turn(session)
+            self._count_turn(self._node.core.sessions[session].uid)
         request(session, rid, verb, args, now)
 
-    def _count_turn(self, session: int) -> None:
+    def _takes_turn(
+        self, takes_turn: Callable[..., bool], session: int, work: int, wake: Callable[[], bool]
+    ) -> bool:
+        def in_its_turn() -> bool:
+            self.progress_at = self._node.cluster.scheduler.now
+            self._largest = max(self._largest, work)
+            self._met["timeout waited for its turn"] += 1
+            if who is not None:
+                self._count_turn(who.uid)
+            return wake()
+
+        who = self._node.core.sessions.get(session)
+        return takes_turn(session, work, in_its_turn)
+
+    def _count_turn(self, user: int) -> None:
         sessions = self._node.core.sessions
-        user = sessions[session].uid
         others = {sessions[each].uid for each, queue in self.waiting.items() if _is_new(*queue[0])} - {user}
         self._overtaken = {other: self._overtaken.get(other, Counter()) for other in sorted(others)}
         for other, turns in self._overtaken.items():

@@ -31,6 +31,7 @@ _CALLS = (
     ("timed",), ("timed",), ("patient",), ("try",), ("timed", "cancelled", "multi"),
     ("timed", "patient", "try", "multi", "cancelled", "waiter"), ("waiter", "timed", "timed", "timed"),
 )  # fmt: skip
+CONTENDING = ("crowd", "crowd", "conversion")  #: some seeds add these calls
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +51,11 @@ class Overload:
     was_fast: bool  #: an earlier burst has met fast CPUs
     kills: bool  #: one of the programs is killed during the burst
     loses_quorum: bool  #: their node is cut off during the burst
+
+    @property
+    def contends(self) -> bool:
+        """True if the calls need the names that another user holds."""
+        return not set(CONTENDING).isdisjoint(self.calls)
 
     @property
     def capacity(self) -> float:
