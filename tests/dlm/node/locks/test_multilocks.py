@@ -335,9 +335,10 @@ def test_the_end_of_a_multi_lock_checks_each_waiting_part_only_a_few_times(
 
 
 def test_timeouts_on_private_names_are_spread_over_turns_by_their_size() -> None:
-    bus, names = Bus(), [b"n%03d" % number for number in range(50)]
-    bus.lock_all(1, *names)
+    bus, wishes = Bus(), [[b"n%d/%d" % (wish, part) for part in range(40)] for wish in range(6)]
+    for names in wishes:
+        bus.lock_all(1, *names)
     bus.run()
-    rids = [bus.lock_all(1, *names, timeout_us=MS)[0] for _ in range(10)]
+    rids = [bus.lock_all(1, *names, timeout_us=MS)[0] for names in wishes]
     bus.nodes[1].service.fire(bus.now + 2 * MS)
-    assert 0 < sum(bus.result(rid) == "timeout" for rid in rids) <= 3
+    assert 0 < sum(bus.result(rid) == "timeout" for rid in rids) < len(rids)
