@@ -18,6 +18,7 @@ from typing import Any
 from vsync.errors import NotConnected, OutdatedMember, RequestFailed, ResultLost
 from vsync.replication.applier import Applier, Failed
 from vsync.replication.entries import only_removes
+from vsync.replication.gathering import Gathering
 from vsync.replication.link import CONTENDED, Answer, Asker, Link, describe
 
 BATCH_BYTES = 256 << 10
@@ -85,6 +86,7 @@ class Outbox:
         self.save_at = 0.0  #: Until then a checkpoint is due only if a write needs one.
         self._link, self._is_dictionary = link, self.applier.is_dictionary
         self._writer, self._reader = Asker(link), Asker(link)
+        self._gathering = Gathering(link)
         # A call stays in its queues until it is over. Other threads change them, so only copies are iterated.
         self._writes: dict[Call, None] = {}
         self._submitted: dict[Call, None] = {}
@@ -126,9 +128,11 @@ class Outbox:
         """The member has read all that its node has sent. Answer what can be answered, and send what is waiting."""
         while self._applied and self.applier.is_settled(self._applied[0][0]):
             _, calls, results = self._applied.popleft()
+            self._gathering.answered(sum(call not in self._submitted for call in calls), self._added)
             for call, result in zip(calls, results, strict=True):
                 call.finish(*((None, result.error) if type(result) is Failed else (result, None)))
-        if self._batch or self._writes:
+        self._gathering.observe(self._added)
+        if self._batch or (self._writes and self._gathering.is_over()):
             self._write()
         if self._reads:
             self._read()
@@ -161,6 +165,7 @@ class Outbox:
             "version": max((call.version for call in calls), default=0),
             "shrinks": self._is_dictionary and all(map(only_removes, writes)),
         }  # fmt: skip
+        self._gathering.sent()
         self._writer.ask("write", args, partial(self._on_stored, batch), on_refusal)
 
     def _take(self) -> list[Call]:

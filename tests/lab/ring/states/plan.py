@@ -55,6 +55,7 @@ TINY: dict[str, tuple[float, tuple[int, ...]]] = {
     "vsync.store.store.LISTEN_US": (0.2, (2, 20_000)),
     "vsync.replication.upload.PIECE_BYTES": (0.7, (20, 60)),
     "vsync.replication.outbox.BATCH_CALLS": (0.3, (1, 2)),
+    "vsync.replication.gathering.LONGEST_WAIT_S": (0.2, (0, 1)),
 }
 
 
