@@ -99,7 +99,7 @@ class World(facts.World):
             Size(rng.randint(1, self.permits + 2) if is_resized else self.permits, is_resized),
             is_former=rng.random() < self._former_share,
             timeout=rng.choice([None, None, None, 0, rng.randint(1, 8_000) / SECOND, lease / SECOND]),
-            cancel_us=rng.randint(1, 10_000) if rng.random() < 0.15 else None,
+            cancel_us=rng.randint(1, rng.choice([100, 10_000])) if rng.random() < 0.25 else None,
             hold_us=rng.randint(1, rng.choice([1_000, 5_000, 5_000, lease])),
             keep=rng.choice([None, None, True]),
             max_hold=rng.randint(1, lease) / SECOND if rng.random() < 0.1 else None,
