@@ -29,7 +29,7 @@ from vsync.types import QuorumConfig
 PROG = "python -m tests.lab.locks.semaphores"
 EPISODES = (
     "power_cut", "crash", "stop", "partition", "isolate", "downgrade", "suspend", "kill_caller", "compete",
-    "queue_up", "outlast_stop", "return_as_former",
+    "queue_up", "outlast_stop", "return_as_former", "strand_holder",
 )  # fmt: skip
 
 
@@ -124,6 +124,22 @@ class Episodes(Faults):
         world.release(first)
         world.release(second)
         world.met["order judged"] += 1
+
+    def strand_holder(self) -> None:
+        """The node of a kept permit is cut off for longer than the keep time, while a caller waits."""
+        self._calm_down()
+        world, name = self.world, f"o{self.cluster.scheduler.now}"
+        home, *rest = self.hosts
+        if not self.is_majority(rest):
+            return
+        holder = world.start_use(Use(Size(1, False), name, keep=True), home)
+        world.insist("the permit", lambda: holder.outcome, self.help_out)
+        waiter = world.start_use(Use(Size(1, False), name), rest[0])
+        self.split([home])
+        world.insist("the permit of the stranded holder", lambda: waiter.outcome)
+        self.heal()
+        world.release(holder)
+        world.release(waiter)
 
     def outlast_stop(self) -> None:
         """All nodes stop and start again while a permit is kept."""
