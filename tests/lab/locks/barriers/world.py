@@ -131,21 +131,24 @@ class World(facts.World):
     def complete(self, help_out: Callable[[], None]) -> None:
         """In a calm cluster, send the missing parties to each barrier. Raises ``Violation``."""
         self.wait(10)  # the timeouts of the library itself are not scaled
-        for meeting in self.meetings:
-            self.insist(f"the opening of {meeting}", lambda m=meeting: len(m.waiting) < m.parties, help_out)
+        self.insist(
+            "each opening", lambda: all(len(each.waiting) < each.parties for each in self.meetings), help_out
+        )
         self.wait(1)
         for meeting in self.meetings:
             meeting.check_together()
-            missing, passed = meeting.parties - len(meeting.waiting), meeting.numbers.total()
-            for _ in range(missing - 1):
-                self.arrive(meeting)
-            self.wait(0.3)
-            if meeting.numbers.total() != passed:
-                raise Violation("BARRIER-EARLY", f"{meeting} has opened without its last party")
-            self.arrive(meeting)
-            target = passed + meeting.parties
-            self.insist(f"the last opening of {meeting}", lambda m=meeting, t=target: m.numbers.total() == t)
+            self._fill(meeting)
         self.check()
+
+    def _fill(self, meeting: Meeting) -> None:
+        missing, passed = meeting.parties - len(meeting.waiting), meeting.numbers.total()
+        for _ in range(missing - 1):
+            self.arrive(meeting)
+        self.wait(0.3)
+        if meeting.numbers.total() != passed:
+            raise Violation("BARRIER-EARLY", f"{meeting} has opened without its last party")
+        self.arrive(meeting)
+        self.insist(f"the last opening of {meeting}", lambda: meeting.numbers.total() == passed + meeting.parties)
 
 
 def _require_no_party(table: Table, where: str) -> None:
