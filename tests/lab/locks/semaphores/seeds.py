@@ -118,7 +118,7 @@ class Episodes(Faults):
         for released, served in ((holders[1], first), (holders[0], small), (small, second)):
             waiting = [use for use in (small, first, second) if not use.outcome]
             world.release(released)
-            world.insist("a handover", lambda uses=waiting: any(use.outcome for use in uses))
+            world.insist("a handover", partial(_has_result, waiting))
             if served.outcome != "ok":
                 raise Violation("PERMIT-ORDER", f"after the release of {released}, {served} still waits")
         world.release(first)
@@ -135,6 +135,7 @@ class Episodes(Faults):
         holder = world.start_use(Use(Size(1, False), name, keep=True), home)
         world.insist("the permit", lambda: holder.outcome, self.help_out)
         waiter = world.start_use(Use(Size(1, False), name), rest[0])
+        world.wait(0.1)  # a request in flight would be void in the next view, and use the former recipe
         self.split([home])
         world.insist("the permit of the stranded holder", lambda: waiter.outcome)
         self.heal()
@@ -170,12 +171,18 @@ class Episodes(Faults):
         world.check()
 
 
+def _has_result(uses: Sequence[Use]) -> bool:
+    return any(use.outcome for use in uses)
+
+
 def draw(seed: int) -> facts.Plan:
     """Return the plan of a seed. Under a policy that lets two parts act, each would grant all permits."""
     plan, rng = facts.draw(seed), Random(f"semaphores/plan/{seed}")
     options = replace(plan.options, quorum=QuorumConfig("majority"))
     episodes = tuple(rng.choice(EPISODES) for _ in range(rng.randint(2, 4)))
-    return replace(plan, options=options, episodes=episodes, diskless=(), calls=())
+    # An overdue permit must yield to a waiter, and not merely expire by itself.
+    budgets = {name: value for name, value in (plan.budgets or {}).items() if not name.endswith(".OVERDUE_US")}
+    return replace(plan, options=options, episodes=episodes, diskless=(), calls=(), budgets=budgets)
 
 
 def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:

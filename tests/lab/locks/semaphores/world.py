@@ -8,12 +8,13 @@ PERMIT-FORMER  Neither a node of 0.6.0 nor a saved table ever has an anchor, or 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from dlm import errors
 from dlm.aio.recipes import AsyncPermit, AsyncSemaphore
 from dlm.modes import PERMIT
+from dlm.node.service import DlmService
 from dlm.permits import MISMATCH, Size
 from dlm.table.grants.permits import ANCHOR
 from dlm.table.table import Table
@@ -23,7 +24,9 @@ from tests.lab.locks.programs.plugin import USERS
 from tests.lab.locks.programs.process import SECOND, Interrupted
 from tests.lab.locks.programs.program import Program
 from tests.lab.ring.simulator.host import SimNode
+from vsync.service import Service
 from vsync.testing.violation import Violation
+from vsync.types import ClusterConfig
 
 EXPECTED = (Interrupted, errors.LockTimeout, errors.LockLost, errors.NotConnected)
 
@@ -65,6 +68,14 @@ class World(facts.World):
         self._resizing_share = self.rng.choice([0, 0.3])
 
     # -- hooks of the simulator
+
+    def services(self, config: ClusterConfig) -> Sequence[Service]:
+        """Most seeds have the default answer. Only then does an overdue permit stay until somebody wants it."""
+        sections: dict[str, Any] = {"remote": {}} if self.plan.remote else {}
+        if self.plan.options.seed % 4:
+            sections["dlm"] = {"lockspace": {"default": {"answer": "stable"}}}
+        self.lockers[config.node] = DlmService(replace(config, sections=sections))
+        return (self.lockers[config.node],)
 
     def started(self, node: SimNode) -> None:
         """Look into the table that it has saved."""
