@@ -13,7 +13,7 @@ ODD = "x\nFORGED\r\x1b[2J\x9b\u202e\u2028 '[b]%s{0}磁"
 SHOWING = [
     "vsync status --verbose",
     "vsync status", "vsync groups", "dlm ls --space @", "dlm show @ --space @", "dlm show @ --why --space @",
-    "dlm history @ --space @", "dlm space ls", "dlm failures",
+    "dlm history @ --space @", "dlm space ls", "dlm failures", "vsync states ls",
 ]  # fmt: skip
 OTHERS = [
     "vsync check", "vsync check --url @", "vsync check @",
@@ -39,6 +39,8 @@ OTHERS = [
     "vsync move @ --address @ --dir @", "vsync start --dir @", "vsync stop --dir @", "vsync leave --dir @",
     "vsync up --seeds @ --dir @", "vsync up --seeds a --address @ --dir @", "vsync up --seeds a --secret-file @",
     "vsync autopilot show", "vsync autopilot set --secret-file @", "vsync autopilot revoke",
+    "vsync states export @ @.state", "vsync states import @", "vsync states discard @", "vsync states delete @",
+    "vsync states accept-loss",
 ]  # fmt: skip
 
 

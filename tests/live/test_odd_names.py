@@ -34,7 +34,7 @@ def check(text):
 
 @pytest.fixture(scope="module")
 def scene():
-    """Program, lockspace, lock, value and group have the odd name. A node has died with a lock there."""
+    """Program, lockspace, lock, value, group and state have the odd name. A node has died with a lock there."""
     with LiveCluster() as cluster, contextlib.ExitStack() as stack:
         locks = stack.enter_context(contextlib.closing(dlm.connect(cluster["a"].url, space=ODD, name=ODD)))
         locks.set_space(ODD, recovery=True, lock_delay=3600)
@@ -48,6 +48,8 @@ def scene():
         cluster.wait_view("ab")
         until(locks.failures, "the failure")
         client = stack.enter_context(vsync.connect(cluster["a"].url, ODD))
+        with vsync.ReplicatedDict(client, ODD) as shared:
+            shared.set("key", 1, timeout=60)
         groups = [client.join(name) for name in (ODD, "waiting", "notice", "v")]
         yield cluster, locks, [held, lost, *groups]
 
