@@ -54,6 +54,8 @@ class Blocks:
     def __init__(self, on_disk: Iterable[bytes], read: Callable[[bytes], None] | None) -> None:
         self.missing: OrderedDict[bytes, None] = OrderedDict()
         self.damaged: OrderedDict[bytes, None] = OrderedDict()
+        #: The rows on the disk name these, and the disk lacks them, although they may have been fetched by now.
+        self.absent: set[bytes] = set()
         #: Programs wait for these, and the disk cannot supply them. They are fetched first, and only cached.
         self.wanted: OrderedDict[bytes, None] = OrderedDict()
         self.unwritten: dict[bytes, bytes] = {}
@@ -64,6 +66,7 @@ class Blocks:
         self._on_disk = set(on_disk)
         self._unneeded: set[bytes] = set()  # on the disk
         self._writing: dict[bytes, bytes] = {}
+        self._mended: set[bytes] = set()  # no longer absent after the write that is under way
         self._cache: OrderedDict[bytes, bytes] = OrderedDict()
         self._cached_bytes = 0
         self._readers: dict[bytes, list[Callable[[bytes | None], None]]] = {}
@@ -79,6 +82,7 @@ class Blocks:
         self.missing, self.damaged, self.wanted = OrderedDict(), OrderedDict(), OrderedDict()
         self._on_disk.difference_update(lacking)
         (self.damaged if are_stored else self.missing).update(dict.fromkeys(lacking))
+        self.absent.update(self.damaged)
         self._unneeded = self._on_disk - needed
 
     def _is_readable(self, key: bytes) -> bool:
@@ -121,11 +125,12 @@ class Blocks:
 
         ``is_stored`` says whether the rows of that write name a block.
         """
-        if not self.unwritten and not self._unneeded:
+        if not self.unwritten and not self._unneeded and not self.absent:
             return {}
         unneeded = sorted(key for key in self._unneeded if not is_stored(key))
         if self.unwritten_bytes > max(self.room, 0) + sum(map(size_of, unneeded)):
             return None
+        self._mended = {key for key in self.absent if key in self.unwritten or not is_stored(key)}
         self._unneeded.difference_update(unneeded)
         self._on_disk.difference_update(unneeded)
         self._on_disk.update(self.unwritten)
@@ -137,6 +142,8 @@ class Blocks:
     def written(self) -> None:
         """The last write has finished."""
         writing, self._writing = self._writing, {}
+        self.absent -= self._mended
+        self._mended.clear()
         for key, data in writing.items():
             self._remember(key, data)
 
@@ -144,6 +151,7 @@ class Blocks:
         """The disk has lost all blocks but those of the write that is under way."""
         lost = sorted(self._on_disk - self._writing.keys())
         self.damaged.update(dict.fromkeys(key for key in lost if self._is_needed_on_disk(key)))
+        self.absent.update(self.damaged)
         self._on_disk.difference_update(lost)
         self._unneeded.difference_update(lost)
 
@@ -184,11 +192,13 @@ class Blocks:
         self._is_stalled = False
         if data is not None and key_of(place_of(key), data) == key:
             self.damaged.pop(key, None)
+            self.absent.discard(key)
             self._remember(key, data)
         else:
             data = None
             if self._is_needed_on_disk(key):
                 self.damaged[key] = None
+                self.absent.add(key)
         for done in self._readers.pop(key, ()):
             done(data)
 

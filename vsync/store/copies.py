@@ -20,7 +20,7 @@ from vsync.types import NO_RING, RingId, View
 DISKS_LOST, OVERRIDDEN, NOT_BINDING = "disks_lost", "overridden", "not_binding"
 STAMP_SHAPE = either(None, (PAIR, COUNT, bool))
 
-_ANNOUNCEMENT = (STAMP_SHAPE, bool, bool, either(None, PAIR))
+_ANNOUNCEMENT = (STAMP_SHAPE, bool, bool, either(None, PAIR), STAMP_SHAPE)
 _NO_GUARANTEE = PolicyFlags.TWO_NODE | PolicyFlags.NONE  # their quorums need not share a node
 
 
@@ -60,6 +60,7 @@ class Announcement(NamedTuple):
     #: For a disk without a stamp: a primary view in which it has been. It has reported nothing since, and any copy
     #: of that view or a later one has all that its predecessor had. Beside such a copy, it counts as one.
     blank_since: RingId | None = None
+    lacks: Stamp | None = None  #: For a damaged copy: where the newest block that it has lost was made.
 
     def encode(self) -> bytes:
         """Return small bytes for the commit token."""
@@ -82,10 +83,10 @@ def announcements(view: View, key: int) -> dict[int, Announcement]:
     found = {}
     for node, entry in sorted(view.entries.items()):
         try:
-            stamp, is_new, has_disk, since = unpacked(entry.announcements.get(key, b""), _ANNOUNCEMENT)
+            stamp, is_new, has_disk, since, lacks = unpacked(entry.announcements.get(key, b""), _ANNOUNCEMENT)
         except ValueError:
             continue
-        found[node] = Announcement(Stamp.of(stamp), is_new, has_disk, since and RingId(*since))
+        found[node] = Announcement(Stamp.of(stamp), is_new, has_disk, since and RingId(*since), Stamp.of(lacks))
     return found
 
 
@@ -136,6 +137,23 @@ def choose(view: View, key: int, excuses_diskless: bool = True) -> Choice:
     if view.quorum.by_operator or policy & PolicyFlags.MANUAL:
         return Choice(source, doubt=OVERRIDDEN)
     return Choice(waits=True) if view.quorum.chained else Choice(source, doubt=DISKS_LOST)
+
+
+def newest_usable(view: View, key: int) -> Stamp:
+    """Return the highest stamp, unless its copies have lost a block that no intact copy has ever had.
+
+    Waiting for that block would stop the store forever. If the intact copies alone have all confirmed changes, then
+    the block was not confirmed, and the newest of them continues.
+    """
+    said, entries = announcements(view, key), view.entries.values()
+    best = max((each.stamp or EMPTY for each in said.values()), default=EMPTY)
+    intact = {node: each.stamp for node, each in said.items() if each.stamp and not each.lacks}
+    other = max(intact.values(), default=EMPTY)
+    if any(each.stamp == best and (each.lacks or EMPTY) <= other for each in said.values()):
+        return best
+    has_guarantee = other != EMPTY and other.is_binding and not any(each.policy & _NO_GUARANTEE for each in entries)
+    copies = [entry.member.node for entry in eligible(entries) if entry.member.node in intact]
+    return other if has_guarantee and copies and _have_all_changes(view, copies, other) else best
 
 
 def doubt_of_saved(view: View, key: int) -> str:

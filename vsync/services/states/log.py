@@ -83,7 +83,11 @@ class Log:
         self._stop()
         for view in attempts:
             self._continue_in(view, start_of(view, self._store.key))
-        return self._store.announcement()._replace(stamp=self.copy.stamp, blank_since=self._blank_since).encode()
+        said = self._store.announcement()._replace(stamp=self.copy.stamp, blank_since=self._blank_since)
+        if damaged := self.copy.blocks.damaged:
+            seq, rep, position = max(map(place_of, damaged))
+            said = said._replace(lacks=Stamp(RingId(seq, rep), position))
+        return said.encode()
 
     def installed(self, view: View) -> None:
         """Begin a regular view. What waits for the previous one is dropped."""
@@ -232,7 +236,7 @@ class Log:
         self.copy.write()
         if self.view is not None and self.is_current and store.confirmed:
             self.copy.shed(Stamp(self.view.id, store.confirmed))
-        store.is_damaged = bool(blocks.damaged)
+        store.is_damaged = bool(blocks.absent)
         self._release()
         self._fetch_blocks()
 

@@ -48,7 +48,8 @@ class StateService(Service):
         self.store = Store("states", messages.TAG)
         self.stores = (self.store,)
         self._explain_at = 0
-        self._uploads: dict[str, int] = {}  # by name: when this node last saw an upload advance
+        # By name: when this node last saw an upload advance, or ``None`` while its member waits for the disks.
+        self._uploads: dict[str, int | None] = {}
 
     def attach(self, host: Host, now: int) -> None:
         """Take the copy that the store has found."""
@@ -103,7 +104,8 @@ class StateService(Service):
         if change.entry:
             return partial(followers.publish, name, change.result["index"], change.entry)
         if (state := self.log.catalog.states.get(name)) is not None and state.upload:
-            self._uploads[name] = self.host.now
+            self._uploads[name] = None
+            self.log.when_confirmed(partial(self._upload_advanced, name))
         else:
             self._uploads.pop(name, None)
         if message.kind in (messages.BEGIN, messages.RESUME, messages.DELETE):
@@ -310,7 +312,13 @@ class StateService(Service):
     def _is_uploading(self, name: str, state: State) -> bool:
         if not state.upload or state.uploader not in self.host.groups.table.get(name).members:
             return False
-        return self.host.now < self._uploads.setdefault(name, self.host.now) + UPLOAD_US
+        since = self._uploads.setdefault(name, self.host.now)
+        return since is None or self.host.now < since + UPLOAD_US
+
+    def _upload_advanced(self, name: str) -> None:
+        """Slow disks are no reason to replace a member: the next one would be as slow, and none would finish."""
+        if name in self._uploads:
+            self._uploads[name] = self.host.now
 
     def _request_claim(self, request: Request, args: Args) -> None:
         who, state = self.host.sessions[request.session], self.log.catalog.states.get(request.name)

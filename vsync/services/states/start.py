@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from vsync.store.copies import DISKS_LOST, EMPTY, Stamp, announcements, choose, without_disks
+from vsync.store.copies import DISKS_LOST, EMPTY, Stamp, announcements, choose, newest_usable, without_disks
 from vsync.types import View
 
 #: Why a view stores nothing.
@@ -21,7 +21,7 @@ class Start(NamedTuple):
     obstacle: str = ""
     best: Stamp = EMPTY  #: also if no member has a copy
     doubt: str = ""
-    donors: tuple[int, ...] = ()  #: all members, those with the newest copies first
+    donors: tuple[int, ...] = ()  #: all members, those with the best copies first
 
 
 def start_of(view: View, key: int) -> Start:
@@ -43,4 +43,7 @@ def start_of(view: View, key: int) -> Start:
     choice = choose(view, key, excuses_diskless=False)
     if choice.waits and without_disks(view, key):
         return Start("", best, DISKS_LOST, donors)
-    return Start(FEW_COPIES if choice.waits else "", best, choice.doubt, donors)
+    if choice.waits or choice.doubt:
+        return Start(FEW_COPIES if choice.waits else "", best, choice.doubt, donors)
+    best = newest_usable(view, key)
+    return Start("", best, "", tuple(sorted(donors, key=lambda node: stamps[node] != best)))

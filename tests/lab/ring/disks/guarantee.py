@@ -27,6 +27,7 @@ class Guarantee:
         self.is_upgraded = True  #: a change has been confirmed since the last process of 0.6.0 has ended
         #: The policy may count only the members of the last view.
         self.has_few_voters = cluster.options.quorum.policy in ("last_man_standing", "manual")
+        self.has_named_some = False  #: under ``manual``, an operator has left nodes out
         self._has_lost_copies = False
 
     def covers(self, era: int) -> bool:
@@ -101,5 +102,6 @@ class Guarantee:
             peers, nodes = next(iter(self._cluster.nodes.values())).config.peers, self._cluster.nodes
             without = sum(peer.votes for peer in peers if peer.node in nodes and not nodes[peer.node].has_state_dir)
             has_cause = len(peers) > 1 and 2 * without >= sum(peer.votes for peer in peers)
+            has_cause |= without > 0 and self.has_named_some  # then only the named nodes count
         if not has_cause:
             raise Violation(self._rule, f"no fault explains this error: {text}")

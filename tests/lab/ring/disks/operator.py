@@ -142,7 +142,7 @@ class Operator:
     def name_members(self, desk: SimNode, nodes: list[int]) -> None:
         """Set the members by hand. If the table is lost afterwards, nobody waits for the others."""
         if len(nodes) < len(self.cluster.nodes):
-            self.guarantee.cause = "an operator has named only some nodes"
+            self.guarantee.cause, self.guarantee.has_named_some = "an operator has named only some nodes", True
         self.command("nodes", "set_view", desk, nodes=sorted(nodes), wait_ms=self.world.timing.lease // 1000)
 
     def probe(self, host: SimNode) -> None:

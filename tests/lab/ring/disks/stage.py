@@ -99,9 +99,9 @@ class Stage(Plugin, ABC):
         self.say(f"node {node.id} starts with {'0.6.0' if node.former else copy and copy.stamp}")
 
     def stopped(self, node: SimNode) -> None:
-        """A node without a state directory has lost its copy."""
+        """A node without a state directory has lost its copy. An added one that has stored none looks the same."""
         self.say(f"node {node.id} has ended")
-        if node.has_state_dir:
+        if node.has_state_dir and (node.id <= self.plan.options.nodes or self.guarantee.has_copy(node)):
             self.guarantee.review()
         else:
             self.guarantee.copy_lost()

@@ -140,7 +140,7 @@ class Episodes(Faults):
         self.reform()
 
     def renew_disks(self) -> None:
-        """Replace all disks one after another, each when all nodes are ready. That excuses no loss."""
+        """Replace all disks in turn, each when all nodes are ready. Under ``majority``, no loss is excused."""
         world = self.world
         self.mend()
         if self.guarantee.has_former_nodes or world.plan.diskless:
@@ -156,6 +156,8 @@ class Episodes(Faults):
                 world.corrupted.add(host)
             else:
                 host.lose_disk() if how == "disk" else host.lose_copies()
+                if self.guarantee.has_few_voters and not world.running():
+                    self.guarantee.cause = "all nodes crashed, and the lost disk may have been the last voter's"
             host.sync_time *= self.rng.choice([1, 50, 500])
             self.start(self.hosts)
             world.met["disk renewed"] += 1
