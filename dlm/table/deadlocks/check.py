@@ -19,6 +19,7 @@ from dlm.table.deadlocks.waits import MANY, WaitIndex
 from dlm.table.grants.lock import Key, Lock, State
 from dlm.table.grants.resource import Resource
 from dlm.table.multilock import keys_of
+from dlm.types.names import MAX_TOGETHER
 
 FEW = 16  #: an owner with more waiting requests gets a summary
 NEAR = 32  #: how far the check looks around one request for a shorter way
@@ -45,10 +46,12 @@ def _only_stands_in_line(waits: WaitIndex, owner: Key, checked: dict[Key, bool])
     A new cycle consists of owners that wait for a changed one, so there is none then. This looks backwards, because
     a recent multi-lock has few behind it, but may wait for all earlier ones. The handover of each of its names
     would otherwise search them all. ``checked`` is False for the owners on the present path.
+
+    An owner with more requests than a multi-lock is left to the search, which works in steps and keeps a summary.
     """
     if owner in checked:
         return checked[owner]
-    if len(checked) >= NEAR or len(waits.locks[owner]) > MANY:
+    if len(checked) >= NEAR or len(waits.queued[owner]) > MAX_TOGETHER or len(waits.locks[owner]) > MANY:
         return False
     checked[owner] = False
     for lock, resource in waits.locks[owner].items():
