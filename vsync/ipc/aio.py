@@ -3,6 +3,9 @@
 Everything about such a channel happens in its loop: its methods are called there, and push handlers, close handlers
 and the callbacks of its futures run there. The loop reports when a socket can be read or written (``add_reader``).
 Frames of a node in the same process come by ``call_soon_threadsafe``.
+
+A signal handler may raise ``KeyboardInterrupt`` or ``SystemExit`` in the reader, and the loop then runs again to
+cancel its tasks. So a frame is dropped only after it has been handled, and an interrupted one is handled again.
 """
 
 from __future__ import annotations
@@ -10,8 +13,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+from abc import abstractmethod
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from vsync.errors import ProtocolError
@@ -76,11 +80,20 @@ class LoopChannel(Channel):
         super().__init__()
         self.loop = running_loop()
 
-    def _handle_all(self, next_frame: Callable[[], Any]) -> None:
+    @abstractmethod
+    def _first_frame(self) -> Any:
+        """Return the oldest frame that has not been dropped, or ``None``."""
+
+    @abstractmethod
+    def _drop_frame(self) -> None:
+        """Drop that frame."""
+
+    def _handle_all(self) -> None:
         """Handle frames until there is none; the session ends if that fails."""
         try:
-            while self._closed is None and (frame := next_frame()) is not None:
+            while self._closed is None and (frame := self._first_frame()) is not None:
                 self._handle(frame)
+                self._drop_frame()
         except Exception as e:  # noqa: BLE001 - a handler may raise anything
             if not isinstance(e, ProtocolError):
                 self.loop.call_exception_handler({"message": f"a handler of {self!r} failed", "exception": e})
@@ -89,13 +102,26 @@ class LoopChannel(Channel):
             self._interrupted()
             raise
 
-    def _interrupted(self) -> None:
-        """A signal handler has raised an exception, so a frame may be lost, and the loop may still run again.
+    def _resolve(self, rid: int, result: Any, error: Exception | None) -> None:
+        pending = self._pending.get(rid)
+        try:
+            if pending is not None:
+                del self._pending[rid]
+                pending[0](result, error)
+        except BaseException as e:
+            if pending is not None and not isinstance(e, Exception):
+                self._pending[rid] = pending  # for the repetition of its frame
+            raise
 
-        The members of a group must not continue behind a gap: a replica would hand over a copy that lacks a write.
+    def _interrupted(self) -> None:
+        """A signal handler has raised an exception, so a frame may be half handled.
+
+        The events of a group must count exactly once: a replica would hand over a copy with a wrong write.
         """
         if "group" in self._push_handlers:
             self._end("an exception from a signal handler has interrupted the reading of events")
+        else:
+            self.loop.call_soon(self._handle_all)
 
 
 class SocketLoopChannel(ipc.SocketBase, LoopChannel):
@@ -124,7 +150,7 @@ class SocketLoopChannel(ipc.SocketBase, LoopChannel):
 
     def _begin_reading(self) -> None:
         self.loop.add_reader(self._socket, self._readable)
-        self.loop.call_soon(self._handle_all, self._decoder.next)  # what came with the welcome
+        self.loop.call_soon(self._handle_all)  # what came with the welcome
 
     async def _connect(self) -> None:
         """``loop.sock_connect`` would take EAGAIN, which a full backlog gives, for a connection in progress."""
@@ -203,10 +229,23 @@ class SocketLoopChannel(ipc.SocketBase, LoopChannel):
     def _readable(self) -> None:
         try:
             self._receive()
+            self._handle_all()
         except BaseException:
             self._interrupted()
             raise
-        self._handle_all(self._decoder.next)
+
+    def _fill(self) -> bool:
+        buffer = self._decoder.buffer()
+        size = len(buffer)
+        # A single builtin call. An interrupt right after ``recv`` would lose its bytes.
+        next(map(buffer.extend, map(self._socket.recv, [ipc.RECEIVE])))
+        return len(buffer) > size
+
+    def _first_frame(self) -> Any:
+        return self._decoder.next(stays=True)
+
+    def _drop_frame(self) -> None:
+        self._decoder.skip()
 
     def _release(self) -> None:
         if self.fileno() >= 0 and not self.loop.is_closed():
@@ -250,13 +289,16 @@ class LocalLoopChannel(LoopChannel, LocalBase):
 
     def _drain(self) -> None:
         self._called = False  # first: what is put from now on calls again
-        if self._inbox and not self._opened.done():
-            self._opened.set_result(self._inbox.popleft())
-        self._handle_all(self._next_frame)
+        try:
+            if self._inbox and not self._opened.done():
+                self._opened.set_result(self._inbox.popleft())
+            self._handle_all()
+        except BaseException:
+            self._interrupted()
+            raise
 
-    def _next_frame(self) -> list[Any] | None:
-        if not self._inbox:
-            return None
-        frame: list[Any] = self._inbox.popleft()
-        self._note_read(frame)
-        return frame
+    def _first_frame(self) -> Any:
+        return self._inbox[0] if self._inbox else None
+
+    def _drop_frame(self) -> None:
+        self._note_read(self._inbox.popleft())

@@ -50,6 +50,7 @@ class Decoder:
         self._data = bytearray()
         self._at = 0
         self._looked_at = 0  # where ``look_ahead`` continues, unless ``next`` has passed that
+        self._dropped = 0
         self.has_bytes = False  #: something has arrived that ``next`` has not returned, perhaps part of a frame
 
     @property
@@ -57,13 +58,23 @@ class Decoder:
         """How many bytes it keeps."""
         return len(self._data)
 
-    def feed(self, data: bytes) -> bool:
-        """Append what was received, and return ``has_frame()``."""
-        buffer = self._data
-        if self._at:
-            del buffer[: self._at]
+    @property
+    def received(self) -> int:
+        """How many bytes it has got in all."""
+        return self._dropped + len(self._data)
+
+    def buffer(self) -> bytearray:
+        """Return the unread bytes, for a reader that appends to them itself."""
+        if self._at:  # no call follows, so no signal handler runs in between
+            del self._data[: self._at]
+            self._dropped += self._at
             self._looked_at -= self._at
             self._at = 0
+        return self._data
+
+    def feed(self, data: bytes) -> bool:
+        """Append what was received, and return ``has_frame()``."""
+        buffer = self.buffer()
         buffer += data
         self.has_bytes = bool(buffer)
         if len(buffer) < _HEAD:
@@ -96,9 +107,9 @@ class Decoder:
         self._looked_at = at
         return found
 
-    def next(self) -> Any:
+    def next(self, stays: bool = False) -> Any:
         """Return the next frame, ``None`` if there is none yet. Raises ``ProtocolError`` for bytes that are no
-        frame.
+        frame. With ``stays``, it remains the next frame until ``skip``.
         """
         start = self._at + _HEAD
         if len(self._data) < start:
@@ -109,11 +120,16 @@ class Decoder:
         end = start + size
         if len(self._data) < end:
             return None
-        self._at, self.has_bytes = end, end < len(self._data)
+        if not stays:
+            self._at, self.has_bytes = end, end < len(self._data)
         if size < _LONG:
             return decode(self._data[start:end])
         with memoryview(self._data) as data, data[start:end] as body:
             return decode(body)
+
+    def skip(self) -> None:
+        """Drop the frame that has stayed."""
+        self._at += _HEAD + _length_at(self._data, self._at)[0]
 
 
 def decode(body: bytes | bytearray | memoryview) -> list[Any]:

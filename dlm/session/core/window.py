@@ -77,11 +77,12 @@ class Unsent(Reply):
 
     def take_reply(self, result: Any, error: Exception | None) -> None:
         """The first reply counts, unless it only says that the node has the request already."""
-        if self.settled or (self.is_repeated and getattr(error, "code", "") == "exists"):
-            return
-        for record in self.records if self.is_repeated and error is not None else ():
-            record.withdraw_again()
-        self.settle(result, error)
+        if self.settled:
+            self.notify()  # an exception may have interrupted that
+        elif not (self.is_repeated and getattr(error, "code", "") == "exists"):
+            for record in self.records if self.is_repeated and error is not None else ():
+                record.withdraw_again()
+            self.settle(result, error)
 
     def final_args(self) -> Mapping[str, Any]:
         """Return the arguments with the time that is left now."""
