@@ -1,13 +1,15 @@
 """An event of one lock costs the same, however many other locks have waiters or callbacks."""
 
 import asyncio
+import sys
 import threading
 
 import pytest
 
+import dlm
 from dlm import Mode
 from dlm.session.core.record import Record
-from tests.dlm.client.loop_fake import opened
+from tests.dlm.client.loop_fake import LoopFake, opened
 from tests.in_loop import in_loop, soon, turns
 from tests.waiting import until
 from vsync.ipc.reply import Signal
@@ -111,3 +113,40 @@ async def test_the_first_push_after_an_eviction_tells_the_holders_of_all_locks()
         channel.page = (2, channel.page[1])
         channel.push("lost", h=first.serial, reason="evicted")
         await soon(lambda: told == ["evicted"] * 2)
+
+
+def test_a_lease_is_still_watched_after_a_signal_handler_has_ended_a_look(monkeypatch):
+    async def hold():
+        channel = LoopFake()
+        locks = dlm.AsyncClient.over(channel, clock_us=lambda: channel.now)
+        await locks.acquire("r", on_lost=lambda _, why: told.append(why))
+        await turns()
+        return channel, locks
+
+    told = []
+    with asyncio.Runner() as runner:
+        channel, locks = runner.run(hold())
+        with monkeypatch.context() as patch, pytest.raises(SystemExit):
+            patch.setattr(Record, "loss_now", lambda _: sys.exit())
+            locks.connection.notice()
+            runner.get_loop().run_forever()
+        channel.now = channel.page[1]
+        runner.run(soon(lambda: told == ["lease"]))
+        runner.run(locks.close())
+
+
+def test_an_on_lost_that_exits_is_not_called_again_during_the_cleanup():
+    async def lose():
+        async with opened() as (channel, locks):
+            held = await locks.acquire("r", on_lost=lambda: told.append(None) or sys.exit())
+            channel.push("lost", h=held.serial, reason="broken")
+            try:
+                await asyncio.Event().wait()
+            finally:
+                locks.connection.notice()
+                await turns()
+
+    told = []
+    with pytest.raises(SystemExit):
+        asyncio.run(lose())
+    assert len(told) == 1
