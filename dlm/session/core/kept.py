@@ -35,6 +35,7 @@ class KeptLocks(ABC):
         self.tickets: set[int] = set()  #: those that have only a ticket, or have asked for that
         self.releasing: dict[Kept, None] = {}
         self.changed: dict[Kept, None] = {}  #: the locks that the next poll advances
+        self.unrest = object()  #: replaced whenever a check finds that a lock has left its session
         self.listens = False  #: the keeper rests, and a new lock or a grant has to wake it
         self.before_resume: Callable[[Any], object] = bool  #: called with the new session
         self.seed, self._secrets = seed, itertools.count()
@@ -144,7 +145,7 @@ class Kept:
         over = place.over = place.over or ended  # without a call, or it could erase the reason of another thread
         now, resume_until = session.clock_us(), 0
         if over:
-            place.over_at = place.over_at or now
+            place.over_at, self.keeper.unrest = place.over_at or now, object()
             is_wanted = states.is_wanted(record.interest, record.is_dropped, record.relied_on, record.told)
             resume_until = states.resume_until(
                 self.last_chance(), self.has_proof, is_wanted, self.unlock is not None
@@ -310,6 +311,7 @@ class Kept:
                 self.settle(True)
             else:
                 place.over = place.over or "moved"
+                self.check()  # new requests must notice that
                 self.keeper.attend(self)
 
         reply.then(answered)

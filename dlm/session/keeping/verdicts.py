@@ -49,6 +49,7 @@ class Verdicts:
         self._wake: Callable[[], None] | None = None
         self._is_reviewing = False
         self._quiet_until = 0
+        self._ready_in: object = None  #: the situation in which a request has last found nothing to wait for
 
     # -- unattended locks
 
@@ -169,7 +170,14 @@ class Verdicts:
         keeper, patient = self._keeper, deadline.patient()
 
         def is_ready() -> bool:
-            return bool(session.closed) or (self._has_moved_releases() and self._are_known())
+            # Only a lock that has left its session delays a request. Checking such a lock changes ``unrest``, so
+            # the result is reused only while there is none.
+            situation = session.root, session.lease()[0], keeper.unrest
+            if session.closed or situation == self._ready_in:
+                return True
+            if is_settled := self._has_moved_releases() and self._are_known():
+                self._ready_in = situation
+            return is_settled
 
         while not is_ready():
             keeper.wake()

@@ -38,8 +38,8 @@ class ClientBlocks:
             self._open.pop()
         except IndexError:  # it began before a fork, in another event loop, or not at all
             return
-        for record in self._records():
-            if block in record.blocks and record.ends_with_block() and not self._has_inner_block(record, block):
+        for record in self._records_in(block):
+            if record.ends_with_block() and not self._has_inner_block(record, block):
                 record.take_back("session_closed" if self._space is None else "space_closed")
 
     def _ending_block(self) -> ClientBlock | None:
@@ -52,8 +52,9 @@ class ClientBlocks:
         """A task inherits the blocks of its creator, and its own block may outlast them."""
         return any(each.key is self._key for each in record.blocks[record.blocks.index(block) + 1 :])
 
-    def _records(self) -> list[Record]:
+    def _records_in(self, block: ClientBlock | None) -> list[Record]:
         connection = self._connection
         sessions = connection.former | ({connection.session} if connection.session else set())
-        records = [record for each in sessions if not each.foreign for record in each.registered.copy().values()]
+        tables = [each.registered.copy() for each in sessions if not each.foreign]
+        records = [record for table in tables for record in table.values() if block in record.blocks]
         return [record for record in records if self._space in (None, record.space)]
