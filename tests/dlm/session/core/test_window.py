@@ -318,3 +318,20 @@ def test_the_repetition_of_a_refused_request_leaves_no_lock_behind():
     assert crowd.finish([call]) == [None]
     assert crowd.count("lock") == 2
     assert crowd.stage.call(crowd.program, lambda: client.try_lock("own")) is not None
+
+
+def test_a_repeated_request_takes_one_permit_and_counts_as_one_party():
+    crowd = Crowd(nodes=1)
+    client, channel = crowd.client, crowd.client.session.channel
+    semaphore, barrier = client.semaphore("s", 2), client.barrier("b", 2)
+    (permit, party), chores = queue_up(crowd, semaphore.acquire, barrier.wait)
+    request_all = channel.request_all
+    channel.request_all = lambda *batch: (request_all(*batch), strike())
+    with pytest.raises(Strike):
+        chores[0]()
+    channel.request_all = request_all
+    chores[1]()
+    crowd.stage.cluster.advance(0.05)
+    assert (crowd.count("lock"), permit.result.number, party.ended()) == (4, 0, False)
+    assert crowd.stage.call(crowd.program, semaphore.try_acquire).number == 1
+    assert [crowd.stage.call(crowd.program, barrier.wait), crowd.stage.result(party)] == [1, 0]
