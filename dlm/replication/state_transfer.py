@@ -26,7 +26,7 @@ from dlm.replication.lease import stretched
 from dlm.table import bodies, budget
 from dlm.table.budget import ITEM_COST
 from dlm.table.messages import Kind, Message, encode
-from dlm.table.snapshot import Damage, NoteFor, StateCopy, StateReader, cost_of
+from dlm.table.snapshot import Damage, NoteFor, StateCopy, StateReader
 from dlm.table.table import Table
 from vsync.helpers.shapes import fits
 from vsync.types import Member, RingId
@@ -110,7 +110,7 @@ class Donor:
                 break
             parts.append(each)
             size += len(each)
-            self._left -= cost_of(each)
+            self._left -= self._copy.cost
         return b"".join(parts)
 
     def on_chunk(self, message: Message) -> None:

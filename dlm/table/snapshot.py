@@ -40,6 +40,7 @@ NoteFor = Callable[[Resource], object]  #: returns the note for a name; somethin
 
 _NAME_FIELDS = 8  #: in the row of a name, without a note
 _ITEM_BYTES = 48  #: The row of a private name is shorter, unless the name is long. Each lock adds about as much.
+_VALUE_BYTES = 512  #: of a value block, which is only copied, for the cost of an item
 _IS_CONFIRMED = 9  #: where that note is in the row of a lockspace
 _PACK: Callable[[Any], bytes] = msgpack.Packer().pack
 
@@ -66,9 +67,12 @@ def decode(table: TableState, data: bytes, now: int) -> None:
         raise Damage("it is truncated")
 
 
-def cost_of(row: bytes) -> int:
+def _cost_of(row: bytes, entry: DirectoryEntry | None = None) -> int:
     """Return what it costs to write or to read an object of the stream (``dlm.table.budget``)."""
-    return ITEM_COST if len(row) < _ITEM_BYTES else 2 * ITEM_COST * (len(row) // _ITEM_BYTES)
+    if len(row) < _ITEM_BYTES:
+        return ITEM_COST
+    value = len(entry.resource.value) if entry is not None and entry.resource is not None else 0
+    return ITEM_COST * (2 * max((len(row) - value) // _ITEM_BYTES, 1) + len(row) // _VALUE_BYTES)
 
 
 # -- writing -------------------------------------------------------------------------------------------------
@@ -118,8 +122,8 @@ class StateCopy(DeferredChange):
     """
 
     __slots__ = (
-        "_failures", "_keys", "_note_for", "_notes", "_running", "_saved", "_table", "_with_watermarks", "count",
-        "total",
+        "_failures", "_keys", "_note_for", "_notes", "_running", "_saved", "_table", "_with_watermarks", "cost",
+        "count", "total",
     )  # fmt: skip
 
     on_demand = True
@@ -129,6 +133,7 @@ class StateCopy(DeferredChange):
         self._note_for, self._with_watermarks = note_for, with_watermarks
         self._notes: ShardedDict[bytes, bytes] = ShardedDict()  #: of some of the saved rows
         self.count = self.total = 0  #: of the objects written
+        self.cost = ITEM_COST  #: of the latest piece (``dlm.table.budget``)
         self._table = table
         self._keys = table.keys.walk()
         self._failures = list(table.failures.all)
@@ -180,9 +185,11 @@ class StateCopy(DeferredChange):
         if entry is not None and entry.change_number < self.number:
             self._table.bring_up_to_date(key, entry, self.number)
         saved = self._saved.pop(key, None)
-        return b"" if saved is None else _with_note(self._counted(saved), self._notes.pop(key, None))
+        self.cost = ITEM_COST
+        return b"" if saved is None else _with_note(self._counted(saved, entry), self._notes.pop(key, None))
 
-    def _counted(self, data: bytes) -> bytes:
+    def _counted(self, data: bytes, entry: DirectoryEntry | None = None) -> bytes:
+        self.cost = _cost_of(data, entry)
         self.count += 1
         self.total = (self.total + _hash(data)) % MODULUS
         return data
@@ -216,14 +223,15 @@ class StateReader:
         """Read the complete objects, and yield the cost of each. Raise ``Damage`` if one is wrong."""
         try:
             for each in self._unpacker:
-                yield cost_of(self._take(each))
+                yield self._take(each)
         except Damage:
             raise
         except Exception as error:
             raise Damage(f"it cannot be read: {error!r}") from error
 
-    def _take(self, row: tuple[Any, ...]) -> bytes:
-        """Add an object to the table, and return it as the table encodes it."""
+    def _take(self, row: tuple[Any, ...]) -> int:
+        """Add an object to the table, and return the cost."""
+        entry = None
         if self.whole:
             raise Damage("it has data after its end")
         if not self._count:
@@ -231,15 +239,16 @@ class StateReader:
             again = _head(self._table)
         elif len(row) == 2:
             self._finish(*row)
-            return b""
+            return ITEM_COST
         elif isinstance(row[0], bytes):
-            again = _PACK(_put(self._table, row).encode(row[0]))
+            entry = _put(self._table, row)
+            again = _PACK(entry.encode(row[0]))
             if len(row) > _NAME_FIELDS and self._on_note is not None:
                 self._on_note(row[0], row[_NAME_FIELDS])
         else:
             again = _PACK(self._table.failures.add_affected(row))
         self._count, self._total = self._count + 1, (self._total + _hash(again)) % MODULUS
-        return again
+        return _cost_of(again, entry)
 
     def _finish(self, count: int, total: int) -> None:
         if (count, total) != (self._count, self._total):

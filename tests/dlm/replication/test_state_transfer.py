@@ -237,6 +237,20 @@ class TestPace:
             take(joiner, chunk)
         assert 0 < len(joiner.table.names) <= ROWS // 2
 
+    @pytest.mark.parametrize(("size", "fewest", "most"), [(1024, ROWS // 8, ROWS // 3), (65536, 1, 1)])
+    def test_a_value_block_costs_far_less_than_locks_of_its_size(self, size: int, fewest: int, most: int) -> None:
+        table = table_of(0)
+        rows = {key_of("default", b"%d" % number): msgpack.packb((7, bytes(size))) for number in range(ROWS)}
+        sum(load_names(table, rows, ""))
+        donor, joiner = Donor(RING, table, 0), Joiner(RING, 3, 0)
+        for chunk in send(donor):
+            joiner.on_chunk(chunk)
+        joiner.catch_up(UNLIMITED, 0, ReplayLog())
+        assert len(joiner.table.names) >= fewest * READ // STEP
+        while joiner.busy:
+            joiner.catch_up(UNLIMITED, 0, ReplayLog())
+        assert fewest <= len(joiner.table.names) <= most
+
     def test_time_alone_does_not_fill_the_send_queue(self) -> None:
         donor, first = Donor(RING, table_of(100 * ROWS), 0), []
         for second in range(2 * WINDOW):
