@@ -4,8 +4,8 @@ import math
 
 __all__ = [
     "MAX_KEPT_PER_NODE", "MAX_KEPT_PER_SESSION", "MAX_OVERDUE", "MAX_REMOTE_HOLDERS", "MAX_TICKETS_PER_NODE",
-    "MAX_TICKETS_PER_SESSION", "OVERDUE_US", "RESUMED_PER_S", "fetch_us", "keep_ms_for", "max_locks_of_node",
-    "start_us",
+    "MAX_TICKETS_PER_SESSION", "OVERDUE_US", "RESUMED_PER_S", "contents_us", "fetch_us", "keep_ms_for",
+    "max_locks_of_node", "start_us",
 ]  # fmt: skip
 
 MAX_KEPT_PER_SESSION = 10_000  #: The node refuses to keep more locks for one session.
@@ -14,7 +14,8 @@ MAX_REMOTE_HOLDERS = 500  #: More remote sessions with locks may not move in tim
 RESUMED_PER_S = 2_000  #: Locks per second of keep time, including the start of the daemon.
 #: Names that a node with a whole CPU fetches in a second. It was measured to fetch more.
 PRIVATE_PER_S, REPLICATED_PER_S = 50_000, 25_000
-FORMER_PER_S = 7_000  #: The same if a node of 0.6.0 sends them, which it does at a fixed rate.
+VALUE_BYTES_PER_S = 15_000_000  #: The same for the bytes of value blocks.
+FORMER_PER_S = 7_000  #: Names in a second if a node of 0.6.0 sends them, which it does at a fixed rate.
 START_CPU_US = 500_000  #: The CPU time in which a daemon starts.
 MAX_TICKETS_PER_SESSION = 1_000  #: Of the default local locks, only the oldest ones can be resumed after a fault.
 MAX_TICKETS_PER_NODE = 50_000  #: The same for all sessions of a node, because each ticket replicates a name.
@@ -41,3 +42,8 @@ def fetch_us(private: int, replicated: int, cpus: float, is_from_former: bool) -
     """Return how long a node may take to fetch a table with so many names."""
     seconds = (private / PRIVATE_PER_S + replicated / REPLICATED_PER_S) / cpus
     return int(1_000_000 * max(seconds, (private + replicated) / FORMER_PER_S if is_from_former else 0))
+
+
+def contents_us(more_locks: int, value_bytes: int, cpus: float) -> int:
+    """Return how much longer it takes for the value blocks, and for the locks beyond the first of each name."""
+    return int(1_000_000 * (more_locks / PRIVATE_PER_S + value_bytes / VALUE_BYTES_PER_S) / cpus)

@@ -9,6 +9,7 @@ from dlm.node.locks.handles import Session, Sessions
 from dlm.replication.replica import Replica
 from dlm.table.grants.pins import PIN
 from dlm.table.names.directory import SHARED
+from dlm.table.names.packing import contents
 from dlm.table.table import Table
 from vsync.helpers.text import as_word, process_text
 from vsync.status.locks import ServiceFinding
@@ -16,6 +17,7 @@ from vsync.status.locks import ServiceFinding
 ONE, ALL = "a restart", "a restart of all nodes"
 SAVE_AND_LOAD = 4 / 3  #: how much longer that takes than a transfer
 SMALL_TABLE = 10  #: a table that needs at most this part of the keep time is not why a restart is too slow
+SAMPLE = 256  #: names whose contents stand for all, because the token waits while a node makes its status
 
 
 def restart_warnings(replica: Replica, sessions: Sessions, lock_keep_us: int = 0) -> list[ServiceFinding]:
@@ -76,20 +78,53 @@ def _many_remote_holders(sessions: Sessions) -> ServiceFinding | None:
 
 def _many_locks_in_cluster(replica: Replica, sessions: Sessions) -> ServiceFinding | None:
     limit = restart_limits.RESUMED_PER_S * replica.keep.setting // 1_000_000
-    elsewhere = _locks_elsewhere(replica.table)
-    if sessions.counts.total + elsewhere <= limit:
+    if _locks_in_cluster(replica.table, sessions.counts.total) <= limit:
         return None
-    if (count := sum(map(_held, sessions.values())) + elsewhere) <= limit:
+    if (count := _locks_in_cluster(replica.table, sum(map(_held, sessions.values())))) <= limit:
         return None
     cause = f"the cluster has about {count} locks, and the limit is {limit}"
     return _needs_keep_time(cause, 1.0, restart_limits.keep_ms_for(count), ALL)
 
 
-def _locks_elsewhere(table: Table) -> int:
-    """Only its master knows the locks of a private name, so each counts as one, even if it has been released."""
-    waits, private = table.waits, len(table.names) - table.placements[SHARED] - table.mastered
-    others = (owner for owner in waits.locks if owner[0] != table.me and owner[:2] != PIN[:2])
-    return private + sum(len(waits.locks[owner]) - len(waits.queued.get(owner, ())) for owner in others)
+def _locks_in_cluster(table: Table, here: int) -> int:
+    """Estimate the held locks of all nodes, if this one has so many.
+
+    Only its master knows the locks of a private name. So each counts as one, even if it has been released, and
+    each master is taken to have as many further locks as this node. So the node with the most counts enough.
+    """
+    waits, shared_here, shared_elsewhere = table.waits, 0, 0
+    for owner, locks in waits.locks.items():
+        held = len(locks) - len(waits.queued.get(owner, ()))
+        if owner[0] == table.me:
+            shared_here += held
+        elif owner[:2] != PIN[:2]:
+            shared_elsewhere += held
+    private = len(table.names) - table.placements[SHARED] - table.mastered
+    further = max(here - shared_here - table.mastered, 0)
+    return here + shared_elsewhere + private + further * _other_masters(table)
+
+
+def _other_masters(table: Table) -> int:
+    """Return how many other nodes may have private names."""
+    return min(len(table.members) - 1, len(table.names) - table.placements[SHARED] - table.mastered)
+
+
+def _contents(table: Table, which: str) -> tuple[int, int]:
+    """Estimate the locks of replicated names beyond the first of each, and the bytes of value blocks.
+
+    A node that restarts replicates its private names first. Other masters count with as many bytes as this one.
+    """
+    copies = 1 + (_other_masters(table) if which == ALL else 0)
+    keys, more_locks, value_bytes = table.keys.sample(SAMPLE), 0, 0
+    for key in keys:
+        entry = table.names[key]
+        if entry.placement is SHARED and entry.resource is not None:
+            more_locks += max(len(entry.resource.locks) - 1, 0)
+            value_bytes += len(entry.resource.value)
+        elif type(entry.packed) is not tuple and (resource := contents(key, entry)):  # a thin name has no value
+            value_bytes += copies * len(resource.value)
+    scale = len(table.names) / max(len(keys), 1)
+    return round(more_locks * scale), round(value_bytes * scale)
 
 
 def _large_table(replica: Replica, sessions: Sessions, keep_us: int, which: str) -> ServiceFinding | None:
@@ -97,6 +132,8 @@ def _large_table(replica: Replica, sessions: Sessions, keep_us: int, which: str)
     names, replicated = len(table.names), table.placements[SHARED]
     is_from_former = which == ONE and bool(replica.store.former_members())
     table_us = restart_limits.fetch_us(names - replicated, replicated, cpus, is_from_former)
+    more_locks, value_bytes = _contents(table, which)
+    table_us += restart_limits.contents_us(more_locks, value_bytes, cpus)
     if which == ALL:
         table_us = int(table_us * SAVE_AND_LOAD)
     if table_us <= keep_us // SMALL_TABLE:
@@ -105,7 +142,9 @@ def _large_table(replica: Replica, sessions: Sessions, keep_us: int, which: str)
     needed_us = table_us + max(restart_limits.start_us(replica.host.config.timing.lease, cpus), resuming_us)
     if needed_us <= keep_us:
         return None
-    cause = f"the lock table has {names} names, which a node may not {'fetch' if which == ONE else 'load'} in time"
+    cause = f"the lock table has {names} names"
+    cause += f" with about {value_bytes} bytes in value blocks" if value_bytes else ""
+    cause += f", which a node may not {'fetch' if which == ONE else 'load'} in time"
     cause += " from a node of 0.6.0" if is_from_former else ""
     return _needs_keep_time(cause, cpus, 1000 * math.ceil(needed_us / 1e6), which)
 

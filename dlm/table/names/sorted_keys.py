@@ -6,7 +6,8 @@ from bisect import bisect_left, bisect_right, insort
 from collections import OrderedDict, deque
 from collections.abc import Iterator
 from heapq import merge
-from itertools import takewhile
+from itertools import accumulate, takewhile
+from zlib import crc32
 
 RUN = 1024  #: keys in one list, at most
 
@@ -69,6 +70,19 @@ class SortedKeys:
         self._lent = [True] * len(self._runs)
         runs = deque(self._runs)
         return merge(sorted(self._new), (key for _ in range(len(runs)) for key in runs.popleft()))
+
+    def sample(self, count: int) -> list[bytes]:
+        """Return one key from each of ``count`` equal parts of the set, or all keys if there are no more."""
+        runs = [*self._runs, list(self._new)]
+        starts = [0, *accumulate(map(len, runs))]
+        total, found = starts[-1], []
+        count = min(count, total)
+        for part in range(count):
+            first, end = total * part // count, total * (part + 1) // count
+            index = first + crc32(b"%d" % part) % (end - first)  # a fixed place could miss every second name
+            at = bisect_right(starts, index) - 1
+            found.append(runs[at][index - starts[at]])
+        return found
 
     def _copied(self, at: int) -> list[bytes]:
         self._runs[at], self._lent[at] = self._runs[at].copy(), False

@@ -10,6 +10,7 @@ from click.testing import CliRunner
 from dlm import restart_limits
 from dlm.modes import PR
 from dlm.node.operators.restart_size import SAVE_AND_LOAD
+from dlm.table.names.sorted_keys import SortedKeys
 from tests.dlm.bus import Bus
 from tests.dlm.caching import done, idle
 from vsync.health import services
@@ -93,10 +94,10 @@ def test_the_names_of_other_nodes_count_and_replicated_ones_count_more(slow):
     hold(slow, 3, "a")
     text = "the lock table has 6 names, which a node may not fetch in time with this keep time"
     assert warnings(slow) == [f"a restart may lose locks: {text}"]
-    assert slow[1].service.status()["findings"][0]["command"] == "vsync config set timing.keep_ms=11000"
+    assert slow[1].service.status()["findings"][0]["command"] == "vsync config set timing.keep_ms=12000"
     assert len(done(slow, slow.call(1, "drain", on=True))["warnings"]) == 1
     done(slow, slow.call(1, "drain", on=False))
-    slow[1].service.replica.keep.setting = 11_000_000
+    slow[1].service.replica.keep.setting = 12_000_000
     assert not warnings(slow)
 
 
@@ -144,3 +145,46 @@ def test_the_default_keep_time_is_enough_for_the_counters_of_one_user():
         0, 100_000, 1, False
     )
     assert needed_us <= Timing().keep
+
+
+def write(bus, node, name, size):
+    rid, h = bus.lock(node, name.encode())
+    done(bus, rid)
+    done(bus, bus.call(node, "convert", h=h, mode=PR, valblk=True, value=bytes(size)))
+
+
+@pytest.mark.parametrize(("writer", "is_warned"), [(1, True), (2, False)], ids=["own", "private_elsewhere"])
+def test_value_blocks_count_if_the_restart_has_to_move_them(bus, monkeypatch, writer, is_warned):
+    monkeypatch.setattr(restart_limits, "VALUE_BYTES_PER_S", 100)
+    write(bus, writer, "a", 1000)
+    assert bool(warnings(bus)) == is_warned
+    hold(bus, 3, "a")
+    assert "the lock table has 1 names with about 1000 bytes in value blocks" in warnings(bus)[0]
+
+
+def test_each_lock_of_a_replicated_name_counts(slow):
+    hold(slow, 2, "a")
+    hold(slow, 3, *"aaaa")
+    assert not warnings(slow)
+    hold(slow, 3, "a")
+    assert "the lock table has 1 names" in warnings(slow)[0]
+
+
+def test_some_node_warns_if_the_private_names_of_all_have_too_many_locks_together(bus, monkeypatch):
+    monkeypatch.setattr(restart_limits, "RESUMED_PER_S", 0.8)
+    bus[1].service.host.has_disk = True
+    hold(bus, 1, *"aaaa")
+    hold(bus, 2, *"bbbb")
+    assert not warnings(bus)
+    hold(bus, 1, "a")
+    assert warnings(bus)[0].startswith("a restart of all nodes may lose locks: the cluster has about 10 locks")
+
+
+def test_a_sample_stands_for_all_names_even_if_they_alternate():
+    keys = SortedKeys()
+    for number in range(5120):
+        keys.add(b"%05d" % number)
+    sample = [int(key) for key in keys.sample(256)]
+    assert len(set(sample)) == 256
+    assert 100 < sum(number % 2 for number in sample) < 156
+    assert 63 <= sum(number < 1280 for number in sample) <= 65

@@ -144,6 +144,8 @@ TINY: dict[str, tuple[Value, ...]] = {
     # warnings about the size of the table
     "dlm.restart_limits.PRIVATE_PER_S": (1,),
     "dlm.restart_limits.REPLICATED_PER_S": (1,),
+    "dlm.restart_limits.VALUE_BYTES_PER_S": (1,),
+    "dlm.node.operators.restart_size.SAMPLE": (2,),
 }
 
 #: Only for seeds with outages, and seldom, because they excuse losses.
