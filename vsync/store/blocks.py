@@ -5,6 +5,7 @@ write it long before the rows that name it. A copy is thus replaced without ever
 
 Invariants: a block that the service needs is ``missing``, or ``unwritten``, or has been handed to the disk. Rows
 that name a missing block are not written. A ``damaged`` one was handed to the disk, but cannot be read there.
+It is also ``absent``.
 """
 
 from __future__ import annotations
@@ -86,7 +87,8 @@ class Blocks:
         self._unneeded = self._on_disk - needed
 
     def _is_readable(self, key: bytes) -> bool:
-        return key in self._on_disk and key not in self.damaged
+        """A corrupt block stays ``absent``, but not ``damaged``, while the service has other rows."""
+        return key in self._on_disk and (key not in self.absent or key in self._writing)
 
     def add(self, key: bytes, data: bytes) -> None:
         """Take a new block, or one that was missing or damaged."""
@@ -142,7 +144,7 @@ class Blocks:
     def written(self) -> None:
         """The last write has finished."""
         writing, self._writing = self._writing, {}
-        self.absent -= self._mended
+        self.absent -= self._mended.difference(self.damaged)  # later rows will name these
         self._mended.clear()
         for key, data in writing.items():
             self._remember(key, data)

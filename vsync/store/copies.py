@@ -20,7 +20,7 @@ from vsync.types import NO_RING, RingId, View
 DISKS_LOST, OVERRIDDEN, NOT_BINDING = "disks_lost", "overridden", "not_binding"
 STAMP_SHAPE = either(None, (PAIR, COUNT, bool))
 
-_ANNOUNCEMENT = (STAMP_SHAPE, bool, bool, either(None, PAIR), STAMP_SHAPE)
+_ANNOUNCEMENT = (STAMP_SHAPE, bool, bool, either(None, PAIR), STAMP_SHAPE, COUNT)
 _NO_GUARANTEE = PolicyFlags.TWO_NODE | PolicyFlags.NONE  # their quorums need not share a node
 
 
@@ -61,6 +61,7 @@ class Announcement(NamedTuple):
     #: of that view or a later one has all that its predecessor had. Beside such a copy, it counts as one.
     blank_since: RingId | None = None
     lacks: Stamp | None = None  #: For a damaged copy: where the newest block that it has lost was made.
+    whole_since: int = 0  #: For a damaged copy: the number of the last view that continued it with a doubt.
 
     def encode(self) -> bytes:
         """Return small bytes for the commit token."""
@@ -83,10 +84,12 @@ def announcements(view: View, key: int) -> dict[int, Announcement]:
     found = {}
     for node, entry in sorted(view.entries.items()):
         try:
-            stamp, is_new, has_disk, since, lacks = unpacked(entry.announcements.get(key, b""), _ANNOUNCEMENT)
+            row = unpacked(entry.announcements.get(key, b""), _ANNOUNCEMENT)
         except ValueError:
             continue
-        found[node] = Announcement(Stamp.of(stamp), is_new, has_disk, since and RingId(*since), Stamp.of(lacks))
+        stamp, is_new, has_disk, blank, lacks, whole_since = row
+        blank_since = blank and RingId(*blank)
+        found[node] = Announcement(Stamp.of(stamp), is_new, has_disk, blank_since, Stamp.of(lacks), whole_since)
     return found
 
 
@@ -151,6 +154,8 @@ def newest_usable(view: View, key: int) -> Stamp:
     other = max(intact.values(), default=EMPTY)
     if any(each.stamp == best and (each.lacks or EMPTY) <= other for each in said.values()):
         return best
+    if any(each.whole_since > other.view.seq for each in said.values()):
+        return best  # they may have missed an override, after which a minority has confirmed changes
     has_guarantee = other != EMPTY and other.is_binding and not any(each.policy & _NO_GUARANTEE for each in entries)
     copies = [entry.member.node for entry in eligible(entries) if entry.member.node in intact]
     return other if has_guarantee and copies and _have_all_changes(view, copies, other) else best

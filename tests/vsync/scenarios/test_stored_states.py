@@ -192,3 +192,44 @@ def test_where_both_sides_may_act_a_confirmed_write_is_lost(begin):
     operator.world.wait(2)
     assert outcome(operator, a, "read") == "ok"
     assert len(confirmed.intersection(operator.world.programs[-1].copy.numbers)) == 1
+
+
+def damage_newest_block(operator, host, is_deleted):
+    """A start notices a deleted block. Other damage shows only when the block is read."""
+    key = max(host.blocks)
+    host.blocks[key] = b"damaged"
+    if is_deleted:
+        del host.blocks[key]
+    operator.world.corrupted.add(host)
+
+
+@pytest.mark.parametrize("is_deleted", [True, False])
+def test_the_states_continue_without_an_unconfirmed_write_whose_only_block_is_damaged(begin, is_deleted):
+    operator, a, b, c = begin()
+    operator.spoil([b, c], FULL)
+    operator.world.call(operator.world.programs[0], "write")
+    operator.world.wait(1)
+    cut_power(operator, [])
+    damage_newest_block(operator, a, is_deleted)
+    operator.start([a, b, c])
+    assert outcome(operator, b, "write") == "ok"
+    assert operator.world.wait(1, lambda: a.core.stores["states"].has_copy)
+
+
+@pytest.mark.parametrize("is_deleted", [True, False])
+def test_a_majority_that_has_missed_an_override_does_not_replace_a_damaged_copy(begin, is_deleted):
+    operator, a, b, c = begin()
+    operator.kill([b, c])
+    operator.world.wait(2)
+    operator.guarantee.cause = "an operator has overridden the quorum"
+    operator.command("node", "bootstrap", a, override=True)
+    assert [outcome(operator, a, verb) for verb in ("read", "resume", "write")] == ["StateLost", "ok", "ok"]
+    cut_power(operator, [])
+    damage_newest_block(operator, a, is_deleted)
+    operator.start([a, b, c])
+    assert outcome(operator, b, "read", 2) == ""
+    b.reform()
+    operator.world.wait(1)
+    view = b.view
+    assert outcome(operator, b, "read", 2) == ""
+    assert b.view is view

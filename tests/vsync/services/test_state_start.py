@@ -41,3 +41,33 @@ def test_a_disk_is_damaged_until_the_fetched_block_is_written():
     assert blocks.absent == {key}
     blocks.written()
     assert not blocks.absent
+
+
+@pytest.mark.parametrize("was_fetched", [False, True])
+def test_a_corrupt_block_is_still_fetched_after_a_catch_up_that_was_interrupted(was_fetched):
+    key = key_of((8, 1, 5), b"data")
+    blocks = Blocks([key], lambda key: None)
+    blocks.was_read(key, b"corrupt")
+    if was_fetched:
+        blocks.was_fetched(key, b"data", may_store=True)
+    blocks.need([], are_stored=False)
+    blocks.need([key], are_stored=True)
+    assert blocks.lacks(key)
+
+
+def test_a_block_that_is_being_repaired_is_not_fetched_again():
+    key, blocks = key_of((8, 1, 5), b"data"), Blocks((), lambda key: None)
+    blocks.need([key], are_stored=True)
+    blocks.was_fetched(key, b"data", may_store=True)
+    blocks.take_changes(lambda key: True)
+    blocks.need([key], are_stored=True)
+    assert not blocks.lacks(key)
+
+
+def test_a_damaged_block_that_no_stored_row_names_yet_keeps_the_disk_damaged():
+    key = key_of((8, 1, 5), b"data")
+    blocks = Blocks([key], lambda key: None)
+    blocks.was_read(key, b"corrupt")
+    blocks.take_changes(lambda key: False)
+    blocks.written()
+    assert blocks.absent == {key}

@@ -27,7 +27,15 @@ from vsync.services.states.catalog import BLOCK, Catalog, Change
 from vsync.services.states.messages import Message
 from vsync.services.states.own_copy import OwnCopy
 from vsync.services.states.reads import Action, Reads
-from vsync.services.states.start import FEW_COPIES, FORMER_RELEASE, NO_QUORUM, UPGRADING, Start, start_of
+from vsync.services.states.start import (
+    FEW_COPIES,
+    FORMER_RELEASE,
+    NO_QUORUM,
+    UPGRADING,
+    Start,
+    may_start_otherwise,
+    start_of,
+)
 from vsync.services.states.transfer import ROWS, Fetcher, serve
 from vsync.store.blocks import key_of, place_of
 from vsync.store.copies import EMPTY, Stamp
@@ -84,10 +92,21 @@ class Log:
         for view in attempts:
             self._continue_in(view, start_of(view, self._store.key))
         said = self._store.announcement()._replace(stamp=self.copy.stamp, blank_since=self._blank_since)
-        if damaged := self.copy.blocks.damaged:
-            seq, rep, position = max(map(place_of, damaged))
-            said = said._replace(lacks=Stamp(RingId(seq, rep), position))
+        if lacks := self._newest_damage():
+            said = said._replace(lacks=lacks, whole_since=self.catalog.whole_since)
         return said.encode()
+
+    def _newest_damage(self) -> Stamp | None:
+        place = max(map(place_of, self.copy.blocks.damaged), default=None)
+        return place and Stamp(RingId(*place[:2]), place[2])
+
+    def _report_damage(self) -> None:
+        """A corrupt block shows only when it is read. The others may wait for it, and only a view can end that."""
+        view, host = self.view, self._host
+        if view is None or self._store.confirmed or not (lacks := self._newest_damage()):
+            return
+        if host.is_working() and may_start_otherwise(view, self._store.key, host.me.node, lacks):
+            host.reform("the newest copy of the states is damaged")
 
     def installed(self, view: View) -> None:
         """Begin a regular view. What waits for the previous one is dropped."""
@@ -216,7 +235,7 @@ class Log:
         """The disk has answered a ``ReadBlock``."""
         self._disk_due = self._disk_due and self._host.now + READ_US
         self.copy.blocks.was_read(key, data)
-        self._progress()
+        self.disk_changed()
 
     def _release(self) -> None:
         actions, confirmed = self._actions, self._store.confirmed
@@ -243,6 +262,7 @@ class Log:
     def disk_changed(self) -> None:
         """The disk has reported something about its blocks or its room, or this node has a row of its own."""
         self._progress()
+        self._report_damage()
 
     # -- time
 

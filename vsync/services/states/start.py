@@ -47,3 +47,11 @@ def start_of(view: View, key: int) -> Start:
         return Start(FEW_COPIES if choice.waits else "", best, choice.doubt, donors)
     best = newest_usable(view, key)
     return Start("", best, "", tuple(sorted(donors, key=lambda node: stamps[node] != best)))
+
+
+def may_start_otherwise(view: View, key: int, node: int, lacks: Stamp) -> bool:
+    """True if a member has only now found that it lacks a block which no older copy has, so its own may not do."""
+    said = announcements(view, key)
+    own = said[node].stamp or EMPTY
+    older = [stamp for each in said.values() if (stamp := each.stamp or EMPTY) < own]
+    return bool(older) and (said[node].lacks or EMPTY) <= max(older) < lacks
