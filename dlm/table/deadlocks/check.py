@@ -19,10 +19,10 @@ from dlm.table.deadlocks.waits import MANY, WaitIndex
 from dlm.table.grants.lock import Key, Lock, State
 from dlm.table.grants.resource import Resource
 from dlm.table.multilock import keys_of
-from dlm.types.names import MAX_TOGETHER
 
 FEW = 16  #: an owner with more waiting requests gets a summary
 NEAR = 32  #: how far the check looks around one request for a shorter way
+MANY_QUEUED = 128  #: the waiting requests of the largest multi-lock
 
 _PAUSE: Key = (-1, 0, 0)  #: an owner without requests: an edge to it only ends a step of the search
 
@@ -51,7 +51,7 @@ def _only_stands_in_line(waits: WaitIndex, owner: Key, checked: dict[Key, bool])
     """
     if owner in checked:
         return checked[owner]
-    if len(checked) >= NEAR or len(waits.queued[owner]) > MAX_TOGETHER or len(waits.locks[owner]) > MANY:
+    if len(checked) >= NEAR or len(waits.queued[owner]) > MANY_QUEUED or len(waits.locks[owner]) > MANY:
         return False
     checked[owner] = False
     for lock, resource in waits.locks[owner].items():
