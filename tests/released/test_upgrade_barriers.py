@@ -6,7 +6,7 @@ import pytest
 
 from tests.released.cluster import LIMIT_S, NAMES
 from tests.released.old_program import old_program
-from tests.released.test_upgrade_facts import client, found, replace, start
+from tests.released.upgrading import client, found, replace, start
 from tests.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(300)]

@@ -1,46 +1,15 @@
 """Job records and counters in an upgrade from 0.6.0, which has them only in memory, and on the way back."""
 
-import contextlib
-
 import pytest
 
 import dlm
 from tests.live.facts import add, run_job
 from tests.released.cluster import LIMIT_S, NAMES
 from tests.released.old_program import old_program
+from tests.released.upgrading import PROGRAM, client, found, replace, start
 from tests.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(300)]
-
-PROGRAM = """
-import math, sys, dlm
-from tests.live.facts import add, run_job
-locks = dlm.Client(sys.argv[1], patience=math.inf)
-"""
-
-
-def client(cluster, node="b"):
-    return contextlib.closing(dlm.connect(cluster.url(node), patience=LIMIT_S))
-
-
-def found(cluster, package, keep_ms=1000):
-    """After each crash, grants wait for the keep time."""
-    cluster.configure("[daemon]", f"[timing]\nkeep_ms = {keep_ms}\n[daemon]")
-    start(cluster, dict.fromkeys(NAMES, package))
-
-
-def start(cluster, packages):
-    for node, package in packages.items():
-        cluster.start(node, package)
-    cluster.together("".join(packages))
-
-
-def replace(cluster, nodes, package):
-    for node in nodes:
-        cluster.leave(node)
-        cluster.start(node, package)
-        cluster.together()
-        until(lambda node=node: cluster.status(node)["services"]["dlm"]["waiting"] == [], f"the table at {node}")
 
 
 def wait_for_guarantee(cluster):

@@ -6,7 +6,7 @@ import dlm
 from tests.dlm.client.fakes import InThread
 from tests.released.cluster import LIMIT_S, NAMES
 from tests.released.old_program import Raised, old_program
-from tests.released.test_upgrade_facts import PROGRAM, client, found, replace, start
+from tests.released.upgrading import PROGRAM, client, found, replace, start
 from tests.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(400)]

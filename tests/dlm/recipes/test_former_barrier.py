@@ -12,8 +12,9 @@ from dlm.recipes.barrier import BarrierBase
 from dlm.recipes.notifier import Notifier
 from dlm.session.deadline import Deadline
 from dlm.session.flows import Claims, run
-from tests.dlm.recipes.test_barrier import LONG_S, Check, InThread
 from tests.waiting import until
+
+LONG_S = 20.0
 
 
 @pytest.fixture(autouse=True)
@@ -37,7 +38,7 @@ def arrived(locks: dlm.Client, name: str, parties: int, what: str) -> None:
 
 
 def test_a_new_party_joins_a_former_one(
-    three: Any, name: str, in_thread: InThread, nothing_left: Check, monkeypatch: pytest.MonkeyPatch
+    three: Any, name: str, in_thread, nothing_left, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     waits = in_thread(lambda: three.client("a").barrier(name, 2).wait(LONG_S))
     arrived(three.client("a"), name, 1, "the first party")
@@ -47,7 +48,7 @@ def test_a_new_party_joins_a_former_one(
     nothing_left(three.client("a"), name)
 
 
-def test_who_gives_up_is_not_counted(three: Any, name: str, nothing_left: Check) -> None:
+def test_who_gives_up_is_not_counted(three: Any, name: str, nothing_left) -> None:
     for node in "ab":
         with pytest.raises(dlm.LockTimeout, match="not all 2 parties arrived within"):
             three.client(node).barrier(name, 2).wait(0.05)
@@ -55,7 +56,7 @@ def test_who_gives_up_is_not_counted(three: Any, name: str, nothing_left: Check)
 
 
 def test_an_interrupted_party_leaves_nothing(
-    three: Any, name: str, nothing_left: Check, monkeypatch: pytest.MonkeyPatch
+    three: Any, name: str, nothing_left, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def interrupted(*_: Any) -> None:
         raise KeyboardInterrupt
@@ -70,7 +71,7 @@ def test_an_interrupted_party_leaves_nothing(
 
 
 def test_whoever_opens_it_and_dies_over_it(
-    three: Any, name: str, in_thread: InThread, monkeypatch: pytest.MonkeyPatch
+    three: Any, name: str, in_thread, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The last one opens the barrier, and is gone before it can ring: the others go on all the same."""
     waits = in_thread(lambda: three.client("a").barrier(name, 2).wait(LONG_S))
@@ -85,9 +86,7 @@ def test_whoever_opens_it_and_dies_over_it(
     waits.outcome()
 
 
-def test_whoever_dies_with_the_gate_held(
-    three: Any, name: str, in_thread: InThread, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_whoever_dies_with_the_gate_held(three: Any, name: str, in_thread, monkeypatch: pytest.MonkeyPatch) -> None:
     """… has not arrived, and the block is not *valid* then; two more that live open the barrier."""
     waits = in_thread(lambda: three.client("a").barrier(name, 2).wait(LONG_S))
     arrived(three.client("a"), name, 1, "the first party")
@@ -105,7 +104,7 @@ def test_whoever_dies_with_the_gate_held(
     waits.outcome()
 
 
-def test_news_of_a_death_may_come_before_what_the_dead_did(three: Any, name: str, in_thread: InThread) -> None:
+def test_news_of_a_death_may_come_before_what_the_dead_did(three: Any, name: str, in_thread) -> None:
     """Whoever hears that somebody has died reads the generation under the gate: after all that had been begun."""
     locks, opens, dies = (three.client(node) for node in "acb")
     waits = in_thread(lambda: locks.barrier(name, 2).wait(3 * LONG_S))
@@ -119,7 +118,7 @@ def test_news_of_a_death_may_come_before_what_the_dead_did(three: Any, name: str
     gate.release()
 
 
-def test_who_looks_for_a_seat_has_none(three: Any, name: str, in_thread: InThread, nothing_left: Check) -> None:
+def test_who_looks_for_a_seat_has_none(three: Any, name: str, in_thread, nothing_left) -> None:
     """A party that has lost the gate without knowing still looks: that must not count as arrivals."""
     locks, stray = three.client("a"), three.client("b")
     seats = [b"%s/barrier/0/%d" % (name.encode(), number) for number in range(3)]
