@@ -16,7 +16,7 @@ from dlm.node.locks.private_names import PrivateNames
 from dlm.node.locks.replies import Replies
 from dlm.replication.outbox import Mark
 from dlm.replication.replica import Replica
-from dlm.table import bodies
+from dlm.table import bodies, budget
 from dlm.table.budget import ITEM_COST
 from dlm.table.lockspaces import Space
 from dlm.table.messages import Kind
@@ -24,6 +24,7 @@ from vsync.service import Credentials
 from vsync.types import RingId
 
 END_BATCH = 128  #: locks in one END message
+FEW = 4  #: so many locks need no room in the window, because they cost less than the end of their session
 
 
 @dataclass(slots=True)
@@ -34,6 +35,12 @@ class _Closing:
     who: Credentials
     membership: RingId
     unsent: list[tuple[bytes, int]] = field(default_factory=list)  #: for the next END message
+    is_urgent: bool = False  #: the session goes on, and its next request must not overtake the first END
+
+    @property
+    def needs_room(self) -> bool:
+        """True if the next END waits while the window of its user is full."""
+        return not self.is_urgent and len(self.unsent) + len(self.handles) > FEW and bool(self.unsent)
 
 
 class Closings:
@@ -147,7 +154,8 @@ class Closings:
                 yield ITEM_COST
 
     def _close(self, handles: Handles, who: Credentials, rid: int = 0) -> Iterator[int]:
-        closing = self._open[handles] = _Closing(handles, who, self._outbox.ring)
+        is_urgent = handles.session in self._sessions
+        closing = self._open[handles] = _Closing(handles, who, self._outbox.ring, is_urgent=is_urgent)
         self._sessions.closing[handles] = None
         yield from self._release_all(closing)
         del self._open[handles], self._sessions.closing[handles]
@@ -155,19 +163,24 @@ class Closings:
             self._host.reply(handles.session, rid, {})
 
     def _release_all(self, closing: _Closing) -> Iterator[int]:
-        yield from self._wait_for_window(closing)
         for handle in closing.handles.drain():
             self._release(closing, handle)
             if len(closing.unsent) >= END_BATCH:
-                self._send(closing)
-                if len(closing.handles) > WINDOW:
-                    yield from self._wait_for_window(closing)
+                yield from self._send_in_turn(closing)
+                if len(self._open) > 1:
+                    yield budget.TURN_BUDGET  # so that those who wait for the window come before its next END
             yield ITEM_COST
-        self._send(closing)
+        yield from self._send_in_turn(closing)
 
-    def _wait_for_window(self, closing: _Closing) -> Iterator[int]:
-        while closing.handles and self._locks_in_flight(closing.who.uid) >= WINDOW:
+    def _send_in_turn(self, closing: _Closing) -> Iterator[int]:
+        """Only an END that needs room counts in the window. A flow of the others would keep it full for ever."""
+        uid = closing.who.uid
+        while closing.needs_room and self._locks_in_flight(uid) >= WINDOW:
             yield from self._jobs.delivered()
+        count = self._locks_in_flight(uid) + len(closing.unsent) if closing.needs_room else 0
+        self._send(closing)
+        if count:
+            self._in_flight[uid] = count, self._outbox.mark()
 
     def _locks_in_flight(self, uid: int) -> int:
         if uid in self._in_flight and self._outbox.passed(self._in_flight[uid][1]):
@@ -196,9 +209,7 @@ class Closings:
                 self._sessions[handle.session].dropped[handle.h] = handle.key
 
     def _send(self, closing: _Closing) -> None:
-        locks, closing.unsent = tuple(closing.unsent), []
+        locks, closing.unsent, closing.is_urgent = tuple(closing.unsent), [], False
         if locks and self._outbox.ring == closing.membership:
             body = bodies.End(closing.handles.session, locks)
             self._replica.send(Kind.END, body, sorted({key for key, _ in locks}))
-            uid = closing.who.uid
-            self._in_flight[uid] = self._locks_in_flight(uid) + len(locks), self._outbox.mark()

@@ -9,7 +9,7 @@ import pytest
 from dlm.modes import EX, NL, PR
 from dlm.table import budget
 from dlm.table.budget import ITEM_COST, UNLIMITED, BackgroundJobs
-from dlm.table.messages import Kind, key_of
+from dlm.table.messages import Kind, decode, key_of
 from dlm.table.names.packing import contents
 from dlm.table.table import Table
 from tests.dlm.bus import LEASE, Bus
@@ -227,8 +227,8 @@ def test_a_deferred_multilock_is_not_answered_while_its_session_is_being_closed(
 def test_many_sessions_of_one_user_that_end_together_do_not_delay_those_of_another(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("dlm.node.locks.closings.WINDOW", 4)
-    bus, names, crowd, other = Bus(), [b"a", b"b", b"c", b"d"], range(10, 20), 20
+    monkeypatch.setattr("dlm.node.locks.closings.WINDOW", 5)
+    bus, names, crowd, other = Bus(), [b"a", b"b", b"c", b"d", b"e"], range(10, 20), 20
     share(bus, *names)
     for session in (*crowd, other):
         bus[1].service.open(session, Credentials(session, 1000 + (session == other), 1), bus.now)
@@ -246,3 +246,85 @@ def test_many_sessions_of_one_user_that_end_together_do_not_delay_those_of_anoth
         for name in names
         for lock in bus[3].table.find(key_of("default", name)).resource.locks.values()
     )
+
+
+def readers(bus: Bus, counts: dict[int, int]) -> None:
+    """Let these sessions of one user at node 1 have so many locks on replicated names."""
+    names = [b"n%d" % number for number in range(max(counts.values()))]
+    share(bus, *names)
+    for session, count in counts.items():
+        if session not in bus[1].service.sessions:
+            bus[1].service.open(session, Credentials(session, 1000, 1), bus.now)
+        bus.lock_all(1, *[(name, PR) for name in names[:count]], session=session)
+    bus.run()
+
+
+def ends_of(bus: Bus) -> list[int]:
+    """Return the session of each END that node 1 has sent."""
+    messages = [decode(payload) for _, payload in bus[1].ring.log]
+    return [message.body[0] for message in messages if message.kind == Kind.END]
+
+
+@pytest.fixture
+def small_window(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With the default values too, one turn fills one END, and that fills the window."""
+    for name in ("WINDOW", "END_BATCH"):
+        monkeypatch.setattr(f"dlm.node.locks.closings.{name}", SOME)
+
+
+@pytest.mark.usefixtures("small_window")
+@pytest.mark.parametrize("turn", [SOME, 3 * SOME])
+def test_a_session_does_not_wait_for_all_locks_of_a_larger_one(turn: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dlm.table.budget.TURN_BUDGET", turn * ITEM_COST)
+    bus = Bus()
+    readers(bus, {10: 6 * SOME, 11: SOME - 1})
+    bus.close(1, 10)
+    bus.close(1, 11)
+    bus.run()
+    assert ends_of(bus).index(11) <= 2
+
+
+@pytest.mark.usefixtures("small_window")
+def test_sessions_that_also_have_private_names_keep_to_the_window() -> None:
+    bus, crowd = Bus(), range(10, 15)
+    for session in crowd:
+        bus[1].service.open(session, Credentials(session, 1000, 1), bus.now)
+        bus.lock(1, b"own%d" % session, session=session)
+    readers(bus, dict.fromkeys(crowd, SOME))
+    for session in crowd:
+        bus.close(1, session)
+    turns_to_close(bus)
+    assert bus.kinds(1).count(Kind.END) == 1
+    bus.run()
+    assert sorted(ends_of(bus)) == list(crowd)
+
+
+@pytest.mark.usefixtures("small_window")
+@pytest.mark.parametrize("count", [1, SOME - 1])
+def test_a_name_is_free_immediately_although_another_session_of_the_user_has_filled_the_window(count: int) -> None:
+    """A try follows the end of a program with one lock, or the closing of a lockspace in the same session."""
+    bus = Bus()
+    readers(bus, {10: SOME, 11: count})
+    bus.close(1, 10)
+    if count == 1:
+        bus.close(1, 11)
+    else:
+        bus.handles.clear()
+        bus.call(1, "space_close", 11, space="default")
+    rid, _ = bus.lock(1, b"n0", noqueue=True, session=1 if count == 1 else 11)
+    bus.run()
+    assert bus.granted(rid)
+
+
+@pytest.mark.usefixtures("small_window")
+def test_a_steady_flow_of_small_sessions_does_not_keep_the_window_full() -> None:
+    bus, small = Bus(), range(12, 17)
+    readers(bus, {10: SOME, 11: SOME - 1} | dict.fromkeys(small, 1))
+    bus.close(1, 10)
+    bus.close(1, 11)
+    for session in small:
+        bus.sequence()
+        bus.close(1, session)
+        bus.deliver()
+        turns_to_close(bus)
+    assert 11 in ends_of(bus)

@@ -28,6 +28,7 @@ TINY: dict[str, tuple[Value, ...]] = {
     "dlm.replication.backlog.PORTION": (1, 16, 200),
     "dlm.node.node._EFFECTS_AT_ONCE": (1, 2),
     "dlm.node.locks.closings.END_BATCH": (1, 2),
+    "dlm.node.locks.closings.FEW": (0, 1),
     "dlm.node.jobs.WINDOW": (1, 2),
     "dlm.node.locks.cached_locks.AT_ONCE": (1, 2),
     "dlm.node.locks.private_names.AT_ONCE": (1, 2),
