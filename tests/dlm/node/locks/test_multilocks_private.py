@@ -16,7 +16,7 @@ from dlm.table import multilock as multi
 from dlm.table.deadlocks.search import Graph
 from dlm.table.messages import Kind, key_of
 from dlm.table.protocol import OPERATION_BLOCK
-from dlm.table.table import Effects, Table
+from dlm.table.table import Effects, ReviewName, Table
 from tests.dlm.bus import LEASE, MS, Bus
 from tests.dlm.forms import FORMS, A, B, C, form, own, prepare, share, waiting
 
@@ -321,3 +321,24 @@ def test_a_handover_does_not_search_all_earlier_multi_locks_for_a_deadlock(monke
     bus.run()
     assert form(bus, A) == "shared"
     assert not edges
+
+
+def test_a_steady_flow_of_yields_does_not_hold_back_the_names_with_long_waits(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Only those in flight count. Otherwise a deadlock in private names would last as long as the flow."""
+    monkeypatch.setattr(private_names, "AT_ONCE", 4)
+    monkeypatch.setattr(private_names, "FEW_QUEUED", 0)
+    bus, flow = Bus(), [b"n%d" % number for number in range(8)]
+    own(bus, 1, *flow)
+    for _ in range(2):
+        bus.lock(1, A)
+        bus.run()
+    for number, name in enumerate(flow):
+        bus.sequence()
+        bus[1].service.private.look(ReviewName(key_of("default", name), give_up=True))
+        bus.deliver()
+        if number == 4:
+            bus.now += YIELD_AFTER_US
+        bus[1].service.fire(bus.now)
+    assert form(bus, A) != "private1"
