@@ -28,7 +28,6 @@ TINY: dict[str, tuple[Value, ...]] = {
     "dlm.replication.backlog.PORTION": (1, 16, 200),
     "dlm.node.node._EFFECTS_AT_ONCE": (1, 2),
     "dlm.node.locks.closings.END_BATCH": (1, 2),
-    "dlm.node.locks.closings.FEW": (0, 1),
     "dlm.node.jobs.WINDOW": (1, 2),
     "dlm.node.locks.cached_locks.AT_ONCE": (1, 2),
     "dlm.node.locks.private_names.AT_ONCE": (1, 2),
@@ -147,6 +146,8 @@ TINY: dict[str, tuple[Value, ...]] = {
     "dlm.restart_limits.REPLICATED_PER_S": (1,),
     "dlm.restart_limits.VALUE_BYTES_PER_S": (1,),
     "dlm.node.operators.restart_size.SAMPLE": (2,),
+    # sessions that end together
+    "dlm.node.locks.closings.FEW": (0, 1),
 }
 
 #: Only for seeds with outages, and seldom, because they excuse losses.
