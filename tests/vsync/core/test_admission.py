@@ -371,3 +371,23 @@ def test_a_release_does_not_wait_behind_the_timeouts_of_its_session():
     cores.send(GREEDY, "unlock", h=1)
     assert cores.admission.waiting
     assert GREEDY not in cores.admission.waiting
+
+
+@pytest.mark.parametrize("event", ["release", "end", "cut"])
+def test_timeouts_that_wait_for_their_turn_leave_nothing_behind(event):
+    cores, keys = waiting_crowd(10, 10, timeout_us=1_500_000)
+    time_out(cores)
+    assert cores.admission.waiting
+    if event == "end":
+        cores[1].close_session(GREEDY, cores.now)
+    elif event == "cut":
+        cores.is_cut = True
+        cores.until_answered(keys)
+        cores.is_cut = False
+    cores.call(2, "dlm", "unlock_all", locks=[{"h": h} for h in range(1, 11)])
+    for answer in cores.until_answered([] if event == "end" else keys):
+        if "locks" in answer.data:
+            cores.send(GREEDY, "unlock_all", locks=[{"h": row["h"]} for row in answer.data["locks"]])
+    wanted = [(b"taken%d" % number, EX) for number in range(10)]
+    assert "locks" in cores.until_answered([cores.send(OTHER, "lock_all", h=1, locks=wanted)])[0].data
+    assert not cores.admission.waiting
