@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import msgpack
 
-from dlm.modes import NAMES, NL, NONE
+from dlm.modes import EX, NAMES, NL, NONE
+from dlm.node.former_waiters import first_waiter, is_wanted_by_first_waiter
 from dlm.node.holders import lock_row
 from dlm.table.grants.overdue import without_overdue
+from dlm.table.grants.permits import has_only_overdue_permits
 from dlm.table.grants.resource import Resource, State
 from dlm.table.messages import split_key
 from dlm.table.names.directory import DirectoryEntry, Placement
@@ -20,12 +22,13 @@ _FORMS = {Placement.PRIVATE: "private", Placement.SHARED: "shared", Placement.HA
 def look(table: Table, key: bytes) -> tuple[DirectoryEntry | None, Resource | None]:
     """Return the entry of a name unless it is free, and its locks if this node knows them. It stays packed.
 
-    An overdue lock hinders nobody, so it is left out (M24).
+    An overdue lock hinders nobody, so it is left out (M24). So is the gate that only overdue permits keep alive.
     """
     entry = table.peek(key)
     resource = None if entry is None else contents(key, entry)
     resource = resource and without_overdue(resource)
-    return (entry, resource) if resource is None or resource.locks else (None, None)
+    is_free = resource is not None and (not resource.locks or has_only_overdue_permits(table, resource))
+    return (None, None) if is_free else (entry, resource)
 
 
 def local_row(table: Table, key: bytes) -> NameRow | None:
@@ -41,9 +44,13 @@ def summary(table: Table, key: bytes) -> NameSummary:
     suspended = list(map(lock_row, table.waits.overdue.suspended(entry.resource if entry else None)))
     if resource is None:
         return {"holders": [], "waiting_sessions": 0, "value": b"", "suspended": suspended}
+    holders = [lock_row(lock) for lock in resource.locks.values() if lock.mode not in (NONE, NL)]
+    if first := first_waiter(table, key):  # the recipe of 0.6.0 looks for a free permit only behind a holder (N8)
+        holders.append(lock_row(first) | {"mode": NAMES[EX]})
+    sessions = {lock.key[:2] for lock in resource.waiting}
     return {
-        "holders": [lock_row(lock) for lock in resource.locks.values() if lock.mode not in (NONE, NL)],
-        "waiting_sessions": len({lock.key[:2] for lock in resource.waiting}),
+        "holders": holders,
+        "waiting_sessions": len(sessions) + is_wanted_by_first_waiter(table, key),
         "value": resource.value,
         "suspended": suspended,
     }

@@ -2,7 +2,7 @@
 
 Permit ``i`` is an ordinary exclusive lock on ``NAME/permits/i``. So numbers, fencing tokens, keeping and hold
 limits need no rules here, and the limit holds beside programs that request those names directly. Requests wait in
-the queue of the *gate* ``NAME/permits``. docs/design/semaphores.md has the rules N1 to N7.
+the queue of the *gate* ``NAME/permits``. docs/design/semaphores.md has the rules N1 to N8.
 
 While a permit is taken, the gate has an *anchor*: an NL lock that belongs to no node. It keeps the gate shared
 and its value block alive, and has a bit for each permit that is known to be taken.
@@ -117,6 +117,14 @@ def anchored_gate(table: TableState, key: bytes) -> Resource | None:
     """Return the gate if this is the name of a permit, and the gate has an anchor."""
     entry = table.find(gate) if ANCHOR in table.waits.locks and (gate := gate_of(key)) else None
     return entry.resource if entry and entry.resource is not None and ANCHOR in entry.resource.locks else None
+
+
+def has_only_overdue_permits(table: TableState, gate: Resource) -> bool:
+    """True if nothing will be left of this gate when its overdue permits expire. Only for inspection (M24)."""
+    overdue = table.waits.overdue.permits.get(gate.name)
+    if not overdue or gate.locks.keys() != {ANCHOR}:
+        return False
+    return not _bits(gate.locks[ANCHOR]) & ~sum(1 << int(each.name[len(gate.name) + 1 :]) for each in overdue)
 
 
 def hand_on(table: TableState, out: Effects) -> Iterator[int]:

@@ -129,3 +129,16 @@ def test_the_node_refuses_a_wrong_request_for_a_permit(three: Any, wrong: dict[s
     session = three.client("a").session
     with pytest.raises(dlm.InvalidRequest):
         run(session.call("lock", {"h": 1 << 30, "name": b"s/permits", "mode": 5, "permits": 1, **wrong}))
+
+
+@pytest.mark.long
+def test_a_semaphore_is_not_listed_if_all_its_permits_are_overdue() -> None:
+    with MemoryCluster(3) as cluster, cluster.frozen():
+        locks = cluster.connect("a")
+        permits = [cluster.connect(node).semaphore("s", 2, keep=1).acquire(LONG_S) for node in "ac"]
+        cluster.kill("c")
+        cluster.advance(30)
+        assert [info.name for info in locks.ls("s/")] == [b"s/permits", b"s/permits/0"]
+        permits[0].release(wait=True)
+        assert (locks.ls("s/"), locks.show("s/permits")) == ([], None)
+        assert locks.semaphore("s", 3).try_acquire() is not None
