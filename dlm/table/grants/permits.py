@@ -73,9 +73,12 @@ def _enter(table: TableState, gate: Resource, lock: Lock, out: Effects) -> str:
 
 def _anchor(table: TableState, gate: Resource, size: Size) -> Lock | None:
     """Record the size, and return the anchor. Return ``None`` if the gate is in use with another size."""
-    if PIN in gate.locks or not size.fits(gate.value):  # a pinned value is a fact, which only its owner may write
+    if PIN in gate.locks:  # a pinned value is a fact, which only its owner may write
         return None
-    gate.value = size.recorded(gate.value)
+    if (value := size.recorded(gate.value)) != gate.value:
+        if not size.fits(gate.value):
+            return None
+        gate.value = value
     if ANCHOR not in gate.locks:
         anchor = Lock(ANCHOR, NL, value=b"", since=table.now)
         anchor.mode, anchor.state = NL, State.GRANTED
@@ -154,8 +157,10 @@ def hand_on(table: TableState, out: Effects) -> Iterator[int]:
 
 def _first_waiter(gate: Resource, number: int) -> Lock | None:
     """Requests for fewer permits are passed over, and so are those for the gate itself (N4)."""
-    waiters = (lock for lock in gate.waiting if lock.flags & PERMIT)
-    return next((lock for lock in waiters if number < Size.of(lock.requester.owner).permits), None)
+    for lock in gate.waiting:
+        if lock.flags & PERMIT and number < Size.of(lock.requester.owner).permits:
+            return lock
+    return None
 
 
 def _scan(table: TableState, gate: Resource, out: Effects) -> None:
