@@ -15,6 +15,9 @@ TABLE = {
 }  # fmt: skip
 TOKEN_KEY = "other members look for this key in the commit token"
 CATALOG = "every member computes the catalog of the states with it"
+KIND = "other members and lock recordings know the message by this number"
+LOCK_FIELD = "every member reads the locks of the table with it"
+BARRIER = "every member opens barriers with it, and libraries read the result"
 #: Those that belong to other layers: the value, and what depends on it.
 OTHERS = {
     "dlm.arguments:PERMISSIONS": (0o660, "every member makes lockspaces with it"),
@@ -22,7 +25,20 @@ OTHERS = {
     "dlm.replication.lease:DRIFT": ((101, 99), "every member waits so much longer than a lost node's lease"),
     "dlm.arguments:MAX_NAME": (300, "the tooz driver shortens long names to this length on every host"),
     "dlm.keep_secrets:SECRET_BYTES": (16, "any node must recognize the secret that resumes a kept lock"),
+    "dlm.modes:PARTY": (0x100000, LOCK_FIELD),
+    "dlm.modes:PERMIT": (0x80000, LOCK_FIELD),
     "dlm.node.announcements:RULES_ASIDE": (0x801, TOKEN_KEY),
+    "dlm.passage:ARRIVAL.format": (">I?", BARRIER),
+    "dlm.passage:GATE": (b"/barrier", "the parties of all releases meet at this name"),
+    "dlm.passage:LAST_GENERATION": ((1 << 64) - 1, BARRIER),
+    "dlm.passage:MAGIC": (b"bar1", BARRIER),
+    "dlm.passage:PASSAGE.format": (">QI", BARRIER),
+    "dlm.passage:SEAT_SIZE": (16, "a node drops an arrival with another size as garbage"),
+    "dlm.passage:STATE.format": (">4sIQ", BARRIER),
+    "dlm.permits:MAX_PERMITS": (1024, "a node drops a request for more permits as garbage"),
+    "dlm.permits:SEMAPHORE_MARK": (b"sem1", "every member writes it into the value block of a gate"),
+    "dlm.permits:_HANDLES": (1 << 41, LOCK_FIELD),
+    "dlm.permits:_SIZES": (2048, LOCK_FIELD),
     "dlm.replication.keep_time:KEEP_ASIDE": (0x901, TOKEN_KEY),
     "dlm.replication.lease:ASIDE": (0x101, TOKEN_KEY),
     "dlm.replication.provisional:PROVISIONAL_ASIDE": (0xF01, TOKEN_KEY),
@@ -30,7 +46,14 @@ OTHERS = {
     "dlm.replication.saved_goodbyes:GOODBYE_ASIDE": (0x1601, TOKEN_KEY),
     "dlm.replication.saved_table:SAVED_ASIDE": (0xE01, TOKEN_KEY),
     "dlm.replication.stored_facts:FACTS_ASIDE": (0x1701, TOKEN_KEY),
+    "dlm.table.grants.barriers:FLAGS": (0x100108, LOCK_FIELD),
+    "dlm.table.grants.kept_locks:REPLACE": (1, "every member shortens a keep time for a KEEP with this mode"),
     "dlm.table.grants.kept_locks:SEALED": (1 << 32, "every member stores it in a kept lock that is being broken"),
+    "dlm.table.grants.permits:ANCHOR": ((0, 1 << 34, 0), LOCK_FIELD),
+    "dlm.table.grants.pins:PIN": ((0, 1 << 33, 0), LOCK_FIELD),
+    "dlm.table.messages:Kind.ARRIVE": (43, KIND),
+    "dlm.table.messages:Kind.COUNT": (41, KIND),
+    "dlm.table.messages:Kind.PERMIT": (42, KIND),
     "vsync.keystore.contents:MAX_BYTES": (2 << 20, "every node must accept the largest key store of the others"),
     "vsync.management.messages:MAX_REQUEST": (8192, "a join port refuses a longer request"),
     "vsync.management.messages:VERSION": (1, "nodes fetch the key store from each other with this protocol"),
