@@ -196,8 +196,10 @@ class Cluster:
             raise AssertionError(f"{error}\n{self.logs()}") from None
 
     def logs(self) -> str:
-        """The ends of the nodes' logs."""
-        return "\n".join(f"-- {log.name}\n{log.read_text()[-2000:]}" for log in sorted(self.folder.glob("*.log")))
+        """The ends of the nodes' logs, and the exit codes: a killed node logs as little as a slow one."""
+        codes = {name: process.poll() for name, process in self._processes.items()}
+        ends = [f"-- {log.name}\n{log.read_text()[-2000:]}" for log in sorted(self.folder.glob("*.log"))]
+        return "\n".join([f"exit codes: {codes}", *ends])
 
     def __enter__(self) -> Cluster:
         return self
