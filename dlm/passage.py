@@ -13,6 +13,7 @@ LAST_GENERATION = (1 << 64) - 1  #: no barrier opens so often
 ARRIVAL = struct.Struct(">I?")  #: the number of parties, and whether this is a confirmation; a seat may follow
 PASSAGE = struct.Struct(">QI")  #: the generation and the party's number; the seats of all parties follow
 
-#: Refusals of a party that has not been counted: it must ask again; it is the last one, and must ask again with
-#: ``confirms``. It may also get the refusals of ``dlm.permits``.
+#: Refusals after which a party's node asks again: the request is void; it is the last, and needs a confirmation.
+#: The client only gets the refusals of ``dlm.permits``.
 VIEW_CHANGED, UNCONFIRMED = "view_changed", "unconfirmed"
+PASSED = "passed"  #: the code of a grant that leaves no lock

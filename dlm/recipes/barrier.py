@@ -12,16 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from dlm.errors import DLMError, InvalidRequest, LockCancelled, LockLost, LockTimeout, NoQuorum, NotConnected
-from dlm.passage import (
-    GATE,
-    MAGIC,
-    MAX_PARTIES,
-    PASSAGE,
-    SEAT_SIZE,
-    STATE,
-    UNCONFIRMED,
-    VIEW_CHANGED,
-)
+from dlm.passage import GATE, MAGIC, MAX_PARTIES, PASSAGE, SEAT_SIZE, STATE
 from dlm.permits import FORMER_RECIPE, MISMATCH
 from dlm.recipes.copying import Portable
 from dlm.recipes.former_barrier import FormerRecipe
@@ -119,30 +110,18 @@ class BarrierBase(Portable):
         if stays:
             mine = session.connection.random_bytes(SEAT_SIZE)
             seat = await self._ask(claims, session, self._seat(mine), Mode.EX, deadline).granted(relied_on=True)
-        if (gate := await self._queue(claims, session, deadline, mine)) is None:
+        gate, more = self._handle(session, self._gate, Mode.NL), {"parties": self.parties, "value": mine}
+        asked = LockRequest(claims, gate, deadline, apart=True, waits=True, more=more)
+        try:
+            value = (await asked.granted()).value if stays else (await asked.granted_and_ended())["value"]
+        except DLMError as error:
+            if getattr(error, "code", "") != FORMER_RECIPE:
+                raise self._failure(error, asked) from None
             claims.abandon()
             return None
-        generation, number = PASSAGE.unpack_from(value := gate.value)
+        generation, number = PASSAGE.unpack_from(value)
         starts = range(PASSAGE.size, len(value) if stays else 0, SEAT_SIZE)
         return generation, number, seat, gate, [self._seat(value[at : at + SEAT_SIZE]) for at in starts]
-
-    async def _queue(self, claims: Claims, session: Session, deadline: Deadline, seat: bytes) -> LockHandle | None:
-        """Return the granted request, or ``None`` if the table has not counted it."""
-        more: dict[str, Any] = {"parties": self.parties, "value": seat}
-        while True:
-            gate = self._handle(session, self._gate, Mode.NL)
-            asked = LockRequest(claims, gate, deadline, apart=True, waits=True, more=more)
-            try:
-                return await asked.granted()
-            except DLMError as error:
-                code = getattr(error, "code", "")
-                if code == FORMER_RECIPE:
-                    return None
-                if code == UNCONFIRMED:
-                    more["confirms"] = True
-                elif code != VIEW_CHANGED:
-                    raise self._failure(error, asked) from None
-            gate.abandon()
 
     def _failure(self, error: DLMError, asked: LockRequest[LockHandle]) -> DLMError:
         """Return the exception of the barrier for that of a party's request."""

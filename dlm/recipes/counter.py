@@ -228,8 +228,8 @@ class Counter(CounterBase, Block["Counter"]):
 
 
 def _has_count(session: Session) -> bool:
-    """False if the node stops or drains, or is of 0.6.0. An unanswered request would have an unknown outcome."""
-    return not (session.root.phase or session.channel.welcome.get("version", "").startswith("0.6."))
+    """False if the node stops or drains. An unanswered request would have an unknown outcome."""
+    return not session.root.phase
 
 
 def _whole(number: Any) -> int:

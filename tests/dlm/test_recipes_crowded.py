@@ -126,10 +126,10 @@ def test_the_observers_of_a_session_share_a_poll_that_lists_no_candidate(crowd, 
     assert crowd.traffic.work() <= 4 * SIZE
 
 
-def test_a_party_of_a_barrier_is_one_request_and_its_release(crowd, name):
+def test_a_party_of_a_barrier_is_one_request(crowd, name):
     crowd.start(lambda locks: locks.barrier(name, SIZE).wait(), lambda locks: locks.barrier(name, SIZE).wait())
     assert sorted(crowd.results()) == list(range(SIZE))
-    assert crowd.traffic.work() <= 2 * SIZE
+    assert crowd.traffic.work() <= SIZE
     assert not crowd.traffic.count("summary")
 
 

@@ -13,7 +13,7 @@ _OPTIONS = "space answer lock_delay_ms fencing recovery"
 DLM = {
     "lock": Arguments(
         f"{_NEW_LOCK} name mode value fences one_of permits parties",
-        f"{_FLAGS} no_auto_keep resizable confirms",
+        f"{_FLAGS} no_auto_keep resizable",
         words={"cache": ["private"]},
         grants=True,
     ),

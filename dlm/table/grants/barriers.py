@@ -4,14 +4,15 @@ A party that dies or gives up leaves the queue like any waiter, so it does not c
 of parties and the generation. Opening the barrier writes it, so no party is told before all members have the event.
 
 The ring can order a message although a member has already crashed, and the parties of that node must not count. So
-the last party is refused first, and is told so only when all members have its request, or in a view without the
-crashed one. Then it *confirms* its arrival.
+the last party is refused first. Its node *confirms* the arrival when all members have the request, or in a view
+without the crashed one.
 
 The recipe of 0.6.0 uses the same name and value block, but counts its parties in other names. If a barrier had
 parties of both kinds, each kind would wait for the other forever. So the table counts no party while the name has
 another lock: it refuses new parties and *dismisses* those that wait, and their libraries then use that recipe.
 
-Only a waiting party has the flag PARTY. Afterwards it is an ordinary lock, which a node of 0.6.0 may see.
+Only a waiting party has the flag PARTY. A party with a seat then has an ordinary lock, which keeps the generation
+and which a node of 0.6.0 may see. Any other party's lock ends with its grant, so it needs no release.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from dlm.modes import NL, NODLCKWT, NOQUEUE, PARTY, VALBLK
-from dlm.passage import ARRIVAL, LAST_GENERATION, MAGIC, PASSAGE, STATE, UNCONFIRMED
+from dlm.passage import ARRIVAL, LAST_GENERATION, MAGIC, PASSAGE, PASSED, STATE, UNCONFIRMED
 from dlm.permits import FORMER_RECIPE, MISMATCH
 from dlm.table.grants.lock import Effect, EffectKind, Lock, LockEffects, State
 
@@ -62,10 +63,16 @@ def _open(resource: Resource, parties: list[Lock], generation: int, out: LockEff
     resource.context.history.wrote(resource, VALBLK)
     seats = b"".join((lock.value or b"")[ARRIVAL.size :] for lock in parties)
     grants: list[Effect] = []
-    for lock in parties:
+    for number, lock in enumerate(parties):
+        stays = len(lock.value or b"") > ARRIVAL.size
         lock.flags &= ~PARTY
         resource.grant(lock, NL, grants)
-    out.extend(each._replace(value=PASSAGE.pack(generation, number) + seats) for number, each in enumerate(grants))
+        out.append(
+            grants[-1]._replace(code="" if stays else PASSED, value=PASSAGE.pack(generation, number) + seats)
+        )
+        if not stays:
+            resource.context.history.ended(resource, lock, "released", "")
+            resource.remove(lock)
     resource.scan(out)
 
 

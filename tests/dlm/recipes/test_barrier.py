@@ -218,6 +218,32 @@ def test_a_party_whose_locks_are_dropped(three: Any, name: str, in_thread: InThr
     assert lost.value.reason == "purged"
 
 
+def test_a_party_whose_seat_is_broken_does_not_count(
+    three: Any, name: str, in_thread: InThread, nothing_left: Check
+) -> None:
+    locks = three.client("a")
+    waits = in_thread(locks.barrier(name, 2, timeout=LONG_S).__enter__)
+    arrived(locks, name, 1, "the first party")
+    (seat,) = locks.ls(f"{name}/barrier/")
+    three.client("a").break_lock(seat.name)
+    with pytest.raises(dlm.LockLost) as lost:
+        waits.outcome()
+    assert lost.value.reason == "broken"
+    nothing_left(locks, name)
+
+
+def test_the_last_party_is_one_request_that_leaves_no_lock(three: Any, name: str, in_thread: InThread) -> None:
+    """Its node confirms the arrival, so a program that is paused after its request does not block the others."""
+    waits = in_thread(lambda: three.client("a").barrier(name, 2).wait(LONG_S))
+    arrived(three.client("a"), name, 1, "the first party")
+    locks, args = three.client("b"), {"h": 1 << 30, "name": f"{name}/barrier".encode(), "mode": 0, "parties": 2}
+    reply = locks.session.request("lock", args)
+    until(reply.done, "the reply")
+    assert reply.error is None
+    assert waits.outcome() == 0
+    assert not any(row.holders for row in locks.ls(name))
+
+
 @pytest.mark.timing
 def test_a_party_that_is_cut_off(fragile: Any, name: str, in_thread: InThread) -> None:
     """Its arrival is void: it hears of it, and two others that live open the barrier."""
