@@ -15,7 +15,7 @@ from dlm.errors import DLMError, InvalidRequest, LockCancelled, LockLost, LockTi
 from dlm.passage import GATE, MAGIC, MAX_PARTIES, PASSAGE, SEAT_SIZE, STATE
 from dlm.permits import FORMER_RECIPE, MISMATCH
 from dlm.recipes.copying import Portable
-from dlm.recipes.former_barrier import FormerRecipe
+from dlm.recipes.former_barrier import FormerRecipe, is_gone
 from dlm.recipes.mistakes import needs_client
 from dlm.session.any_handle import add_loss
 from dlm.session.blocks import Block
@@ -111,7 +111,9 @@ class BarrierBase(Portable):
             mine = session.connection.random_bytes(SEAT_SIZE)
             seat = await self._ask(claims, session, self._seat(mine), Mode.EX, deadline).granted(relied_on=True)
         gate, more = self._handle(session, self._gate, Mode.NL), {"parties": self.parties, "value": mine}
-        asked = LockRequest(claims, gate, deadline, apart=True, waits=True, more=more)
+        asked = LockRequest(claims, gate, deadline, apart=True, waits=not stays, more=more)
+        if seat is not None:
+            await _watch_seat(seat, asked)
         try:
             value = (await asked.granted()).value if stays else (await asked.granted_and_ended())["value"]
         except DLMError as error:
@@ -184,6 +186,17 @@ class BarrierBase(Portable):
 
     def __repr__(self) -> str:
         return f"<dlm.{type(self).__name__} {name_text(self.name)!r} parties={self.parties} timeout={self.timeout}>"
+
+
+async def _watch_seat(seat: LockHandle, asked: LockRequest[LockHandle]) -> None:
+    """Wait for the reply or the deadline. Raise ``LockLost`` if the seat is lost first.
+
+    Such a party must not count, because the others would leave the block without waiting for it.
+    """
+    reply, signal = asked.reply, seat._record.observe()
+    await seat._session.driver.wait(lambda: reply.done() or is_gone(seat), asked.deadline.rest(), reply, signal)
+    if not reply.done() and is_gone(seat):
+        seat.check()
 
 
 class Barrier(BarrierBase, Block[Passage]):

@@ -122,7 +122,7 @@ class FormerRecipe:
         """Wait until the barrier has opened. Return ``False`` at the deadline. Raises ``LockLost``."""
         heard, deaths = since  # when the barrier was known not to be open
         try:
-            while await notifier.wait(heard, deadline, lambda: _gone(seat)):
+            while await notifier.wait(heard, deadline, lambda: is_gone(seat)):
                 heard, now = notifier.heard.notifications, notifier.heard.deaths
                 thorough, deaths = now != deaths, now
                 if thorough:  # who died may have held the gate, and may have opened the barrier
@@ -132,7 +132,7 @@ class FormerRecipe:
                     return True
         except LockTimeout:
             pass
-        if _gone(seat):
+        if is_gone(seat):
             seat.check()
         return False
 
@@ -151,6 +151,6 @@ class FormerRecipe:
         raise self._too_late(deadline)
 
 
-def _gone(seat: LockHandle) -> bool:
+def is_gone(seat: LockHandle) -> bool:
     """True if the seat is lost. A lease that has run out may come back."""
     return seat.loss_now() not in (None, "lease")

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
@@ -87,3 +88,23 @@ def test_record_and_replay(tmp_path: Path) -> None:
     assert torn.returncode == 0
     assert "ends within a record" in torn.stderr
     assert "is not a lock recording" in program("replay", __file__).stderr
+
+
+def test_a_recording_begins_and_ends_with_waiting_parties(tmp_path: Path) -> None:
+    file = tmp_path / "a.dlmrec"
+    with LiveCluster(3) as cluster, contextlib.ExitStack() as stack:
+        pool = stack.enter_context(ThreadPoolExecutor(2))
+        here, there = (stack.enter_context(contextlib.closing(dlm.connect(cluster[n].url))) for n in "ab")
+
+        def arrive(name: str) -> Future[int]:
+            party = pool.submit(there.barrier(name, 2).wait, LONG_S)
+            until(lambda: (gate := here.show(f"{name}/barrier")) and gate.waiters, "the party", LONG_S)
+            return party
+
+        first = arrive("opens")
+        with recording(cluster["a"].url, file):
+            assert (here.barrier("opens", 2).wait(LONG_S), first.result()) == (1, 0)
+            arrive("stays")
+    replayed = program("replay", str(file), "--state")
+    assert replayed.returncode == 0, replayed.stderr
+    assert "stays/barrier" in replayed.stdout
