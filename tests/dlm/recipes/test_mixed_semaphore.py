@@ -69,5 +69,5 @@ def test_a_waiter_of_a_smaller_size_does_not_keep_a_former_one_from_a_free_permi
     with smaller:
         waiter = in_thread(smaller.acquire)
         until(lambda: former.contenders(f"{name}/permits"), "the smaller waiter")
-        assert former.semaphore(name, 2).acquire(LONG_S).number == 1
+        assert in_thread(former.semaphore(name, 2).acquire).outcome().number == 1  # at a timeout it would look
     assert waiter.outcome().number == 0
