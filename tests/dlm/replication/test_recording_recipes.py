@@ -5,7 +5,6 @@ from dlm.permits import FORMER_RECIPE
 from dlm.replication import recording
 from tests.dlm.raw_sessions import Raw, stable_stage
 from tests.dlm.replaying import replayed
-from tests.lab.locks import rules
 from tests.mutation import fails_with, reverted
 
 
@@ -18,8 +17,7 @@ def arrive(client, h):
 
 
 @fails_with(reverted(recording._view_from, "if any(more[1:]):", "if True:"))
-def test_waiters_in_the_first_table_are_granted_and_later_ones_are_dismissed(monkeypatch):
-    monkeypatch.setattr(rules, "_check_queues", lambda *_: None)  # it is for plain locks, which no view dismisses
+def test_waiters_in_the_first_table_are_granted_and_later_ones_are_dismissed():
     stage = stable_stage()
     holder, waiter, recorder = Raw(stage, 1), Raw(stage, 3), Raw(stage, 1)
     waits = stage.locks.lockers[1].table.waits

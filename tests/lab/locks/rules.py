@@ -26,12 +26,14 @@ from typing import TYPE_CHECKING, Protocol
 
 import msgpack
 
-from dlm.modes import COMPATIBLE, MODES, NAMES, NONE, NOORDER, NOQUEUE, PW
+from dlm.modes import COMPATIBLE, MODES, NAMES, NONE, NOORDER, NOQUEUE, PARTY, PERMIT, PW
 from dlm.replication.backlog import HeldBack, Installed
 from dlm.replication.provisional import PROVISIONAL_ASIDE
+from dlm.replication.surviving_state import all_upgraded
 from dlm.table import bodies, multilock
 from dlm.table.deadlocks import breaking as deadlock
 from dlm.table.grants.lock import Key, Lock, LockEffects, State, Step
+from dlm.table.grants.permits import ANCHOR
 from dlm.table.grants.pins import PIN
 from dlm.table.grants.resource import Resource
 from dlm.table.messages import Kind, key_of
@@ -41,6 +43,7 @@ from dlm.table.state import TableState
 from tests.lab.locks.linear import fence_text
 from tests.lab.locks.simulated_clients import Handle, Operation, split_name
 from tests.lab.locks.table_watch import Entered
+from vsync.status.recipes import gate_of
 from vsync.testing.violation import Violation
 from vsync.types import RingId, View
 
@@ -205,7 +208,9 @@ def watch_queues(node: int, locker: DlmService) -> None:
     def enter(installed: Installed) -> None:
         table, view = locker.table, installed.view
         before = _places(table)
-        free = _loose(table) | _asked(installed.held) if before else set()
+        # Beside a node of 0.6.0, waiting permits and parties are dismissed, and continue with the former recipes.
+        loose = NOORDER | NOQUEUE | (0 if all_upgraded(view) else PERMIT | PARTY)
+        free = _with_flags(table, loose) | _asked(installed.held) if before else set()
         lives = {each: member.ring for each, member in table.members.items()}
         backlog = locker.replica.backlog
 
@@ -233,8 +238,9 @@ def _check_queues(node: int, before: dict[bytes, Place], free: set[Key], going_o
         resource = contents_of(table, name)
         if resource is None or (name[0] and table.deferred):
             continue  # the only node that knew this name has gone, or its lockspace may have been released
+        moved = free | _permit_holders(table, name) if ANCHOR in resource.locks else free
         for queue in queues:
-            left = [key for key in queue if key[0] in going_on and key not in free]
+            left = [key for key in queue if key[0] in going_on and key not in moved]
             lost = [key for key in left if key not in resource.locks]
             waits = [key for key in left if key not in lost and resource.locks[key].state is not State.GRANTED]
             granted = [key for key in left if key not in lost and key not in waits]
@@ -274,11 +280,17 @@ def _places(table: Table) -> dict[bytes, Place]:
     return {key: ([x.key for x in one.converting], [x.key for x in one.waiting]) for key, one in queued.items()}
 
 
-def _loose(table: Table) -> set[Key]:
+def _with_flags(table: Table, flags: int) -> set[Key]:
     resources = [entry.resource for entry in table.names.values() if entry.resource is not None]
     locks = [lock for one in resources for lock in one.locks.values()]
     # A NOQUEUE request waits only for a handover, or for clients that may have cached the lock.
-    return {lock.key for lock in locks if lock.flags & (NOORDER | NOQUEUE)}
+    return {lock.key for lock in locks if lock.flags & flags}
+
+
+def _permit_holders(table: Table, gate: bytes) -> set[Key]:
+    """A request that waits at a gate is granted at another name. ``semaphores/`` judges the order of those."""
+    permits = (contents_of(table, key) for key in table.names if gate_of(key) == gate)
+    return {key for permit in permits if permit is not None for key in permit.locks}
 
 
 @contextmanager

@@ -36,7 +36,7 @@ class Faults(Operator):
         world.audit(self.hosts[0])
         world.insist("the last result", lambda: not world.calls, self.help_out)
         world.check()
-        world.insist("the last write", world.have_disks_all_rows)
+        world.insist("the last write", world.have_disks_all_rows, self.help_out)
 
     def _relent(self) -> None:
         """Repair some of what is broken."""

@@ -99,9 +99,13 @@ class Stage(Plugin, ABC):
         self.say(f"node {node.id} starts with {'0.6.0' if node.former else copy and copy.stamp}")
 
     def stopped(self, node: SimNode) -> None:
-        """A node without a state directory has lost its copy. An added one that has stored none looks the same."""
+        """A node without a state directory has lost its copy. One that has never stored any can look the same."""
         self.say(f"node {node.id} has ended")
-        if node.has_state_dir and (node.id <= self.plan.options.nodes or self.guarantee.has_copy(node)):
+        guarantee = self.guarantee
+        may_matter = node.id > self.plan.options.nodes or (
+            guarantee.has_few_voters and not guarantee.has_former_nodes
+        )
+        if node.has_state_dir and (guarantee.has_copy(node) or not may_matter):
             self.guarantee.review()
         else:
             self.guarantee.copy_lost()
