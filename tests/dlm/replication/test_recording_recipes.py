@@ -13,7 +13,7 @@ def ask_for_permit(client, h):
 
 
 def arrive(client, h):
-    return client.send("lock", h=h, name=b"b/barrier", mode=NL, parties=2, confirms=True)
+    return client.send("lock", h=h, name=b"b/barrier", mode=NL, parties=2)
 
 
 @fails_with(reverted(recording._view_from, "if any(more[1:]):", "if True:"))
