@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
-from vsync.status.rows import Wait
+if TYPE_CHECKING:
+    from vsync.status.rows import Wait
 
 ELECTION, SEMAPHORE = "election", "semaphore"
 SUFFIXES = {ELECTION: b"/leader", SEMAPHORE: b"/permits"}

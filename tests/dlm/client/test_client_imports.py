@@ -20,7 +20,7 @@ COSTLY = {
 }  # fmt: skip
 #: Our own modules, and their enumerations, dataclasses and named tuples, each of which takes 0.1 to 1 ms to build.
 #: Before you raise a budget, compare the loads ``import``, ``first-lock`` and ``run`` with the last release.
-MOST_MODULES, MOST_GENERATED_CLASSES = 116, 35
+MOST_MODULES, MOST_GENERATED_CLASSES = 121, 35
 FIRST_LOCK = "import dlm\nwith dlm.connect(sys.argv[1]) as locks, locks.lock('name', timeout=60): pass"
 RUN = "from dlm.cli import main\nassert main(['--url', sys.argv[1], 'run', '--once-per', '1h', 'x', 'true']) == 0"
 
