@@ -115,15 +115,15 @@ def _contents(table: Table, which: str) -> tuple[int, int]:
     A node that restarts replicates its private names first. Other masters count with as many bytes as this one.
     """
     copies = 1 + (_other_masters(table) if which == ALL else 0)
-    keys, more_locks, value_bytes = table.keys.sample(SAMPLE), 0, 0
-    for key in keys:
-        entry = table.names[key]
+    sample = {key: entry for key in table.keys.sample(SAMPLE) if (entry := table.if_up_to_date(key)) is not None}
+    more_locks = value_bytes = 0
+    for key, entry in sample.items():
         if entry.placement is SHARED and entry.resource is not None:
             more_locks += max(len(entry.resource.locks) - 1, 0)
             value_bytes += len(entry.resource.value)
         elif type(entry.packed) is not tuple and (resource := contents(key, entry)):  # a thin name has no value
             value_bytes += copies * len(resource.value)
-    scale = len(table.names) / max(len(keys), 1)
+    scale = len(table.names) / max(len(sample), 1)
     return round(more_locks * scale), round(value_bytes * scale)
 
 
