@@ -12,7 +12,7 @@ from tests.lab.locks.swarm.run import Outcome, run_plan
 
 pytestmark = pytest.mark.long
 
-SEED = 439  #: an operator lists a private name of another node, and calm is due before ``PATIENCE_US`` ends
+SEED = 1  #: an operator lists a private name of another node, and calm is due before ``PATIENCE_US`` ends
 
 
 def run_with(**limits: int) -> Outcome:
