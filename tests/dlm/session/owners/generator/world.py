@@ -148,7 +148,7 @@ class World:
         return self.observer.ls(prefix)
 
     def is_queued(self, resource):
-        return len([row for row in self.rows(resource.name) if row.waiters]) >= resource.capacity
+        return any(row.waiters for row in self.rows(resource.name))
 
     def break_lock(self, resource):
         holds = [hold for hold in resource.inside() if not hold.is_lost]
