@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+from struct import Struct
 from typing import NamedTuple
 
 from vsync.status.recipes import MAX_PERMITS, SEMAPHORE_MARK, permits_of
 
-__all__ = ["FORMER_RECIPE", "MAX_PERMITS", "MISMATCH", "PART_OF_PERMIT", "Size", "permit_name"]
+__all__ = ["CALLER", "FORMER_RECIPE", "MAX_PERMITS", "MISMATCH", "PART_OF_PERMIT", "Size", "permit_name"]
 
 #: Refusals: the request must be made as in release 0.6.0; the semaphore is in use with another size.
 FORMER_RECIPE, MISMATCH = "former_recipe", "mismatch"
 
 PART_OF_PERMIT = b"/permits/"  #: of its name; a quick test that spares plain locks the work for semaphores
+
+CALLER = Struct("!QQ")  #: the ``value`` of a waiting request: the transaction and the owner that have made it
 
 _HANDLES = 1 << 41  #: above the owner numbers that the library chooses
 _SIZES = 2 * MAX_PERMITS

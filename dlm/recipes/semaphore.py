@@ -169,7 +169,7 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
             if gate_of(name) == self._gate:
                 session.keeper.verdicts.make_way(wanted._record, name)
         size = {"permits": self.permits, "resizable": bool(self._resizable)}
-        asked = LockRequest(claims, wanted, deadline, apart=True, waits=True, more=size)
+        asked = LockRequest(claims, wanted, deadline, waits=True, more=size)
         try:
             held = await asked.if_free(relied_on=True)
         except InvalidRequest as error:

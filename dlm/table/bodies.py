@@ -153,6 +153,7 @@ class Permit(NamedTuple):
     owner: int  #: has the size of the semaphore (``dlm.permits.Size``)
     view_seq: int
     view_rep: int
+    caller: bytes  #: who waits (``dlm.permits.CALLER``), only so that ``why`` can follow a chain of waits
 
 
 # -- private names

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Any, cast
 
-from dlm.modes import NAMES, NONE
+from dlm.modes import NAMES, NONE, PERMIT
 from dlm.node.inspection.questions import BATCH
 from dlm.node.inspection.recipes import holders_of, recipe_at
 from dlm.node.inspection.turns import Question
@@ -22,9 +22,11 @@ from dlm.node.locks.handles import Session
 from dlm.node.locks.lockspace_visibility import hidden_wait, may_see
 from dlm.node.node import LockNode
 from dlm.node.requests import wait_reasons as waiting
+from dlm.permits import CALLER
 from dlm.table.deadlocks.search import blockers
 from dlm.table.grants.lock import Key, Lock, State
 from dlm.table.grants.overdue import without_overdue
+from dlm.table.grants.permits import ANCHOR
 from dlm.table.grants.resource import Resource
 from dlm.table.messages import split_key
 from dlm.table.names.history import PLACEMENTS
@@ -99,12 +101,18 @@ class _Chain:
         self._told: set[tuple[bytes, Key]] = set()
         self._rows = 0
         self._granted = _granted(table)
-        self._private: dict[Key, list[tuple[Lock, Resource]]] = {}
+        self._unindexed: dict[Key, list[tuple[Lock, Resource]]] = {}  # waits for permits and for private names
+        for gate in table.waits.locks.get(ANCHOR, {}).values():
+            for lock in gate.waiting:
+                if lock.flags & PERMIT and lock.value:
+                    xid, owner = CALLER.unpack(lock.value)
+                    caller = (0, 0, xid) if xid else (*lock.key[:2], owner)
+                    self._unindexed.setdefault(caller, []).append((lock, gate))
         for key in private:
             entry = table.own(key)
             if entry is not None and entry.resource is not None:
                 for lock in (*entry.resource.converting, *entry.resource.waiting):
-                    self._private.setdefault(lock.waiter, []).append((lock, entry.resource))
+                    self._unindexed.setdefault(lock.waiter, []).append((lock, entry.resource))
 
     def wait(self, lock: Lock, resource: Resource, depth: int) -> Explained:
         """A lock that waits, and for what."""
@@ -141,7 +149,7 @@ class _Chain:
 
     def _queued(self, owner: Key) -> list[tuple[Lock, Resource]]:
         """All that an owner waits for, as far as this node knows."""
-        found = [*self._table.waits.queued.get(owner, {}).items(), *self._private.get(owner, ())]
+        found = [*self._table.waits.queued.get(owner, {}).items(), *self._unindexed.get(owner, ())]
         return sorted(found, key=lambda each: (each[1].name, each[0].key))
 
     def party(self, lock: Lock, key: bytes) -> Explained:

@@ -41,8 +41,8 @@ ANCHOR = NOBODY, 1 << 34, 0
 
 def on_request(table: TableState, sender: Membership, body: tuple[Any, ...], out: Effects) -> None:
     """PERMIT. It is void in another view than it names, because that may have members that do not know it (N5)."""
-    key, session, h, is_try, pid, program, owner, *view = bodies.Permit(*body)
-    lock = Lock((sender.node, session, h), EX, PERMIT | NOQUEUE * is_try, None, pid, program, table.now, 0, owner)
+    key, session, h, is_try, pid, program, owner, *view, caller = bodies.Permit(*body)
+    lock = Lock((sender.node, session, h), EX, PERMIT | NOQUEUE * is_try, caller, pid, program, table.now, 0, owner)
     refusal = table.spaces.refuses(key) if tuple(view) == table.ring else FORMER_RECIPE
     if not refusal:
         gate = _shared(table, key, out)
