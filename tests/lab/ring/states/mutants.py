@@ -30,7 +30,7 @@ MUTANTS = (
         (Log._apply, "self._actions.append((position, size, action))",
             "self._actions.appendleft((0, size, action)); self._release()")),
     Mutant("states: the copy with the highest position continues", "STATE-ORDER",
-        (start.start_of, "default=EMPTY)", "default=EMPTY, key=lambda stamp: stamp.position)")),
+        (start.start_of, "best = newest_usable(view, key)", "best = max(stamps.values(), key=lambda x: x[1])")),
     Mutant("states: a view continues without a quorum of copies", "STATE-ORDER",
         (copies._have_all_changes, FIRST, "return True")),
     Mutant("states: last_man_standing takes a majority of old copies", "STATE-STALE",
