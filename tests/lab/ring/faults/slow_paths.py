@@ -65,7 +65,8 @@ class SlowPaths(Plugin):
         links, network = list(permutations(sorted(self._ports), 2)), cluster.network
         network.options, network.divert = LinkOptions(delay_high=1_000), self._divert
         losses_forgiven_s = MAX_SUSPENSION_US // SECOND + VERDICT_S
-        self._expect(set(links), losses_forgiven_s, "after the faults")
+        for _ in range(2):  # a path learns of its last losses only when it is used again, and is then suspended
+            self._expect(set(links), losses_forgiven_s, "after the faults")
         self._delays = dict.fromkeys(links, HARMLESS_US)
         for _ in range(VERDICT_S):
             self._expect(set(links), 1, "with a small delay")
