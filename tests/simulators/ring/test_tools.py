@@ -63,8 +63,8 @@ class TestRules:
         assert rule.fires(token, "recovery", "sent", 2)
 
     def test_the_names_are_those_of_the_wire(self) -> None:
-        """The last five are left out: they are no steps of the ring, and their news come again in any case."""
-        names = (*TYPES, "NODE_LIST", "PATHS", "RECEIPT", "CALL", "FORWARD")
+        """The last seven are left out: they are no steps of the ring, and their news come again in any case."""
+        names = (*TYPES, "NODE_LIST", "PATHS", "RECEIPT", "CALL", "FORWARD", "REPORT", "STATE")
         assert [FrameType[name] for name in names] == list(FrameType)
 
     def test_every_type_state_and_action_is_drawn(self) -> None:
