@@ -1,4 +1,4 @@
-"""Which statements of the lock service do seeds of the swarm not reach?
+"""Which statements of the lock service do seeds of the swarm and of the recipes not reach?
 
     python -m tests.lab.locks.swarm.coverage --jobs 2
 
@@ -19,6 +19,9 @@ from types import CodeType, FunctionType
 from typing import Any
 
 import dlm
+from tests.lab.locks.barriers import seeds as barriers
+from tests.lab.locks.facts import seeds as facts
+from tests.lab.locks.semaphores import seeds as semaphores
 from tests.lab.locks.swarm.plan import draw_outages, draw_plan, draw_short_memory
 from tests.lab.locks.swarm.run import run_plan
 from tests.lab.ring.tools.spread import add_seed_options, spread
@@ -99,7 +102,7 @@ def _add_probes() -> dict[str, set[int]]:
 
 
 def _reached_by(seed: int) -> set[Place]:
-    """Run a seed, and return the statements that it reaches. Every tenth also runs as each special kind."""
+    """Run a seed, and return the statements that it reaches. Every tenth also runs in each special simulator."""
     reached = _add_probes()
     for lines in reached.values():
         lines.clear()
@@ -107,6 +110,8 @@ def _reached_by(seed: int) -> set[Place]:
     if seed % 10 == 0:
         run_plan(draw_outages(seed))
         run_plan(draw_short_memory(seed))
+        for simulator in facts, semaphores, barriers:
+            simulator.run_seed(seed)
     return {(file, line) for file, lines in reached.items() for line in lines}
 
 
