@@ -94,6 +94,7 @@ class BaseSession:
         self.farewell = ""  #: why the channel has ended, in the daemon's words if it had any
         self.seed = b""  #: if there is one, the node keeps locks by itself (M12)
         self.registered: dict[int, Record] = {}  #: the locks that have not been released, by number
+        self.indexes: list[dict[object, list[Record]]] = []  #: see ``Session.records_of``; read it in ``root``
         self.cache = CachedLocks(channel.shared or SharedMemory())  #: locks that stay after their release
         self.marks = self.cache.page.words  #: the node marks broken locks there (``dlm.idle_page``)
         self.window = Window(channel, driver, self.clock_us, SERVICE)
