@@ -70,6 +70,7 @@ _ALL = (
 RARE = {
     "the old ring's window stays open while committed",  # tests/vsync/ring/membership/test_commit.py
     "the nodes change while a view is installed",  # tests/vsync/scenarios/test_node_list.py
+    "full stop: the saved table lacks the undelivered messages",  # tests/dlm/node/restarts/test_full_stop.py
 }
 SEEDED = tuple(each for each in _ALL if each.mutant.name not in RARE)
 

@@ -16,7 +16,7 @@ from dlm.node.requests.verbs import VERBS
 from dlm.session.janitor import do
 from dlm.table.lockspace_options import PLAIN, Options
 from tests.effort import FRESH_SEED, effort
-from tests.known_seeds import breaks_its_known_seed
+from tests.known_seeds import RARE, breaks_its_known_seed
 from tests.lab.locks.failure_rules import FailureRules
 from tests.lab.locks.programs.plugin import Programs
 from tests.lab.locks.swarm import coverage
@@ -168,7 +168,9 @@ def test_coverage_counts_each_file_of_its_packages() -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("index", range(len(MUTANTS)), ids=[case_id(mutant) for mutant in MUTANTS])
+@pytest.mark.parametrize(
+    "index", [pytest.param(index, id=case_id(each)) for index, each in enumerate(MUTANTS) if each.name not in RARE]
+)
 def test_a_mutant_is_found(index: int) -> None:
     """The known seed comes first. The search behind it is long, because only one seed in 200 finds the rarest."""
     assert breaks_its_known_seed(MUTANTS[index]) or any(broken_rule(index, seed) for seed in range(1, 1001))

@@ -5,11 +5,13 @@ from itertools import permutations
 import pytest
 
 from dlm.node.locks import deferred_replies
+from dlm.node.restarts.saving import Saving
 from dlm.table.messages import TAG, Kind, decode
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
 from tests.mutation import fails_with, reverted
 from vsync.core import departure
 from vsync.management.own_node import standing_of
+from vsync.service import Undelivered
 
 
 def holders(stage, remote=False):
@@ -39,6 +41,27 @@ def test_locks_survive_a_stop_of_all_nodes_at_once(nodes, remote):
     stage.start(*everybody)
     survive(stage, handles)
     assert "saved" in map(stage.origin, everybody)
+
+
+@fails_with(reverted(Saving.pieces, "for each in undelivered:", "for each in ():"))
+def test_a_saved_table_has_the_messages_that_its_node_has_not_delivered():
+    """Another member may have delivered them, and have told its program."""
+    stage = KeepStage()
+    program = stage.program(2)
+    holders(stage)
+    stage.cluster.advance(1)
+    behind, ahead, undelivered = stage.locks.lockers[1], stage.locks.lockers[2], []
+    table, before = behind.table, behind.table.applied
+
+    def hold_back(origin, position, payload, installing, now):
+        undelivered.append(Undelivered(table.ring, origin, payload))
+
+    behind.deliver = hold_back
+    stage.begin(program, lambda: program.client.acquire("new"))
+    stage.until(lambda: undelivered and ahead.table.applied > before)
+    assert table.applied == before
+    list(behind.saving.pieces(undelivered))
+    assert table.applied == ahead.table.applied
 
 
 def test_autopilot_learns_which_members_are_stopping():
