@@ -12,10 +12,11 @@ from typing import Any, Self
 from vsync.client.aio import AsyncClient, Embedded
 from vsync.client.inbox import Inbox
 from vsync.client.session_groups import FINISH_S
-from vsync.errors import Diverged, NotMember, VsyncError
+from vsync.errors import VsyncError
 from vsync.helpers.timeouts import seconds_to_wait
-from vsync.ipc.reply import Reply, Signal
-from vsync.replication.driver.calls import Calls, Options, check_version, plain
+from vsync.ipc.reply import Signal
+from vsync.replication.base import BaseReplica, result_of
+from vsync.replication.driver.calls import Calls
 from vsync.replication.driver.flows import Driver
 from vsync.replication.driver.runtime import Event, ProcessRuntime
 from vsync.replication.importing.source import SnapshotPath
@@ -97,7 +98,7 @@ class _LoopRuntime(ProcessRuntime):
         return event
 
 
-class AsyncReplica:
+class AsyncReplica(BaseReplica):
     """The asyncio version of :class:`~vsync.Replica`. Open it with ``async with``.
 
     ``client`` is an :class:`~vsync.AsyncClient` or an embedded :class:`~vsync.Node`. The other arguments are those
@@ -123,14 +124,8 @@ class AsyncReplica:
     ) -> None:
         if not isinstance(client, Embedded) and not inspect.iscoroutinefunction(getattr(client, "join", None)):
             raise TypeError(f"expected a vsync.AsyncClient or a vsync.Node, not {type(client).__name__}")
-        plain(apply=apply, save=save, load=load)
-        check_version(version)
-        self.name = name  #: The name of the state.
+        super().__init__(name, Machine(apply, save, load), permissions, reconnect, version, snapshot)
         self._client = client
-        self._options = partial(
-            Options.of, name, Machine(apply, save, load), permissions, reconnect, version, snapshot
-        )
-        self._running: Driver | None = None
 
     async def open(self) -> Self:
         """Join the group, and return this replica. ``async with`` calls this method for you.
@@ -156,34 +151,9 @@ class AsyncReplica:
         runtime.tasks[0].add_done_callback(partial(_stop_if_never_started, driver))
         return self
 
-    @property
-    def generation(self) -> str:
-        """The identifier of the state's generation. See :attr:`vsync.Replica.generation`."""
-        return self._calls.member.generation if self._running else ""
-
-    @property
-    def handed_over(self) -> bool | None:
-        """Whether all writes of this member were confirmed. See :attr:`vsync.Replica.handed_over`."""
-        return self._calls.handed_over if self._running else None
-
-    @property
-    def current(self) -> bool:
-        """Whether this copy is following the writes. See :attr:`vsync.Replica.current`."""
-        return self._running is not None and self._calls.current
-
-    @property
-    def common_version(self) -> int:
-        """The lowest ``version`` among the connected members, or 0 before the replica is opened."""
-        return self._calls.member.common_version if self._running else 0
-
-    def check(self) -> None:
-        """Raise :exc:`~vsync.Diverged` if this copy is known to differ from the others."""
-        if self._running is not None and self._calls.diverged:
-            raise Diverged(self._calls.diverged)
-
     async def write(self, data: bytes, timeout: float | None = None, *, version: int = 0) -> Any:
         """Apply a write at all members and return its result, like :meth:`vsync.Replica.write`."""
-        return _result(await self._driver.call(Calls.checked(data), seconds_to_wait(timeout), version))
+        return result_of(await self._write(data, timeout, version))
 
     def submit(self, data: bytes, *, version: int = 0) -> asyncio.Future[Any]:
         """Start a write, like :meth:`vsync.Replica.submit`. Cancelling the returned future withdraws the write."""
@@ -193,11 +163,11 @@ class AsyncReplica:
 
     async def sync(self, timeout: float | None = None) -> None:
         """Wait until this copy contains every confirmed write, like :meth:`vsync.Replica.sync`."""
-        _result(await self._driver.call(None, seconds_to_wait(timeout)))
+        await self._sync(timeout)
 
     async def resume(self, timeout: float | None = None) -> None:
         """Continue from the best available copy after a loss, like :meth:`vsync.Replica.resume`."""
-        _result(await self._driver.resume(seconds_to_wait(timeout)))
+        await self._resume(timeout)
 
     async def close(self, *, timeout: float | None = FINISH_S) -> None:
         """Finish the submitted writes and leave, like :meth:`vsync.Replica.close`."""
@@ -205,30 +175,12 @@ class AsyncReplica:
         if self._running is not None:
             await self._running.close(seconds)
 
-    @property
-    def _calls(self) -> Calls:
-        return self._driver.calls
-
-    @property
-    def _driver(self) -> Driver:
-        if self._running is None:
-            raise NotMember(
-                f"the replica of {self.name!r} is not open: use it in `async with`, or await its open()"
-            )
-        return self._running
-
     async def __aenter__(self) -> Self:
         return await self.open()
 
     async def __aexit__(self, kind: object, *_: object) -> None:
         with contextlib.suppress(*([VsyncError, TimeoutError] if kind else [])):
             await self.close()
-
-
-def _result(reply: Reply) -> Any:
-    if reply.error is not None:
-        raise reply.error
-    return reply.result
 
 
 def _stop_if_never_started(driver: Driver, _: object) -> None:

@@ -4,31 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, ItemsView, KeysView, ValuesView
-from contextlib import suppress
 from typing import Any, NoReturn, Self
 
 from vsync.client.aio import AsyncClient, Embedded
 from vsync.client.session_groups import FINISH_S
-from vsync.errors import ResultLost
-from vsync.helpers.timeouts import countdown
 from vsync.replication.aio import AsyncReplica
-from vsync.replication.driver.calls import MAX_WRITE, Calls, plain
-from vsync.replication.entries import (
-    CLEAR,
-    MISSING,
-    Entries,
-    Key,
-    OnChange,
-    Source,
-    change,
-    change_if,
-    changes,
-    update_arguments,
-)
+from vsync.replication.dictionary import BaseDict
+from vsync.replication.entries import CLEAR, MISSING, Key, OnChange, Source, change
 from vsync.replication.importing.source import SnapshotPath
 
 
-class AsyncReplicatedDict:
+class AsyncReplicatedDict(BaseDict):
     """The asyncio version of :class:`~vsync.ReplicatedDict`. Open it with ``async with``.
 
     Both classes can open the same dictionary, and their methods have the same timeouts and exceptions. This
@@ -54,18 +40,9 @@ class AsyncReplicatedDict:
         reconnect: bool = True,
         snapshot: SnapshotPath = None,
     ) -> None:
-        plain(on_change=on_change)
-        self._close_was_called = False
-        self._entries = entries = Entries(on_change)
-        self._replica = AsyncReplica(
-            client,
-            name,
-            apply=entries.apply,
-            save=entries.save,
-            load=entries.load,
-            permissions=permissions,
-            reconnect=reconnect,
-            snapshot=snapshot,
+        super().__init__(on_change)
+        self._replica: AsyncReplica = AsyncReplica(
+            client, name, **self._functions, permissions=permissions, reconnect=reconnect, snapshot=snapshot
         )
 
     async def open(self) -> Self:
@@ -73,39 +50,14 @@ class AsyncReplicatedDict:
         await self._replica.open()
         return self
 
-    @property
-    def generation(self) -> str:
-        """The identifier of the state's generation. See :attr:`vsync.Replica.generation`."""
-        return self._replica.generation
-
-    @property
-    def handed_over(self) -> bool | None:
-        """Whether all writes of this member were confirmed. See :attr:`vsync.Replica.handed_over`."""
-        return self._replica.handed_over
-
-    @property
-    def current(self) -> bool:
-        """Whether this copy is following the writes. See :attr:`vsync.Replica.current`."""
-        return self._replica.current
-
     async def get(self, key: Key, default: Any = None, *, timeout: float | None = None) -> Any:
         """Return the latest value of ``key``, or ``default`` if the key is absent."""
         await self._replica.sync(timeout)
         return self._entries.get(key, default)
 
-    def peek(self, key: Key, default: Any = None) -> Any:
-        """Return a possibly outdated value from the local copy, like :meth:`vsync.ReplicatedDict.peek`."""
-        self._replica.check()
-        return self._entries.get(key, default)
-
     async def copy(self, *, timeout: float | None = None) -> dict[Key, Any]:
         """Return a snapshot as a plain ``dict``, also after closing, like :meth:`vsync.ReplicatedDict.copy`."""
-        has_left = self._close_was_called and self._replica.handed_over is not None
-        if has_left and self._entries.is_loaded:
-            self._replica.check()
-        else:
-            await self._replica.sync(timeout)
-        return self._entries.copy()
+        return await self._copy(timeout)
 
     async def keys(self, *, timeout: float | None = None) -> KeysView[Key]:
         """Return a snapshot of the keys."""
@@ -146,28 +98,17 @@ class AsyncReplicatedDict:
 
     async def delete(self, key: Key, *, timeout: float | None = None) -> bool:
         """Remove ``key``, and return whether it existed."""
-        return bool(await self._replica.write(change(key, MISSING), timeout))
+        return await self._write(change(key, MISSING), timeout)
 
     async def compare_and_set(self, key: Key, expected: Any, value: Any, *, timeout: float | None = None) -> bool:
         """Atomically set a key if it has the expected value, like :meth:`vsync.ReplicatedDict.compare_and_set`."""
-        if len(write := change_if(key, expected, value)) <= MAX_WRITE:
-            return bool(await self._replica.write(write, timeout))
-        Calls.checked(change(key, value))
-        rest = countdown(timeout)
-        await self._replica.sync(timeout)
-        while short := self._entries.change_if_unchanged(key, expected, value):
-            if await self._replica.write(short, rest()):
-                return True
-        return False
+        return await self._compare_and_set(key, expected, value, timeout)
 
     async def update(
         self, other: Source | AsyncReplicatedDict | None = None, /, *, timeout: float | None = None, **entries: Any
     ) -> None:
         """Atomically set several keys, like :meth:`vsync.ReplicatedDict.update`."""
-        rest = countdown(timeout)
-        source = await other.copy(timeout=rest()) if isinstance(other, AsyncReplicatedDict) else other
-        for write in changes(update_arguments(source, entries, timeout), MAX_WRITE):
-            await self._apply(write, rest())
+        await self._update(other, entries, timeout)
 
     async def clear(self, *, timeout: float | None = None) -> None:
         """Atomically remove all keys, like :meth:`vsync.ReplicatedDict.clear`."""
@@ -181,10 +122,6 @@ class AsyncReplicatedDict:
         """Finish the submitted writes, and leave. See :meth:`vsync.Replica.close` for ``timeout``."""
         self._close_was_called = True
         await self._replica.close(timeout=timeout)
-
-    async def _apply(self, write: bytes, timeout: float | None) -> None:
-        with suppress(ResultLost):  # it was applied, and nobody needs its result
-            await self._replica.write(write, timeout)
 
     async def __getitem__(self, key: Key) -> Any:
         if (value := await self.get(key, MISSING)) is MISSING:

@@ -1,4 +1,4 @@
-"""A dictionary that is equal at all members of a group. It is also the example of a program with a ``Replica``."""
+"""A dictionary that is equal at all members of a group."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from typing import Any, Self
 from vsync.client.session_groups import FINISH_S
 from vsync.errors import ResultLost
 from vsync.helpers.timeouts import countdown
+from vsync.ipc.reply import run_blocking
+from vsync.replication.base import BaseReplica, result_of
 from vsync.replication.driver.calls import MAX_WRITE, Calls, plain
 from vsync.replication.entries import (
     CLEAR,
@@ -27,7 +29,77 @@ from vsync.replication.importing.source import SnapshotPath
 from vsync.replication.replica import Joins, Replica
 
 
-class ReplicatedDict:
+class BaseDict:
+    """What the dictionaries for threads and for asyncio have in common."""
+
+    _replica: BaseReplica
+
+    def __init__(self, on_change: OnChange | None) -> None:
+        plain(on_change=on_change)
+        self._close_was_called = False
+        self._entries = entries = Entries(on_change)
+        self._functions: dict[str, Any] = {"apply": entries.apply, "save": entries.save, "load": entries.load}
+
+    @property
+    def generation(self) -> str:
+        """The identifier of the state's generation. See :attr:`vsync.Replica.generation`."""
+        return self._replica.generation
+
+    @property
+    def handed_over(self) -> bool | None:
+        """Whether all writes of this member were confirmed. See :attr:`vsync.Replica.handed_over`."""
+        return self._replica.handed_over
+
+    @property
+    def current(self) -> bool:
+        """Whether this copy is following the writes. See :attr:`vsync.Replica.current`."""
+        return self._replica.current
+
+    def peek(self, key: Key, default: Any = None) -> Any:
+        """Return the value of ``key`` in the local copy without waiting, or ``default`` if the key is absent.
+
+        The local copy may be out of date, or may not have been loaded yet.
+
+        Raises:
+            Diverged: This copy is known to differ from the others.
+        """
+        self._replica.check()
+        return self._entries.get(key, default)
+
+    async def _copy(self, timeout: float | None) -> dict[Key, Any]:
+        if self._close_was_called and self.handed_over is not None and self._entries.is_loaded:
+            self._replica.check()
+        else:
+            await self._replica._sync(timeout)
+        return self._entries.copy()
+
+    async def _write(self, write: bytes, timeout: float | None) -> bool:
+        return bool(result_of(await self._replica._write(write, timeout)))
+
+    async def _apply(self, write: bytes | None, timeout: float | None) -> None:
+        with suppress(ResultLost):  # it was applied, and nobody needs its result
+            if write is not None:
+                await self._write(write, timeout)
+
+    async def _compare_and_set(self, key: Key, expected: Any, value: Any, timeout: float | None) -> bool:
+        if len(write := change_if(key, expected, value)) <= MAX_WRITE:
+            return await self._write(write, timeout)
+        Calls.checked(change(key, value))
+        rest = countdown(timeout)
+        await self._replica._sync(timeout)
+        while short := self._entries.change_if_unchanged(key, expected, value):
+            if await self._write(short, rest()):
+                return True
+        return False
+
+    async def _update(self, other: object, entries: dict[str, Any], timeout: float | None) -> None:
+        rest = countdown(timeout)
+        if isinstance(other, BaseDict) and isinstance(other._replica, type(self._replica)):
+            other = await other._copy(rest())
+        await self._apply(changes(update_arguments(other, entries, timeout), MAX_WRITE), rest())
+
+
+class ReplicatedDict(BaseDict):
     """A dictionary that the nodes store on their disks. Each program that has it open has a copy in memory.
 
     Keys are strings, bytes or integers, and values are anything that msgpack can encode. Other types raise
@@ -73,49 +145,14 @@ class ReplicatedDict:
         reconnect: bool = True,
         snapshot: SnapshotPath = None,
     ) -> None:
-        plain(on_change=on_change)
-        self._close_was_called = False
-        self._entries = entries = Entries(on_change)
-        self._replica = Replica(
-            node,
-            name,
-            apply=entries.apply,
-            save=entries.save,
-            load=entries.load,
-            permissions=permissions,
-            reconnect=reconnect,
-            snapshot=snapshot,
+        super().__init__(on_change)
+        self._replica: Replica = Replica(
+            node, name, **self._functions, permissions=permissions, reconnect=reconnect, snapshot=snapshot
         )
-
-    @property
-    def generation(self) -> str:
-        """The identifier of the state's generation. See :attr:`vsync.Replica.generation`."""
-        return self._replica.generation
-
-    @property
-    def handed_over(self) -> bool | None:
-        """Whether all writes of this member were confirmed. See :attr:`vsync.Replica.handed_over`."""
-        return self._replica.handed_over
-
-    @property
-    def current(self) -> bool:
-        """Whether this copy is following the writes. See :attr:`vsync.Replica.current`."""
-        return self._replica.current
 
     def get(self, key: Key, default: Any = None, *, timeout: float | None = None) -> Any:
         """Return the latest value of ``key``, or ``default`` if the key is absent."""
         self._replica.sync(timeout)
-        return self._entries.get(key, default)
-
-    def peek(self, key: Key, default: Any = None) -> Any:
-        """Return the value of ``key`` in the local copy without waiting, or ``default`` if the key is absent.
-
-        The local copy may be out of date, or may not have been loaded yet.
-
-        Raises:
-            Diverged: This copy is known to differ from the others.
-        """
-        self._replica.check()
         return self._entries.get(key, default)
 
     def copy(self, *, timeout: float | None = None) -> dict[Key, Any]:
@@ -127,12 +164,7 @@ class ReplicatedDict:
         Raises:
             NotMember: The dictionary was closed before it had received the state.
         """
-        has_left = self._close_was_called and self._replica.handed_over is not None
-        if has_left and self._entries.is_loaded:
-            self._replica.check()
-        else:
-            self._replica.sync(timeout)
-        return self._entries.copy()
+        return run_blocking(self._copy(timeout))
 
     def keys(self, *, timeout: float | None = None) -> KeysView[Key]:
         """Return a snapshot of the keys."""
@@ -151,7 +183,7 @@ class ReplicatedDict:
 
     def set(self, key: Key, value: Any, *, timeout: float | None = None) -> None:
         """Set ``key`` to ``value``, and wait until the write is confirmed."""
-        self._apply(change(key, value), timeout)
+        run_blocking(self._apply(change(key, value), timeout))
 
     def submit(self, key: Key, value: Any) -> Future[bool]:
         """Set ``key`` to ``value`` without waiting for the confirmation.
@@ -163,7 +195,7 @@ class ReplicatedDict:
 
     def delete(self, key: Key, *, timeout: float | None = None) -> bool:
         """Remove ``key``, and return whether it existed."""
-        return bool(self._replica.write(change(key, MISSING), timeout))
+        return run_blocking(self._write(change(key, MISSING), timeout))
 
     def compare_and_set(self, key: Key, expected: Any, value: Any, *, timeout: float | None = None) -> bool:
         """Atomically set a key if it currently has the expected value.
@@ -177,15 +209,7 @@ class ReplicatedDict:
         Returns:
             ``True`` if the key had the expected value and was updated, otherwise ``False``.
         """
-        if len(write := change_if(key, expected, value)) <= MAX_WRITE:
-            return bool(self._replica.write(write, timeout))
-        Calls.checked(change(key, value))
-        rest = countdown(timeout)
-        self._replica.sync(timeout)
-        while short := self._entries.change_if_unchanged(key, expected, value):
-            if self._replica.write(short, rest()):
-                return True
-        return False
+        return run_blocking(self._compare_and_set(key, expected, value, timeout))
 
     def update(
         self, other: Source | ReplicatedDict | None = None, /, *, timeout: float | None = None, **entries: Any
@@ -203,14 +227,11 @@ class ReplicatedDict:
             TypeError: A key or value cannot be stored. Or ``timeout`` could be mistaken for a key, because the call
                 has keyword entries or lacks ``other``.
         """
-        rest = countdown(timeout)
-        source = other.copy(timeout=rest()) if isinstance(other, ReplicatedDict) else other
-        for write in changes(update_arguments(source, entries, timeout), MAX_WRITE):
-            self._apply(write, rest())
+        run_blocking(self._update(other, entries, timeout))
 
     def clear(self, *, timeout: float | None = None) -> None:
         """Atomically remove all keys, and wait until the write is confirmed."""
-        self._apply(CLEAR, timeout)
+        run_blocking(self._apply(CLEAR, timeout))
 
     def resume(self, *, timeout: float | None = None) -> None:
         """After :exc:`~vsync.StateLost`, continue from the best available copy, in a new generation."""
@@ -220,10 +241,6 @@ class ReplicatedDict:
         """Finish the submitted writes, and leave. See :meth:`vsync.Replica.close` for ``timeout``."""
         self._close_was_called = True
         self._replica.close(timeout=timeout)
-
-    def _apply(self, write: bytes, timeout: float | None) -> None:
-        with suppress(ResultLost):  # it was applied, and nobody needs its result
-            self._replica.write(write, timeout)
 
     def __getitem__(self, key: Key) -> Any:
         if (value := self.get(key, MISSING)) is MISSING:

@@ -166,20 +166,19 @@ def change_if(key: Key, expected: Any, value: Any) -> bytes:
     return _pack_plain((_checked(key), _pack(value), _pack(expected)))
 
 
-def changes(entries: Mapping[Key, Any], limit: int) -> list[bytes]:
-    """Return the one write that does ``change`` for all entries, in their order, or none if there is no entry.
+def changes(entries: Mapping[Key, Any], limit: int) -> bytes | None:
+    """Return the one write that does ``change`` for all entries, in their order, or ``None`` without entries.
 
     Raises ``TypeError``, and ``MessageTooLarge`` if it would have more than ``limit`` bytes.
     """
     writes = [change(key, value) for key, value in entries.items()]
-    if len(writes) > 1:
-        writes = [b"".join([_UPDATE, *writes])]
-    if writes and len(writes[0]) > limit:
+    write = b"".join([_UPDATE, *writes] if len(writes) > 1 else writes)
+    if len(write) > limit:
         raise MessageTooLarge(
-            f"this update has {len(writes[0])} bytes, and only {limit} can be written atomically; "
+            f"this update has {len(write)} bytes, and only {limit} can be written atomically; "
             "split it into several calls if other members may see it half done"
         )
-    return writes
+    return write or None
 
 
 def update_arguments(source: Any, keywords: dict[str, Any], timeout: object) -> dict[Key, Any]:

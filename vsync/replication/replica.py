@@ -13,10 +13,11 @@ from vsync.client.group import Group
 from vsync.client.inbox import Inbox
 from vsync.client.redial import ThreadRedial
 from vsync.client.session_groups import FINISH_S
-from vsync.errors import Diverged, VsyncError
+from vsync.errors import VsyncError
 from vsync.helpers.timeouts import countdown, seconds_to_wait
-from vsync.ipc.reply import Reply, Signal, run_blocking, wait_until
-from vsync.replication.driver.calls import Calls, Options, check_version, plain
+from vsync.ipc.reply import Signal, run_blocking, wait_until
+from vsync.replication.base import BaseReplica, result_of
+from vsync.replication.driver.calls import Calls
 from vsync.replication.driver.flows import Driver
 from vsync.replication.driver.runtime import Event, ProcessRuntime
 from vsync.replication.importing.source import SnapshotPath
@@ -67,7 +68,7 @@ def _run_quietly(flow: Coroutine[Any, Any, object]) -> None:
         run_blocking(flow)
 
 
-class Replica:
+class Replica(BaseReplica):
     """A copy of your program's state, which the nodes store on their disks and keep equal in all programs.
 
     The first member creates the state from its ``save``. It then lasts until :func:`~vsync.delete_state`.
@@ -130,51 +131,13 @@ class Replica:
             raise TypeError(
                 f"expected a client from vsync.connect() or a Node, not {type(node).__name__}; {remedy}"
             )
-        plain(apply=apply, save=save, load=load)
-        check_version(version)
-        self.name = name  #: The name of the state.
-        options = Options.of(name, Machine(apply, save, load), permissions, reconnect, version, snapshot)
+        super().__init__(name, Machine(apply, save, load), permissions, reconnect, version, snapshot)
+        options = self._options()
         group = node.join(name, options.data, permissions=permissions)
         redial = getattr(node, "redial", None) or ThreadRedial(node, None, group._channel)
         self._runtime = runtime = _ThreadRuntime()
-        self._driver = Driver(runtime, group, redial, options)
-        self._calls = self._driver.calls
+        self._running = Driver(runtime, group, redial, options)
         runtime.spawn(self._driver.run())
-
-    @property
-    def generation(self) -> str:
-        """An identifier that changes when the state is created, or is resumed after a loss.
-
-        It is the same at all members. It is an empty string until this member has the state.
-        """
-        return self._calls.member.generation
-
-    @property
-    def handed_over(self) -> bool | None:
-        """Whether all writes of this member were confirmed, or ``None`` before it is closed."""
-        return self._calls.handed_over
-
-    @property
-    def current(self) -> bool:
-        """Whether this copy has the state and is following the writes, as far as the replica knows.
-
-        Only :meth:`~vsync.Replica.sync` guarantees that the copy is up to date.
-        """
-        return self._calls.current
-
-    @property
-    def common_version(self) -> int:
-        """The lowest ``version`` among the members that are currently connected."""
-        return self._calls.member.common_version
-
-    def check(self) -> None:
-        """Check for known divergence without waiting. Use this before a read that does not call ``sync``.
-
-        Raises:
-            Diverged: This copy is known to differ from the others.
-        """
-        if self._calls.diverged:
-            raise Diverged(self._calls.diverged)
 
     def write(self, data: bytes, timeout: float | None = None, *, version: int = 0) -> Any:
         """Apply a write at all members, and wait until a quorum of the nodes has it on disk.
@@ -200,7 +163,7 @@ class Replica:
             TypeError: ``data`` is not bytes-like.
             ValueError: ``version`` is negative, or higher than this replica's own version.
         """
-        return self._wait(self._driver.call, Calls.checked(data), seconds_to_wait(timeout), version)
+        return result_of(run_blocking(self._write(data, timeout, version)))
 
     def submit(self, data: bytes, *, version: int = 0) -> Future[Any]:
         """Start a write without waiting for it. See :meth:`~vsync.Replica.write` for the arguments.
@@ -231,9 +194,7 @@ class Replica:
             NotMember: The replica is closed, or the state has been deleted.
             RuntimeError: The call was made from a callback in the replica's own thread.
         """
-        rest = countdown(timeout)
-        if self._runtime.is_own_thread() or not self._calls.sync_directly(rest()):
-            self._wait(self._driver.call, None, rest())
+        run_blocking(self._sync(timeout))
 
     def resume(self, timeout: float | None = None) -> None:
         """Accept the loss of the newest state, so that all members continue from the best available copy.
@@ -242,7 +203,7 @@ class Replica:
         are present. Without any, the state begins with this program's ``save``. Call this after
         :exc:`~vsync.StateLost`. In all other respects, it behaves like :meth:`~vsync.Replica.sync`.
         """
-        self._wait(self._driver.resume, seconds_to_wait(timeout))
+        run_blocking(self._resume(timeout))
 
     def close(self, *, timeout: float | None = FINISH_S) -> None:
         """Finish the submitted writes and a checkpoint that this member has begun, and leave.
@@ -261,13 +222,15 @@ class Replica:
         else:
             run_blocking(self._driver.close(seconds))
 
-    def _wait(self, flow: Callable[..., Coroutine[Any, Any, Reply]], *args: object) -> Any:
+    async def _sync(self, timeout: float | None) -> None:
+        self._check_caller()
+        rest = countdown(timeout)
+        if not self._calls.sync_directly(rest()):
+            await super()._sync(rest())
+
+    def _check_caller(self) -> None:
         if self._runtime.is_own_thread():
             raise RuntimeError("this call would deadlock the replica's own thread: use submit() in a callback")
-        reply = run_blocking(flow(*args))
-        if reply.error is not None:
-            raise reply.error
-        return reply.result
 
     def __enter__(self) -> Self:
         return self
