@@ -115,7 +115,8 @@ def valid_requests():
         "seal": {"pieces": 1, "base": 2, **upload},
         "begin": begin | upload,
         "ls": {"after": ""},
-        **{verb: {} for verb in ("sync", "resume", "delete", "discard", "accept_loss")},
+        "delete": {"generation": generation},
+        **{verb: {} for verb in ("sync", "resume", "discard", "accept_loss")},
     }
     return [(verb, {"group": name, **args}) for verb, args in arguments.items() for name in "dn"]
 

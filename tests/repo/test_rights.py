@@ -100,4 +100,5 @@ def test_the_rules_of_states_hold(user):
     assert ask(CALLER, "states", "follow", writer=b"x").get("exists", False) == is_user
     for verb in ("discard", "accept_loss"):
         assert (ask(CALLER, "states", verb).get("code") != "denied") == (user in ALLOWED["operators"])
-    assert ask(CALLER, "states", "delete").get("existed", False) == is_user
+    generation = ask(OWNER, "states", "delete")["generation"]
+    assert ask(CALLER, "states", "delete", generation=generation).get("existed", False) == is_user

@@ -16,7 +16,7 @@ from vsync.errors import RequestFailed, SnapshotError
 from vsync.helpers.timeouts import countdown, seconds_to_wait
 from vsync.replication.importing.file import exported, read
 from vsync.replication.importing.source import Imported
-from vsync.replication.link import FIRST_PAUSE_S, FORMER_DAEMON, LONGEST_PAUSE_S, Answer
+from vsync.replication.link import FIRST_PAUSE_S, FORMER_DAEMON, LONGEST_PAUSE_S, NOWHERE, Answer
 from vsync.replication.upload import Contents, pieces_of
 from vsync.status.states import StateRow
 
@@ -26,7 +26,7 @@ _DELAYS = ("wait", "again", "backpressure", "unknown_service", "busy")
 def delete_state(
     node: Client | Embedded | str | os.PathLike[str] | None, name: str, *, timeout: float | None = None
 ) -> bool:
-    """Delete a replicated state from the nodes, so that the next program creates it anew.
+    """Delete a replicated state from the nodes, so that the next program creates it again.
 
     The calls of members that still have it open raise :exc:`~vsync.NotMember`. Deleting a name also gives up what
     :exc:`~vsync.StateLost` has reported about it. With asyncio, pass a URL or a node to ``asyncio.to_thread``.
@@ -40,7 +40,8 @@ def delete_state(
         Whether the state existed.
 
     Raises:
-        RequestFailed: This user may not write to the state (code ``denied``).
+        RequestFailed: This user may not write to the state (code ``denied``), or another program has created
+            or resumed it during the call (``overtaken``).
         TimeoutError: The call did not complete in time. The state may still be deleted.
         NotConnected: The daemon is unavailable.
     """
@@ -48,7 +49,10 @@ def delete_state(
         remedy = "with asyncio, await asyncio.to_thread(vsync.delete_state, url, name)"
         raise TypeError(f"expected a blocking vsync.Client, a Node or a URL, not {type(node).__name__}; {remedy}")
     with contextlib.nullcontext(node) if isinstance(node, Client) else connect(node) as client:
-        return bool(ask(client, "delete", {"group": name}, timeout)["existed"])
+        rest = countdown(timeout)
+        generation = tuple(ask(client, "delete", {"group": name}, timeout)["generation"])
+        ask(client, "delete", {"group": name, "generation": generation}, rest())
+        return generation != NOWHERE
 
 
 def ask(client: Client, verb: str, args: Answer, timeout: float | None, delays: tuple[str, ...] = _DELAYS) -> Any:

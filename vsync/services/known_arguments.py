@@ -48,7 +48,8 @@ GROUP = {
 }
 
 STATES = {
-    **dict.fromkeys(("sync", "resume", "delete", "discard"), Arguments("group")),
+    **dict.fromkeys(("sync", "resume", "discard"), Arguments("group")),
+    "delete": Arguments("group generation"),
     "follow": Arguments("group writer generation reloads index avoid permissions files used"),
     "block": Arguments("group key"),
     "write": Arguments("group serial seen version writes", "shrinks saved"),

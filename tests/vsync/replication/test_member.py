@@ -122,3 +122,30 @@ def test_a_client_can_open_a_state_again_as_soon_as_a_call_has_reported_its_dele
             vsync.delete_state(nodes[2], name, timeout=WAIT)
         with reopened.result(WAIT) as new:
             assert new.copy(timeout=WAIT) == {}
+
+
+@pytest.mark.parametrize("is_created_again", [False, True])
+def test_a_deletion_that_is_repeated_after_a_view_change_counts_once(nodes, name, monkeypatch, is_created_again):
+    with ReplicatedDict(nodes[1], name) as old:
+        old["old"] = 1
+    with vsync.connect(nodes[2]) as client:
+        call = client.channel.call
+
+        def lose_the_reply(*args):
+            if "existed" not in (answer := call(*args)):
+                return answer
+            monkeypatch.undo()
+            if is_created_again:
+                with ReplicatedDict(nodes[3], name) as new:
+                    new["confirmed"] = 1
+            raise vsync.RequestFailed("again", "the view has changed")
+
+        monkeypatch.setattr(client.channel, "call", lose_the_reply)
+        if is_created_again:
+            with pytest.raises(vsync.RequestFailed) as raised:
+                vsync.delete_state(client, name, timeout=WAIT)
+            assert raised.value.code == "overtaken"
+        else:
+            assert vsync.delete_state(client, name, timeout=WAIT)
+    with ReplicatedDict(nodes[1], name) as last:
+        assert last.copy(timeout=WAIT) == ({"confirmed": 1} if is_created_again else {})

@@ -43,7 +43,7 @@ _ARGUMENTS: Mapping[str, Mapping[str, Any]] = {
     "seal": {"upload": _is_id, "pieces": COUNT, "base": COUNT},
     "begin": {"upload": _is_id, "pieces": COUNT, "extra": COUNT, "version": _VERSION, "since": PLACE},
     "resume": {},
-    "delete": {},
+    "delete": {"generation": either(None, PLACE)},
     "discard": {},
     "ls": {"after": either(None, str)},
     "accept_loss": {},

@@ -366,13 +366,22 @@ class StateService(Service):
         self._send(request, messages.RESUME, follower.generation, follower.since)
 
     def _request_delete(self, request: Request, args: Args) -> None:
-        """It makes no read first, which would wait for a write that has no room until this deletion frees some."""
+        """A program first asks for the generation, and then names it, so that a repetition spares a new state.
+
+        There is no read, which would wait for a write that has no room until this deletion frees some.
+        """
         name, state = request.name, self.log.catalog.existing(request.name)
         self._check_access(request)
         if obstacle := self._former.obstacle(name):
             raise RequestFailed("wait", obstacle)
-        has_past = state is None or bool(self._former.why_lost(name))
         generation = NOWHERE if state is None else state.generation
+        if args.get("generation") is None:
+            self._followers.answer(request, {"generation": generation})
+            return
+        if generation not in (NOWHERE, tuple(args["generation"])):
+            why = "was created or resumed during the deletion, and has been left alone; repeat it if you mean to"
+            raise RequestFailed("overtaken", f"the state {name!r} {why}")
+        has_past = state is None or bool(self._former.why_lost(name))
         self._send(request, messages.DELETE, generation, self._former.since(name), has_past)
 
     def _request_discard(self, request: Request, args: Args) -> None:

@@ -182,14 +182,18 @@ class Program:
     async def command(self, verb: str) -> str:
         """Delete, discard or accept a loss. Like the real commands, repeat the request while the node says so."""
         before, outcome = self.ledger.known(), "NotConnected"
-        args = {} if verb == "accept_loss" else {"group": self.ledger.name}
-        for _ in range(5):
+        args: dict[str, object] = {} if verb == "accept_loss" else {"group": self.ledger.name}
+        self.ledger.has_deletions |= verb == "delete"
+        self.ledger.permits += verb == "delete"  # once, however often it is repeated
+        for _ in range(6):
             if (session := self.session or self.dial()) is None or session.end_reason is not None:
                 break
-            self.ledger.has_deletions |= verb == "delete"
-            for ledger in {"delete": [self.ledger], "accept_loss": self.world.ledgers.values()}.get(verb, ()):
+            for ledger in self.world.ledgers.values() if verb == "accept_loss" else ():
                 ledger.permits += 1
-            error = (await self._ask(session, "states", verb, args)).error
+            reply = await self._ask(session, "states", verb, args)
+            if (error := reply.error) is None and "generation" in reply.result:
+                args |= reply.result
+                continue
             outcome = "ok" if error is None else error.code if isinstance(error, RequestFailed) else "NotConnected"
             if outcome not in ("wait", "again"):
                 break
