@@ -92,7 +92,8 @@ def server_is_exiting() -> bool:
 
 def server_is_starting() -> bool:
     """True while uvicorn waits for the application's start-up. Not even a second Ctrl-C ends that wait."""
-    return getattr(_server(), "started", None) is False
+    handler = plain_signal.getsignal(plain_signal.SIGTERM)  # each request asks, and most programs have no handler
+    return type(handler) is not int and getattr(_server(), "started", None) is False
 
 
 def _server() -> object:

@@ -417,6 +417,8 @@ class GroupService(Service):
     def next_deadline(self) -> int | None:
         """Return when the next portion, the end of a survey or a step of ``Restarts`` is due."""
         first = self.backlog.due
+        if self._surveys.due is self.restarts.due is None:  # the node asks several times for each lock
+            return first
         for due in self._surveys.due, self.restarts.due:
             if due is not None and (first is None or due < first):
                 first = due

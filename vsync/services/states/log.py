@@ -69,9 +69,9 @@ class Log:
         self._early: deque[tuple[int, Member, Message, int]] = deque()
         self._early_bytes = 0
         self._snapshot: tuple[int, bytes, int] | None = None  # for other members: position, rows and checksum
-        self._disk_due: int | None = None  # when programs stop waiting for their blocks
-        self._reads: Reads
-        self._fetcher: Fetcher
+        self.disk_due: int | None = None  #: when programs stop waiting for their blocks
+        self.reads: Reads
+        self.fetcher: Fetcher
         store.on_progress = self._progress
 
     @property
@@ -142,13 +142,13 @@ class Log:
         host = self._host
         self.view, self.is_current, self._delivered = view, is_current, 1
         send = partial(host.send_state_frame, view.id)
-        self._reads = Reads(view, host.me.node, self._store, send)
-        self._fetcher = Fetcher((node for node in start.donors if node != host.me.node), send)
+        self.reads = Reads(view, host.me.node, self._store, send)
+        self.fetcher = Fetcher((node for node in start.donors if node != host.me.node), send)
         self._store.expect(1)
         if start.doubt and not self._store.diskless:
             host.event("states.in_doubt", why=start.doubt)
         if not is_current:
-            self._fetcher.fetch_rows(1, host.now)
+            self.fetcher.fetch_rows(1, host.now)
 
     def _stop(self) -> None:
         self.view, self.is_current, self._snapshot = None, False, None
@@ -211,7 +211,7 @@ class Log:
 
     def read(self, action: Action) -> None:
         """While it is current: call ``action`` after the actions of all that any node has confirmed by now."""
-        self._reads.add(action, self._host.now)
+        self.reads.add(action, self._host.now)
         self._release()
 
     def read_block(self, key: bytes, done: Callable[[bytes | None], None]) -> None:
@@ -228,12 +228,12 @@ class Log:
             done(data)
 
         blocks.get(key, found)
-        if self._disk_due is None and blocks.is_being_read(key):
-            self._disk_due = self._host.now + READ_US
+        if self.disk_due is None and blocks.is_being_read(key):
+            self.disk_due = self._host.now + READ_US
 
     def block_read(self, key: bytes, data: bytes | None) -> None:
         """The disk has answered a ``ReadBlock``."""
-        self._disk_due = self._disk_due and self._host.now + READ_US
+        self.disk_due = self.disk_due and self._host.now + READ_US
         self.copy.blocks.was_read(key, data)
         self.disk_changed()
 
@@ -245,7 +245,7 @@ class Log:
             if action is not None:
                 action()
         if self.is_current:
-            self._reads.release(min(confirmed, self._position))
+            self.reads.release(min(confirmed, self._position))
 
     def _progress(self) -> None:
         """Something has been delivered, written, confirmed or fetched."""
@@ -266,25 +266,15 @@ class Log:
 
     # -- time
 
-    def next_deadline(self) -> int | None:
-        """Return when ``fire`` is to be called."""
-        if self.view is None:
-            return None
-        first = self._store.deadline  # asked in every turn of the node: a loop costs less than ``min``
-        for due in self._reads.due, self._fetcher.due, self._disk_due:
-            if due is not None and (first is None or due < first):
-                first = due
-        return first
-
     def fire(self, now: int) -> None:
         """Ask again for what has not come."""
         if self.view is not None:
             self._store.fire(now)
-            self._reads.fire(now)
-            if self._disk_due is not None and now >= self._disk_due:
-                self._disk_due = None
+            self.reads.fire(now)
+            if self.disk_due is not None and now >= self.disk_due:
+                self.disk_due = None
                 self.copy.blocks.stop_waiting()
-            self._fetcher.fire(now)
+            self.fetcher.fire(now)
             self._fetch_blocks()
 
     # -- the other members
@@ -295,13 +285,13 @@ class Log:
         if self.view is None or view != self.view.id or sender not in self.view.members or sender == self._host.me:
             return
         if type(frame) is Question:
-            self._reads.on_question(node, frame)
+            self.reads.on_question(node, frame)
         elif type(frame) is Answer:
-            self._reads.on_answer(node, frame, now)
+            self.reads.on_answer(node, frame, now)
             self._release()
         elif type(frame) is Fetch:
             self._serve(self.view, node, frame)
-        elif type(frame) is Part and (whole := self._fetcher.on_part(frame, now)) is not None:
+        elif type(frame) is Part and (whole := self.fetcher.on_part(frame, now)) is not None:
             if frame.key == ROWS:
                 self._take_rows(self.view, whole)
             elif key_of(place_of(frame.key), whole) == frame.key:
@@ -333,7 +323,7 @@ class Log:
             self._host.event("states.garbage")
             catalog = None
         if catalog is None:
-            self._fetcher.fetch_rows(least, self._host.now)
+            self.fetcher.fetch_rows(least, self._host.now)
             return
         self.copy.replace(catalog, Stamp(view.id, position))
         self.is_current, early, self._early, self._early_bytes = True, self._early, deque(), 0
@@ -347,9 +337,9 @@ class Log:
         blocks = self.copy.blocks
         lacking = (blocks.wanted, blocks.missing, blocks.damaged) if self._may_fetch() else (blocks.wanted,)
         if any(lacking):
-            self._fetcher.fetch_blocks(lacking, self._host.now)
+            self.fetcher.fetch_blocks(lacking, self._host.now)
         else:
-            self._fetcher.stop_blocks()
+            self.fetcher.stop_blocks()
 
     def _may_fetch(self) -> bool:
         return self.copy.blocks.unwritten_bytes < FETCHED_BYTES

@@ -116,8 +116,14 @@ class StateService(Service):
 
     def next_deadline(self) -> int | None:
         """Return when something is to be asked again or sent."""
-        first, other = self.log.next_deadline(), self._former.due
-        return first if other is None or (first is not None and first < other) else other
+        log, former = self.log, self._former.due
+        if log.view is None:
+            return former
+        # The node asks several times for each lock, so a service without work answers without a further call.
+        if former is self.store.deadline is log.reads.due is log.disk_due is None and not log.fetcher.wanted:
+            return None
+        times = former, self.store.deadline, log.reads.due, log.disk_due, log.fetcher.due
+        return min([due for due in times if due is not None])
 
     def fire(self, now: int) -> None:
         """Do what is due."""

@@ -47,12 +47,12 @@ class Fetcher:
 
     def __init__(self, donors: Iterable[int], send: Send) -> None:
         self._donors, self._send = deque(donors), send
-        self._wanted: dict[bytes, _Wanted] = {}
+        self.wanted: dict[bytes, _Wanted] = {}
 
     @property
     def due(self) -> int | None:
         """When ``fire`` is to be called."""
-        return min(each.due for each in self._wanted.values()) if self._wanted else None
+        return min(each.due for each in self.wanted.values()) if self.wanted else None
 
     def fetch_rows(self, least: int, now: int) -> None:
         """Ask for the rows as of this position or a later one."""
@@ -61,26 +61,26 @@ class Fetcher:
     def fetch_blocks(self, lacking: Iterable[OrderedDict[bytes, None]], now: int) -> None:
         """Ask for the first of these blocks. One that nobody supplies is moved to the end."""
         lacking = list(lacking)
-        for key, wanted in list(self._wanted.items()):
+        for key, wanted in list(self.wanted.items()):
             queue = next((keys for keys in lacking if key in keys), None)
             if key != ROWS and (queue is None or wanted.misses > 2 * len(self._donors)):
-                del self._wanted[key]
+                del self.wanted[key]
                 if queue is not None:
                     queue.move_to_end(key)
         for keys in lacking:
             for key in keys:
-                if len(self._wanted) >= AT_ONCE:
+                if len(self.wanted) >= AT_ONCE:
                     return
-                if key not in self._wanted:
+                if key not in self.wanted:
                     self._begin(key, 0, now)
 
     def stop_blocks(self) -> None:
         """The disk takes no more for now."""
-        self._wanted = {key: wanted for key, wanted in self._wanted.items() if key == ROWS}
+        self.wanted = {key: wanted for key, wanted in self.wanted.items() if key == ROWS}
 
     def on_part(self, part: Part, now: int) -> bytes | None:
         """Take a part, and return the whole if it was the last one."""
-        if (wanted := self._wanted.get(part.key)) is None:
+        if (wanted := self.wanted.get(part.key)) is None:
             return None
         if part.checksum != wanted.checksum:  # the first part, or one of newer rows
             wanted.checksum, wanted.data, wanted.ahead = part.checksum, bytearray(), {}
@@ -93,7 +93,7 @@ class Fetcher:
             return None
         wanted.misses, wanted.due = 0, now + REPAIR_US
         if len(data) >= part.size and zlib.crc32(data) == wanted.checksum:
-            del self._wanted[part.key]
+            del self.wanted[part.key]
             return bytes(data)
         if len(data) >= part.size:
             data.clear()
@@ -106,7 +106,7 @@ class Fetcher:
 
         The rows of another member are usually of another position, so a lost frame is no reason to begin again.
         """
-        late = [(key, wanted) for key, wanted in self._wanted.items() if now >= wanted.due]
+        late = [(key, wanted) for key, wanted in self.wanted.items() if now >= wanted.due]
         if any(key != ROWS or not wanted.data or wanted.misses >= REPEATS for key, wanted in late):
             self._donors.rotate(-1)
         for key, wanted in late:
@@ -115,7 +115,7 @@ class Fetcher:
 
     def _begin(self, key: bytes, least: int, now: int) -> None:
         if self._donors:
-            wanted = self._wanted[key] = _Wanted(least)
+            wanted = self.wanted[key] = _Wanted(least)
             self._ask(key, wanted, now)
 
     def _ask(self, key: bytes, wanted: _Wanted, now: int) -> None:
