@@ -5,10 +5,10 @@ from itertools import permutations
 import pytest
 
 from dlm.node.locks import deferred_replies
-from dlm.node.restarts.saving import Saving
 from dlm.table.messages import TAG, Kind, decode
 from tests.dlm.keeping import FOREVER, KEEP_S, LEASE_S, KeepStage
-from tests.mutation import fails_with, reverted
+from tests.lab.locks.swarm.mutants import MUTANTS
+from tests.mutation import fails_with, named, reverted
 from vsync.core import departure
 from vsync.management.own_node import standing_of
 from vsync.service import Undelivered
@@ -43,7 +43,7 @@ def test_locks_survive_a_stop_of_all_nodes_at_once(nodes, remote):
     assert "saved" in map(stage.origin, everybody)
 
 
-@fails_with(reverted(Saving.pieces, "for each in undelivered:", "for each in ():"))
+@fails_with(named(MUTANTS, "full stop: the saved table lacks the undelivered messages"))
 def test_a_saved_table_has_the_messages_that_its_node_has_not_delivered():
     """Another member may have delivered them, and have told its program."""
     stage = KeepStage()
