@@ -15,9 +15,9 @@ from vsync.store.store import REPAIR_US
 from vsync.wire.state_frame import Fetch, Part, StateFrame
 
 ROWS = b""  #: in place of a block's key
-AT_ONCE = 2  #: blocks
+AT_ONCE = 1  #: blocks. With more, both nodes work without a pause, and locks wait behind them.
 REPEATS = 2  #: of a request to the member that has begun to send the rows
-BURST_BYTES, BURST_PARTS = 128 << 10, 16  #: The answer to one request has no more, so the token never waits long.
+BURST_BYTES, BURST_PARTS = 64 << 10, 16  #: The answer to one request has no more, so the token never waits long.
 _PART_HEAD = 100  # bytes
 
 Send = Callable[[tuple[int, ...], StateFrame], None]

@@ -49,7 +49,7 @@ TINY: dict[str, tuple[float, tuple[int, ...]]] = {
     "vsync.services.states.log.EARLY_BYTES": (0.4, (0, 400)),
     "vsync.services.states.log.FETCHED_BYTES": (0.4, (1, 100)),
     "vsync.services.states.transfer.BURST_BYTES": (0.4, (100, 300)),
-    "vsync.services.states.transfer.AT_ONCE": (0.3, (1,)),
+    "vsync.services.states.transfer.AT_ONCE": (0.3, (2,)),
     "vsync.services.states.service.UPLOAD_US": (0.2, (100_000,)),
     "vsync.store.blocks.CACHE_BYTES": (0.7, (0, 100)),
     "vsync.store.store.LISTEN_US": (0.2, (2, 20_000)),
