@@ -235,13 +235,15 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
         """
         return AsyncSemaphore(self, name, permits, timeout, keep, resizable, max_hold)._cancelling(cancel_on_lost)
 
-    def election(self, name: str | bytes, identity: str | None = None, *, keep: Keep = None) -> AsyncElection:
+    def election(
+        self, name: str | bytes, identity: str | None = None, *, keep: Keep = None, max_hold: Timeout = None
+    ) -> AsyncElection:
         """Return a candidate in the leader election ``name``.
 
         The object can also observe the leader without campaigning. See :meth:`dlm.Client.election` for the
         arguments.
         """
-        return AsyncElection(self, name, identity, keep)
+        return AsyncElection(self, name, identity, keep, max_hold)
 
     def barrier(self, name: str | bytes, parties: int, timeout: Timeout = None) -> AsyncBarrier:
         """Return a barrier at which ``parties`` participants wait for each other.

@@ -1,7 +1,8 @@
 """Frees the locks whose hold limit (``max_hold``) has expired. docs/design/hold-limits.md has the rules.
 
 The handle has expired by its own clock before that (H1). So unlike a break, this waits for no confirmation, lease
-or keep time. The table does not know the limit: each RESUME tells the next node what is left of it.
+or keep time. The table does not know the limit: each RESUME tells the next node what is left of it, and a
+renewal concerns only the node that has the lock.
 """
 
 from __future__ import annotations
@@ -52,9 +53,16 @@ class HoldLimits(Timeouts):
         """Start the timer, because the client is told about the lock. That of a RESUME counts from its arrival."""
         if request.kind is not RESUME:
             handle.hold_until = self.end_of(request.hold_us)
-        delay = 1000 * self._replica.table.spaces.options(handle.key).lock_delay_ms  # its work may still be running
-        self.add_at(handle.hold_until + delay, handle, request)
+        self.add_at(self._due(handle), handle, request)
         self._replica.schedule.invalidate()
+
+    def renew(self, handle: Handle, hold_us: int) -> None:
+        """Let a lock stay for so long from now. Its timer finds that out when it fires."""
+        handle.hold_until = max(handle.hold_until, self.end_of(hold_us))
+
+    def _due(self, handle: Handle) -> int:
+        """The lock delay applies, because the holder's work may still be running."""
+        return handle.hold_until + 1000 * self._replica.table.spaces.options(handle.key).lock_delay_ms
 
     def next_deadline(self) -> int | None:
         """Return when ``run`` has something to do, or earlier."""
@@ -69,7 +77,9 @@ class HoldLimits(Timeouts):
                 return
             most, self._paused_until = 1, now + PAUSE_US
         for _, _, handle, request in self.due(now, most):
-            if self._is_in_session(handle):
+            if (due := self._due(handle)) > now:
+                self.add_at(due, handle, request)
+            elif self._is_in_session(handle):
                 self._free(handle)
             elif (lock := self._kept_lock(handle)) is not None and lock.kept is not None:
                 if lock.key[0] == NOBODY:
@@ -98,9 +108,13 @@ class HoldLimits(Timeouts):
         return self._sessions.find(handle.session, handle.h) is handle
 
     def _kept_lock(self, handle: Handle) -> Lock | None:
-        """Return the kept lock of a handle that has ended, unless another session has it and its own timer."""
+        """Return the kept lock of a handle that has ended, unless another session has had it since.
+
+        That session has a timer of its own, and may have renewed the limit (H7).
+        """
         entry, own = self._replica.table.peek(handle.key), (self._replica.me, handle.session, handle.h)
         for lock in entry.resource.locks.values() if entry is not None and entry.resource is not None else ():
             if lock.kept is not None and lock.fence == handle.fence and (lock.key[0] == NOBODY or lock.key == own):
-                return lock
+                move = lock.key[1] - 1 if lock.key[0] == NOBODY else lock.kept.move  # the key survives a seal
+                return lock if (lock.kept.ticket, move) in handle.tickets else None
         return None

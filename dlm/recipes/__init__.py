@@ -46,7 +46,7 @@ class Recipes:
             resizable: Whether other programs may use a different number of permits, as in a rolling deploy that
                 changes it. There are never more holders than the largest number in use. By default, a different
                 number is an error.
-            max_hold: How many seconds each permit lasts, counted from its grant. See :meth:`dlm.Client.acquire`.
+            max_hold: How many seconds each permit lasts after its grant or renewal. See :meth:`dlm.Client.acquire`.
 
         Raises:
             InvalidRequest: ``name`` or ``permits`` is invalid.
@@ -54,7 +54,9 @@ class Recipes:
         """
         return Semaphore(self, name, permits, timeout, keep, resizable, max_hold)
 
-    def election(self: Any, name: str | bytes, identity: str | None = None, *, keep: Keep = None) -> Election:
+    def election(
+        self: Any, name: str | bytes, identity: str | None = None, *, keep: Keep = None, max_hold: Timeout = None
+    ) -> Election:
         """Return a candidate for a leader election. You can also use it just to observe who leads.
 
         Args:
@@ -62,11 +64,14 @@ class Recipes:
             identity: What observers see when this candidate leads, up to 1000 bytes. The default is
                 ``HOSTNAME/PID``.
             keep: See :meth:`dlm.Client.acquire`.
+            max_hold: How many seconds a term lasts after it was won or last renewed with :meth:`dlm.Term.renew`. A
+                leader that hangs or is paused for longer is replaced. ``None`` sets no limit.
 
         Raises:
             InvalidRequest: ``name`` is invalid, or ``identity`` is too long.
+            ValueError: ``keep`` or ``max_hold`` is out of range.
         """
-        return Election(self, name, identity, keep)
+        return Election(self, name, identity, keep, max_hold)
 
     def barrier(self: Any, name: str | bytes, parties: int, timeout: Timeout = None) -> Barrier:
         """Return a barrier at which a fixed number of parties wait for each other.

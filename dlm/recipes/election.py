@@ -36,7 +36,7 @@ from dlm.recipes.summary import summary_of
 from dlm.recipes.term import LEADER_HEAD, Term, TermBase, TermEnd, TermEndBase
 from dlm.session import inspection
 from dlm.session.blocks import Block
-from dlm.session.deadline import FOREVER, Deadline, Keep, Timeout, checked_keep
+from dlm.session.deadline import FOREVER, Deadline, Keep, Timeout, checked_keep, checked_max_hold
 from dlm.session.flows import Cancellation, Claims, Flow, blocking, blocking_call, run
 from dlm.session.handle import LockHandle
 from dlm.session.lock_client import LockClient
@@ -101,8 +101,9 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
 
     @needs_client("election(name)")
     def __init__(
-        self, client: LockClient[Any], name: str | bytes, identity: str | None = None, keep: Keep = None
-    ) -> None:
+        self, client: LockClient[Any], name: str | bytes, identity: str | None = None, keep: Keep = None,
+        max_hold: Timeout = None,
+    ) -> None:  # fmt: skip
         """``identity`` is what others learn about this candidate; the default is host and process id."""
         self.name: bytes = recipe_name(name)  #: The name of the election, as bytes.
         if identity is not None and len(identity.encode()) > MAX_IDENTITY:
@@ -113,6 +114,7 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
             close_in_child(self._name_after_process)
         self._client = client
         self._keep = checked_keep(keep)
+        self._max_hold = checked_max_hold(max_hold)
         self._key = self.name + b"/leader"
         self._terms: set[TermBase[Any]] = set()
         self._resigned = 0  #: how often
@@ -157,6 +159,7 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
     async def _win(self, claims: Claims, session: Session, deadline: Deadline, resigned: int) -> T:
         wanted = self._client.handle_class(session, self._key, Mode.EX)
         wanted._choose_keep(self._keep)
+        wanted._limit_hold(self._max_hold)
         wanted._end_at_suspension()  # the leader stops its work then, and observers see no leader
         asked = LockRequest(claims, wanted, deadline)
         await session.driver.wait(
@@ -411,8 +414,9 @@ class Election(ElectionBase[Term]):
 
     Iterating over the election yields a :class:`~dlm.Term` each time this candidate wins, so the body of the loop
     runs only as the leader. When the body finishes, the candidate resigns and campaigns again, behind the
-    candidates that are already waiting. Threads or tasks that share this object each campaign for their own term.
-    If consecutive terms last less than a second, the candidate logs a warning and campaigns only once per second.
+    candidates that are already waiting. A loop whose term is lost therefore does not lead again before its body has
+    finished. Threads or tasks that share this object each campaign for their own term. If consecutive terms last
+    less than a second, the candidate logs a warning and campaigns only once per second.
 
     :meth:`~dlm.Election.resign`, ``break``, ``return`` or an exception gives up both the term and the candidacy.
     For a term that outlives the statement, call :meth:`~dlm.Election.campaign`.

@@ -379,8 +379,9 @@ async def once_per_in_thread(
         clock: A function to use in place of ``time.time``.
         at_most_once: Record the run before the job starts, so that nobody repeats it in this period if it fails.
             Later calls in that period then log a warning and return ``False``.
-        max_hold: How many seconds the job may hold the lock. A longer run is not interrupted, but counts as failed:
-            another caller may take over, and this call raises :exc:`~dlm.LockLost` when the job returns.
+        max_hold: How many seconds the job may hold the lock without calling ``held.renew()``. A longer run is not
+            interrupted, but counts as failed: another caller may take over, and this call raises
+            :exc:`~dlm.LockLost` when the job returns.
 
     Returns:
         ``True`` if this call ran the job. ``False`` if the job had already run in this period, or if this period's

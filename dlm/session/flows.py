@@ -95,6 +95,9 @@ class Driver(Protocol):
     def spawn(self, flow: Callable[[], Flow[None]]) -> None:
         """Run a flow beside the program, where no interrupt or cancellation of the caller reaches it."""
 
+    def call_soon(self, function: Callable[[], object]) -> None:
+        """Call a function that sends a request: immediately if the calling thread may do that."""
+
     def worker(self, name: str, step: Callable[[], float | None]) -> Callable[[], None]:
         """Return a function that lets ``step`` run beside the program, and again after the seconds it returns."""
 

@@ -67,6 +67,9 @@ class ThreadDriver:
     def spawn(self, flow: Callable[[], Flow[None]]) -> None:
         start_thread(lambda: run(flow()))
 
+    def call_soon(self, function: Callable[[], object]) -> None:
+        function()
+
     def worker(self, name: str, step: Callable[[], float | None]) -> Callable[[], None]:
         return _Worker(name, step).wake
 

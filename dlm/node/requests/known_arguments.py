@@ -23,6 +23,7 @@ DLM = {
     # Not ``cancel``: the handler would release the lock.
     "unlock_all": Arguments(records={"locks": Arguments("h value", "valblk ivvalblk forceunlock keep")}),
     **dict.fromkeys(("cancel", "in_use", "unkeep", "confirm_break", "hold_left"), Arguments("h")),
+    "renew": Arguments("h max_hold_us"),
     "pin": Arguments("h on"),
     "count": Arguments("space name amount start", grants=True),
     **dict.fromkeys(("confirm_facts", "accept_loss"), Arguments()),

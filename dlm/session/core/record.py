@@ -109,7 +109,6 @@ class Record:
     keeps_block = False  #: although it is NL, its client must not give it up to move to another node
     on_moved: Callable[[], object] | None = None  #: called in the reader of the new session
     max_hold_us = 0  #: its hold limit; 0: none
-    hold_until = 0  #: when that limit expires
 
     # -- the program's threads write these
     life: states.Life
@@ -150,6 +149,10 @@ class Record:
     kept: Kept | None  #: from the request for a ticket until the lock is ordinary again
     is_loss_noticed = False  #: also if only its ticket knows, or if it has no handle
     is_loss_logged = False
+    hold_until = 0  #: when its hold limit expires. ``renewals.py`` explains this and the next two
+    renewed_until = 0
+    covered_until = 0
+    has_final_limit = False  #: a node of 0.6.0 may have a timer for it, which no renewal would stop (H8)
 
     def __init__(self, session: BaseSession, name: bytes, mode: Mode, serial: int) -> None:
         """``Session.register`` adds the fields about its owner."""

@@ -89,3 +89,41 @@ def test_the_limit_of_a_kept_lock_continues_through_a_restart(site):
     for where, held in handles.items():
         with site.local("b").lock(f"kept/{where}", timeout=LONG_S):
             assert (held.valid, held.remaining_hold, held.lost.reason) == (False, 0, "max_hold")
+
+
+LEADER = """
+import dlm, os, signal, sys, threading
+for term in dlm.Client(sys.argv[1]).election(sys.argv[2], max_hold=1):
+    for _ in range(20):
+        assert not term.ending.wait(0.1)
+        term.renew()
+    print(term.fence, flush=True)
+    os.kill(os.getpid(), signal.SIGSTOP) if sys.argv[3] == "paused" else threading.Event().wait()
+"""
+
+
+@pytest.mark.timing
+@pytest.mark.parametrize("how", ["hangs", "paused"])
+@pytest.mark.parametrize("where", ["local", "remote"])
+def test_a_leader_outlasts_its_limit_while_it_renews_and_is_then_replaced(site, where, how):
+    name = f"wedged/{where}/{how}"
+    with python("-c", LEADER, url_of(site, where), name, how) as process:
+        fence = int(process.stdout.readline())
+        with site.local("b").election(name).campaign(timeout=KEEP_MS / 2000) as following:
+            assert following.fence > fence
+        process.kill()
+
+
+@pytest.mark.timing
+@pytest.mark.parametrize("where", ["local", "remote"])
+def test_work_in_a_thread_renews_the_handle_of_an_event_loop(site, where):
+    def work(held):
+        first = held.hold_until()
+        until(lambda: held.renew() or held.hold_until() > first + 1_500_000, "the renewals", LONG_S)
+
+    async def main():
+        async with dlm.AsyncClient(url_of(site, where)) as locks, locks.lock("thread", max_hold=1) as held:
+            await asyncio.to_thread(work, held)
+            return held.valid
+
+    assert asyncio.run(main(), debug=True)

@@ -74,7 +74,7 @@ class Belief:
         self.lock: tuple[int, int] = welcome["session"], held.serial
         self.fence = 0  #: the last one that the rules have judged
         self.since = program.process.scheduler.now
-        self.got_at = program.clock()
+        self.got_at = program.clock()  #: When it got the handle, or last renewed its hold limit.
         self.limit = 0  #: Its ``max_hold`` in µs, as the program has passed it.
         self.kept_until = 0  #: The latest end of its keep time that was seen, by the program's clock.
         self.asked_to_keep = bool(held._record.keep) and self.may_be_kept()

@@ -214,6 +214,20 @@ class RandomCalls:
         """Return whether it is valid. The rules have to know of each look."""
         return self.program.saw(held, held.valid)
 
+    def _renew(self, held: AsyncHandle) -> bool:
+        """Start its hold limit again, and return whether that was asked for."""
+        if not self._look(held):
+            return False
+        try:
+            held.renew()
+        except errors.InvalidRequest as error:
+            if error.code != "not_supported":
+                raise
+            return False
+        for belief in self.program.beliefs_of(held):
+            belief.got_at = self.program.clock()
+        return True
+
     def _moment(self) -> int:
         """Draw a time in µs: often so short that it ends while a reply is on its way."""
         return self._rng.randint(1, self._rng.choice([300, 4 * self._habits.interval]))

@@ -55,7 +55,8 @@ class Loss:
         """The hold limit has passed since the grant. The library's question about the rest may count twice."""
         belief = self._belief
         held_for = self._incidents.now - self.granted + (1 + LIMIT_ERROR) * (belief.since - self.granted)
-        return self._reason == "max_hold" and 0 < (1 - LIMIT_ERROR) * belief.limit <= held_for
+        is_due = self._program.clock() >= self._held.hold_until()  # which a confirmed renewal has moved
+        return self._reason == "max_hold" and is_due and 0 < (1 - LIMIT_ERROR) * belief.limit <= held_for
 
     def was_taken(self) -> bool:
         """A break or a forced release was aimed at this lock."""

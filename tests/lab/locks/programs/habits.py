@@ -49,6 +49,7 @@ class Habits:
     caching: float = 0.0  #: share of requests with ``cache=True``
     repeating: float = 0.0  #: share of requests that repeat the last one, as a cache needs it
     keeping: float = 0.0  #: share of requests with ``keep=True``, or with a shorter time than the cluster's
+    renewing: bool = False  #: holders renew their hold limits
     limited: float = 0.0  #: share of requests with ``max_hold``; each program then also has a task that hangs
     staying: float = 0.0  #: chance that a task goes on holding a lock
     breaking: float = 0.0  #: chance to break the locks of a name

@@ -35,14 +35,17 @@ class Holding(RandomCalls):
             await self._give_up(held)
         elif isinstance(held, AsyncHeld) and not held.converting and self._happens(0.08):
             await self._change(held)
+        elif self._habits.renewing and held.hold_until() and self._happens(0.7):
+            self._renew(held)
 
     async def _take(self) -> None:
         client, name = self.program.client, self._lock_name
         if self._leads:
-            election = client.election(name, str(self.program.pid), keep=self._keep())
+            keep, limit = self._keep(), self._max_hold() if self._habits.renewing else None
+            election = client.election(name, str(self.program.pid), keep=keep, max_hold=limit)
             term = await self._campaign(election)
             self.held.append(term)
-            self.program.got(term.held)
+            self.program.got(term.held, limit)
         else:
             keep, limit = self._keep(), self._max_hold()
             held = await self._make(f"acquire({name!r})", client.acquire(name, keep=keep, max_hold=limit))
@@ -92,6 +95,12 @@ class Hanging(RandomCalls):
         held = await self._make("acquire(b'hung')", asked)
         self.held.append(held)
         self._got(held, limit / SECOND)
+        for _ in range(self._rng.choice([0, 1, 3, 10]) if self._habits.renewing else 0):
+            rest = round((held.remaining_hold or 0) * SECOND)
+            near = rest + self._rng.randint(-1, 1) * self._moment()  # the request or its reply may cross the expiry
+            await program.process.sleep(max(self._rng.choice([near, *[self._rng.randint(0, rest)] * 3]), 1))
+            if self._world.over or not self._renew(held):
+                break
         hang = limit + self._rng.randint(1, 2 * lease)
         if pauses and not self._world.over:
             self._world.met["paused beyond its hold limit"] += 1

@@ -1,7 +1,7 @@
 """The rule for locks with ``max_hold``.
 
-LIMIT  A handle is not valid after its limit. A node that has been serving frees the lock soon afterwards, without
-       the holder's help, also if the lock was resumed there.
+LIMIT  A handle is not valid after its limit, counted from its last renewal. A node that has been serving frees the
+       lock soon afterwards, without the holder's help, also if the lock was resumed there.
 
 GRANT-Q2 finds a lock that is freed too early, and HELD a handle that expires too early.
 """
@@ -51,11 +51,13 @@ class LimitRule(Plugin):
         self, node: SimNode, session: int, rid: int, service: str, verb: str, args: Mapping[str, Any]
     ) -> None:
         """Record a request with a limit. Raises ``Violation`` if a RESUME lacks the limit of its lock."""
-        if session <= FIRST_NUMBER or verb not in ("lock", "lock_all", "resume"):
+        if session <= FIRST_NUMBER or verb not in ("lock", "lock_all", "resume", "renew"):
             return
         rest = args.get("max_hold_us", 0)
         if rest:
             self._asked[session, rid] = verb, args, node.clock()
+        if verb == "renew":
+            return
         if verb != "resume":
             self._limits.update({(session, args["h"] + i): rest for i in range(len(args.get("locks", [0])))})
             return
@@ -69,6 +71,9 @@ class LimitRule(Plugin):
         if (asked := self._asked.pop((session, rid), None)) is None or not ok:
             return
         (verb, args, arrived), door = asked, self._world.doors[node.id]
+        if verb == "renew":
+            self._renewed(door, (node.id, session, args["h"]), arrived + int(MARGIN * args["max_hold_us"]))
+            return
         self._world.met["resumed with a hold limit" if verb == "resume" else "hold limit"] += 1
         end = (arrived if verb == "resume" else node.clock()) + int(MARGIN * args["max_hold_us"])
         names = sorted(name for name, _ in args["locks"]) if verb == "lock_all" else [args["name"]]
@@ -76,6 +81,13 @@ class LimitRule(Plugin):
             key = key_of(args["space"], name)
             delay = 1000 * door.locker.table.spaces.options(key).lock_delay_ms
             self._held.append(_Limited(door, key, (node.id, session, h), max(end + delay, node.clock())))
+
+    def _renewed(self, door: Door, lock: tuple[int, int, int], end: int) -> None:
+        self._world.met["hold limit renewed"] += 1
+        for index, each in enumerate(self._held):
+            if each.door is door and each.lock == lock:
+                delay = 1000 * door.locker.table.spaces.options(each.key).lock_delay_ms
+                self._held[index] = each._replace(due=max(each.due, end + delay))
 
     def push(self, node: SimNode, session: int, service: str, kind: str, data: Any) -> None:
         """Count the locks that their holders have not released in time."""

@@ -148,6 +148,10 @@ class Process:
             self.tasks.append(Task(next(self._numbers), _started(begin)))
             self._run_soon()
 
+    def call_soon(self, function: Callable[[], object]) -> None:
+        """A process has one thread."""
+        function()
+
     def worker(self, name: str, step: Callable[[], float | None]) -> Callable[[], None]:
         """Return a function that lets ``step`` run in a task of its own."""
         bell, rung = Signal(), [False]

@@ -94,7 +94,7 @@ _OF_KEPT_LOCKS = (
     Mutant("hold limit: the handle counts from when the reply is read", "GRANT-Q2",
         (LockHandle._start_hold_limit, FIRST, "return")),
     Mutant("hold limit: a RESUME gives the node half of the rest", "HELD",
-        (Moves._resume, "record.hold_until - session.clock_us()", "(record.hold_until - session.clock_us()) // 2")),
+        (Moves._resume, "session.clock_us(), 1)", "session.clock_us(), 2) // 2")),
 )  # fmt: skip
 #: Their seeds run as with ``--full-stops``.
 _OF_FULL_STOPS = (
@@ -191,7 +191,9 @@ MUTANTS = (
     Mutant("a failure without names clears an earlier one", "FAILURE",
         (FailureRecovery._needed_before, FIRST, "return 0")),
     Mutant("hold limit: the node frees the lock too early", "HELD",
-        (HoldLimits.granted, "handle.hold_until + delay", "handle.hold_until + delay - request.hold_us // 10")),
+        (HoldLimits.end_of, "stretched(hold_us)", "stretched(hold_us) - hold_us // 10")),
+    Mutant("hold limit: the node frees a renewed lock at its first deadline", "HELD",
+        (HoldLimits.run, "(due := self._due(handle)) > now", "(due := 0)")),
     Mutant("hold limit: the handle counts from the request", "HELD",
         (LockHandle._start_hold_limit, "asked_at - requested_at > SHORTFALL * limit", "False")),
     Mutant("hold limit: the node waits for the holder", "LIMIT",

@@ -182,7 +182,7 @@ def _with_hold_limits(plan: Plan) -> Plan:
     if rng.random() >= _LIMITED:
         return plan
     assert plan.locks.programs is not None
-    programs = replace(plan.locks.programs, limited=rng.choice([0.1, 0.5, 0.9]))
+    programs = replace(plan.locks.programs, limited=rng.choice([0.1, 0.5, 0.9]), renewing=rng.random() < 0.5)
     return replace(plan, locks=replace(plan.locks, programs=programs))
 
 

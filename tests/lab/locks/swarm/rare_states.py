@@ -46,6 +46,7 @@ RARE_STATES = (
     "periodic job ran",
     "periodic job skipped",
     "freed at its hold limit",
+    "hold limit renewed",
     "paused beyond its hold limit",
     "resumed with a hold limit",
     "counter",
