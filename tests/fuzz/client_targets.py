@@ -43,6 +43,7 @@ GENERATION, DEADLINE = 3, 2 * SECOND
 def _lease_page(path):
     """Return the bytes of a valid page, and of one without times. The clock stands still, so runs repeat."""
     lease_page.boot_us, lease_page.clock_id = lambda: SECOND, lambda: 7
+    lease_page.host_clock_id = lambda: 0
     with contextlib.closing(LeasePage(path)) as page:
         page.write(GENERATION, DEADLINE)
         valid = path.read_bytes()

@@ -6,7 +6,7 @@ import struct
 from pathlib import Path
 
 from dlm.node.requests import verbs
-from vsync.helpers.clock import boot_us, clock_id
+from vsync.helpers.clock import boot_us, clock_id, host_clock_id
 from vsync.helpers.url import DEFAULT_PORT
 from vsync.ipc.lease_page import LeasePage
 from vsync.ipc.remote.key_changes import add_key, certificate_of
@@ -58,6 +58,7 @@ def test_offsets_and_check_word_are_those_of_the_lease_page(tmp_path):
         "check": eval(re.search(r"^check = (.*)", text, re.MULTILINE)[1], dict(words)),
         "clock": clock_id(),
         "hung_up": 1,
+        "host_clock": host_clock_id(),
     }
     assert f"version 4, generation 2 and deadline 82966533422 give {words['check']}." in text
 

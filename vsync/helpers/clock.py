@@ -2,7 +2,7 @@
 
 The ring's time is CLOCK_BOOTTIME in microseconds. It also runs while the machine is suspended, so that a lease ends
 even if a laptop is closed. And the processes of a host read the same value, so a deadline can be shared as an
-absolute number. Only in a time namespace or a sandbox it is another one (``vsync.ipc.lease_page``).
+absolute number. It differs only in a sandbox, or a time namespace with offsets (``vsync.ipc.lease_page``).
 
 On macOS the clock that runs during sleep is CLOCK_MONOTONIC_RAW (``mach_continuous_time``). Other systems may use
 the same names for clocks that stop, so they are refused.
@@ -22,6 +22,7 @@ EPOCH_2024_S = 1_704_067_200  #: 2024-01-01T00:00:00Z in seconds since 1970
 
 _CLOCKS = {"linux": "CLOCK_BOOTTIME", "darwin": "CLOCK_MONOTONIC_RAW"}
 _NAMESPACE = b"/proc/self/ns/time"  #: missing if the kernel has no time namespaces
+_HOST_NAMESPACE = b"time:[4026531834]"  #: the kernel gives the initial namespace a fixed number
 
 
 def _refuse(_: int) -> int:
@@ -44,12 +45,30 @@ def boot_us() -> int:
 def clock_id() -> int:
     """Return 64 bits that are equal for processes of one kernel and one time namespace; 0 if that is not known."""
     try:
-        with open("/proc/sys/kernel/random/boot_id", "rb") as file:
-            kernel = file.read()
-        namespace = os.readlink(_NAMESPACE) if os.path.lexists(_NAMESPACE) else b""
+        return _id_in(os.readlink(_NAMESPACE) if os.path.lexists(_NAMESPACE) else b"")
     except OSError:
         return 0
-    return int.from_bytes(sha256(kernel + namespace).digest()[:8], "little")
+
+
+def host_clock_id() -> int:
+    """Return the ``clock_id`` of the host if this process's time namespace has no offsets, and otherwise 0.
+
+    Docker gives every container such a namespace. Offsets are relative to the host, even in nested namespaces, and
+    cannot change once a process is inside.
+    """
+    try:
+        with open("/proc/self/timens_offsets", "rb") as file:
+            offsets = {number for line in file for number in line.split()[1:]}
+        # That file describes the namespace of future children, which differs from ours after ``unshare``.
+        are_ours = os.readlink(_NAMESPACE) == os.readlink(_NAMESPACE + b"_for_children")
+        return _id_in(_HOST_NAMESPACE) if are_ours and offsets == {b"0"} else 0
+    except OSError:
+        return 0
+
+
+def _id_in(namespace: bytes) -> int:
+    with open("/proc/sys/kernel/random/boot_id", "rb") as file:
+        return int.from_bytes(sha256(file.read() + namespace).digest()[:8], "little")
 
 
 def wall_us() -> int:

@@ -58,8 +58,12 @@ async def connect(url: str | os.PathLike[str] | None = None, name: str | None = 
         from vsync.ipc.remote.aio import RemoteLoopChannel
 
         kind = RemoteLoopChannel
-    channel = kind(ipc.url_of(url))
-    await channel.open(name)
+    for remaining in range(ipc.RECONNECTS, -1, -1):
+        channel = kind(ipc.url_of(url))
+        await channel.open(name)
+        if not (remaining and channel.has_short_leases):
+            break
+        channel.close()
     return channel
 
 

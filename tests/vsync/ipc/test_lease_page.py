@@ -184,6 +184,7 @@ def test_a_deadline_is_moved_to_the_clients_clock(clock, tmp_path, ahead):
 def test_a_slow_welcome_does_not_hide_a_clock_that_is_behind(clock, tmp_path, monkeypatch, ids):
     """The page seems to be made between greeting and welcome, as with the same clock."""
     monkeypatch.setattr(lease_page, "clock_id", iter(ids).__next__)
+    monkeypatch.setattr(lease_page, "host_clock_id", lambda: 0)
     page, reader = opened(clock, tmp_path, -170_000, took=200_000)
     clock.ahead = 0
     page.write(1, clock.us + LEASE)
@@ -195,6 +196,20 @@ def test_a_slow_greeting_shortens_no_lease_by_the_same_clock(clock, tmp_path):
     page, reader = opened(clock, tmp_path, 0, took=2 * LEASE)
     page.write(1, clock.us + LEASE)
     assert reader.read() == (1, clock.us + LEASE)
+
+
+@pytest.mark.parametrize(
+    ("daemon", "client", "is_same"),
+    [((1, 1), (2, 1), True), ((2, 1), (3, 1), True), ((1, 0), (2, 1), True), ((2, 0), (2, 1), True),
+     ((2, 0), (1, 1), False), ((2, 1), (3, 0), False), ((2, 0), (3, 0), False)],
+    ids=["client in a container", "two containers", "0.6.0 on the host", "0.6.0 in the same container",
+         "daemon with offsets", "client with offsets", "both with offsets"],
+)  # fmt: skip
+def test_which_ids_prove_the_same_clock(clock, tmp_path, monkeypatch, daemon, client, is_same):
+    for name, ids in zip(("clock_id", "host_clock_id"), zip(daemon, client, strict=True), strict=True):
+        monkeypatch.setattr(lease_page, name, iter(ids).__next__)
+    _, reader = opened(clock, tmp_path, 0, took=200_000)
+    assert (reader.shift, reader.uncertainty) == ((0, 0) if is_same else (-200_000, 400_000))
 
 
 def test_a_lock_ends_when_no_lease_was_published(clock, tmp_path):
