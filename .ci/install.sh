@@ -65,7 +65,7 @@ install_linters() {
 
 install_extras() {
   need venv
-  uv_install .venv -e '.[test,lint,packages,peers,frameworks,fuzz,tooz-tests]'
+  uv_install .venv -e '.[test,lint,packages,peers,frameworks,fuzz,tooz-tests,truststore-tests]'
   uv_install .venv --upgrade --target .venv/eventlet 'eventlet==0.41.*'  # apart: once imported it warns of forks
 }
 

@@ -22,12 +22,13 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from argparse import Action, ArgumentParser
+    from ssl import SSLContext
 
 __all__ = [
     "LOOKUP_HELPERS", "LOOP_GETTER", "THREAD_CONTEXT", "GeneratorManager", "NativeRLock", "actions_of",
     "call_after_joining_threads", "from_c", "get_frame", "has_gil", "has_tls_state", "is_last_turn",
     "loop_or_none", "plain_signal", "referenced_context", "running_code", "sha256", "starting_threads",
-    "tls_write_of",
+    "tls_write_of", "without_truststore",
 ]  # fmt: skip
 
 # Why: only the stack tells which statement, generator or job is calling. ``inspect.currentframe`` costs a call.
@@ -163,6 +164,16 @@ def has_tls_state(sock: object) -> bool:
     If it breaks: every TLS socket is closed as soon as it reads a reset, before its owner has unregistered it.
     """
     return getattr(sock, "_sslobj", None) is not None
+
+
+def without_truststore(context: SSLContext) -> SSLContext:
+    """Return Python's own context, if the package ``truststore`` has replaced ``ssl.SSLContext`` with its wrapper.
+
+    Why: the wrapper ignores settings such as ``sslsocket_class`` and ``sni_callback``, and trusts the system's
+    authorities. Python's class cannot be used directly, because its setters recurse while it is replaced.
+    If it breaks: with ``truststore`` or ``pip-system-certs``, hosts found no cluster, and nodes drop sessions.
+    """
+    return getattr(context, "_ctx", context)
 
 
 # Before adding a version, make the group ``pythons`` of ``.ci/run`` run test_shared_tls.py on it.

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from vsync.ipc.remote.key_changes import self_signed
-from vsync.ipc.remote.tls import TlsSocket, load_own
+from vsync.ipc.remote.tls import load_own, new_context
 from vsync.keystore.folder import StoredNode
 from vsync.keystore.invitation import SECRET_BYTES
 from vsync.transport.cluster_key import ClusterKey
@@ -133,9 +133,8 @@ def seeker_context(join_secret: ClusterKey) -> ssl.SSLContext:
 
 
 def _server_context(key: ClusterKey, name: str, uri: str) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.sslsocket_class = TlsSocket
-    context.minimum_version, context.num_tickets = ssl.TLSVersion.TLSv1_3, 0
+    context = new_context(ssl.PROTOCOL_TLS_SERVER, ssl.CERT_NONE)
+    context.num_tickets = 0
     load_own(context, "", self_signed(_private(key), name, uri))
     return context
 
@@ -144,11 +143,7 @@ def caller_context() -> ssl.SSLContext:
     """Return the context of a caller. OpenSSL checks that the node has the key that it shows, and the caller that
     it is the pinned one.
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.sslsocket_class = TlsSocket
-    context.minimum_version, context.check_hostname = ssl.TLSVersion.TLSv1_3, False
-    context.verify_mode = ssl.CERT_NONE
-    return context
+    return new_context(ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_NONE)
 
 
 def _private(key: ClusterKey) -> Ed25519PrivateKey:

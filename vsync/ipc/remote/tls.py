@@ -13,7 +13,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from vsync.errors import NotConnected
-from vsync.helpers.cpython import has_tls_state
+from vsync.helpers.cpython import has_tls_state, without_truststore
 from vsync.helpers.files import as_text, read_file
 from vsync.ipc.remote.key_text import KEY_VARIABLE, KeyText
 
@@ -109,12 +109,19 @@ def load_own(context: ssl.SSLContext, path: str | None, pem: str) -> None:
             context.load_cert_chain(file.name, password="")
 
 
-def _context(protocol: int, path: str | None, own: str, trusted: bytes) -> ssl.SSLContext:
+def new_context(protocol: int, verify_mode: ssl.VerifyMode) -> ssl.SSLContext:
+    """Return a context for TLS 1.3 that has no certificates yet. Its ``verify_mode`` must not be changed later."""
     context = ssl.SSLContext(protocol)
-    context.sslsocket_class = TlsSocket
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False
-    context.verify_mode = ssl.CERT_REQUIRED
+    context.verify_mode = verify_mode
+    context = without_truststore(context)
+    context.sslsocket_class = TlsSocket
+    return context
+
+
+def _context(protocol: int, path: str | None, own: str, trusted: bytes) -> ssl.SSLContext:
+    context = new_context(protocol, ssl.CERT_REQUIRED)
     load_own(context, path, own)
     if trusted:
         context.load_verify_locations(cadata=trusted)
@@ -143,8 +150,8 @@ def client_context(key: str | KeyText) -> ssl.SSLContext:
 def verify_node(connection: ssl.SSLSocket, context: ssl.SSLContext) -> None:
     """Raise ``SSLCertVerificationError`` unless the peer has the certificate that ``client_context`` has read.
 
-    The handshake alone does not prove that, because packages such as ``truststore`` add the system's authorities to
-    every context. They also replace ``connection.context``.
+    The handshake alone does not prove that, because another package may add the system's authorities to every
+    context, and replace ``connection.context``.
     """
     if connection.getpeercert(binary_form=True) != _node_certificates[context]:
         raise ssl.SSLCertVerificationError("the certificate is not the one in the client key")
