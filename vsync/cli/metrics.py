@@ -61,7 +61,7 @@ def metrics(url: str | None, listen: str, jobs: tuple[str, ...], space: str) -> 
             f"cannot listen on {host}:{port}: {e.strerror}; choose a different address with --listen"
         ) from None
     with server:
-        signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))  # the first process of a container would ignore it
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
         say(f"Metrics of {path} are at http://{host}:{server.server_address[1]}/metrics", err=True)
         if trouble := server.reader.read().trouble:
             say(f"vsync_up is 0 for now: {trouble.text}", err=True)

@@ -26,6 +26,7 @@ from vsync.keystore.folder import StoredNode
 from vsync.keystore.join_secret import TAKEN_LITERALLY
 from vsync.keystore.wishes import Wishes
 from vsync.presets import Preset
+from vsync.runtime.first_process import defer_sigterm
 from vsync.settings import Settings
 from vsync.setup.former import check_unchanged, own_listen
 from vsync.setup.place import Place
@@ -124,6 +125,7 @@ def become_daemon(place: Place) -> NoReturn:
     """Replace this process with ``vsyncd``."""
     command = [sys.executable, "-P", "-m", "vsync.daemon", "--config", str(place.config)]
     sys.stderr.flush()
+    defer_sigterm()
     os.execve(command[0], command, daemon_environment())
 
 
