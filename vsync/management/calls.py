@@ -14,6 +14,7 @@ from vsync.errors import RequestFailed
 from vsync.helpers.url import host_and_port
 from vsync.ipc.portability import without_sigpipe
 from vsync.ipc.remote.key_exchange import ClientContexts
+from vsync.ipc.remote.names import connect
 from vsync.ipc.remote.tls import reason
 from vsync.keystore import contents
 from vsync.keystore.ports import join_address
@@ -78,7 +79,7 @@ def _contexts() -> ClientContexts:
 
 def _open(port: str, deadline: float, server_name: str | None) -> ssl.SSLSocket:
     context = _contexts().for_node(port)
-    with socket.create_connection(host_and_port(port), min(CONNECT_S, messages.time_left(deadline))) as plain:
+    with connect(host_and_port(port), min(CONNECT_S, messages.time_left(deadline))) as plain:
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         plain.settimeout(min(CONNECT_S, messages.time_left(deadline)))
         try:

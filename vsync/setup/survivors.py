@@ -5,13 +5,13 @@ The cluster key may have changed since the backup. The certificate at the port f
 
 from __future__ import annotations
 
-import socket
 import ssl
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 
 from vsync.helpers.url import host_and_port
 from vsync.ipc.remote.key_changes import certificate_of
+from vsync.ipc.remote.names import connect
 from vsync.keystore.backup import Backup
 from vsync.keystore.ports import client_address, join_address
 from vsync.management.certificates import caller_context, is_of_seeker
@@ -41,7 +41,7 @@ def survivors(backup: Backup, also: Iterable[str] = ()) -> list[str]:
 def _certificate_at(port: str) -> bytes | None:
     try:
         with (
-            socket.create_connection(host_and_port(port), ANSWER_S) as plain,
+            connect(host_and_port(port), ANSWER_S) as plain,
             caller_context().wrap_socket(plain) as connection,
         ):
             return connection.getpeercert(binary_form=True)
@@ -51,7 +51,7 @@ def _certificate_at(port: str) -> bytes | None:
 
 def _accepts_connections(port: str) -> bool:
     try:
-        socket.create_connection(host_and_port(port), ANSWER_S).close()
+        connect(host_and_port(port), ANSWER_S).close()
     except (OSError, ValueError):
         return False
     return True

@@ -53,7 +53,8 @@ class _Name:
             found = [row[4] for row in getaddrinfo(self.host, None, type=SOCK_STREAM)]
             numbers = [f"{at[0]}%{at[3]}" if len(at) == 4 and at[3] else str(at[0]) for at in found]
             self.line = _hosts_line(self.host) if all(map(is_loopback, numbers)) else ""
-            self.numbers = tuple(sorted(set(numbers)))  # name servers shuffle them
+            # Name servers shuffle them. IPv4 comes first, because firewalls more often drop IPv6.
+            self.numbers = tuple(sorted(set(numbers), key=lambda each: (":" in each, each)))
         self.answered.set()
 
 

@@ -15,6 +15,7 @@ from vsync.errors import ConfigError
 from vsync.helpers.clock import boot_us
 from vsync.transport.cluster_key import ClusterKey, create_key_file
 from vsync.transport.config import TransportConfig, open_transport
+from vsync.transport.host_names import HostNames
 from vsync.types import ClusterConfig, Peer
 
 pytestmark = [pytest.mark.usefixtures("hurry"), pytest.mark.long]
@@ -197,3 +198,9 @@ def test_check_config_names_the_line_and_unknown_names(debian, tmp_path, capsys,
     said = capsys.readouterr().out
     assert debian in said
     assert "'b.test' is unknown" in said
+
+
+def test_the_ring_tries_ipv4_first(dns):
+    """As text, this IPv6 address would come first. A firewall that drops it would delay every start."""
+    dns["b.test"] = ["2001:db8::2", "203.0.113.2"]
+    assert list(HostNames().resolve(["b.test:1"])) == ["203.0.113.2:1", "[2001:db8::2]:1"]
