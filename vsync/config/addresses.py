@@ -16,7 +16,7 @@ from vsync.errors import ConfigError
 from vsync.helpers.url import host_text
 from vsync.keystore import ports
 from vsync.node_list import NAME, parse_address
-from vsync.transport.address import is_local
+from vsync.transport.address import include_ipv4, is_local
 
 __all__ = [
     "Choice",
@@ -225,6 +225,7 @@ def _obstacle(host: str, numbers: Collection[int]) -> OSError | None:
                 family, _, _, _, where = socket.getaddrinfo(host, number, type=kind)[0]
                 with socket.socket(family, kind) as probe:
                     probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM)
+                    include_ipv4(probe)
                     probe.bind(where)
     except (OSError, UnicodeError) as e:
         return e if isinstance(e, OSError) else OSError(errno.EINVAL, "invalid host name")

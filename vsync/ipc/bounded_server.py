@@ -7,6 +7,8 @@ import socket
 from socketserver import BaseRequestHandler, ThreadingTCPServer
 from typing import Any
 
+from vsync.transport.address import include_ipv4
+
 
 class BoundedServer(ThreadingTCPServer):
     """The oldest connection gives way to a new one. Else slow clients could keep all others out."""
@@ -19,6 +21,10 @@ class BoundedServer(ThreadingTCPServer):
         self.address_family = socket.AF_INET6 if ":" in address[0] else socket.AF_INET
         self._connections: list[socket.socket] = []
         super().__init__(address, handler)
+
+    def server_bind(self) -> None:
+        include_ipv4(self.socket)
+        super().server_bind()
 
     def process_request(self, request: Any, client_address: Any) -> None:
         self._connections = [each for each in self._connections if each.fileno() >= 0] + [request]

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from vsync.node_list import parse_address
+from vsync.transport.address import include_ipv4
 from vsync.transport.refusals import USES_ZMQ
 from vsync.transport.udp_encryption import ENCRYPTED, PLAIN
 
@@ -47,6 +48,7 @@ def _listen(address: str, kind: socket.SocketKind, opened: contextlib.ExitStack)
     port = opened.enter_context(socket.socket(family, kind))
     port.setblocking(False)
     port.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM)
+    include_ipv4(port)
     port.bind(where)
     if kind == socket.SOCK_STREAM:
         port.listen()

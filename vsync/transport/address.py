@@ -69,6 +69,12 @@ def target_of(address: str) -> Target:
     return family, target
 
 
+def include_ipv4(sock: socket.socket) -> None:
+    """Call it before ``bind``, so that ``[::]`` means all addresses even if ``net.ipv6.bindv6only`` is set."""
+    if sock.family == socket.AF_INET6:
+        sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+
+
 def is_local(address: str) -> bool:
     """True if a node of this host could have this address. A name is looked up, which may block."""
     try:

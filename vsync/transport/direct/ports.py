@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 from vsync.helpers.logs import get_logger
-from vsync.transport.address import Target
+from vsync.transport.address import Target, include_ipv4
 from vsync.transport.datagrams.reader import DatagramReader
 from vsync.transport.datagrams.sockets import open_socket
 
@@ -76,8 +76,7 @@ class Ports:
         try:
             with contextlib.ExitStack() as opened:
                 sock = opened.enter_context(open_socket(family, channel=0))
-                if family == socket.AF_INET6:
-                    sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
+                include_ipv4(sock)
                 sock.bind(address)
                 opened.pop_all()
         except OSError as e:
