@@ -50,7 +50,69 @@ _ELSEWHERE = {
 }
 
 
-@click.group(commands=LateCommands(_ELSEWHERE), context_settings={"help_option_names": ["-h", "--help"]})
+#: What ``vsync --help`` lists. The summaries are here because reading the docstrings would import every command.
+_SECTIONS = {
+    "Daily use": {
+        "status": "Show the status of the cluster.",
+        "check": "Check the cluster for problems, and suggest how to fix them.",
+        "top": "Show a live display of findings, waiting requests and nodes.",
+        "members": "List the nodes, and show which are currently members.",
+        "drain": "Stop granting locks on this node, and wait for its holders.",
+        "start": "Start this host's node.",
+        "stop": "Stop this host's node.",
+    },
+    "Setting up": {
+        "demo": "Run three nodes on this machine, and show a failover.",
+        "install": "Install the systemd service, man pages and shell completion.",
+        "up": "Start this host's node, and found or join its cluster.",
+        "init": "Create a cluster on this host.",
+        "invite": "Create an invitation for a new host.",
+        "join": "Add this host to the cluster that issued the invitation.",
+    },
+    "Changing the cluster": {
+        "nodes": "Manage the cluster's nodes and network links.",
+        "leave": "Remove this host from its cluster.",
+        "move": "Change the addresses of nodes.",
+        "config": "Show and change the cluster-wide settings.",
+        "autopilot": "Show or change how the cluster admits and removes nodes.",
+        "clients": "Create, list and revoke keys for remote clients.",
+        "keys": "Inspect and rotate the cluster key.",
+    },
+    "Monitoring and diagnosis": {
+        "web": "Serve a live web page that shows the cluster and its locks.",
+        "metrics": "Serve Prometheus metrics and health probes.",
+        "watch": "Print the current view and every view change.",
+        "groups": "List the process groups and their members.",
+        "report": "Collect diagnostics for a bug report.",
+        "record": "Access the flight recorder.",
+        "bench": "Measure the latency and throughput of ordered messages.",
+        "version": "Show the version of this program.",
+    },
+    "Data and recovery": {
+        "backup": "Save client keys, settings, lockspaces, job records and counters.",
+        "restore": "Recreate a cluster from a backup after all disks have been lost.",
+        "states": "List, export, import and delete replicated states.",
+        "bootstrap": "Let a new cluster start before all its nodes are present.",
+    },
+    "Static configuration": {
+        "keygen": "Generate a cluster key.",
+        "view": "Show the manual membership list.",
+        "adopt": "Convert a static configuration into a managed cluster.",
+    },
+}
+
+
+class _Program(click.Group):
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        width = max(map(len, self.commands))  # all sections share their columns
+        for title, summaries in _SECTIONS.items():
+            with formatter.section(title):
+                formatter.write_dl([(name.ljust(width), summary) for name, summary in summaries.items()])
+
+
+@click.group(
+    cls=_Program, commands=LateCommands(_ELSEWHERE), context_settings={"help_option_names": ["-h", "--help"]}
+)
 @click.version_option(vsync.__version__, message="vsync %(version)s")
 def cli() -> None:
     """Create, manage and inspect a vsync cluster from one of its hosts.

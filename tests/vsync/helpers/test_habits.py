@@ -63,7 +63,7 @@ def test_h_is_help_and_help_is_clean(words, capsys):
     assert capsys.readouterr().out == text
     assert text.lower().startswith(f"usage: {words} ")
     assert not re.findall(r"`|<=|x>=|RANGE|\d{7,}", text)
-    assert "..." not in text.partition("\nCommands:\n")[2]
+    assert "..." not in text.partition("\nCommands:\n")[2] + text.partition("\nDaily use:\n")[2]
 
 
 @pytest.mark.parametrize("words", VERBS)
