@@ -1,7 +1,8 @@
 """Measures a daemon's memory, and finds the limit of its container, unit (cgroup versions 1 and 2) or host.
 
 Only the memory of this process counts. The usage of its cgroup would include the page cache, which the kernel
-reclaims, and under the limit of an ancestor also unrelated programs.
+reclaims, and under the limit of an ancestor also unrelated programs. Version 2 also charges TCP buffers and kernel
+data to the limit, so the reserve above the thresholds must cover them (docs/limits.md).
 """
 
 from __future__ import annotations
