@@ -26,8 +26,8 @@ from vsync.keystore.folder import StoredNode
 from vsync.keystore.join_secret import TAKEN_LITERALLY
 from vsync.keystore.wishes import Wishes
 from vsync.presets import Preset
-from vsync.runtime.first_process import defer_sigterm
 from vsync.settings import Settings
+from vsync.setup.first_process import defer_sigterm
 from vsync.setup.former import check_unchanged, own_listen
 from vsync.setup.place import Place
 from vsync.setup.service import Daemon, daemon_environment
