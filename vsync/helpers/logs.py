@@ -1,7 +1,7 @@
 """Logging: structlog events on top of the standard ``logging``.
 
-A library must not decide where logs go, so loggers made here pass their lines to the standard logger of the same
-name. An embedding program sees nothing below WARNING until it configures logging itself. The daemon calls
+A library must not decide where logs go or what they look like. So in an embedding program, an event becomes an
+ordinary record of the standard logger of the same name, with its fields as attributes. The daemon calls
 ``configure``: one line for each event on stderr, JSON unless that is a terminal.
 """
 
@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import json
 import logging
 import os
 import sys
 import threading
 import time
-from collections.abc import MutableMapping
+from collections.abc import Iterable, MutableMapping
 from queue import Full, Queue
 from typing import Any, TextIO, cast
 
@@ -35,17 +36,39 @@ def _to_text(logger: Any, name: str, event: _Event) -> str:
     line of the log.
     """
     head = f"{event.pop('timestamp')} {event.pop('level'):<7} {event.pop('event')}"
-    trace = event.pop("exception", None) or ""
-    pairs = " ".join(f"{key}={_value(value)}" for key, value in event.items())
-    below = [f"  {one_line(line)}" for line in trace.split("\n") if line]
-    return "\n".join([one_line(f"{head} {pairs}".rstrip()), *below])
+    below = _indented(event.pop("exception", None) or "")
+    return "\n".join([_line(head, event), *below])
+
+
+def _line(head: str, fields: _Event) -> str:
+    return one_line(" ".join([head, *(f"{key}={_value(value)}" for key, value in fields.items())]))
+
+
+def _indented(trace: str) -> list[str]:
+    return [f"  {one_line(line)}" for line in trace.split("\n") if line]
 
 
 def _value(value: Any) -> str:
     return as_word(value) if isinstance(value, str) else repr(value)
 
 
-_renderer: Any = _to_text
+def _emit(logger: logging.Logger, method: str, name: str, fields: dict[str, Any]) -> None:
+    """Pass an event to the handlers of the program. Its message repeats the fields, for plain formatters."""
+    level = logging.getLevelNamesMapping().get(method.upper(), logging.ERROR)  # the method may be ``exception``
+    if not logger.isEnabledFor(level):
+        return
+    error = fields.pop("exc_info", None)
+    error = error if isinstance(error, BaseException) else sys.exception() if error else None
+    exc_info = None if error is None else (type(error), error, error.__traceback__)
+    record = logger.makeRecord(logger.name, level, "", 0, _line(name, fields), (), exc_info)
+    if exc_info:
+        record.exc_text = "\n".join(_indented(logging.Formatter().formatException(exc_info)))
+    taken = {*vars(record), "message", "asctime"}
+    vars(record).update({f"{key}_" if key in taken else key: value for key, value in fields.items()}, event=name)
+    logger.handle(record)
+
+
+_renderer: Any = None  #: only a daemon has one
 
 
 def _render(logger: Any, name: str, event: _Event) -> Any:
@@ -69,6 +92,8 @@ class _Logger(structlog.stdlib.BoundLogger):
         self, method_name: str, event: str | None = None, *event_args: str, **event_kw: Any
     ) -> Any:
         try:
+            if _renderer is None:
+                return _emit(self._logger, method_name, event or "", {**self._context, **event_kw})
             return super()._proxy_to_logger(method_name, event, *event_args, **event_kw)
         except Exception as error:  # noqa: BLE001 - the program's code may raise anything
             with contextlib.suppress(Exception):
@@ -167,8 +192,8 @@ def print_error(text: str) -> None:
 def set_format(log_format: str) -> None:
     """Write events from now on as ``json``, as ``text``, or ``auto``: as text on a terminal only."""
     global _renderer
-    json = log_format == "json" or (log_format == "auto" and not sys.stderr.isatty())
-    _renderer = structlog.processors.JSONRenderer(default=str) if json else _to_text
+    is_json = log_format == "json" or (log_format == "auto" and not sys.stderr.isatty())
+    _renderer = structlog.processors.JSONRenderer(default=str) if is_json else _to_text
 
 
 def configure(level: str = "info", log_format: str = "auto") -> None:
@@ -177,11 +202,39 @@ def configure(level: str = "info", log_format: str = "auto") -> None:
     From now on nothing that is written to ``sys.stderr`` makes its writer wait.
     """
     set_format(log_format)
-    stream = _StandardError(sys.stderr.fileno())
-    sys.stderr = cast(TextIO, stream)
+    formatter = _JournalFormatter() if _is_journal() else logging.Formatter()
+    sys.stderr = _log_to(sys.stderr.fileno(), formatter, level.upper())
+
+
+def _log_to(fd: int, formatter: logging.Formatter, level: str | int) -> TextIO:
+    stream = cast(TextIO, _StandardError(fd))
     atexit.register(stream.close)
-    handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(_JournalFormatter() if _is_journal() else logging.Formatter())
+    handler = logging.StreamHandler(stream)
+    handler.setFormatter(formatter)
     root = logging.getLogger()
     root.handlers[:] = [handler]
-    root.setLevel(level.upper())
+    root.setLevel(level)
+    return stream
+
+
+class _RecordFormatter(logging.Formatter):
+    """Writes a whole record as one line of JSON. A traceback survives only as text."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        super().format(record)
+        plain = {"msg": record.message, "args": (), "exc_info": None}
+        return json.dumps(vars(record) | plain, default=str, skipkeys=True)
+
+
+def send_records(fd: int, level: int) -> None:
+    """For a node in a child process: pass its records to ``receive_records`` in the parent, without waiting."""
+    _log_to(fd, _RecordFormatter(), level)
+
+
+def receive_records(lines: Iterable[bytes]) -> None:
+    """Pass the records of a child process to the handlers of this program, until the child exits."""
+    for line in lines:
+        with contextlib.suppress(Exception):  # a handler may raise, and a killed child may leave half a line
+            record = logging.makeLogRecord(json.loads(line))
+            if (logger := logging.getLogger(record.name)).isEnabledFor(record.levelno):
+                logger.handle(record)

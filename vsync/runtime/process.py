@@ -16,6 +16,7 @@ import os
 import pickle
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
@@ -26,7 +27,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from vsync.errors import ConfigError, VsyncError
-from vsync.helpers.logs import configure, get_logger
+from vsync.helpers.logs import CLOSE_S, get_logger, receive_records, send_records
 from vsync.ipc import socket_channel as ipc
 from vsync.ipc.channel import Channel
 from vsync.ipc.portability import without_sigpipe
@@ -60,15 +61,20 @@ class NodeProcess:
         self._ended = Reply()  # with the failure
         self._killed = False
         self._folder = Path(tempfile.mkdtemp(prefix="vsync-node-"))
-        socket = settings.socket or self._folder / "node.sock"
-        self._url = f"unix://{socket.absolute()}"
-        settings = replace(settings, socket=socket, runtime_dir=settings.runtime_dir or self._folder)
+        path = settings.socket or self._folder / "node.sock"
+        self._url = f"unix://{path.absolute()}"
+        settings = replace(settings, socket=path, runtime_dir=settings.runtime_dir or self._folder)
         self._control, theirs = Pipe()
         with contextlib.ExitStack() as failed:
             failed.callback(self._clean)
-            with theirs:
-                self._process = _start(theirs.fileno())
+            log, their_log = socket.socketpair()
+            self._log_reader = threading.Thread(target=_read_log, args=(log,), name="vsync-child-log", daemon=True)
+            with theirs, their_log:
+                self._log_reader.start()
+                self._process = _start(theirs.fileno(), their_log.fileno())
+                self._their_log_fd = their_log.fileno()
             self.pid = self._process.pid
+            failed.callback(self._log_reader.join, CLOSE_S)
             failed.callback(self._process.wait)
             failed.callback(self._process.kill)
             self.config = self._started(settings)
@@ -119,7 +125,8 @@ class NodeProcess:
     def _started(self, settings: LaunchSettings) -> Any:
         """Return the configuration that the child reports. Raises what the child failed with."""
         try:
-            without_sigpipe(self._control.send, (settings, os.getpid(), str(self._folder), _log_level()))
+            log = self._their_log_fd, _log_level()
+            without_sigpipe(self._control.send, (settings, os.getpid(), str(self._folder), log))
             if not self._control.poll(START_S):
                 raise VsyncError(f"the node's process did not start within {START_S:g} s")
             answer = self._control.recv()
@@ -139,6 +146,7 @@ class NodeProcess:
         with contextlib.suppress(EOFError, OSError):
             told.append(self._control.recv())
         code = self._process.wait()
+        self._log_reader.join(CLOSE_S)
         how = f"with code {code}" if code else "unexpectedly"
         failure = None if self._killed else VsyncError(f"the node's process exited {how}")
         if failure is not None and not told:  # otherwise the child has logged it
@@ -153,12 +161,17 @@ class NodeProcess:
         shutil.rmtree(self._folder, ignore_errors=True)
 
 
-def _start(control_fd: int) -> subprocess.Popen[bytes]:
-    """Start a Python that finds the same modules. Its log goes to our standard error."""
+def _read_log(log: socket.socket) -> None:
+    with log, log.makefile("rb") as lines:
+        receive_records(lines)
+
+
+def _start(control_fd: int, log_fd: int) -> subprocess.Popen[bytes]:
+    """Start a Python that finds the same modules."""
     command = [sys.executable, "-P", "-c", PROGRAM, str(control_fd), *sys.path]
-    quiet = subprocess.DEVNULL
+    quiet, fds = subprocess.DEVNULL, [control_fd, log_fd]
     try:
-        return subprocess.Popen(command, stdin=quiet, stdout=quiet, pass_fds=[control_fd], start_new_session=True)
+        return subprocess.Popen(command, stdin=quiet, stdout=quiet, pass_fds=fds, start_new_session=True)
     except OSError as e:
         raise VsyncError(f"the node's process ({sys.executable}) cannot be started: {e}") from e
 
@@ -171,8 +184,10 @@ def check_settings(settings: LaunchSettings) -> None:
         raise ConfigError("process=True: transport= must be a TransportConfig, not an open transport")
 
 
-def _log_level() -> str:
-    return logging.getLevelName(logging.getLogger("vsync").getEffectiveLevel())
+def _log_level() -> int:
+    """Return what the child sends. This process filters it, so the program may lower its level to INFO later."""
+    names = [name for name in logging.root.manager.loggerDict.copy() if name.partition(".")[0] == "vsync"]
+    return min(logging.INFO, *(logging.getLogger(name).getEffectiveLevel() for name in names))
 
 
 # -- in the child
@@ -184,8 +199,10 @@ def main(control_fd: int) -> None:
         signal.signal(number, signal.SIG_IGN)
     os.set_inheritable(control_fd, False)
     with Connection(control_fd) as control:
-        settings, parent, folder, level = control.recv()
-        configure(level)
+        settings, parent, folder, (log_fd, level) = control.recv()
+        os.set_inheritable(log_fd, False)
+        os.set_blocking(log_fd, True)  # gevent creates sockets that are not
+        send_records(log_fd, level)
         set_up_process()
         try:
             try:

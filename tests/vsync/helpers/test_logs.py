@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import re
 import subprocess
 import sys
 
-from vsync.helpers.logs import WAITING
+import structlog
+
+from vsync.helpers.logs import WAITING, get_logger
 
 PROGRAM = """
 import sys
@@ -54,3 +57,13 @@ def test_a_reader_who_is_gone():
         process.stderr.close()
         process.stdin.close()
         assert process.wait(60) == 0
+
+
+def test_an_event_in_a_program_is_an_ordinary_record_with_fields(caplog):
+    get_logger("vsync.test").warning("slow_disk", ms=350, name="a")
+    (record,) = caplog.records
+    assert (record.name, record.getMessage()) == ("vsync.test", "slow_disk ms=350 name=a")
+    formatter = structlog.stdlib.ProcessorFormatter(
+        processor=structlog.processors.JSONRenderer(), foreign_pre_chain=[structlog.stdlib.ExtraAdder()]
+    )
+    assert json.loads(formatter.format(record)).items() >= {"event": "slow_disk", "ms": 350, "name_": "a"}.items()

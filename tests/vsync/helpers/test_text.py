@@ -55,17 +55,17 @@ def test_a_pasted_command_has_the_exact_name(name: str) -> None:
 
 
 def logged(caplog: pytest.LogCaptureFixture, **values: Any) -> str:
-    """What a warning with these values looks like, without its time."""
+    """What a warning with these values looks like."""
     caplog.clear()
     get_logger("tests.text").warning("failed", **values)
-    return caplog.records[0].getMessage().partition(" ")[2]
+    return caplog.records[0].getMessage()
 
 
 def test_a_value_cannot_begin_a_line_of_the_log(caplog: pytest.LogCaptureFixture) -> None:
-    assert logged(caplog, space="web", node=1) == "warning failed space=web node=1"
-    assert logged(caplog, space="x\nerror", node=1) == r"warning failed space='x\nerror' node=1"
-    assert logged(caplog, space="x\u2028\x1b[2J") == r"warning failed space='x\u2028\x1b[2J'"
-    assert logged(caplog, names=["a\nb"]) == r"warning failed names=['a\nb']"
+    assert logged(caplog, space="web", node=1) == "failed space=web node=1"
+    assert logged(caplog, space="x\nerror", node=1) == r"failed space='x\nerror' node=1"
+    assert logged(caplog, space="x\u2028\x1b[2J") == r"failed space='x\u2028\x1b[2J'"
+    assert logged(caplog, names=["a\nb"]) == r"failed names=['a\nb']"
 
 
 def test_nor_can_the_text_of_an_exception(caplog: pytest.LogCaptureFixture) -> None:
@@ -74,8 +74,8 @@ def test_nor_can_the_text_of_an_exception(caplog: pytest.LogCaptureFixture) -> N
             raise ValueError("no group x\n2026-01-01T00:00:00Z info    all_is_well\x1b[2J")
         except ValueError:
             get_logger("tests.text").exception("failed")
-    head, *rest = caplog.records[0].getMessage().split("\n")
-    assert head.endswith(" failed")
+    head, *rest = logging.Formatter().format(caplog.records[0]).split("\n")
+    assert head == "failed"
     assert rest[0] == "  Traceback (most recent call last):"
     assert rest[-1] == r"  2026-01-01T00:00:00Z info    all_is_well\x1b[2J"
     assert all(line.startswith("  ") for line in rest)

@@ -174,7 +174,7 @@ def test_what_an_operator_decided_is_logged_as_a_warning(caplog: pytest.LogCaptu
     running = Running()
     running.put(LogEvent("view_installed", {}), LogEvent("quorum_overridden", {}), Stopped("done"))
     running.join()
-    levels = {record.message.split()[2]: record.levelname for record in caplog.records}
+    levels = {record.event: record.levelname for record in caplog.records}
     assert (levels["view_installed"], levels["quorum_overridden"]) == ("INFO", "WARNING")
 
 

@@ -272,3 +272,13 @@ def test_it_ends_with_its_parent(tmp_path: Path, how: str) -> None:
     finally:
         if heir:
             os.kill(heir, signal.SIGKILL)
+
+
+@pytest.mark.long
+def test_its_records_reach_the_handlers_of_the_program(caplog, capfd):
+    caplog.set_level("INFO", "vsync")
+    with vsync.Node(config=configs()[0], process=True) as node:
+        views = until(lambda: [each for each in caplog.records if getattr(each, "event", "") == "view_installed"])
+    assert (views[0].name, views[0].process) == ("vsync.node", node.pid)
+    assert f"ring={views[0].ring}" in views[0].getMessage()
+    assert "view_installed" not in capfd.readouterr().err
