@@ -12,7 +12,7 @@
     │   ├── Deadlock         the request would have waited forever
     │   ├── LockCancelled    the request was withdrawn
     │   └── ForkedProcess    also RuntimeError: the handle belongs to the parent process
-    ├── NotConnected         also ConnectionError: the daemon is unavailable
+    ├── NotConnected         also vsync.NotConnected and ConnectionError: the daemon is unavailable
     │   ├── NoQuorum         the node is not in the primary view
     │   └── SessionLost      the daemon has restarted, and the caller still relies on a lock that is lost
     ├── PermissionDenied     also PermissionError: the lockspace, lock, job or counter belongs to a different user
@@ -28,6 +28,8 @@
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
+
+from vsync import errors as vsync_errors
 
 if TYPE_CHECKING:
     from dlm.types.deadlock import Waiting
@@ -181,8 +183,8 @@ class ForkedProcess(LockError, RuntimeError):
     """A forked child process used a lock handle or an embedded node that belongs to its parent."""
 
 
-class NotConnected(DLMError, ConnectionError):
-    """The client has no connection to a daemon.
+class NotConnected(DLMError, vsync_errors.NotConnected, ConnectionError):
+    """The client has no connection to a daemon. ``except vsync.NotConnected`` also catches this exception.
 
     Attributes:
         url (str | None): The URL that the client tried, or ``None`` if it is not known.

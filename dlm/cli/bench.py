@@ -39,6 +39,8 @@ def run(url: str | None, seconds: float, as_json: bool) -> int:
         if url is not None:
             _count_members(url)  # If the daemon no longer responds, that is the error.
         raise
+    except dlm.NotConnected:  # it is a ``VsyncError`` too, but has an exit code of its own
+        raise
     except VsyncError as error:
         raise dlm.DLMError(str(error)) from error
     notes = [LEGEND, NOT_KEPT] if len(rows) == 1 else [LEGEND]

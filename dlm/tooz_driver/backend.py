@@ -33,7 +33,7 @@ def translated() -> Iterator[None]:
         yield
     except LockTimeout as error:
         raise OperationTimedOut(str(error), error) from error
-    except (NotConnected, LockLost, errors.NotConnected) as error:
+    except (LockLost, errors.NotConnected) as error:
         raise ToozConnectionError(str(error), error) from error
     except (DLMError, errors.VsyncError) as error:
         raise ToozError(str(error), error) from error

@@ -5,6 +5,7 @@ import pickle
 import pytest
 
 import dlm
+import vsync
 from dlm import Mode
 from dlm.session import replies
 from vsync.errors import RequestFailed
@@ -87,3 +88,9 @@ def test_refusals_have_types_and_rules(code: str, kind: type[dlm.DLMError], rule
     assert error.rule == rule
     if isinstance(error, dlm.LockTimeout):
         assert error.timeout == 2.5
+
+
+@pytest.mark.parametrize("kind", [dlm.NotConnected, dlm.NoQuorum, dlm.SessionLost])
+def test_a_handler_for_the_not_connected_of_vsync_catches_ours(kind):
+    with pytest.raises(vsync.NotConnected):
+        raise kind("no daemon")

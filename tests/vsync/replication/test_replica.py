@@ -213,3 +213,17 @@ def test_the_error_of_a_stopped_replica_names_the_function_that_has_failed(nodes
     with vsync.Replica(nodes[1], name, **functions) as replica, pytest.raises(vsync.VsyncError) as raised:
         replica.sync(WAIT)
     assert f"{function} " in str(raised.value).partition("has stopped")[2]
+
+
+def test_a_function_that_cannot_reach_another_daemon_is_no_loss_of_the_session(nodes, name):
+    class NoLockDaemon(vsync.NotConnected):
+        """As ``dlm.NotConnected``."""
+
+    def load(_):
+        raise NoLockDaemon("no daemon")
+
+    with vsync.Replica(nodes[1], name, apply=len, save=bytes, load=load) as replica:
+        with pytest.raises(vsync.VsyncError) as raised:
+            replica.sync(WAIT)
+        assert not isinstance(raised.value, vsync.NotConnected)
+        assert isinstance(raised.value.__cause__, NoLockDaemon)
