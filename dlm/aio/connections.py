@@ -42,7 +42,7 @@ class LoopConnection(Connection):
         self._is_used = False
 
     def sibling(self) -> Self:
-        """Return an unused connection with the same options and ``on_state`` callbacks."""
+        """Return an unused connection with the same options and callbacks."""
         new = copy.copy(self)
         new.session, new.loop, new.blocks, new.views = None, None, 0, WeakKeyDictionary()
         new._reset()
@@ -153,6 +153,8 @@ class Connections:
                     self._lost.add(session)
         connection.end_without_loop()
         connection.losses.write()
+        if connection.observer is not None:
+            connection.observer.journal.write()
         if self._latest is connection:
             self._latest = connection.sibling()
 

@@ -72,7 +72,9 @@ class LockAllBase(LockObject[G]):
                 held._watch(on_lost)
             return held
 
-        return await self._client.attempt(request, claims, deadline, text_of(self.names), no_quorum=self._no_quorum)
+        name = text_of(self.names)
+        flow = self._client.attempt(request, claims, deadline, name, no_quorum=self._no_quorum)
+        return await self._client._timed("multi-lock", name, flow)
 
     async def _locked(self) -> bool:
         return True in [await inspection.locked(self._client, name) for name in self.names]

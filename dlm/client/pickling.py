@@ -28,10 +28,10 @@ def state_of(client: LockClient[Any], origin: dict[str, Any] | None) -> dict[str
             f"cannot pickle a {kind} of an embedded node or an open channel, because other processes cannot reach "
             "it: run vsyncd, and create the client with its URL"
         )
-    if connection.on_state:
+    if connection.on_state or connection.observers.keys() - {None}:
         raise TypeError(
-            f"cannot pickle a {kind} with on_state callbacks, because they would not be called for the other "
-            "process: pass a second client without callbacks"
+            f"cannot pickle a {kind} with on_state or on_report callbacks, because they would not be called for "
+            "the other process: pass a second client without callbacks"
         )
     arguments = origin | {name: getattr(connection, name) for name in ("patience", "reconnect", "dropped", "keep")}
     own = {name: value for name, value in vars(client).items() if name not in _OF_CONNECTION}

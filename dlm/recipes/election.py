@@ -148,9 +148,10 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
 
     async def _until_won(self, claims: Claims, deadline: Deadline, resigned: int) -> T:
         def campaign() -> Flow[T]:
-            return self._client.attempt(
+            flow = self._client.attempt(
                 lambda session: self._win(claims, session, deadline, resigned), claims, deadline, self.name
             )
+            return self._client._timed("term", self.name, flow)
 
         if (term := await self._stop.run(self._client.connection.driver(), campaign)) is None:
             raise LockCancelled(f"election {name_text(self.name)!r}: this candidate was stopped", name=self.name)

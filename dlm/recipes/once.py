@@ -35,6 +35,7 @@ from dlm.types.periods import (
     RECORD_SIZE,
     UNFINISHED,
     Periods,
+    as_datetime,
     decode_record,
     encode_record,
     is_unfinished,
@@ -81,6 +82,7 @@ class Attempt:
             text = f"this periodic job needs a lockspace with a value_limit of at least {needed} bytes"
             raise InvalidRequest(text, rule="E7")
         await pins.set_pin(held, True, deadline)
+        held._period = as_datetime(self._periods.start_of(self._started))
         if self._at_most_once:
             await self._record_start(held, deadline)
         return True
@@ -136,7 +138,7 @@ class Attempt:
 
     async def _inspect(self, client: LockClient[Any], claims: Claims, late: LockTimeout, seconds: float) -> bool:
         """Look with an NL lock. It reads the record, and its time of request shows the node's clock."""
-        claims.in_block = True
+        claims.in_block, claims.kind = True, ""
         probe = await client._acquire(
             claims,
             late.name,
@@ -293,7 +295,7 @@ async def _offer(
     """Run the job if it is due, and return whether it ran."""
     if not callable(job):
         raise TypeError(f"job must be a function that takes the lock's handle, not {job!r}")
-    claims.in_block = True
+    claims.in_block, claims.kind = True, "job"
     wait = period if timeout is None else timeout
     deadline = Deadline(wait)
     try:
@@ -369,9 +371,9 @@ async def once_per_in_thread(
     Args:
         name: The name of the job and of its lock.
         period: The length of a period, in seconds or as a ``timedelta``.
-        job: Called as ``job(held)`` with the handle of the lock. If it returns a future, the call waits for it. If
-            it returns a lazy iterator such as ``map``, but no cursor or file, the call exhausts it. A failure of
-            either is a failure of the job.
+        job: Called as ``job(held)`` with the handle of the lock, whose :attr:`~dlm.Held.period` says for which
+            period it runs. If it returns a future, the call waits for it. If it returns a lazy iterator such as
+            ``map``, but no cursor or file, the call exhausts it. A failure of either is a failure of the job.
         offset: Periods are counted from 1970-01-01 00:00 UTC plus this offset, in seconds or as a ``timedelta``.
         timeout: How many seconds to wait for the lock and the disks. ``None`` waits for one period. A number also
             limits the wait for the record of the run, but in an outage not to less than the keep time.

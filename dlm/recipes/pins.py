@@ -153,6 +153,7 @@ async def delete(
     A name without a pin is left alone if ``decode`` raises ``ValueError``, because another program uses its block.
     """
     deadline = Deadline(timeout)
+    claims.kind = ""
     held = await naming_disks(client, client._acquire(claims, name, Mode.EX, timeout, cache=False))
     try:
         decode(held.value)

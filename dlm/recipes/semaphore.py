@@ -133,7 +133,8 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
                 "wait, or timeout=…"
             )
         deadline = Deadline(self.timeout if timeout is ... else timeout)
-        return await self._client.attempt(lambda s: self._take(claims, s, deadline), claims, deadline, self.name)
+        flow = self._client.attempt(lambda s: self._take(claims, s, deadline), claims, deadline, self.name)
+        return await self._client._timed("permit", self.name, flow)
 
     async def _try_acquire(self, claims: Claims) -> T | None:
         """Acquire and return a permit if one is free. Otherwise, return ``None``.

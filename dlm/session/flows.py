@@ -34,6 +34,7 @@ class Claims(list[Claim]):
     """What one call or one ``with`` block has requested."""
 
     in_block = False  #: only the thread or task in the block relies on these locks
+    kind = "lock"  #: for the report of a single lock; empty if the library takes it for itself
     owner: Callable[[], Owner | None] | None = None  #: a weak reference, set by an owner that tracks its locks
 
     def abandon(self) -> None:

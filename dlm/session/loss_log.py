@@ -10,8 +10,8 @@ import atexit
 import contextlib
 import logging
 from collections import deque
-from collections.abc import Callable
-from typing import NamedTuple, Protocol
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Protocol
 
 from dlm.session.flows import Driver
 from dlm.types.names import name_text
@@ -21,26 +21,29 @@ PAUSE_US = 1_000_000
 NAMES_PER_LINE = 10
 _WAKING = 8  #: So many queued losses wake the worker. One would not do, as an interrupt may prevent its call.
 
+SESSIONS_LOG, LOCKS_LOG = logging.getLogger("dlm.sessions"), logging.getLogger("dlm.locks")
 _log = logging.getLogger("dlm.losses")
 _no_output = logging.NullHandler()
-_unwritten: set[LossLog] = set()
+UNWRITTEN: set[_Queue] = set()  #: these are written at exit
+
+if TYPE_CHECKING:
+
+    class _Queue(Protocol):
+        def write(self) -> None: ...
+
+    class _Lock(Protocol):
+        name: bytes
+        is_loss_logged: bool
+
+        @property
+        def space(self) -> str: ...
 
 
-class _Lock(Protocol):
-    name: bytes
-    is_loss_logged: bool
+class Loss:
+    """One entry of the queue. ``fence`` is 0 if the program has dropped the handle."""
 
-    @property
-    def space(self) -> str: ...
-
-
-class Loss(NamedTuple):
-    """One entry of the queue."""
-
-    lock: _Lock
-    fence: int  #: 0 if the program has dropped the handle
-    reason: str
-    cause: str
+    def __init__(self, lock: _Lock, fence: int, reason: str, cause: str) -> None:
+        self.lock, self.fence, self.reason, self.cause = lock, fence, reason, cause
 
 
 class LossLog:
@@ -55,7 +58,7 @@ class LossLog:
     def add(self, loss: Loss, driver: Driver) -> None:
         """Queue a loss. Each lock is written once, however often it is added."""
         self._queue.append(loss)
-        _unwritten.add(self)
+        UNWRITTEN.add(self)
         if len(self._queue) <= _WAKING:
             driver.later(lambda: self._start(driver))
 
@@ -75,7 +78,7 @@ class LossLog:
 
     def write(self) -> None:
         """Write one line for each cause."""
-        _unwritten.discard(self)
+        UNWRITTEN.discard(self)
         by_cause: dict[str, list[Loss]] = {}
         with contextlib.suppress(IndexError):  # another thread may take the last one
             while self._queue:
@@ -84,14 +87,17 @@ class LossLog:
                     loss.lock.is_loss_logged = True
                     by_cause.setdefault(loss.cause, []).append(loss)
         for cause, losses in by_cause.items():
-            names = ", ".join([_describe(loss) for loss in losses[:NAMES_PER_LINE]])
-            if len(losses) > NAMES_PER_LINE:
-                names += f" and {len(losses) - NAMES_PER_LINE} more"
+            names = describe([(loss.lock, loss.fence) for loss in losses])
             fields = {"reason": losses[0].reason, "count": len(losses)}
             if len(losses) == 1:
                 _log.warning("lock %s was lost: %s", names, cause, extra=fields)
             else:
                 _log.warning("%d locks were lost: %s. They are %s", len(losses), cause, names, extra=fields)
+
+
+def is_enabled(logger: logging.Logger, level: int) -> bool:
+    """Do what ``Logger.isEnabledFor`` does, which takes a mutex."""
+    return not logger.disabled and logger.manager.disable < level >= logger.getEffectiveLevel()
 
 
 def keep_off_stderr() -> None:
@@ -101,18 +107,21 @@ def keep_off_stderr() -> None:
 
 def forget_unwritten() -> None:
     """Do not write the queued losses at exit. They belong to a parent process, or to a finished simulation."""
-    _unwritten.clear()
+    UNWRITTEN.clear()
 
 
-def _describe(loss: Loss) -> str:
-    space = "" if loss.lock.space == "default" else f" of lockspace {loss.lock.space!r}"
-    fence = f" (fence {loss.fence})" if loss.fence else ""
-    return f"{name_text(loss.lock.name)!r}{space}{fence}"
+def describe(locks: Sequence[tuple[_Lock, int]]) -> str:
+    """Name the first locks, each with its fencing token unless that is 0, and count the others."""
+    names = []
+    for lock, fence in locks[:NAMES_PER_LINE]:
+        space = "" if lock.space == "default" else f" of lockspace {lock.space!r}"
+        names.append(f"{name_text(lock.name)!r}{space}{f' (fence {fence})' if fence else ''}")
+    return ", ".join(names) + (f" and {len(locks) - len(names)} more" if len(locks) > len(names) else "")
 
 
 @atexit.register
 def _write_all() -> None:
-    for log in _unwritten.copy():
+    for log in UNWRITTEN.copy():
         log.write()
 
 

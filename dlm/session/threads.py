@@ -111,7 +111,8 @@ class _Worker:
                 threading.Thread(target=self._run, name=self._name, daemon=True).start()
             except RuntimeError:  # the process may have no more threads: the next ``wake`` tries again
                 self._running = False
-                raise
+                if threading.main_thread().is_alive():  # at exit, Python 3.12 refuses every thread
+                    raise
 
     def _run(self) -> None:
         try:

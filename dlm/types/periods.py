@@ -37,9 +37,13 @@ class Periods(NamedTuple):
             raise ValueError(f"the offset must be at least 0 and less than the period, not {offset_s} s")
         return cls(round(length_s * 1e6), round(offset_s * 1e6))
 
+    def start_of(self, time: int) -> int:
+        """Return when the period begins that contains ``time``."""
+        return time - (time - self.offset) % self.length
+
     def is_due(self, last_run: int | None, started: int) -> bool:
         """True if an attempt at ``started`` falls into a later period than the last successful one."""
-        return last_run is None or last_run < started - (started - self.offset) % self.length
+        return last_run is None or last_run < self.start_of(started)
 
     def is_overdue(self, other: int, started: int, now: int) -> bool:
         """True if a run that was attempted at ``other`` is no reason to skip the attempt at ``started``.
@@ -63,9 +67,14 @@ def _seconds(what: str, value: object) -> float:
     return value
 
 
+def as_datetime(time: int) -> datetime:
+    """Return a time in UTC."""
+    return _EPOCH + time * _MICROSECOND
+
+
 def time_text(time: int) -> str:
     """Return a time in ISO 8601, in UTC."""
-    return (_EPOCH + time * _MICROSECOND).isoformat(timespec="microseconds").replace("+00:00", "Z")
+    return as_datetime(time).isoformat(timespec="microseconds").replace("+00:00", "Z")
 
 
 def encode_record(started: int, remark: str) -> bytes:

@@ -167,6 +167,15 @@ class Why(Row):
         return "\n".join(self.lines())
 
 
+def holders_text(why: Why, nodes: Mapping[int, str] = NO_NAMES) -> str:
+    """Name the first holder of a lock or of a semaphore, and count the others. Empty if there is none."""
+    permits = [each.party for wait in why.waits[:1] for each in wait.permit_holders]
+    held = [f"{one.who_with(nodes)} holds a permit" for one in permits] or [
+        f"{one.who_with(nodes)} holds {one.mode.name}" for one in why.held if one.mode not in (None, Mode.NL)
+    ]
+    return f"{held[0]}, and {len(held) - 1} more" if len(held) > 1 else "".join(held)
+
+
 class _Tree:
     """The lines of one explanation. Each request of a queue waits for all before it, so these are only counted."""
 

@@ -25,9 +25,10 @@ Put all options before NAME, including -h and --url. Everything after NAME
 belongs to the command.
 
 The command runs in its own process group, with the environment variables
-DLM_LOCK, DLM_SPACE, DLM_MODE and DLM_FENCE (the fencing token). Signals are
-forwarded to the command. A signal that arrives before the lock is granted
-terminates dlm run.
+DLM_LOCK, DLM_SPACE, DLM_MODE and DLM_FENCE (the fencing token). With
+--once-per, DLM_PERIOD has the start of the period, such as
+2027-01-08T00:00:00Z. Signals are forwarded to the command. A signal that
+arrives before the lock is granted terminates dlm run.
 
 With --once-per, the command is skipped, silently and with exit code 0, if it
 has already succeeded on any host in the current period. Periods are aligned to

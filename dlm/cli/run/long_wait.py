@@ -7,7 +7,7 @@ nodes, and their absence must not remain its only explanation.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 
@@ -16,9 +16,8 @@ from dlm.cli.run.job import say
 from dlm.client.client import Client
 from dlm.session import replies
 from dlm.session.deadline import GRACE_S
-from dlm.types.locks import Mode
 from dlm.types.names import name_text
-from dlm.types.why import Why, Withheld
+from dlm.types.why import Why, Withheld, holders_text
 from vsync.ipc.reply import wait_until
 
 QUIET_S = 1.0
@@ -70,12 +69,5 @@ def _ask(locks: Client, name: bytes, complain: Callable[[str], None]) -> str:
         complain(troubles[0] if troubles else replies.SILENT)
         answered(None, of_node, of_name)  # further questions would pile up
         return ""
-    return _holders(why, node_names(session.channel)) if why and why.waits else ""
-
-
-def _holders(why: Why, nodes: Mapping[int, str]) -> str:
-    held = [f"{one.who_with(nodes)} holds {one.mode.name}" for one in why.held if one.mode not in (None, Mode.NL)]
-    if not held:
-        return ""
-    more = f", and {len(held) - 1} more" if len(held) > 1 else ""
-    return f"{held[0]}{more}; dlm show --why shows the queue"
+    holders = holders_text(why, node_names(session.channel)) if why and why.waits else ""
+    return holders and f"{holders}; dlm show --why shows the queue"

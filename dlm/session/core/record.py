@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 WRITERS = (Mode.PW, Mode.EX)  #: the modes that may write the value block
 NO_OUTCOME = Outcome(0)
 _MODES = tuple(Mode)  # by value; faster than Mode(value)
-_OWN_ACTS = frozenset({"session_closed", "space_closed", "purged", FORKED})
+OWN_ACTS = frozenset({"session_closed", "space_closed", "purged", FORKED})
 _new = object.__new__
 #: In place of the weak reference to a handle that needs no clean-up, so that its end does not wake the janitor.
 _UNWATCHED = bool
@@ -147,7 +147,7 @@ class Record:
     # -- any thread writes these
     lost: str | None
     kept: Kept | None  #: from the request for a ticket until the lock is ordinary again
-    is_loss_noticed = False  #: also if only its ticket knows, or if it has no handle
+    noticed_loss = ""  #: the reason in the log of losses, also if only its ticket knows or it has no handle
     is_loss_logged = False
     hold_until = 0  #: when its hold limit expires. ``renewals.py`` explains this and the next two
     renewed_until = 0
@@ -415,8 +415,8 @@ class Record:
 
     def report_loss(self, reason: str, was_kept: bool = False) -> None:
         """Queue a line for the log of losses, unless the program has caused the loss itself."""
-        if reason not in _OWN_ACTS:
-            session, self.is_loss_noticed = self.session, True
+        if reason not in OWN_ACTS:
+            session, self.noticed_loss = self.session, self.noticed_loss or reason
             fence = 0 if self.is_dropped else self.fence
             session.losses.add(Loss(self, fence, reason, session.cause(reason, was_kept)), session.driver)
 
@@ -427,12 +427,14 @@ class Record:
 
     def error_for(self, reason: str, is_final: bool = False) -> LockLost:
         """Return the exception for a reason. With ``is_final``, a suspended lock can no longer return."""
+        return replies.lost(self.name, self.fence, reason, self.explain(reason, is_final), is_final)
+
+    def explain(self, reason: str, is_final: bool = False) -> str:
+        """Return the cause for the text of that exception."""
         kept = self.kept
         if reason == SUSPENDED and kept is not None and (over := kept.place.over) and not is_final:
-            why = f"{self.session.cause(over)}; it continues if no other client requests it meanwhile"
-        else:
-            why = self.session.cause(reason, kept is not None and bool(kept.keep_us))
-        return replies.lost(self.name, self.fence, reason, why, is_final)
+            return f"{self.session.cause(over)}; it continues if no other client requests it meanwhile"
+        return self.session.cause(reason, kept is not None and bool(kept.keep_us))
 
     # -- what the program has seen
 

@@ -114,7 +114,7 @@ class Verdicts:
         """The program has dropped a handle that it does not rely on, or that it has last seen invalid."""
         kept = self._keeper.locks.get(record.serial)
         over = kept.place.over if kept is not None else record.session.closed
-        if reason := states.reason_to_give_up(record.lapse, record.attention, record.is_loss_noticed, over):
+        if reason := states.reason_to_give_up(record.lapse, record.attention, bool(record.noticed_loss), over):
             self.give_up(record, reason)
 
     def make_way(self, new: Record, name: bytes) -> None:

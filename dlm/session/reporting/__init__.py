@@ -1,0 +1,1 @@
+"""Logs below WARNING, and the reports of locks. A program that wants neither never imports this package."""
