@@ -93,7 +93,8 @@ class _Logger(structlog.stdlib.BoundLogger):
     ) -> Any:
         try:
             if _renderer is None:
-                return _emit(self._logger, method_name, event or "", {**self._context, **event_kw})
+                fields = {**structlog.get_context(self), **event_kw}
+                return _emit(logging.getLogger(self.name), method_name, event or "", fields)
             return super()._proxy_to_logger(method_name, event, *event_args, **event_kw)
         except Exception as error:  # noqa: BLE001 - the program's code may raise anything
             with contextlib.suppress(Exception):
