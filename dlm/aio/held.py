@@ -79,7 +79,7 @@ class AsyncHandle(AnyHandle, ForTasks):
         self._session.driver.usable()
         lost, unlocks = self._release_work(wait, invalidate)
         if self._session.channel.remote:
-            self._push_release_out()
+            self._push_out()
         return self._released_by(lost, unlocks)
 
     async def __aenter__(self) -> Self:

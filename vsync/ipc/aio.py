@@ -80,6 +80,8 @@ async def connect_local(node: LocalHost, name: str = "embedded") -> LocalLoopCha
 class LoopChannel(Channel):
     """A session that belongs to the running event loop. Not thread-safe: used in its loop only."""
 
+    _is_handling = False
+
     def __init__(self) -> None:
         super().__init__()
         self.loop = running_loop()
@@ -95,6 +97,7 @@ class LoopChannel(Channel):
     def _handle_all(self) -> None:
         """Handle frames until there is none; the session ends if that fails."""
         try:
+            self._is_handling = True
             while self._closed is None and (frame := self._first_frame()) is not None:
                 self._handle(frame)
                 self._drop_frame()
@@ -105,6 +108,11 @@ class LoopChannel(Channel):
         except BaseException:
             self._interrupted()
             raise
+        finally:
+            self._is_handling = False
+
+    def _can_catch_up(self) -> bool:
+        return not self._is_handling and loop_or_none() is self.loop
 
     def _resolve(self, rid: int, result: Any, error: Exception | None) -> None:
         pending = self._pending.get(rid)
@@ -238,6 +246,10 @@ class SocketLoopChannel(ipc.SocketBase, LoopChannel):
             self._interrupted()
             raise
 
+    def _let_frames_in(self) -> None:
+        super()._let_frames_in()
+        self._readable()
+
     def _fill(self) -> bool:
         buffer = self._decoder.buffer()
         size = len(buffer)
@@ -300,6 +312,10 @@ class LocalLoopChannel(LoopChannel, LocalBase):
         except BaseException:
             self._interrupted()
             raise
+
+    def _let_frames_in(self) -> None:
+        super()._let_frames_in()
+        self._drain()
 
     def _first_frame(self) -> Any:
         return self._inbox[0] if self._inbox else None

@@ -152,12 +152,15 @@ class Kept:
             )
         until = 0 if self.is_cut_short(place) else place.until
         has_hung_up = True in [hung_up() for hung_up in self.hang_ups]
+        limit = record.hold_until
         reason = states.validity(
-            now, lease, place.generation, over, is_marked, record.hold_until,
+            now, lease, place.generation, over, is_marked, limit,
             may_move=True, kept_until=until if keep_us else None, resume_until=resume_until,
             has_hung_up=has_hung_up,
         )  # fmt: skip
         if place is not self.place:  # the reply to RESUME may have been unread for so long that it proves nothing
+            return self.check()
+        if reason == MAX_HOLD and not self.lost and record.is_renewed_after_all(limit):
             return self.check()
         if reason and reason != SUSPENDED:
             self.lose(reason)

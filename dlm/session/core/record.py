@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from dlm.session.core.lock_cache import Entry
     from dlm.session.owners.surroundings import ClientBlock
 
+LONGEST_READ_US = 100_000  #: for which a check waits for the reply to a renewal
 WRITERS = (Mode.PW, Mode.EX)  #: the modes that may write the value block
 NO_OUTCOME = Outcome(0)
 _MODES = tuple(Mode)  # by value; faster than Mode(value)
@@ -332,6 +333,18 @@ class Record:
             return self.lost or self.check()
         return reason
 
+    def is_renewed_after_all(self, expired: int) -> bool:
+        """The hold limit ``expired`` has passed. Read any confirmation, and return True if there is a later limit.
+
+        Work that blocks the event loop, or holds the GIL, leaves that reply unread (H6). The wait at most doubles
+        the time by which the caller is late, so a punctual one hears of a loss in time.
+        """
+        asked, session = self.renewed_until, self.session
+        if asked > self.hold_until and not self.lost:
+            patience_us = min(session.clock_us() - expired, LONGEST_READ_US)
+            session.channel.catch_up_until(lambda: self.hold_until >= asked, patience_us)
+        return self.hold_until > expired
+
     def check(self) -> str | None:
         """Ask ``states.validity``, and store a loss. Unlike the handle's ``check``, this is no look."""
         if (kept := self.kept) is not None and kept.has_ticket:
@@ -340,15 +353,16 @@ class Record:
         session, serial = self.session, self.serial
         lease = session.lease()
         is_marked = session.marks[serial % SLOTS] == -serial
-        reason = states.validity(
-            session.clock_us(), lease, self.generation, session.root._closed, is_marked, self.hold_until
-        )
+        now, limit = session.clock_us(), self.hold_until
+        reason = states.validity(now, lease, self.generation, session.root._closed, is_marked, limit)
         if reason is None:
             return (
                 self.lost
             )  # read last: the confirmation of a break may have brought this lease, or freed the slot
         if reason == SUSPENDED:
             return reason
+        if reason == MAX_HOLD and self.is_renewed_after_all(limit):
+            return self.check()
         self.mark_lost(reason, session)
         was_just_kept = (kept := self.kept) is not None and kept.has_ticket
         if was_just_kept or session is not self.session:  # or it was kept and has moved meanwhile

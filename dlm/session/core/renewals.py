@@ -23,12 +23,12 @@ SHARED = 0.05
 SHORT_KEEP = 0.8
 
 
-def renew(record: Record) -> None:
-    """Ask for a whole limit from now, without waiting. The caller has found the lock valid."""
+def renew(record: Record) -> bool:
+    """Ask for a whole limit from now. Return False if a recent request covers that. The lock must be valid."""
     limit, session = record.max_hold_us, record.session
     until = session.clock_us() + limit
     if until - SHARED * limit < record.covered_until:
-        return
+        return False
     if not limit:
         text = f"lock {name_text(record.name)!r} has no hold limit to renew: request it with max_hold"
         raise InvalidRequest(text)
@@ -42,6 +42,7 @@ def renew(record: Record) -> None:
     record.renewed_until = until if until > record.renewed_until else record.renewed_until
     session.driver.call_soon(partial(send, record))
     record.covered_until = until
+    return True
 
 
 def can_renew(session: BaseSession) -> bool:

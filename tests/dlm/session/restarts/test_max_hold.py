@@ -1,16 +1,20 @@
 """The hold limit on real daemons: the lock passes on by itself, and the first handle is invalid by then."""
 
 import asyncio
+import ctypes
 import os
 import signal
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import dlm
+import vsync
 from tests.dlm.cli.run.guards import alive
 from tests.dlm.session.restarts.site import KEEP_MS, LONG_S
 from tests.live.programs import python
+from tests.vsync.running import alone
 from tests.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -127,3 +131,50 @@ def test_work_in_a_thread_renews_the_handle_of_an_event_loop(site, where):
             return held.valid
 
     assert asyncio.run(main(), debug=True)
+
+
+@pytest.mark.timing
+@pytest.mark.parametrize("step_s", [0, 0.6], ids=["busy", "long steps"])
+@pytest.mark.parametrize("where", ["local", "remote", "embedded"])
+def test_work_that_blocks_its_event_loop_keeps_a_lock_by_renewals(site, where, step_s):
+    async def main(target):
+        async with dlm.AsyncClient(target) as locks, locks.lock("blocked", max_hold=1) as held:
+            end = time.monotonic() + 1.5
+            while time.monotonic() < end:
+                held.renew()
+                time.sleep(step_s)
+
+    if where == "embedded":
+        with vsync.Node(config=alone()) as node:
+            asyncio.run(main(node))
+    else:
+        asyncio.run(main(url_of(site, where)))
+
+
+@pytest.mark.timing
+@pytest.mark.parametrize("keep", [False, True])
+@pytest.mark.parametrize("where", ["local", "remote"])
+def test_steps_that_hold_the_gil_keep_a_lock_by_renewals(site, where, keep):
+    sleep_with_gil = ctypes.PyDLL(None).usleep
+    with site.connect(url_of(site, where)).lock("gil", max_hold=0.5, keep=keep) as held:
+        for _ in range(8):
+            held.renew()
+            sleep_with_gil(300_000)
+        assert "held" in repr(held)
+
+
+@pytest.mark.timing
+def test_locks_whose_renewals_stay_unanswered_expire_without_a_wait_for_each(site, monkeypatch):
+    locks, waits = site.local("a"), []
+    handles = locks.acquire_all(*(f"unanswered/{n}" for n in range(100)), max_hold=1, keep=False)
+    channel = handles._session.channel
+    let_frames_in = channel._let_frames_in
+    monkeypatch.setattr(channel, "_let_frames_in", lambda: waits.append(let_frames_in()))
+    site.cluster.stop("a")
+    try:
+        handles.renew()
+        time.sleep(1.5)
+        assert [held.lost.reason for held in handles] == ["max_hold"] * 100
+    finally:
+        site.cluster.cont("a")
+    assert 0 < len(waits) < 1000
