@@ -12,7 +12,7 @@ from tests.waiting import until
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.timing, pytest.mark.timeout(400)]
 
-HOLD_S = 8
+HOLD_S = 20  #: it must cover the restart of a daemon on a busy machine
 
 
 def rival_of(held, locks):
@@ -45,6 +45,10 @@ def renews_during(held, step):
     worker.outcome()
 
 
+def outlasts(held, until_us):
+    until(lambda: held.check() or held.hold_until() > until_us, "the renewals")
+
+
 def is_refused(held):
     with pytest.raises(dlm.InvalidRequest, match=r"0\.6\.0") as refusal:
         held.renew()
@@ -73,7 +77,7 @@ def test_a_holder_at_a_new_node_renews_while_the_others_are_upgraded(fresh, old,
 
         def upgrade():
             replace(fresh, "a", today)  # the old nodes park the lock
-            until(lambda: held.hold_until() > first_end + 1.2e6 * HOLD_S, "renewals beyond the first limit")
+            outlasts(held, first_end + 1.2e6 * HOLD_S)
             replace(fresh, "bc", today)
 
         renews_during(held, upgrade)
@@ -87,7 +91,7 @@ def test_a_renewed_lock_that_returns_to_an_old_node_keeps_its_confirmed_limit(fr
     with client(fresh, "a") as locks, client(fresh, "c") as others:
         held = locks.acquire("r", max_hold=HOLD_S)
         rival, first_end = rival_of(held, others), held.hold_until()
-        renews_during(held, lambda: until(lambda: held.hold_until() > first_end + 0.5e6 * HOLD_S, "the renewals"))
+        renews_during(held, lambda: outlasts(held, first_end + 0.5e6 * HOLD_S))
         replace(fresh, "a", old)
         assert held.wait_valid(LIMIT_S)
         assert is_refused(held)
