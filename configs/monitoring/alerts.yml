@@ -214,4 +214,5 @@ groups:
         annotations:
           summary: "A request in {{ $labels.job }} has been waiting for a lock for over 10 minutes."
           description: >-
-            Run "dlm ls --waiting" to find the holder. If the holder is stuck, kill it or run "dlm break NAME".
+            Run "dlm ls --waiting" to find the name, and "dlm show NAME" for its holder and token. If the holder is
+            stuck, kill it or run "dlm break NAME --fence TOKEN".

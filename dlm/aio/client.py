@@ -24,8 +24,8 @@ from dlm.client import failures as node_failures
 from dlm.client import lockspaces, pickling
 from dlm.client.base import ClientBase
 from dlm.errors import NoQuorum, NotConnected
-from dlm.recipes import Recipes, once
-from dlm.session import breaking, inspection, replies
+from dlm.recipes import Recipes, by_name, once
+from dlm.session import inspection, replies
 from dlm.session.connection import Connection, Dropped
 from dlm.session.deadline import Keep, Timeout
 from dlm.session.flows import async_call
@@ -285,7 +285,7 @@ class AsyncClient(ClientBase[AsyncHeld, AsyncHeldAll], ForTasks):
     recoveries = node_failures.recoveries
     next_recovery = node_failures.next_recovery
     recovered = node_failures.recovered
-    break_lock = breaking.break_lock
+    break_lock = by_name.break_lock
     purge = node_failures.purge
 
     # -- the session

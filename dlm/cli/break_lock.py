@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator, Mapping
 from contextlib import closing
 
 import click
@@ -10,13 +11,16 @@ import click
 import dlm
 from dlm.cli.node_names import node_names
 from dlm.cli.output import in_space, json_option, print_json
-from dlm.cli.recipe_hints import break_hints, recipe_hints, recipes_in_use
+from dlm.cli.recipe_state import role
 from dlm.cli.suspended import owner_of, suspended_locks
+from dlm.recipes.by_name import AMBIGUOUS, LOCK, Named, everything_named, with_fence
+from dlm.session.flows import run
+from dlm.types.names import name_bytes
 from vsync.helpers.habits import url_option
-from vsync.helpers.text import as_word, process_text
+from vsync.helpers.text import break_command
 from vsync.helpers.text_table import say
 
-REFUSED = re.compile(r"( stays with process \d+ of node )(\d{1,10})(?=: )")  #: the library knows only ids
+REFUSED = re.compile(r"( (?:of|via) node )(\d{1,10})(?=: )")  #: the library knows only ids
 
 
 @click.command("break")
@@ -40,35 +44,39 @@ def break_lock(url: str | None, name: str, space_name: str, fence: int | None, a
     Breaking a lock does not stop the holder's process. If your storage does not check fencing tokens, kill the
     process instead.
 
-    If NAME is a semaphore or an election, nothing is broken. The command prints how to break each holder's lock.
+    An election loses its leader, and a semaphore the holders of all its permits. A job or a counter keeps its
+    stored value. If several things called NAME have holders, nothing is broken unless --fence selects one.
 
     Users can break their own locks and any lock in a lockspace that they own. Root can break any lock. The log and
     "dlm history" record who broke the lock. The exit code is 1 if no lock was broken.
     """
     with closing(dlm.connect(url, space=space_name, create=False, name="dlm")) as locks:
         nodes = node_names(locks.session.channel)
-        parked = _parked(locks, name, fence)
+        found = with_fence(run(everything_named(locks, name_bytes(name), False)), fence)
+        parked = [one for _, one in found[0].holders if one.parked] if len(found) == 1 else []
         for one in parked:
             say(f"dlm: {name!r} is parked for {owner_of(one)}: waiting until it is resumed or expires", err=True)
         suspended = [] if as_json else suspended_locks(locks, name)
         try:
             broken = locks.break_lock(name, fence=fence)
         except dlm.PermissionDenied as error:
-            error.args = (REFUSED.sub(lambda found: found[1] + nodes.get(int(found[2]), found[2]), str(error)),)
+            error.args = (REFUSED.sub(lambda node: node[1] + nodes.get(int(node[2]), node[2]), str(error)),)
             raise
+        except dlm.InvalidRequest as error:
+            if error.code != AMBIGUOUS:
+                raise
+            for line in (f"dlm: {error}", *_choices(found, name, space_name, nodes)):
+                say(line, err=True)
+            return 1
         ended = _ended(locks, name, suspended, broken)
-        recipes = [] if broken or as_json else list(recipes_in_use(locks, name, fresh=False))
     if as_json:
         print_json(broken=[one.to_json() for one in broken])
     elif broken:
+        kinds = {one.fence: f"the {each.kind} " for each in found if each.kind != LOCK for _, one in each.holders}
         for one in broken:
-            whom = "the orphan of " * one.orphan + process_text(one.pid, as_word(one.program or "?"))
-            say(f"took {name!r} from {whom} of node {nodes.get(one.node, one.node)}, fence {one.fence}")
+            say(f"took {kinds.get(one.fence, '')}{name!r} from {one.who_with(nodes)}, fence {one.fence}")
     elif parked:
         say(f"dlm: nothing was broken: the parked lock on {name!r} has expired or was released", err=True)
-    elif recipes:
-        for line in (f"dlm: {recipe_hints(recipes, nodes)}", *break_hints(recipes, nodes)):
-            say(line, err=True)
     elif not ended:
         say(f"dlm: nobody holds {name!r}{f' with fence {fence}' if fence else ''}", err=True)
     for one in ended:
@@ -86,7 +94,9 @@ def _ended(
     return [one for one in suspended if one.fence not in remaining]
 
 
-def _parked(locks: dlm.Client, name: str, fence: int | None) -> list[dlm.Holder]:
-    info = locks.show(name)
-    holders = (info.holders or ()) if info else ()
-    return [one for one in holders if one.parked and one.mode is not dlm.Mode.NL and fence in (None, one.fence)]
+def _choices(found: list[Named], name: str, space: str, nodes: Mapping[int, str]) -> Iterator[str]:
+    """Yield a line for each holder, and the command that breaks only its lock."""
+    for each in found:
+        for lock, holder in each.holders:
+            yield f"  {holder.who_with(nodes)} {role(each.kind, lock, holder)}. To take that away, run:"
+            yield f"    {break_command(name, holder.fence, space)}"

@@ -6,6 +6,7 @@ Exit codes of all commands: 0; 1 error, or nothing found; 2 usage; 3 the node is
 
 from __future__ import annotations
 
+import os
 import signal
 import sys
 from collections.abc import Sequence
@@ -14,17 +15,23 @@ from contextlib import closing
 import click
 
 import dlm
+from dlm.arguments import MAX_RECIPE_NAME
+from dlm.cli import recipe_state
+from dlm.cli.hold_ages import HoldAges
 from dlm.cli.node_names import node_names
 from dlm.cli.output import fresh_option, in_space, json_option, print_json, print_lock
-from dlm.cli.recipe_hints import RecipeInUse, recipe_hints, recipes_in_use
-from dlm.cli.recipe_state import state_of
 from dlm.cli.suspended import describe, suspended_locks
 from dlm.errors import NotStored
+from dlm.recipes import by_name
+from dlm.session import flows
 from dlm.session.replies import suggest_demo
+from dlm.types.names import name_bytes, name_text
 from vsync import __version__
 from vsync.helpers.habits import LateCommands, url_option, with_habits
 from vsync.helpers.option_types import time_type
+from vsync.helpers.text import dlm_command
 from vsync.helpers.text_table import any_text, say
+from vsync.status.jobs import JOB
 
 NO_QUORUM, UNREACHABLE = 3, 4
 
@@ -97,41 +104,62 @@ def program() -> None:
 @json_option
 @url_option
 def show(url: str | None, name: str, space_name: str, explain: bool, fresh: bool, as_json: bool) -> int:
-    """Show the holders of the lock NAME and its queue of waiting requests.
+    """Show the holders of NAME, how long they have held it, and who waits.
 
-    If NAME is a semaphore or an election, show who holds its permits or leads it, and who waits. The exit code is 1
-    if no lock with this name has a holder or a waiting request. A suspended lock is named, but is not a holder.
+    NAME is a lock, an election, a semaphore, a counter or a periodic job. If several of them have this name, all
+    are shown. The exit code is 1 if there is none. A suspended lock is named, but is not a holder.
+
+    If this node does not remember a grant, it shows "at most" the time since the request.
     """
     with closing(dlm.connect(url, space=space_name, create=False)) as locks:
         info = locks.show(name, fresh=fresh)
         why = locks.why(name) if explain else None
-        nodes = {} if as_json else node_names(locks.session.channel)
-        suspended = [] if as_json else suspended_locks(locks, name)
-        recipes = list(recipes_in_use(locks, name, fresh)) if info is None else []
-        states = [state_of(locks, info, fresh)] if info else [recipe.state for recipe in recipes]
-        described = [state for state in states if state is not None]
-    if as_json:
-        found = {"why": why.to_json()} if why else {"lock": None if info is None else info.to_json()}
-        print_json(**found, **({"recipes": [state.to_json() for state in described]} if described else {}))
-    elif recipes or (why is not None and described):
-        withheld = [line for each in (why.withheld if why else ()) for line in each.lines()]
-        for line in (*withheld, *(line for state in described for line in state.lines(nodes))):
+        own = flows.run(by_name.complete(locks, info, fresh)) if info else None
+        own = own if own and own.kind != by_name.LOCK else None  # the recipe that this very lock belongs to
+        recipes = flows.run(by_name.recipes_named(locks, name_bytes(name), fresh))
+        if as_json:
+            found = {"why": why.to_json()} if why else {"lock": None if info is None else info.to_json()}
+            described = [recipe_state.to_json(each) for each in (own, *recipes) if each]
+            print_json(**found, **({"recipes": described} if described else {}))
+        else:
+            _print_name(locks, name, info, why, own, recipes)
+    return 0 if info or recipes else 1
+
+
+def _print_name(
+    locks: dlm.Client,
+    name: str,
+    info: dlm.LockInfo | None,
+    why: dlm.Why | None,
+    own: by_name.Named | None,
+    recipes: list[by_name.Named],
+) -> None:
+    nodes, ages, suspended = node_names(locks.session.channel), HoldAges(locks), suspended_locks(locks, name)
+    is_internal = own is not None and own.kind != JOB
+    has_barrier = not info and len(name_bytes(name)) <= MAX_RECIPE_NAME and locks.show(f"{name}/barrier")
+    if why is None and own and not is_internal:
+        recipes = [own, *recipes]
+    elif why is not None and (is_internal or (recipes and not info)):
+        recipes = [each for each in (own, *recipes) if each]
+        for line in (line for each in why.withheld for line in each.lines()):
             say(line)
-        if undescribed := [recipe for recipe in recipes if recipe.state is None]:
-            say(f"dlm: {recipe_hints(undescribed, nodes)}", err=True)
     elif why is not None and (why.known or why.withheld):
         for line in why.lines(nodes):
             say(line)
-    elif info is None and not suspended:
-        say(f"dlm: nobody holds or waits for {name!r}", err=True)
     elif info is not None:
-        print_lock(info, nodes)
-        for state in described:
-            command = RecipeInUse(state.kind, state.name, space_name, state).command("show", state.name)
-            say(f"dlm: this is an internal lock of the {state.kind} {state.name!r}; see {command}", err=True)
+        print_lock(info, nodes, ages)
+        if own and is_internal:
+            command = dlm_command("show", os.fsdecode(own.name), locks.space_name)
+            say(f"dlm: this is an internal lock of the {own.kind} {name_text(own.name)!r}; see {command}", err=True)
+    elif not recipes and not suspended and not has_barrier:
+        say(f"dlm: nobody holds or waits for {name!r}", err=True)
+    for line in (line for each in recipes for line in recipe_state.lines(each, nodes, ages)):
+        say(line)
+    if has_barrier:
+        command = dlm_command("ls", f"{name}/barrier", locks.space_name)
+        say(f"dlm: the barrier {name!r} is in use; see {command}", err=True)
     for lock in suspended:
         say(f"dlm: {describe(name, lock)}", err=True)
-    return 1 if info is None else 0
 
 
 @program.command("bench")

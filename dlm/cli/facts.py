@@ -43,7 +43,7 @@ def reset_once(url: str | None, name: str, space_name: str) -> int:
 def delete_counter(url: str | None, name: str, space_name: str) -> int:
     """Delete the counter NAME, so that it begins again at its start value.
 
-    Only its owner and operators may do that. To see its value, run "dlm show NAME/counter".
+    Only its owner and operators may do that. To see its value, run "dlm show NAME".
 
     The exit code is 1 if there was no such counter.
     """

@@ -2,23 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import closing
+from typing import Any
 
 import click
 
 import dlm
+from dlm.arguments import MAX_RECIPE_NAME
 from dlm.cli.node_names import node_names
 from dlm.cli.output import in_space, json_option, print_json, print_table, where_queues_are
+from dlm.cli.recipe_state import title
+from dlm.permits import permit_name
+from dlm.recipes.by_name import LOCK, SUFFIXES
 from dlm.session import inspection
-from dlm.session.flows import blocking
-from dlm.types.names import name_bytes
+from dlm.session.flows import run
+from dlm.types.names import name_bytes, name_text
 from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import MAX_COUNT
 from vsync.helpers.text_table import say
+from vsync.status.recipes import MAX_PERMITS, SEMAPHORE, gate_of
 
 COLUMNS = ("POSITION", "AGO", "EVENT", "NODE", "PID", "PROGRAM", "MODE", "FENCE", "REMARK")
 WORDS = {"shared": "replicated"}  #: for people, who take "shared" for the lock mode
+
+Answer = Mapping[str, Any]
+Worded = tuple[dlm.LockEvent, str]  #: an event, and what people call it
 
 
 @click.command("history")
@@ -43,7 +52,7 @@ WORDS = {"shared": "replicated"}  #: for people, who take "shared" for the lock 
 def history(
     url: str | None, name: str, space_name: str, position: int | None, limit: int | None, as_json: bool
 ) -> int:
-    """Show the history of the lock NAME, oldest event first.
+    """Show the history of the lock or recipe NAME, oldest event first.
 
     The history contains only the events that this host's node still remembers. The exit code is 1 if it has none.
 
@@ -58,30 +67,121 @@ def history(
     """
     with closing(dlm.connect(url, space=space_name, create=False)) as locks:
         nodes = {} if as_json else node_names(locks.session.channel)
+        key = name_bytes(name)
         if position is not None:
-            return _print_held(locks.held_at(name, position), as_json, nodes)
-        # The reply itself, because a ``LockEvent`` does not tell a suspension from a loss.
-        answer = blocking(inspection.events)(locks, name_bytes(name), None, limit)
+            return _held_at(locks, key, position, as_json, nodes)
+        answer = _events(locks, key, limit)
+        recipes = {kind: rows for kind, parts in _recipes(locks, key) if (rows := _merged(parts)[-(limit or 0) :])}
     found = dlm.NameHistory.from_answer(answer)
     if as_json:
-        print_json(history=found.to_json())
-    elif found.events:
-        words = [
-            "suspended" if row.get("suspended") else WORDS.get(row["what"], row["what"]) for row in answer["events"]
+        others = [
+            {"kind": kind, "name": name_text(key), "events": [event.to_json() for event, _ in rows]}
+            for kind, rows in recipes.items()
         ]
-        rows = [cells(event, word, nodes) for event, word in zip(found, words, strict=True)]
-        print_table(COLUMNS, rows, spare=("FENCE", "POSITION"), wrap=("REMARK",))
+        print_json(history=found.to_json(), **({"recipes": others} if others else {}))
+    elif found.events or recipes:
+        if found.events:
+            _print_events(_worded(answer), LOCK, nodes)
+        for kind, rows in recipes.items():
+            say(f"{title(kind, key)}:")
+            _print_events(rows, kind, nodes)
     else:
         say(f"dlm: no events are recorded for {name!r} since position {found.since}", err=True)
     if answer.get("is_cut"):
         say(f"dlm: earlier events cannot be listed, because position {found.since} has too many", err=True)
-    return 0 if found.events else 1
+    return 0 if found.events or recipes else 1
 
 
-def _print_held(past: dlm.HeldAt, as_json: bool, nodes: Mapping[int, str]) -> int:
+def _events(locks: dlm.Client, lock: bytes, limit: int | None = None) -> Answer:
+    """Return the reply itself, because a ``LockEvent`` does not tell a suspension from a loss."""
+    return run(inspection.events(locks, lock, None, limit))
+
+
+def _recipes(locks: dlm.Client, name: bytes) -> Iterator[tuple[str, dict[bytes, Answer]]]:
+    """Yield each recipe that is or was called ``name``, with the history of each of its locks.
+
+    A recipe that has ended has left no value block to recognize it by, so the name of its lock must suffice.
+    """
+
+    def known(lock: bytes) -> Answer | None:
+        answer = _events(locks, lock)
+        return answer if answer["events"] or locks.show(lock) else None
+
+    for kind, suffix in SUFFIXES.items() if len(name) <= MAX_RECIPE_NAME else ():
+        if (answer := known(name + suffix)) is None:
+            continue
+        parts = {name + suffix: answer}
+        for number in range(MAX_PERMITS if kind == SEMAPHORE else 0):
+            # A permit is granted only while all lower ones are taken, so the known ones have no gap.
+            if (answer := known(permit := permit_name(name + suffix, number))) is None:
+                break
+            parts[permit] = answer
+        yield kind, parts
+
+
+def _worded(answer: Answer) -> list[Worded]:
+    words = (
+        "suspended" if row.get("suspended") else WORDS.get(row["what"], row["what"]) for row in answer["events"]
+    )
+    return list(zip(dlm.NameHistory.from_answer(answer), words, strict=True))
+
+
+def _merged(parts: Mapping[bytes, Answer]) -> list[Worded]:
+    """Return the events of a recipe's locks as one history. All ages are counted from the same moment."""
+    now = max(answer["now_us"] for answer in parts.values())
+    rows = [row for answer in parts.values() for row in _worded({**answer, "now_us": now}) if _is_told(row[0])]
+    return sorted(rows, key=lambda row: (row[0].position, row[0].own, -row[0].ago_s * row[0].own))
+
+
+def _is_told(event: dlm.LockEvent) -> bool:
+    """False for a recipe's bookkeeping. A private name is told, because only its node has the grants."""
+    if event.of_name:
+        return event.what == "private" or bool(event.holders)
+    is_look = {event.mode, event.asked, event.before} <= {None, dlm.Mode.NL}
+    is_write = event.what == "converted" and event.mode is event.before
+    return not (is_look or is_write or event.what == "served")  # the grant of the permit follows
+
+
+def _print_events(events: list[Worded], kind: str, nodes: Mapping[int, str]) -> None:
+    rows = []
+    for event, word in events:
+        *first, remark = cells(event, word, nodes)
+        remarks = _permit(event.name) if kind == SEMAPHORE else "", str(remark)
+        rows.append((*first, ", ".join(filter(None, remarks))))
+    print_table(COLUMNS, rows, spare=("FENCE", "POSITION"), wrap=("REMARK",))
+
+
+def _permit(lock: bytes) -> str:
+    return f"permit {name_text(lock).rpartition('/')[2]}" if gate_of(lock) else ""
+
+
+def _held_at(locks: dlm.Client, name: bytes, position: int, as_json: bool, nodes: Mapping[int, str]) -> int:
+    past = locks.held_at(name, position)
+    recipes = {
+        kind: {lock: locks.held_at(lock, position) for lock in parts if kind != SEMAPHORE or gate_of(lock)}
+        for kind, parts in _recipes(locks, name)
+    }
     if as_json:
-        print_json(held=past.to_json())
+        others = [
+            {
+                "kind": kind,
+                "name": name_text(name),
+                "held": [{"lock": name_text(lock), **each.to_json()} for lock, each in parts.items()],
+            }
+            for kind, parts in recipes.items()
+        ]
+        print_json(held=past.to_json(), **({"recipes": others} if others else {}))
         return 0
+    if past.state != "free" or not any(recipes.values()):
+        _print_held(past, nodes)
+    for kind, parts in recipes.items():
+        for lock, each in parts.items():
+            say(", ".join(filter(None, (title(kind, name), _permit(lock)))) + ":")
+            _print_held(each, nodes)
+    return 0
+
+
+def _print_held(past: dlm.HeldAt, nodes: Mapping[int, str]) -> None:
     where = f"the queues are {where_queues_are(past.state, past.owner, nodes)}"
     say(f"position {past.position}: {'free' if past.state == 'free' else where}")
     if past.holders is None:
@@ -92,12 +192,13 @@ def _print_held(past: dlm.HeldAt, as_json: bool, nodes: Mapping[int, str]) -> in
             for one in past.holders
         ]
         print_table(("NODE", "PID", "PROGRAM", "MODE", "FENCE"), rows)
-    return 0
 
 
 def cells(event: dlm.LockEvent, what: str, nodes: Mapping[int, str]) -> tuple[object, ...]:
     """Return the columns of one event, which is called ``what``."""
-    mode = event.asked if event.what in ("waiting", "refused", "cancelled") else event.mode or event.before
+    mode = (
+        event.asked if event.what in ("waiting", "refused", "cancelled", "served") else event.mode or event.before
+    )
     when = f"{event.position}{'+' if event.own else ''}", f"{event.ago_s:.3f}s"
     who = nodes.get(event.node, event.node), event.pid, event.program or None
     return *when, what, *who, mode, event.fence, event.remark_with(nodes)

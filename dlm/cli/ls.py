@@ -110,7 +110,8 @@ def _wait_cells(row: Row, nodes: Mapping[int, str]) -> tuple[object, ...]:
 def _blocker(one: Row, nodes: Mapping[int, str], role: str | None) -> str:
     how = "ahead" if one["how"] == "ahead" else (role or one["mode"]) + "(orphan)" * one["orphan"]
     node = nodes.get(one["node"], one["node"]) or "parked"
-    return f"{node}/{one['pid'] or one['session']}:{how} {one['program']}".rstrip()
+    process = one["pid"] or f"#{one['session']}"
+    return f"{node}/{process}:{how} {one['program']}".rstrip()
 
 
 def _span(seconds: float) -> str:

@@ -11,6 +11,7 @@ from typing import Any
 import click
 
 import dlm
+from dlm.cli.hold_ages import HoldAges
 from dlm.types.names import NO_NAMES, name_text
 from vsync.helpers.json_output import json_text
 from vsync.helpers.text_table import say, show
@@ -60,7 +61,7 @@ def where_queues_are(state: str, owner: int | None, nodes: Mapping[int, str]) ->
     return f"on their way from node {node} to all nodes" if state == "handover" else "at all nodes"
 
 
-def print_lock(info: dlm.LockInfo, nodes: Mapping[int, str]) -> None:
+def print_lock(info: dlm.LockInfo, nodes: Mapping[int, str], ages: HoldAges) -> None:
     """Print one name and its queues, for ``dlm show``."""
     cells = dict(zip(LOCK_COLUMNS, _lock_cells(info, nodes), strict=True))
     for title in ("RESOURCE", "MODE", "FENCE", "VALUE"):
@@ -74,19 +75,26 @@ def print_lock(info: dlm.LockInfo, nodes: Mapping[int, str]) -> None:
     queues = {"held": info.holders, "converting": info.converting or (), "waiting": info.waiters or ()}
     rows = [
         (
-            "pinned" if one.pinned else "parked" if one.parked else f"{queue}, kept" if one.kept else queue,
+            _state(one, queue),
             nodes.get(one.node, one.node),
             one.pid,
             one.program or None,
             one.mode,
             one.asked,
             one.fence,
+            ages.of(info.name, one) if one.mode is not None and one.fence else None,
         )
         for queue, members in queues.items()
         for one in members
     ]
     click.echo("")
-    print_table(("QUEUE", "NODE", "PID", "PROGRAM", "MODE", "ASKED", "FENCE"), rows)
+    print_table(("QUEUE", "NODE", "PID", "PROGRAM", "MODE", "ASKED", "FENCE", "HELD FOR"), rows)
+
+
+def _state(lock: dlm.Holder, queue: str) -> str:
+    if lock.pinned or lock.anchor:
+        return lock.text()
+    return "parked" if lock.parked else f"{queue}, kept" if lock.kept else queue
 
 
 def _lock_cells(row: dlm.LockInfo, nodes: Mapping[int, str], kind: str | None = None) -> tuple[object, ...]:

@@ -1,90 +1,96 @@
-"""Who holds a semaphore or leads an election, and who waits, put together from the rows of their locks."""
+"""Describes elections, semaphores, counters and jobs for ``dlm show`` and ``dlm ls``."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 import dlm
+from dlm.cli.hold_ages import HoldAges
+from dlm.recipes import by_name
+from dlm.recipes.by_name import Named
+from dlm.recipes.term import LEADER_HEAD
+from dlm.session.flows import run
 from dlm.types.names import name_text
 from vsync.helpers.text import as_word
-from vsync.status.recipes import ELECTION, gate_of, recipe_of
+from vsync.status.jobs import COUNTER, JOB
+from vsync.status.recipes import ELECTION, SEMAPHORE, gate_of
+
+_WAITS = {
+    ELECTION: "is a standby candidate",
+    SEMAPHORE: "waits for a permit",
+    COUNTER: "waits to change the counter",
+    JOB: "is a standby",
+}
 
 
-@dataclass(frozen=True, slots=True)
-class RecipeState:
-    """A semaphore or an election that is in use."""
-
-    kind: str
-    name: str
-    holders: tuple[tuple[str, dlm.Holder], ...]  #: each with the name of the lock that it holds
-    waiters: tuple[dlm.Holder, ...]  #: in queue order
-
-    def holding(self, lock: str, holder: dlm.Holder, nodes: Mapping[int, str]) -> str:
-        """Describe one of the ``holders``."""
-        if self.kind == ELECTION:
-            return f"{holder.who_with(nodes)} is the leader in term {holder.fence}"
-        return f"{holder.who_with(nodes)} holds permit {lock.rpartition('/')[2]} with fence {holder.fence}"
-
-    def lines(self, nodes: Mapping[int, str]) -> Iterator[str]:
-        """Yield the description that ``dlm show`` prints."""
-        yield f"{self.kind} {as_word(self.name)}:"
-        yield from (f"  {self.holding(lock, holder, nodes)}" for lock, holder in self.holders)
-        waits = "is a standby candidate" if self.kind == ELECTION else "waits for a permit"
-        yield from (f"  {waiter.who_with(nodes)} {waits}" for waiter in self.waiters)
-
-    def to_json(self) -> dict[str, Any]:
-        """Return it for ``--json``."""
-        holders = [{"lock": lock, **holder.to_json()} for lock, holder in self.holders]
-        waiters = [waiter.to_json() for waiter in self.waiters]
-        return {"kind": self.kind, "name": self.name, "holders": holders, "waiters": waiters}
+def title(kind: str, name: bytes) -> str:
+    """Return the kind and the name, such as ``election scheduler``."""
+    return f"{kind} {as_word(name_text(name))}"
 
 
-def _exclusive(info: dlm.LockInfo) -> list[dlm.Holder]:
-    return [one for one in (*(info.holders or ()), *(info.converting or ())) if one.mode is dlm.Mode.EX]
+def role(kind: str, lock: bytes, holder: dlm.Holder) -> str:
+    """Say what a holder does, with its fencing token."""
+    if kind == ELECTION:
+        return f"is the leader in term {holder.fence}"
+    if kind == SEMAPHORE:
+        return f"holds permit {name_text(lock).rpartition('/')[2]} with fence {holder.fence}"
+    return f"holds the {kind} with fence {holder.fence}"
 
 
-def _recipe(info: dlm.LockInfo) -> tuple[str, bytes] | None:
-    return recipe_of(info.name, info.value, (one.fence for one in _exclusive(info))) if info.value else None
+def _stored(recipe: Named) -> dict[str, str]:
+    """Return what the value block tells people, by its label."""
+    value = recipe.info.value or b""
+    if recipe.kind == ELECTION:
+        return {"identity": name_text(value[LEADER_HEAD.size :])}
+    return {} if recipe.kind == SEMAPHORE else {"value" if recipe.kind == COUNTER else "record": name_text(value)}
 
 
-def state_of(locks: dlm.Client, info: dlm.LockInfo, fresh: bool) -> RecipeState | None:
-    """Return the state of the recipe whose waiters queue for the lock ``info``, if there is one."""
-    if (recipe := _recipe(info)) is None:
-        return None
-    below = [] if recipe[0] == ELECTION else locks.ls(info.name + b"/", fresh=fresh)
-    return _state(*recipe, info, [row for row in below if gate_of(row.name) == info.name])
+def lines(recipe: Named, nodes: Mapping[int, str], ages: HoldAges) -> Iterator[str]:
+    """Yield the description that ``dlm show`` prints."""
+    yield f"{title(recipe.kind, recipe.name)}:"
+    yield from (f"  {label}: {text or '-'}" for label, text in _stored(recipe).items())
+    for lock, holder in recipe.holders:
+        yield f"  {holder.who_with(nodes)} {role(recipe.kind, lock, holder)}, for {ages.of(lock, holder)}"
+    yield from (f"  {waiter.who_with(nodes)} {_WAITS[recipe.kind]}" for waiter in recipe.waiters)
 
 
-def _state(kind: str, name: bytes, info: dlm.LockInfo, permits: Sequence[dlm.LockInfo]) -> RecipeState:
-    held = [info] if kind == ELECTION else sorted(permits, key=lambda row: (len(row.name), row.name))
-    holders = tuple((name_text(row.name), one) for row in held for one in _exclusive(row))
-    first = [one for row in permits for one in row.waiters or ()][:1]  # it has a request for each permit
-    queue = [one for one in info.waiters or () if one.asked is dlm.Mode.EX]
-    return RecipeState(kind, name_text(name), holders, (*first, *queue))
+def to_json(recipe: Named) -> dict[str, Any]:
+    """Return it for ``--json``."""
+    holders = [{"lock": name_text(lock), **holder.to_json()} for lock, holder in recipe.holders]
+    queues = {"holders": holders, "waiters": [waiter.to_json() for waiter in recipe.waiters]}
+    return {"kind": recipe.kind, "name": name_text(recipe.name), **_stored(recipe), **queues}
 
 
 def folded(
     locks: dlm.Client, rows: Sequence[dlm.LockInfo], is_filtered: bool, fresh: bool
 ) -> Iterator[tuple[dlm.LockInfo, str | None]]:
-    """Yield the rows of ``dlm ls``, with one row for all locks of a recipe, and the kind of that recipe."""
-    recipes = {row.name: recipe for row in rows if (recipe := _recipe(row))}
+    """Yield the rows of ``dlm ls``, with one row for all locks of a semaphore or an election, and its kind."""
+    recipes = {row.name for row in rows if row.value and by_name.identify(row)[0] in (ELECTION, SEMAPHORE)}
     permits: dict[bytes | None, list[dlm.LockInfo]] = {}
     for row in rows if recipes else ():
         permits.setdefault(gate_of(row.name), []).append(row)
     for row in rows:
         if row.name in recipes:
-            listed = _state(*recipes[row.name], row, permits.get(row.name, ()))
-            state = (state_of(locks, row, fresh) if is_filtered else None) or listed
-            yield _as_row(row, recipes[row.name][1], state), state.kind
+            listed = permits.get(row.name, ())
+            recipe = run(by_name.complete(locks, row, fresh)) if is_filtered else by_name.assemble(row, listed)
+            yield _as_row(recipe), recipe.kind
         elif not recipes or gate_of(row.name) not in recipes:
             yield row, None
 
 
-def _as_row(row: dlm.LockInfo, name: bytes, state: RecipeState) -> dlm.LockInfo:
+def _as_row(recipe: Named) -> dlm.LockInfo:
     """A semaphore has no single fencing token, and the value block is internal."""
-    holders = tuple(replace(holder, asked=None) for _, holder in state.holders)
-    waiters = tuple(replace(waiter, asked=None) for waiter in state.waiters)
-    fence = holders[0].fence if state.kind == ELECTION else None
-    return replace(row, name=name, holders=holders, converting=(), waiters=waiters, fence=fence, value_valid=None)
+    holders = tuple(replace(holder, asked=None) for _, holder in recipe.holders)
+    waiters = tuple(replace(waiter, asked=None) for waiter in recipe.waiters)
+    fence = holders[0].fence if recipe.kind == ELECTION else None
+    return replace(
+        recipe.info,
+        name=recipe.name,
+        holders=holders,
+        converting=(),
+        waiters=waiters,
+        fence=fence,
+        value_valid=None,
+    )

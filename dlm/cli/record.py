@@ -24,7 +24,7 @@ from dlm.table.messages import key_of
 from dlm.table.names.history import Event, plain
 from dlm.types.history import LockEvent
 from dlm.types.names import NO_NAMES, name_text
-from vsync.errors import RecordingError
+from vsync.errors import NotConnected, RecordingError
 from vsync.helpers.files import MAX_RECORDING_MIB, open_private, read_file
 from vsync.helpers.habits import url_option
 from vsync.helpers.option_types import MAX_COUNT, time_type
@@ -57,8 +57,10 @@ def record(url: str | None, file: Path, seconds: float | None) -> None:
         try:
             with open_private(file) as out:
                 done = _record(channel, rows, out, seconds)
+        except NotConnected as error:  # an OSError, too, but not one of the file
+            raise dlm.NotConnected(f"{file}: the recording is incomplete: {error}") from error
         except OSError as error:
-            raise dlm.DLMError(f"{file}: {error.strerror}") from error
+            raise dlm.DLMError(f"{file}: {error.strerror or error}") from error
     say(f"{file}: {done}", err=True)
 
 

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import dlm
-from dlm.session.flows import blocking
+from dlm.session import inspection
+from dlm.session.flows import run
 from dlm.types.names import name_bytes
 from vsync.helpers.text import as_word, process_text
 
 
-@blocking
-async def suspended_locks(locks: dlm.Client, name: str) -> list[dlm.Holder]:
+def suspended_locks(locks: dlm.Client, name: str) -> list[dlm.Holder]:
     """Return the locks on ``name`` that their programs can still resume."""
-    key = name_bytes(name)
-    summary = await locks.call("summary", {"name": key}, key)
-    return list(map(dlm.Holder.from_row, summary.get("suspended", ())))
+    return run(inspection.suspended(locks, name_bytes(name)))
 
 
 def owner_of(lock: dlm.Holder) -> str:

@@ -1,8 +1,9 @@
-"""The holders that a node names when it refuses a request with ``again`` or ``timeout``."""
+"""How a node names holders, and which ones when it refuses a request with ``again`` or ``timeout``."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from itertools import islice
 
 from dlm.modes import EX, NAMES, NONE
@@ -11,10 +12,23 @@ from dlm.table.grants.lock_counts import CONFLICTS, UNITS
 from dlm.table.messages import split_key
 from dlm.table.names.packing import contents
 from dlm.table.table import Table
+from vsync.service import Credentials
 from vsync.status.rows import LockRow
 
 MAX_NAMED = 3  #: holders in one refusal
 MAX_SCANNED = 256  #: locks of one name, because all of its waiters may time out together
+MAX_PROGRAM = 64  #: characters, as in the name of any session
+
+
+def with_claimed_pid(who: Credentials) -> Credentials:
+    """Append the process ID that a remote client claims to its name, which its locks carry to all nodes.
+
+    ``pid`` stays 0, because purges, filters and advice trust that field. The key and the address are verified, so
+    they are never cut for the claim's sake.
+    """
+    claim = f",claimed-pid={who.claimed_pid}"
+    shortened = who.name[: MAX_PROGRAM - len(claim)]
+    return replace(who, name=shortened + claim) if who.claimed_pid and "/" in shortened else who
 
 
 def blocking_holders(table: Table, wanted: Sequence[tuple[bytes, int]], own: Key) -> tuple[bytes, list[Lock]]:

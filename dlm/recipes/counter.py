@@ -11,7 +11,7 @@ import operator
 from contextlib import suppress
 from typing import Any
 
-from dlm.errors import InvalidRequest, LockLost, NotConnected, NotSupported
+from dlm.errors import InvalidRequest, LockLost, LockTimeout, NotConnected, NotSupported
 from dlm.recipes import pins
 from dlm.recipes.copying import ProcessBound
 from dlm.recipes.mistakes import needs_client
@@ -27,6 +27,7 @@ from dlm.types.locks import Flag, Mode
 from dlm.types.names import name_bytes, name_text
 from vsync.errors import RequestFailed
 from vsync.ipc.reply import Reply
+from vsync.status.jobs import COUNTER
 
 SUFFIX = b"/counter"
 #: How long ``count`` is repeated while the lock is held. Callers that all queued for the lock would keep it held,
@@ -100,7 +101,11 @@ class CounterBase(ProcessBound):
             return await self._lock(claims, session, deadline) if result is None else result
 
         # The step returns ``OutcomeUnknown``, because ``attempt`` would repeat it after such an exception.
-        result = await pins.naming_disks(self._client, self._client.attempt(step, claims, deadline, self._key))
+        try:
+            result = await pins.naming_disks(self._client, self._client.attempt(step, claims, deadline, self._key))
+        except LockTimeout as late:
+            replies.in_recipe_terms(late, self.name, "an addition to the counter")
+            raise
         if isinstance(result, int):
             return result
         if isinstance(result, OutcomeUnknown):
@@ -125,7 +130,11 @@ class CounterBase(ProcessBound):
         Returns:
             Whether the counter existed.
         """
-        return await pins.delete(self._client, claims, self._key, timeout, lambda value: int(value or 0))
+        try:
+            return await pins.delete(self._client, claims, self._key, timeout, COUNTER, lambda text: int(text or 0))
+        except LockTimeout as late:
+            replies.in_recipe_terms(late, self.name, "the deletion of the counter")
+            raise
 
     async def _add_without_lock(
         self, session: Session, amount: int, deadline: Deadline

@@ -41,7 +41,7 @@ from dlm.session.flows import Cancellation, Claims, Flow, blocking, blocking_cal
 from dlm.session.handle import LockHandle
 from dlm.session.lock_client import LockClient
 from dlm.session.owners.surroundings import server_is_exiting
-from dlm.session.replies import recipe_name, with_holders
+from dlm.session.replies import in_recipe_terms, recipe_name, with_holders
 from dlm.session.requests import LockRequest
 from dlm.session.session import Session
 from dlm.types.locks import Flag, Holder, Mode
@@ -144,7 +144,11 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
             Deadlock: The request was refused to resolve a deadlock.
             NotConnected: The daemon is unavailable.
         """
-        return await self._until_won(claims, Deadline(timeout), self._resigned)
+        try:
+            return await self._until_won(claims, Deadline(timeout), self._resigned)
+        except LockTimeout as late:
+            in_recipe_terms(late, self.name, "the leadership of the election")
+            raise
 
     async def _until_won(self, claims: Claims, deadline: Deadline, resigned: int) -> T:
         def campaign() -> Flow[T]:
@@ -169,7 +173,8 @@ class ElectionBase(ExplainsMissing, ProcessBound, Generic[T]):
         self._require_candidate(resigned)
         if (held := await asked.if_free(relied_on=True)) is None:
             text = f"election {name_text(self.name)!r} was not won within {deadline.timeout:g} s"
-            raise with_holders(LockTimeout(text, name=self.name, timeout=deadline.timeout), asked.reply.error)
+            late = LockTimeout(text, name=self.name, timeout=deadline.timeout)
+            raise with_holders(late, asked.reply.error, "the leadership")
         # Only the winner joins the group. Otherwise every candidate would be told of every term and every rival.
         notifier = await Notifier.open(claims, session, "election", self.name, deadline)
         term = self.term_class(self, held, notifier)

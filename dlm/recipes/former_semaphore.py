@@ -27,7 +27,6 @@ from dlm.recipes.summary import Summary, summary_of
 from dlm.session.deadline import Deadline
 from dlm.session.flows import Claims
 from dlm.session.handle import LockHandle
-from dlm.session.replies import with_holders
 from dlm.session.requests import LockRequest, first_answered
 from dlm.session.session import Session
 from dlm.types.locks import NO_FLAGS, Flag, LockInfo, Mode
@@ -63,7 +62,7 @@ class FormerRecipe:
         if slot is None and waits and not deadline.over:
             slot = await self._next_free(claims, session, deadline, replies)
         if slot is None:
-            raise with_holders(self._semaphore._too_late(deadline), replies[-1].error)
+            raise self._semaphore._too_late(deadline, replies[-1].error)
         if gate.mode is Mode.EX:
             gate = await self._leave_gate(claims, gate, deadline.patient())
         gate._choose_keep(self._semaphore._keep)

@@ -42,6 +42,7 @@ from dlm.types.periods import (
     time_text,
 )
 from vsync.helpers.text import one_line
+from vsync.status.jobs import JOB
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -421,4 +422,4 @@ async def reset_once(self: Any, claims: Claims, name: str | bytes, timeout: Time
     Returns:
         Whether there was a record.
     """
-    return await pins.delete(self, claims, name_bytes(name), timeout, decode_record)
+    return await pins.delete(self, claims, name_bytes(name), timeout, JOB, decode_record)

@@ -19,6 +19,7 @@ from dlm.session.lock_client import LockClient
 from dlm.session.session import Session
 from dlm.types.locks import Mode
 from vsync.ipc.reply import Signal
+from vsync.status.jobs import GROUP, stored_for
 
 R = TypeVar("R")
 
@@ -146,11 +147,17 @@ async def is_pinned(client: LockClient[Any], name: bytes) -> bool:
 
 
 async def delete(
-    client: LockClient[Any], claims: Claims, name: bytes, timeout: Timeout, decode: Callable[[bytes], object]
+    client: LockClient[Any],
+    claims: Claims,
+    name: bytes,
+    timeout: Timeout,
+    kind: str,
+    decode: Callable[[bytes], object],
 ) -> bool:
-    """Remove the pin and the value of a name, and return whether it had a value.
+    """Remove the pin and the value of a name that ``kind`` uses, and return whether it had a value.
 
-    A name without a pin is left alone if ``decode`` raises ``ValueError``, because another program uses its block.
+    A name is left alone if it is pinned for something else. So is one without a pin if ``decode`` raises
+    ``ValueError``, because another program uses its block.
     """
     deadline = Deadline(timeout)
     claims.kind = ""
@@ -158,9 +165,12 @@ async def delete(
     try:
         decode(held.value)
     except ValueError:
-        if not await is_pinned(client, name):
-            held.abandon()
-            return False
+        is_own = stored_for(name, held.value) == kind and await is_pinned(client, name)
+    else:
+        is_own = bool(held.value) or stored_for(name) != GROUP
+    if not is_own:
+        held.abandon()
+        return False
     existed = bool(held.value)
     await set_pin(held, False, deadline)  # first: an operator may not write while another user's pin is there
     held.value = b""

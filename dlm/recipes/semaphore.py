@@ -30,7 +30,7 @@ from dlm.session.handle import H, LockHandle
 from dlm.session.held import BlockingHandle, Held
 from dlm.session.keeping.verdicts import UNATTENDED
 from dlm.session.lock_client import LockClient
-from dlm.session.replies import recipe_name, with_holders
+from dlm.session.replies import in_recipe_terms, recipe_name, with_holders
 from dlm.session.requests import LockRequest
 from dlm.session.session import Session
 from dlm.types.locks import LockInfo, Mode
@@ -134,7 +134,11 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
             )
         deadline = Deadline(self.timeout if timeout is ... else timeout)
         flow = self._client.attempt(lambda s: self._take(claims, s, deadline), claims, deadline, self.name)
-        return await self._client._timed("permit", self.name, flow)
+        try:
+            return await self._client._timed("permit", self.name, flow)
+        except LockTimeout as late:
+            in_recipe_terms(late, self.name, "a permit of the semaphore")
+            raise
 
     async def _try_acquire(self, claims: Claims) -> T | None:
         """Acquire and return a permit if one is free. Otherwise, return ``None``.
@@ -181,7 +185,7 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
             wanted.abandon()
             return None
         if held is None:
-            raise with_holders(self._too_late(deadline), asked.reply.error)
+            raise self._too_late(deadline, asked.reply.error)
         return held
 
     def _handle(self, session: Session, name: bytes) -> LockHandle:
@@ -201,10 +205,11 @@ class SemaphoreBase(ExplainsMissing, NoDecorator, Portable, Generic[T]):
             f"{text} with {permits_of(value)} permits, not {self.permits}; {remedy}", code=MISMATCH
         )
 
-    def _too_late(self, deadline: Deadline) -> LockTimeout:
+    def _too_late(self, deadline: Deadline, refusal: BaseException | None) -> LockTimeout:
         timeout = deadline.timeout
         why = f"no permit within {timeout:g} s" if timeout else f"none of {self.permits} permits is free"
-        return LockTimeout(f"semaphore {name_text(self.name)!r}: {why}", name=self.name, timeout=timeout)
+        late = LockTimeout(f"semaphore {name_text(self.name)!r}: {why}", name=self.name, timeout=timeout)
+        return with_holders(late, refusal, "a permit")
 
     def __repr__(self) -> str:
         name = name_text(self.name)

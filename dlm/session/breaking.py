@@ -1,4 +1,4 @@
-"""The clients' method that takes a lock away from its holders."""
+"""Takes one lock away from its holders. ``dlm.recipes.by_name`` decides which locks a name stands for."""
 
 from __future__ import annotations
 
@@ -10,36 +10,13 @@ from dlm.session.core.dialer import RETRY_S
 from dlm.session.inspection import show
 from dlm.session.lock_client import LockClient
 from dlm.types.locks import Holder, Mode
-from dlm.types.names import name_bytes, name_text
+from dlm.types.names import NO_NAMES, name_text
 
 FIRST_PAUSE_S = 0.002
 
 
-async def break_lock(self: LockClient[Any], name: str | bytes, *, fence: int | None = None) -> tuple[Holder, ...]:
-    """Revoke a lock from its current holders, on any node, and wait until it is released.
-
-    Each holder sees its lock as lost with the reason ``broken``, and keeps its other locks. Waiting requests and NL
-    locks are not affected. If a holder does not respond, the call takes one lease period, plus the keep time for a
-    kept lock. The holder's process continues to run and may still be writing; see :doc:`/docs/troubleshooting`.
-
-    A parked lock cannot be broken, because its holder may still rely on it. The call waits until the lock is
-    resumed and then breaks it, or until it expires.
-
-    Args:
-        name: The name of the lock.
-        fence: Revoke only the lock with this fencing token. ``None`` revokes the locks of all holders.
-
-    Returns:
-        The holders whose lock was broken, or an empty tuple if there were none. A lock that has expired or was
-        released in the meantime does not count.
-
-    Raises:
-        ~dlm.PermissionDenied: The caller may not break the lock of a different user. The remaining holders still
-            lose their locks.
-        ~dlm.NoQuorum: The node is not in the primary view.
-        ~dlm.NotConnected: The daemon is unavailable.
-    """
-    key = name_bytes(name)
+async def take_away(self: LockClient[Any], key: bytes, fence: int | None) -> tuple[Holder, ...]:
+    """Do what ``Client.break_lock`` describes, for the lock with exactly this name."""
     broken: dict[int, Holder] = {}  # by fencing token
     awaited: list[Holder] = []
     refusal: DLMError | None = None
@@ -53,13 +30,16 @@ async def break_lock(self: LockClient[Any], name: str | bytes, *, fence: int | N
             if holder.fence in broken or await _any_has_escaped(self, key, [holder]):
                 awaited.append(holder)
         except PermissionDenied as error:
-            error.args = (
-                f"lock {name_text(key)!r} stays with process {holder.pid} of node {holder.node}: {error}",
-            )
+            error.args = (f"lock {name_text(key)!r} stays with {holder.who_with(NO_NAMES)}: {error}",)
             refusal = error
     await _until_released(self, key, awaited, broken)
+    return result(tuple(broken.values()), refusal)
+
+
+def result(broken: tuple[Holder, ...], refusal: DLMError | None) -> tuple[Holder, ...]:
+    """Return the holders that have lost their locks, or raise the refusal if one of the others has not."""
     if refusal is None:
-        return tuple(broken.values())
+        return broken
     if broken:
         refusal.args = (f"{refusal}. It was taken from {len(broken)} of its holders",)
     raise refusal

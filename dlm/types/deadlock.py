@@ -8,7 +8,7 @@ from typing import Any
 from dlm.types.locks import Mode
 from dlm.types.names import HIDDEN, NO_NAMES, name_text
 from dlm.types.rows import Row, frozen_row
-from vsync.helpers.text import as_word
+from vsync.helpers.text import process_at
 
 
 @frozen_row
@@ -42,7 +42,7 @@ class Waiting(Row):
         if self.hidden:
             return "a process"
         node = nodes.get(self.node, self.node)
-        return f"process {self.pid or '?'} ({as_word(self.program or '?')}) of node {node}"
+        return process_at(self.pid, self.program, node)
 
     @property
     def wants(self) -> str:

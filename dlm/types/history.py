@@ -20,6 +20,8 @@ class LockEvent(Row):
     ``released``, ``lost`` (the lock's node left the cluster), ``orphaned``, ``broken`` or ``expired`` (it reached
     its ``max_hold``, which only its own node records).
 
+    ``served`` means that a request has left the queue of a semaphore, because it has got a permit.
+
     ``kept`` means that the lock became a kept lock, which outlives its session, and ``ordinary`` means that it
     stopped being one. ``moved`` means that a kept lock left its previous place. The next event is then ``parked``
     (at node 0) or ``resumed``.

@@ -9,7 +9,10 @@ from typing import Any, ClassVar
 from dlm.modes import COMPATIBLE
 from dlm.types.names import NO_NAMES
 from dlm.types.rows import Row, frozen_row
-from vsync.helpers.text import as_word
+from vsync.helpers.text import as_word, process_at, process_text
+from vsync.status.recipes import ANCHOR_SESSION
+
+PIN_TEXT, ANCHOR_TEXT = "the pin of a stored value", "the anchor of a semaphore"
 
 
 class Mode(IntEnum):
@@ -116,8 +119,10 @@ class Holder(Row):
     node: int  #: The ID of the owner's node.
     session: int  #: The number of the owner's session on that node.
     handle: int  #: The ID of the lock within its session.
-    pid: int  #: The owner's process ID.
-    program: str  #: The ``name`` with which the owner connected.
+    pid: int  #: The owner's process ID as the kernel reports it, or 0 for a remote client.
+    #: The ``name`` with which the owner connected. A remote client's reads ``KEY@ADDRESS/NAME,claimed-pid=N``.
+    #: The node has verified only the key and the address.
+    program: str
     mode: Mode | None  #: The granted mode, or ``None`` if the lock has not been granted.
     asked: Mode | None  #: The mode that the lock is waiting for, or ``None`` if it is not waiting.
     fence: int  #: The fencing token of the grant.
@@ -141,7 +146,12 @@ class Holder(Row):
     @property
     def pinned(self) -> bool:
         """Whether this is the ``NL`` lock that keeps a job record, counter or tooz group. It has no node."""
-        return self.node == 0 and self.mode is Mode.NL and not self.kept
+        return self.node == 0 and self.mode is Mode.NL and not self.kept and not self.anchor
+
+    @property
+    def anchor(self) -> bool:
+        """Whether this is the ``NL`` lock that the cluster keeps on a semaphore while it is in use."""
+        return (self.node, self.session) == (0, ANCHOR_SESSION)
 
     def __str__(self) -> str:
         return self.text()
@@ -153,20 +163,20 @@ class Holder(Row):
             nodes: Node names, keyed by node ID. Nodes that are not listed are shown by ID.
         """
         wanted = f":{self.asked.name}" if self.asked is not None else ""
-        if self.pinned:
-            return "pinned"
+        if self.pinned or self.anchor:
+            return "pinned" if self.pinned else "anchor"
         if self.parked:
             return f"parked/{self.pid or '?'}"
-        return f"{nodes.get(self.node, self.node)}/{self.pid or self.session}{wanted}{self._remark()}"
+        process = self.pid or f"#{self.session}"  # a session number must not look like a process ID
+        return f"{nodes.get(self.node, self.node)}/{process}{wanted}{self._remark()}"
 
     def who_with(self, nodes: Mapping[int, str]) -> str:
         """Describe its process for a message. ``nodes`` has the names of nodes by their ids."""
-        if self.pinned:
-            return "the pin of a stored value"
-        process = f"process {self.pid or '?'} ({as_word(self.program or '?')})"
+        if self.pinned or self.anchor:
+            return PIN_TEXT if self.pinned else ANCHOR_TEXT
         if self.parked:
-            return f"{process} (disconnected; its lock is kept)"
-        return f"{'an orphan of ' if self.orphan else ''}{process} of node {nodes.get(self.node, self.node)}"
+            return f"{process_text(self.pid, as_word(self.program or '?'))} (disconnected; its lock is kept)"
+        return "an orphan of " * self.orphan + process_at(self.pid, self.program, nodes.get(self.node, self.node))
 
     def _remark(self) -> str:
         others = len(self.together) - 1

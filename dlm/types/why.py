@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, ClassVar
 
-from dlm.types.locks import Mode
+from dlm.types.locks import ANCHOR_TEXT, PIN_TEXT, Mode
 from dlm.types.names import HIDDEN, NO_NAMES, name_text
 from dlm.types.rows import WHOLE_ROW, Row, frozen_row
-from vsync.helpers.text import as_word
+from vsync.helpers.text import as_word, process_at, process_text
+from vsync.status.recipes import ANCHOR_SESSION
 
 
 @frozen_row
@@ -40,12 +41,12 @@ class Party(Row):
         """The same with the names of nodes, which ``nodes`` has by their ids."""
         is_pin = self.mode is Mode.NL and not self.node and not self.fence
         if is_pin:
-            return "the pin of a stored value"
-        node = nodes.get(self.node, self.node)
+            return ANCHOR_TEXT if self.session == ANCHOR_SESSION else PIN_TEXT
         xid = f", transaction {self.xid}" if self.xid else ""
         orphan = ", an orphan" if self.orphan else ""
-        where = " with a parked lock" if self.fence and not self.node else f" of node {node}"
-        return f"process {self.pid or '?'} ({as_word(self.program or '?')}){where}{xid}{orphan}"
+        if self.fence and not self.node:
+            return f"{process_text(self.pid, as_word(self.program or '?'))} with a parked lock{xid}{orphan}"
+        return f"{process_at(self.pid, self.program, nodes.get(self.node, self.node))}{xid}{orphan}"
 
 
 @frozen_row

@@ -7,11 +7,13 @@ import json
 import os
 import signal
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
 
 import dlm
+import dlm.cli
 from dlm.cli import main as dlm_main
 from tests.live.programs import python
 from tests.timers import LiveCluster
@@ -101,6 +103,35 @@ def test_the_command_of_dlm_run_has_ended_before_the_lock_is_free(cluster, locks
         assert locks.break_lock("job")
         assert not os.path.exists(f"/proc/{pid}")
         assert run.wait(LONG_S) == 76
+
+
+def advice_of_check(url, capsys):
+    cli.run(["check", "--json", "--url", url])
+    waits = [each for each in json.loads(capsys.readouterr().out)["findings"] if each["code"] == "long_wait"]
+    return waits and waits[0]["steps"][-1]["command"]
+
+
+def advice_of_drain(url, capsys):
+    cli.run(["drain", "--timeout", "0", "--url", url])
+    said = capsys.readouterr().err
+    assert cli.run(["drain", "--undo", "--url", url]) == 0
+    return next(line for line in said.splitlines() if "dlm break" in line)
+
+
+@pytest.mark.parametrize("advice", [advice_of_check, advice_of_drain])
+@pytest.mark.parametrize("uses", [1, 20])
+def test_advice_breaks_the_holder_and_spares_its_successor(cluster, holder, capsys, uses, advice):
+    url, name = cluster["a"].url, f"{advice.__name__}/{uses}"
+    for _ in range(uses - 1):  # each use of a cached lock has a token of its own
+        holder.acquire(name, cache=True).release()
+    held = holder.acquire(name, cache=True)
+    with ThreadPoolExecutor() as threads, dlm.connect(cluster["b"].url) as rival:
+        waiter = threads.submit(rival.acquire, name, timeout=LONG_S)
+        command = until(lambda: advice(url, capsys), "the advice")
+        words = ["--url", url, *command.partition("dlm ")[2].split()]
+        assert (words[-2:], dlm.cli.main(words), held.valid) == (["--fence", str(held.fence)], 0, False)
+        with waiter.result() as successor:
+            assert (dlm.cli.main(words), successor.valid) == (1, True)
 
 
 @pytest.mark.timing  # vsync status fails if the daemon is paused

@@ -150,7 +150,7 @@ def test_an_operator_sees_and_resets_a_record_from_the_future(hosts):
     assert (code, "dlm reset-once" in output) == (125, True)
     shown = command("dlm", "show", "early").stdout
     assert "ran 2030-01-02T00:00:00.000000Z at node b" in shown
-    assert "pinned" in shown
+    assert "periodic job early:" in shown
     assert [command("dlm", "reset-once", "early").returncode for _ in range(2)] == [0, 1]
     assert a.run(0, "early", "echo", "ran") == (0, "ran\n")
 

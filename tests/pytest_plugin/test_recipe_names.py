@@ -1,9 +1,10 @@
-"""The verbs that take the name of a lock also take that of a semaphore or an election."""
+"""The verbs that take the name of a lock also take that of a recipe."""
 
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+import dlm
 from dlm.testing.clusters import ClusterError, DaemonCluster, MemoryCluster
 
 DAEMONS = pytest.param(DaemonCluster, marks=[pytest.mark.long, pytest.mark.live, pytest.mark.timing])
@@ -43,13 +44,27 @@ def test_an_election_is_known_by_its_name(kind):
         assert cluster.connect("c").election("janitor").leader().fence == standby.result().fence > term.fence
 
 
-def test_a_lock_is_broken_before_a_recipe_of_the_same_name():
+@pytest.mark.parametrize("by", ["cluster", "client"])
+def test_the_cluster_and_the_client_break_alike(by):
     with MemoryCluster(1) as cluster:
         locks = cluster.connect()
-        held, permit = locks.acquire("x"), locks.semaphore("x", 1).acquire()
-        cluster.break_lock("x")
-        assert (held.valid, permit.valid) == (False, True)
-        cluster.break_lock("x")
-        assert not permit.valid
-        with pytest.raises(ClusterError, match="nobody holds"):
-            cluster.break_lock("x")
+        break_lock = cluster.break_lock if by == "cluster" else cluster.connect().break_lock
+        held, term = locks.acquire("x"), locks.election("x").campaign()
+        with pytest.raises(dlm.InvalidRequest) as refusal:
+            break_lock("x")
+        assert (refusal.value.code, held.valid, term.valid) == ("ambiguous", True, True)
+        assert [one.fence for one in break_lock("x", fence=held.fence)] == [held.fence]
+        assert (held.valid, term.valid) == (False, True)
+        assert [one.fence for one in break_lock("x")] == [term.fence]
+        assert not term.valid
+
+
+def test_a_counter_is_known_by_its_name():
+    with ThreadPoolExecutor() as threads, MemoryCluster(1) as cluster:
+        locks = cluster.connect()
+        locks.counter("x").add()
+        held = locks.acquire("x/counter")
+        addition = threads.submit(cluster.connect().counter("x").add)
+        cluster.wait_for_waiters("x")
+        assert [one.fence for one in cluster.break_lock("x")] == [held.fence]
+        assert addition.result(30) == 2

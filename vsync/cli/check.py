@@ -102,9 +102,26 @@ def _examine(
         found += [with_remedy(each, site) for each in _examine_replicas(host.url, status, timeout)]
         found += [with_remedy(each, site) for each in _examine_timers(host.url, status, timeout)]
     found += [with_remedy(each, site) for each in closed_direct_paths(status)]
+    if is_primary(status):
+        _update_tokens(host.url, status, timeout)
     if wait := longest_wait(status, max_wait and max_wait * 1_000_000, site):
         found.append(wait)
     return _summary(status, found), found
+
+
+def _update_tokens(url: str | None, status: Status, timeout: float) -> None:
+    """Give the blockers of the longest wait the tokens that ``dlm break`` expects.
+
+    The status has only the first token of a cached lock. After a failure here, the advised command breaks nothing.
+    """
+    locks = status["services"].get("dlm")
+    wait = locks["longest_blocked"] if locks else None
+    if wait and wait.get("by"):
+        with contextlib.suppress(VsyncError, TimeoutError), contextlib.closing(connect(url, "vsync")) as channel:
+            row = channel.call("dlm", "show", {"name": wait["name"].encode()}, timeout)
+            tokens = {(one["node"], one["session"], one["h"]): one["fence"] for one in row["holders"] or ()}
+            for one in wait["by"]:
+                one["fence"] = tokens.get((one["node"], one["session"], one["h"]), one["fence"])
 
 
 def _examine_replicas(url: str | None, status: Status, timeout: float) -> list[Diagnosis]:

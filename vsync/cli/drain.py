@@ -10,7 +10,7 @@ import click
 from vsync.cli.options import EXIT_ERROR, daemon_options, print_json, seconds
 from vsync.client.client import Client, connect
 from vsync.errors import VsyncError
-from vsync.helpers.text import as_word, process_text
+from vsync.helpers.text import as_word, break_command, process_text
 from vsync.helpers.text_table import say
 
 POLL_S = 0.1
@@ -57,7 +57,8 @@ def drain(url: str | None, as_json: bool, timeout: float, undo: bool) -> int:
         say(f"node {node} is drained: it holds no locks and grants no new ones")
     elif report["held"]:
         _name_holders(f"vsync: node {node} still has locks after {timeout:g} s:", report)
-        say("Repeat the command to wait longer, stop these processes, or use dlm break NAME.", err=True)
+        say("Repeat the command to wait longer, or stop these programs.", err=True)
+        _suggest_breaks(report)
         say(WAY_BACK, err=True)
     else:
         say("vsync: the drain was cancelled by another command", err=True)
@@ -111,3 +112,12 @@ def _name_holders(heading: str, report: Report) -> None:
             say(f"  {who} holds {lock}{where} in {row['mode']}", err=True)
     if report["more"]:
         say("  and more; dlm ls lists all locks", err=True)
+
+
+def _suggest_breaks(report: Report) -> None:
+    """A break needs a quorum, and is suggested only with its token."""
+    rows = [row for row in report["held"] if row.get("fence")] if report["without_node"] is not None else []
+    if rows:
+        say("If a program is stuck, take its lock away:", err=True)
+    for row in rows:
+        say(f"  {break_command(row['name'], row['fence'], row['space'])}", err=True)

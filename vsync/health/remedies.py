@@ -622,16 +622,20 @@ def _fencing(found: Diagnosis, site: Site) -> list[Step]:
 
 @_remedy_of("long_wait")
 def _long_wait(found: Diagnosis, site: Site) -> list[Step]:
-    if "semaphore" in found.details:
-        return [site.at_daemon(site.node, f"dlm show {found.details['semaphore']}", "to see who holds the permits")]
-    if "lock" not in found.details:
-        return [
-            site.at_daemon(
-                site.node, f"dlm ls --waiting --space {found.details['space']}", "to see what blocks the request"
-            )
-        ]
-    take = site.at_daemon(site.node, f"dlm break {found.details['lock']}")
-    return [Step("look", "if that process is stuck, kill it"), *only_if("stuck", "if it cannot be killed", [take])]
+    command, holder = found.details.get("command"), found.details.get("holder")
+    if not command:
+        return [Step("wait", "restore the quorum first; this node grants no locks without it")]
+    step = site.at_daemon(site.node, command, found.details.get("hint") or "")
+    if holder is None:
+        return [step]
+    if holder == "parked":
+        return [Step("wait", "wait until the lock is resumed or expires")]
+    if holder == "orphan":  # its process has exited, and another one may have that ID by now
+        return [Step("wait", "let a program adopt the orphan"), *only_if("stuck", "if none will", [step])]
+    if holder == "remote":
+        stop = Step("look", "if that client is stuck, stop it on its own host; a claimed pid is not verified")
+        return [stop, *only_if("stuck", "if it cannot be stopped", [step])]
+    return [Step("look", "if that process is stuck, kill it"), *only_if("stuck", "if it cannot be killed", [step])]
 
 
 CODES = frozenset((*_BY_HAND, *_PROCEDURES))  #: those that have a remedy here

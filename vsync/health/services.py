@@ -15,12 +15,13 @@ from vsync.health.finding import (
     Diagnosis,
     Finding,
     Level,
+    is_primary,
     names,
     warning,
 )
 from vsync.health.remedies import CODES, with_remedy
 from vsync.health.steps import Site
-from vsync.helpers.text import as_word, duration, process_text, setting, shell_words
+from vsync.helpers.text import as_word, break_command, dlm_command, duration, process_text, setting, shell_words
 from vsync.status.locks import LockStatus, ServiceFinding
 from vsync.status.node import NodeListStatus, Status
 from vsync.status.rows import Blocker, WaitReason
@@ -68,14 +69,26 @@ def longest_wait(status: Status, limit_us: float | None = None, site: Site | Non
         holders += [f"{semaphore['others']} more"] if semaphore["others"] else []
         cause = f"{waited} for a permit of the semaphore {as_word(semaphore['name'])}"
         cause += f", whose permits are held by {', '.join(holders)}" if holders else ""
-        details = Details(semaphore=shell_words(semaphore["name"]))
+        details = Details(command=dlm_command("show", semaphore["name"]), hint="to see who holds the permits")
     elif holder is None:
         cause = f"{waited} in lockspace {as_word(wait['space'])}"
-        details = Details(space=shell_words(wait["space"]))
+        command = f"dlm ls --waiting --space {shell_words(wait['space'])}"
+        details = Details(command=command, hint="to see what blocks the request")
+    elif wait.get("job"):  # its standbys wait by design, for as long as the job runs
+        cause = f"{waited} for the periodic job {as_word(wait['name'])}, held by {_process(status, holder)}"
+        details = Details(command=dlm_command("show", wait["name"]), hint="to see how long the job has run")
     else:
         cause = f"{waited} for {as_word(wait['name'])}, held by {_process(status, holder)}"
-        details = Details(lock=shell_words(wait["name"]))
+        details = Details(command=break_command(wait["name"], holder["fence"]), holder=_kind_of(holder))
+    if not is_primary(status):  # the holder may have released the lock long ago, and nothing can be broken here
+        details = Details()
     return with_remedy(Diagnosis(level, "locks", "long_wait", cause, (), details), site or Site.of(status))
+
+
+def _kind_of(holder: Blocker) -> str:
+    if not holder["node"]:
+        return "parked"
+    return "orphan" if holder["orphan"] else "local" if holder["pid"] else "remote"
 
 
 def _process(status: Status, holder: Blocker) -> str:

@@ -35,6 +35,22 @@ def process_text(pid: int, program: str) -> str:
     return f"process {pid} ({program})" if pid else f"client {program}"
 
 
+def process_at(pid: int, program: str, node: object) -> str:
+    """Name a client and its node. Without a ``pid``, the process may be on another host than the node."""
+    return f"{process_text(pid, as_word(program or '?'))} {'of' if pid else 'via'} node {node}"
+
+
+def dlm_command(verb: str, name: str, space: str = "default", options: str = "") -> str:
+    """Return a ``dlm`` command about one name that can be pasted into a shell."""
+    quoted = shell_words(space).removeprefix("-- ")  # the value of an option needs no separator
+    return f"dlm {verb} {'' if space == 'default' else f'--space {quoted} '}{shell_words(name, options)}"
+
+
+def break_command(name: str, fence: int, space: str = "default") -> str:
+    """Return the command that breaks one holder's lock. With the token, it spares a successor if it is run late."""
+    return dlm_command("break", name, space, f"--fence {fence}")
+
+
 def shell_words(name: str, options: str = "") -> str:
     """Return ``name`` as an argument of a command that people paste into a shell, and its ``options``.
 

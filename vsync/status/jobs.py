@@ -7,10 +7,11 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, NamedTuple
 
+from vsync.status.recipes import ANCHOR_SESSION
 from vsync.status.rows import NameRow
 
 MAX_NAME = 300  #: bytes, as for any lock
-JOB = "periodic job"
+JOB, COUNTER, GROUP = "periodic job", "counter", "tooz group"
 _RECORD = re.compile(rb"ran ([-\d]{10}T[:.\d]{15}Z)( \(unfinished\))?")
 
 
@@ -22,16 +23,21 @@ class Run(NamedTuple):
 
 
 def is_pin(lock: Mapping[str, Any]) -> bool:
-    """True for the lock that keeps a stored value. A parked lock has no node either, but it has a fence."""
+    """True for a pin or an anchor, which keep a value block. A parked lock has no node either, but a fence."""
     return (lock["node"], lock.get("mode"), lock.get("fence")) == (0, "NL", 0)
 
 
 def pinned_for(row: NameRow) -> str | None:
-    """Return what uses this name, if it is pinned. The rule is that of ``dlm.table.grants.pins.Purpose``."""
-    if not any(map(is_pin, row["holders"] or ())):
-        return None
-    name = row["name"]
-    return "tooz group" if name.startswith(b"tooz/group/") else "counter" if name.endswith(b"/counter") else JOB
+    """Return what uses this name, if it is pinned."""
+    pins = [lock for lock in row["holders"] or () if is_pin(lock) and lock.get("session") != ANCHOR_SESSION]
+    return stored_for(row["name"]) if pins else None
+
+
+def stored_for(name: bytes, value: bytes | None = None) -> str:
+    """Return what uses a pinned name. It decides as in ``pins.Purpose``, unless ``value`` is a job's record."""
+    if _RECORD.match(value or b""):
+        return JOB
+    return GROUP if name.startswith(b"tooz/group/") else COUNTER if name.endswith(b"/counter") else JOB
 
 
 def last_run(row: NameRow) -> Run | None:

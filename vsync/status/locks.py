@@ -56,6 +56,7 @@ class LongestWait(TypedDict):
     name: NotRequired[str]
     by: NotRequired[list[Blocker]]
     recipe: NotRequired[RecipeWait]
+    job: NotRequired[bool]
 
 
 class Waiting(TypedDict):

@@ -18,6 +18,8 @@ ELECTION, SEMAPHORE = "election", "semaphore"
 SUFFIXES = {ELECTION: b"/leader", SEMAPHORE: b"/permits"}
 MAX_PERMITS = 1024
 SEMAPHORE_MARK = b"sem1"  #: begins the value block of a gate
+#: Of the NL lock that keeps a gate while a permit is taken. It has no node, and is above the session of a pin.
+ANCHOR_SESSION = 1 << 34
 _ANNOUNCEMENT_SIZE = 20  #: the bytes of term, node and session that a leader writes before its identity
 _WANTED = {ELECTION: "leadership", SEMAPHORE: "permit"}
 _PERMIT = re.compile(rb"(.*/permits)/(?:0|[1-9][0-9]{0,3})", re.DOTALL)

@@ -90,6 +90,7 @@ class Wait(Party):
     by: list[Blocker]
     others: int  #: blockers that are not in ``by``
     recipe: NotRequired[RecipeWait]
+    job: NotRequired[bool]  #: the name is that of a periodic job, so the request is a standby
 
 
 class Explained(Party):
@@ -151,6 +152,7 @@ class HeldRow(TypedDict):
     pid: int
     program: str
     orphan: bool
+    fence: NotRequired[int]  #: 0 for an orphan, and for a hidden name. A node of 0.6.0 omits it
 
 
 class SpaceRow(TypedDict):

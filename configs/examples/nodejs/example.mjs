@@ -1,6 +1,6 @@
 // Does work for as long as it holds the lock "report". Start it twice: VSYNC_URL=unix://PATH node example.mjs
 // On another host, use VSYNC_URL='vsync://HOST?key=FILE'.
-// Then take the lock away with `dlm break report`, or stop the daemon.
+// Then take the lock away with `dlm break report --fence TOKEN`, or stop the daemon.
 import { setTimeout as sleep } from "node:timers/promises";
 import { connect } from "./dlm.mjs";
 

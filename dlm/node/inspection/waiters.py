@@ -16,9 +16,11 @@ from dlm.node.inspection.recipes import holders_of, recipe_at
 from dlm.node.locks.private_names import PrivateNames
 from dlm.replication.replica import Replica
 from dlm.table.grants.lock import Lock, State
+from dlm.table.grants.pins import PIN
 from dlm.table.grants.resource import Resource
 from dlm.table.messages import split_key
 from dlm.types.names import name_text
+from vsync.status.jobs import JOB, stored_for
 from vsync.status.locks import LongestWait, Waiting
 from vsync.status.recipes import ELECTION
 from vsync.status.rows import Blocker, Party, RecipeWait, Wait
@@ -92,6 +94,8 @@ class Waiters:
                 row = self._row(lock, resource, holders[resource, lock.asked], now)
                 if recipe := recipe_at(self._replica.table, resource):
                     row["recipe"] = describe(row["space"], *recipe)
+                elif PIN in resource.locks and stored_for(row["name"], resource.value) == JOB:
+                    row["job"] = True
                 yield row
 
     def _recipe(self, space: str, kind: str, name: bytes) -> RecipeWait:

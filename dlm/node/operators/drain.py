@@ -137,21 +137,26 @@ class Drain:
                 if len(rows) == limit:
                     more = True
                     break
-                rows.append(self._row(caller, handle.key, session.who.pid, session.who.name, handle.mode))
+                use = self._cached.uses.get((handle.key, (self._replica.me, handle.session, h)), (0, 0))
+                fence = max(handle.fence, use[0])  # each use of a cached lock has a token of its own
+                rows.append(self._row(caller, handle.key, session.who.pid, session.who.name, handle.mode, fence))
         yield from self._operations.closings.finish()  # they may leave orphans
         for orphan in self._sessions.orphans.values():
             if not orphan.excludes:
                 continue
             if len(rows) == MAX_ROWS:
                 return True
-            rows.append({**self._row(caller, orphan.key, orphan.pid, "", NONE), "orphan": True})
+            rows.append({**self._row(caller, orphan.key, orphan.pid, "", NONE, 0), "orphan": True})
         return more
 
-    def _row(self, caller: Session | None, key: bytes, pid: int, program: str, mode: int) -> HeldRow:
+    def _row(self, caller: Session | None, key: bytes, pid: int, program: str, mode: int, fence: int) -> HeldRow:
         space, name = split_key(key)
         shown = name_text(name) if may_see(self._replica.table.spaces, caller, space) else None
         held = NAMES[mode] if mode != NONE else None
-        return {"space": space, "name": shown, "mode": held, "pid": pid, "program": program, "orphan": False}
+        return {
+            "space": space, "name": shown, "mode": held, "pid": pid, "program": program, "orphan": False,
+            "fence": 0 if shown is None else fence,
+        }  # fmt: skip
 
 
 def _wants_new_lock(handle: Handle, *, including_nl: bool) -> bool:

@@ -27,13 +27,13 @@ from dlm.table.grants.pins import PIN
 from dlm.table.grants.resource import Resource
 from dlm.table.members import Membership
 from dlm.table.names.directory import HANDOVER, PRIVATE, SHARED
-from vsync.status.recipes import gate_of
+from vsync.status.recipes import ANCHOR_SESSION, gate_of
 
 if TYPE_CHECKING:
     from dlm.table.state import TableState
 
-#: The key of an anchor, and its owner in the index of waits. Its session number is above that of a pin.
-ANCHOR = NOBODY, 1 << 34, 0
+#: The key of an anchor, and its owner in the index of waits.
+ANCHOR = NOBODY, ANCHOR_SESSION, 0
 
 
 # -- a request

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any, Self, TypeVar, Unpack
 
 import dlm
-from dlm.cli.recipe_hints import recipes_in_use
-from dlm.cli.recipe_state import RecipeState
 from dlm.client.client import ClientOptions
+from dlm.recipes.by_name import everything_named, with_fence
+from dlm.session.flows import run
 from dlm.types.names import name_bytes
 from vsync.config.file import load
 from vsync.config.plugins import load_services
@@ -223,24 +223,27 @@ class Cluster(ABC):
         self._paused.discard(node)
         self._resume(node)
 
-    def break_lock(self, name: str | bytes, *, space: str = "default") -> tuple[dlm.Holder, ...]:
-        """Let the cluster settle, and then take a lock away from its holders.
+    def break_lock(
+        self, name: str | bytes, *, space: str = "default", fence: int | None = None
+    ) -> tuple[dlm.Holder, ...]:
+        """Let the cluster settle, and then do what :meth:`dlm.Client.break_lock` does.
 
         Args:
-            name: The name of the lock. If nobody holds such a lock, the name of a semaphore takes away all its
-                permits, and that of an election deposes its leader.
-            space: The lockspace of the lock.
+            name: The name of a lock or a recipe.
+            space: Its lockspace.
+            fence: Break only the lock with this fencing token.
 
         Returns:
             The holders that lost the lock.
 
         Raises:
             ClusterError: The lock is not held, or no node has quorum.
+            ~dlm.InvalidRequest: The name is ambiguous.
         """
         self.settle()
         self._note(f"break_lock {name!r}")
         with ThreadPoolExecutor(1) as thread, self._observer(space) as locks:
-            breaking = thread.submit(_break, locks, name)
+            breaking = thread.submit(_break, locks, name, fence)
             wait([breaking], CONFIRM_S)
             while wait([breaking], POLL_S).not_done:  # the caller may be the event loop of the holder
                 self._advance(STEP_S)
@@ -465,28 +468,13 @@ def environment(variable: str, value: str) -> Iterator[None]:
             os.environ[variable] = before
 
 
-def _recipes(locks: dlm.Client, name: str | bytes) -> list[RecipeState]:
-    """Return the semaphore and the election that are called ``name``, if they are in use."""
-    text = name_bytes(name).decode(errors="surrogateescape")
-    return [each.state for each in recipes_in_use(locks, text, fresh=False) if each.state]
-
-
 def _count_waiters(locks: dlm.Client, name: str | bytes) -> int:
     """A lock and a recipe with the same name have separate queues, so the longest one counts."""
-    info = locks.show(name)
-    of_lock = len(info.waiters or ()) + len(info.converting or ()) if info else 0
-    return max([of_lock, *(len(recipe.waiters) for recipe in _recipes(locks, name))])
+    return max((len(each.waiters) for each in run(everything_named(locks, name_bytes(name), False))), default=0)
 
 
-def _break(locks: dlm.Client, name: str | bytes) -> tuple[dlm.Holder, ...]:
-    """The fencing tokens spare a waiter that gets a permit while the other permits are being broken."""
-    if broken := _take_away(locks, name):
-        return broken
-    held = [each for recipe in _recipes(locks, name) for each in recipe.holders]
-    return tuple(one for lock, holder in held for one in _take_away(locks, lock, holder.fence))
-
-
-def _take_away(locks: dlm.Client, name: str | bytes, fence: int | None = None) -> tuple[dlm.Holder, ...]:
+def _break(locks: dlm.Client, name: str | bytes, fence: int | None) -> tuple[dlm.Holder, ...]:
     """Return the holders that lose the lock. A break waits until a parked lock expires, but does not list it."""
-    kept = [one for one in locks.holders(name, fresh=True) or () if one.kept and fence in (None, one.fence)]
+    found = with_fence(run(everything_named(locks, name_bytes(name), True)), fence)
+    kept = [one for each in found for _, one in each.holders if one.kept]
     return tuple({one.fence: one for one in (*kept, *locks.break_lock(name, fence=fence))}.values())

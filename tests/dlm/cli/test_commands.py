@@ -41,6 +41,7 @@ PRIVATE = {
     "name": b"cache/\xff\x1b", "space": "default", "state": "private", "owner": 2, "mode": None, "holders": None,
     "converting": None, "waiters": None, "fence": None, "value_valid": None,
 }  # fmt: skip
+NO_EVENTS = {"position": 9, "since": 0, "own_since": 0, "now_us": 5_000_017, "events": []}
 
 
 TABLE = """\
@@ -57,6 +58,8 @@ def daemon(channel: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
     channel.script["show"] = lambda args: (
         SHARED if args["name"] == b"job/1" else PRIVATE if args["name"] == b"cache" else RequestFailed("unknown")
     )
+
+    channel.script["history"] = lambda args: NO_EVENTS
 
     def connect(url: str | None = None, name: str = "", **more: Any) -> dlm.Client:
         channel.url = url
@@ -95,7 +98,7 @@ def test_show_lists_the_queues_in_order(daemon: Any, capsys: pytest.CaptureFixtu
     lines = capsys.readouterr().out.splitlines()
     assert "fence:     82" in lines
     assert [line.split()[0] for line in lines[-4:]] == ["held", "held", "converting", "waiting"]
-    assert lines[-1].split() == ["waiting", "a", "4004", "backup", "-", "EX", "-"]
+    assert lines[-1].split() == ["waiting", "a", "4004", "backup", "-", "EX", "-", "-"]
 
 
 def test_show_says_when_only_the_owner_knows(daemon: Any, capsys: pytest.CaptureFixture[str]) -> None:
@@ -130,7 +133,7 @@ def test_history_has_names_of_nodes_and_no_word_shared(daemon, capsys):
         "node": 2, "what": "shared", "program": "", "before": None, "before_fence": 0, "code": "",
         "holders": [lock(1, "EX", None)],
     }  # fmt: skip
-    daemon.script["history"] = lambda _: {"position": 9, "since": 0, "own_since": 0, "now_us": 0, "events": [event]}
+    daemon.script["history"] = lambda args: {**NO_EVENTS, "events": [event] * (args["name"] == b"x")}
     daemon.script["held_at"] = lambda _: {**event, "state": "shared", "owner": None}
     assert main(["history", "x"]) == 0
     row = capsys.readouterr().out.splitlines()[1].split()
@@ -144,7 +147,9 @@ def test_history_has_names_of_nodes_and_no_word_shared(daemon, capsys):
 def test_a_break_says_that_it_waits_for_a_parked_lock_and_does_not_claim_its_expiry(daemon, capsys):
     parked = {**lock(1, "EX", "EX", 81), "node": 0, "kept": True, "parked": True}
     rows = [{**SHARED, "holders": [parked], "converting": []}] * 4
-    daemon.script["show"] = lambda args: rows.pop() if rows else {**SHARED, "holders": [], "converting": []}
+    daemon.script["show"] = daemon.script["show_fresh"] = lambda args: (
+        rows.pop() if rows and args["name"] == b"job/1" else {**SHARED, "holders": [], "converting": []}
+    )
     daemon.script["break"] = lambda args: {"outcome": "gone"}
     assert main(["break", "job/1"]) == 1
     said = capsys.readouterr()
@@ -157,7 +162,7 @@ def test_a_refused_break_names_the_node(daemon, capsys):
     daemon.script["show"] = lambda args: SHARED
     daemon.script["break"] = lambda args: RequestFailed("permission", "it is another user's")
     assert main(["break", "job/1"]) == 1
-    assert "stays with process 4003 of node a: " in capsys.readouterr().err
+    assert "stays with process 4003 (backup) of node a: " in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("error", [TimeoutError(), RequestFailed("unknown_service")])
@@ -178,6 +183,12 @@ def test_show_of_a_name_without_locks_is_1(
     assert main(["show", "nothing", *flags]) == 1
     out, err = capsys.readouterr()
     assert json.loads(out)["lock"] is None if flags else "nobody holds" in err
+
+
+def test_ls_does_not_print_a_session_number_like_a_process_id(daemon, capsys):
+    daemon.script["ls"] = lambda args: [{**SHARED, "holders": [{**lock(3, "PR", "PR", 81), "pid": 0}]}]
+    assert main(["ls"]) == 0
+    assert capsys.readouterr().out.splitlines()[1].split()[2] == "a/#3"
 
 
 def test_holders_and_contenders(daemon: Any) -> None:

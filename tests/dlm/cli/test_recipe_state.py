@@ -2,6 +2,7 @@
 
 import json
 import os
+import threading
 from contextlib import ExitStack, closing
 
 import pytest
@@ -48,7 +49,7 @@ def semaphore(request, program, name, in_thread):
 
 @pytest.fixture
 def election(program, name, in_thread):
-    term, onlooker = program("chief").election(name).campaign(), program("onlooker", "c")
+    term, onlooker = program("chief").election(name, identity="http://a:8000").campaign(), program("onlooker", "c")
     in_thread(program("standby", "b").election(name).campaign)
     until(lambda: onlooker.contenders(f"{name}/leader"), "the candidate")
     return term
@@ -67,7 +68,7 @@ def test_show_explains_a_semaphore(semaphore, name, run):
     for words in ([name], ["--why", name], ["--why", f"{name}/permits"]):
         title, *lines = run("show", *words).splitlines()
         assert title == f"semaphore {name}:"
-        assert [line.partition("(")[2] for line in lines] == [
+        assert [line.partition("(")[2].partition(", for ")[0] for line in lines] == [
             *(f"owner) of node a holds permit {each.number} with fence {each.fence}" for each in semaphore),
             "first) of node b waits for a permit",
             "second) of node b waits for a permit",
@@ -78,9 +79,70 @@ def test_show_explains_a_semaphore(semaphore, name, run):
 
 
 def test_show_explains_an_election(election, name, run):
-    _, leader, candidate = run("show", "--why", name).splitlines()
-    assert leader.endswith(f"(chief) of node a is the leader in term {election.fence}")
+    _, identity, leader, candidate = run("show", "--why", name).splitlines()
+    assert identity == "  identity: http://a:8000"
+    assert f"(chief) of node a is the leader in term {election.fence}, for " in leader
+    assert json.loads(run("show", "--json", name))["recipes"][0]["identity"] == "http://a:8000"
     assert candidate.endswith("(standby) of node b is a standby candidate")
+
+
+def test_show_succeeds_for_each_kind_and_lists_all_with_one_name(program, name, run):
+    locks = program("owner")
+    for take in (locks.election(name).campaign, locks.semaphore(name, 2).acquire):
+        with take():
+            assert main(["show", "--fresh", name]) == 0
+    locks.counter(name).add(7)
+    assert main(["show", "--fresh", name]) == 0
+    assert run("show", name).endswith(f"counter {name}:\n  value: 7\n")
+    with locks.lock(name), locks.election(name).campaign():
+        titles = [
+            line.split()[0] for line in run("show", "--fresh", name).splitlines() if line.endswith(f" {name}:")
+        ]
+        assert (titles, "resource:" in run("show", name)) == (["election", "counter"], True)
+
+
+@pytest.fixture
+def job(program, name, in_thread):
+    """``runner`` runs the job, and ``standby`` waits for it."""
+    began, ends, onlooker = threading.Event(), threading.Event(), program("onlooker", "c")
+    runner = in_thread(lambda: program("runner").once_per(name, 86_400, lambda _: (began.set(), ends.wait(60))))
+    assert began.wait(60)
+    standby = in_thread(lambda: program("standby", "b").once_per(name, 86_400, id))
+    until(lambda: onlooker.contenders(name), "the standby")
+    yield lambda: (ends.set(), runner.outcome(), standby.outcome())
+    ends.set()
+
+
+def test_show_explains_a_job(job, name, run):
+    title, record, runner, standby = run("show", name).splitlines()
+    assert (title, record) == (f"periodic job {name}:", "  record: -")
+    assert "(runner) of node a holds the periodic job with fence " in runner
+    assert standby.endswith("(standby) of node b is a standby")
+    job()
+    assert run("show", "--fresh", name).splitlines()[1].startswith("  record: ran ")
+
+
+def test_check_does_not_advise_killing_a_job_that_has_a_standby(job, three, name):
+    finding = until(lambda: longest_wait(three.nodes["c"].status(), 1))
+    assert [step.command for step in finding.steps] == [f"dlm show {name}"]
+    assert "kill" not in finding.remedy
+
+
+def test_the_anchor_of_a_semaphore_is_no_pin(program, name, run):
+    locks = program("owner")
+    with locks.semaphore(name, 2):
+        assert run("show", "--fresh", f"{name}/permits").splitlines()[-1].split()[0] == "anchor"
+        assert [(one.anchor, one.pinned) for one in locks.holders(f"{name}/permits")] == [(True, False)]
+        assert "the anchor of a semaphore" in str(locks.why(f"{name}/permits"))
+
+
+def test_show_points_to_a_barrier(program, name, run, in_thread, capsys):
+    party = in_thread(program("first").barrier(name, 2).wait)
+    until(
+        lambda: main(["show", name]) and f"see dlm ls {name}/barrier" in capsys.readouterr().err, "the first party"
+    )
+    program("second", "b").barrier(name, 2).wait()
+    party.outcome()
 
 
 def test_why_names_the_holders_of_permits(semaphore, name, program):

@@ -60,8 +60,8 @@ def test_a_full_semaphore_names_the_holder_of_one_permit(three, name, node, time
     with semaphore as first, semaphore as second:
         error = timeout_of(three.client(node).semaphore(name, 2).acquire, timeout)
     (holder,) = error.holders
-    (permit,) = [each for each in (first, second) if f"/permits/{each.number}' is held by process" in str(error)]
-    assert holder.fence == permit.fence
+    assert holder.fence in (first.fence, second.fence)
+    assert "; a permit is held by process" in str(error)
 
 
 def test_a_refusal_may_name_no_holder():

@@ -10,6 +10,7 @@ import sys
 import pytest
 
 import dlm
+import dlm.cli
 import vsync
 from tests.lab.ring.remote_access import RemoteAccess
 from tests.timers import LiveCluster
@@ -69,6 +70,17 @@ def test_long_messages_of_a_group_arrive_whole(site):
             group.send(data)
         messages = (event.data for event in group if isinstance(event, vsync.Message))
         assert all(next(messages) == data for data in sent)
+
+
+def test_a_claimed_pid_is_shown_but_not_trusted(site, capsys):
+    remote, local = site.connect(site.url("a"), name="shop"), site.local("b")
+    with remote.election("claims").campaign(30):
+        (holder,) = local.holders("claims/leader", fresh=True)
+        assert (holder.pid, holder.program) == (0, f"test@127.0.0.1/shop,claimed-pid={os.getpid()}")
+        assert dlm.cli.main(["show", "claims", "--url", site.url("b")]) == 0
+        assert f"client {holder.program} via node a is the leader in term" in capsys.readouterr().out
+        assert dlm.cli.main(["ls", "claims", "--pid", str(os.getpid()), "--url", site.url("b")]) == 0
+        assert "claims" not in capsys.readouterr().out
 
 
 def test_commands(site, monkeypatch, capsys):
