@@ -7,6 +7,7 @@ client that logs nothing below WARNING and has no such callback has no worker.
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import threading
 from collections import deque
@@ -31,6 +32,7 @@ class Journal:
         self._driver, self._poll = driver, poll
         self._queue: deque[Callable[[], object]] = deque()
         self._dropped = 0
+        self._writing = threading.RLock()  #: a callback may close its client
         self._wake: Callable[[], None] | None = None
 
     def add(self, entry: Callable[[], object]) -> bool:
@@ -58,7 +60,7 @@ class Journal:
 
     async def flush(self) -> None:
         """The client closes. Wait for the queue, but not for long, because the caller may be a callback."""
-        if not self._queue:
+        if self not in UNWRITTEN:
             return
         driver, written = self._driver(), Reply()
         if driver.blocks and threading.main_thread().is_alive():  # at exit, Python starts no thread
@@ -68,24 +70,37 @@ class Journal:
             self.write()
 
     def write(self) -> None:
-        """Work off what is in the queue now."""
-        UNWRITTEN.discard(self)
-        for _ in range(len(self._queue)):
-            try:
-                entry = self._queue.popleft()
-            except IndexError:  # another thread has taken the last one
-                break
-            try:
-                entry()
-            except Exception:  # noqa: BLE001 - a handler of the program; the next entry must still run
-                _log.exception("a log handler failed")
-        if self._dropped:
-            dropped, self._dropped = self._dropped, 0
-            _log.warning("%d log lines and reports were dropped, because their handlers are too slow", dropped)
+        """Work off what is in the queue now. At exit, first let the worker finish, but do not wait for long."""
+        is_alone = self._writing.acquire(timeout=GRACE_S)
+        try:
+            for _ in range(len(self._queue)):
+                try:
+                    entry = self._queue.popleft()
+                except IndexError:  # another thread has taken the last one
+                    break
+                _call(entry)
+            if self._dropped:
+                dropped, self._dropped = self._dropped, 0
+                text = "%d log lines and reports were dropped, because their handlers are too slow"
+                _call(partial(_log.warning, text, dropped))
+            UNWRITTEN.discard(self)  # only now, or neither ``flush`` nor the exit would wait for the last entry
+            if self._queue:
+                UNWRITTEN.add(self)
+        finally:
+            if is_alone:
+                self._writing.release()
 
     def _work(self) -> float | None:
         self.write()
         return self._poll()
+
+
+def _call(entry: Callable[[], object]) -> None:
+    try:
+        entry()
+    except Exception:  # noqa: BLE001 - a handler of the program; the next entry must still run
+        with contextlib.suppress(Exception):  # the same handler probably gets this line
+            _log.exception("a log handler failed")
 
 
 class _SharedThread:

@@ -9,6 +9,7 @@ level would cost a cached lock too much, so ``follow_levels`` does it for each n
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Sequence
 from functools import partial
 from logging import DEBUG, INFO
@@ -99,6 +100,7 @@ class Observer:
         self._suspended: dict[Record, int] = {}  #: since when
         self._poll_at = 0  #: 0 while the worker does not poll
         # Only the worker uses the rest.
+        self._had_lease = False  #: at the last poll
         self._waits: dict[Record, int | None] = {}  #: since when; ``None`` once the wait has been dealt with
         self._questions: list[tuple[Sequence[Record], int, list[Reply]]] = []  #: with their time and replies
 
@@ -203,20 +205,22 @@ class Observer:
 
     def _deliver(self, report: LockReport) -> None:
         for callback in self._observers.copy().values():
-            self._connection.watch._call(callback, report)
+            with contextlib.suppress(Exception):  # it logs a failure, and the log handler may be what fails
+                self._connection.watch._call(callback, report)
 
     # -- the poll
 
     def _poll(self) -> float | None:
         connection, now = self._connection, self._connection.clock_us()
-        if now < self._poll_at:
-            return float(self._poll_at - now) / 1e6
+        if now < self._poll_at and not (self._had_lease and now >= self._lease()[1]):
+            return self._rest_s(now)
+        self._had_lease = now < self._lease()[1]
         self._poll_at = now + POLL_US  # or ``follow_levels`` would wake the worker again
         self.follow_levels()
         for hold in self._holds.copy():
             for record in hold.records:
                 if 0 < record.hold_until <= now:
-                    record.loss_now()
+                    _loss_of(record, now)
             self._notice(hold)
         session, pause_us, records = self._session, POLL_US, list[Record]()
         if logs := is_enabled(LOCKS_LOG, INFO):
@@ -231,7 +235,15 @@ class Observer:
             return None
         pause_us *= 1 + (len(records) + len(self._holds)) // LOCKS_PER_POLL
         self._poll_at = now + pause_us
-        return pause_us / 1e6
+        return self._rest_s(now)
+
+    def _rest_s(self, now: int) -> float:
+        """Return when to run again. However many locks there are, the expiry of the lease must not be missed."""
+        rest_us = self._poll_at - now
+        return max(min(rest_us, self._lease()[1] - now) if self._had_lease else rest_us, 0) / 1e6
+
+    def _lease(self) -> tuple[int, int]:
+        return session.lease() if (session := self._session) else (0, 0)
 
     def saw_suspended(self, record: Record) -> None:
         """The program has seen a suspension, which may be over before the next poll."""
@@ -242,14 +254,14 @@ class Observer:
     def _poll_suspensions(self, records: Sequence[Record], now: int) -> int:
         """Log the locks that were suspended or have returned. Return the µs until the next poll."""
         session, suspended = self._session, self._suspended
-        generation, deadline = session.lease() if session else (0, 0)
+        generation, deadline = self._lease()
         held = [record for record in records if record.life is GRANTED and record.relied_on]
         if now < deadline:
             held = [each for each in held if each.generation != generation or each.session.root is not session]
         by_cause: dict[str, list[Record]] = {}
         returned: dict[Record, int] = {}
         for record in dict.fromkeys([*held, *suspended.copy()]):
-            reason, since = record.loss_now(), suspended.get(record)
+            reason, since = _loss_of(record, now), suspended.get(record)
             if since == 0 or (since is None and reason == SUSPENDED):
                 since = suspended[record] = now
                 by_cause.setdefault(record.explain(SUSPENDED), []).append(record)
@@ -262,9 +274,7 @@ class Observer:
         if returned:
             seconds = (now - min(returned.values())) / 1e6
             self._log_locks([*returned], "lock_returned", f"valid again after {seconds:.1f} s", suspended_s=seconds)
-        if held or suspended:
-            return ALERT_POLL_US
-        return min(deadline - now, POLL_US) if now < deadline else POLL_US
+        return ALERT_POLL_US if held or suspended else POLL_US
 
     def _log_locks(self, records: Sequence[Record], event: str, state: str, **fields: object) -> None:
         names = describe([(record, record.fence) for record in records])
@@ -297,6 +307,11 @@ class Observer:
                 fields = {"event": "long_wait", "lock": name_text(wanted[0].name), "space": wanted[0].space}
                 text = "a request for %s has waited for more than %d s: %s"
                 self.journal.log(LOCKS_LOG, INFO, text, names, LONG_WAIT_US // 1_000_000, cause, **fields)
+
+
+def _loss_of(record: Record, now: int) -> str | None:
+    """Asking would make the expiry of a hold limit final, although a renewal that is under way still counts."""
+    return record.lost if record.hold_until <= now < record.covered_until else record.loss_now()
 
 
 def _is_waiting(record: Record) -> bool:

@@ -9,6 +9,7 @@ from contextlib import closing
 import pytest
 
 import dlm
+from dlm.session import loss_log
 from dlm.session.reporting import journal
 from tests.waiting import until
 
@@ -108,3 +109,45 @@ def test_a_paused_daemon_is_logged_although_the_program_never_looks(dlm_daemons,
         until(lambda: "is suspended" in caplog.text)
         dlm_daemons.resume("a")
         until(lambda: "is valid again" in caplog.text)
+
+
+def test_close_waits_for_the_report_that_is_being_delivered(dlm_cluster, monkeypatch):
+    locks, has_begun, may_end, reports = dlm_cluster.connect(), threading.Event(), threading.Event(), []
+    monkeypatch.setattr(journal, "GRACE_S", 60)
+    locks.on_report(lambda report: (has_begun.set(), may_end.wait(), reports.append(report)))
+    locks.acquire("r").release()
+    has_begun.wait()
+    threading.Timer(0.1, may_end.set).start()
+    locks.close()
+    assert reports
+
+
+def test_the_exit_delivers_what_the_worker_has_begun_and_the_rest(dlm_cluster, monkeypatch):
+    locks, has_begun, may_end, reports = dlm_cluster.connect(), threading.Event(), threading.Event(), []
+    monkeypatch.setattr(journal, "GRACE_S", 60)
+    locks.on_report(lambda report: (has_begun.set(), may_end.wait(), reports.append(report)))
+    locks.acquire("r").release()
+    has_begun.wait()
+    threading.Timer(0.1, may_end.set).start()
+    loss_log._write_all()
+    assert reports
+
+
+def test_a_log_handler_that_always_raises_costs_no_report(dlm_cluster, caplog, monkeypatch):
+    class Broken(logging.Handler):
+        def emit(self, record):
+            raise OSError("the disk is full")
+
+    caplog.set_level(logging.DEBUG, "dlm")
+    monkeypatch.setattr(logging.getLogger("dlm"), "handlers", [Broken()])
+    reports = []
+
+    async def main():
+        async with dlm_cluster.async_client() as locks:
+            locks.on_report(reports.append)
+            for _ in range(3):
+                async with locks.lock("r"):
+                    pass
+
+    asyncio.run(main())
+    assert len(reports) == 3

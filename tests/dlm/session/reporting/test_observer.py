@@ -8,6 +8,7 @@ import pytest
 import dlm
 from dlm.session.core.states import Attention
 from dlm.session.keeping.verdicts import LONG_WAIT_US
+from dlm.session.reporting import observer
 from tests.dlm.keeping import KEEP_S, LEASE_S, KeepStage
 
 LONG_WAIT_S = LONG_WAIT_US / 1e6
@@ -164,3 +165,34 @@ def test_a_level_that_is_lowered_later_takes_effect(stage, caplog):
     stage.call(holder, held.release)
     stage.call(holder, lambda: holder.client.acquire("other"))
     stage.until(lambda: holder.client.connection.observers, 3)
+
+
+def test_many_locks_do_not_hide_a_suspension(stage, caplog, monkeypatch):
+    monkeypatch.setattr(observer, "LOCKS_PER_POLL", 1)
+    holder = stage.program(1)
+    held = stage.call(holder, lambda: holder.client.acquire_all(*map(str, range(30)), keep=False))
+    stage.cluster.advance(2)
+    stage.cluster[1].pause()
+    stage.cluster.advance(1.5 * LEASE_S)
+    assert [record.count for record in logged(caplog, "lock_suspended")] == [len(held)]
+
+
+def test_a_poll_does_not_lose_a_lock_whose_renewal_is_under_way(stage, monkeypatch):
+    monkeypatch.setattr(observer, "POLL_US", 10_000)
+    holder, reports = reporting(stage)
+    held = stage.call(holder, lambda: holder.client.acquire("r", keep=False, max_hold=0.2))
+    holder.beliefs.clear()  # the simulator would look at it
+    stage.cluster.advance(0.15)
+    monkeypatch.setattr(holder.channel, "_handle", (unread := []).append)
+
+    async def renew():
+        held.renew()
+
+    stage.call(holder, renew)
+    stage.cluster.advance(0.1)
+    monkeypatch.undo()
+    for frame in unread:
+        holder.channel._handle(frame)
+    stage.cluster.advance(0.01)
+    assert held.valid
+    assert not reports
