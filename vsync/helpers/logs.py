@@ -223,8 +223,11 @@ class _RecordFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         super().format(record)
-        plain = {"msg": record.message, "args": (), "exc_info": None}
-        return json.dumps(vars(record) | plain, default=str, skipkeys=True)
+        fields = vars(record) | {"args": (), "exc_info": None}
+        fields["msg"] = fields.pop("message")
+        if record.exc_text:  # structlog's formatter ignores that attribute, and has this name for it
+            fields["exception"] = record.exc_text
+        return json.dumps(fields, default=str, skipkeys=True)
 
 
 def send_records(fd: int, level: int) -> None:

@@ -8,7 +8,9 @@ import subprocess
 import sys
 
 import structlog
+from structlog.stdlib import ExtraAdder, ProcessorFormatter
 
+from vsync.helpers import logs
 from vsync.helpers.logs import WAITING, get_logger
 
 PROGRAM = """
@@ -67,3 +69,17 @@ def test_an_event_in_a_program_is_an_ordinary_record_with_fields(caplog):
         processor=structlog.processors.JSONRenderer(), foreign_pre_chain=[structlog.stdlib.ExtraAdder()]
     )
     assert json.loads(formatter.format(record)).items() >= {"event": "slow_disk", "ms": 350, "name_": "a"}.items()
+
+
+def test_a_formatter_of_structlog_shows_the_traceback_of_a_child_process(caplog):
+    try:
+        raise KeyError("k")
+    except KeyError:
+        get_logger("vsync.test").exception("failed", node=1)
+    logs.receive_records([logs._RecordFormatter().format(caplog.records[0]).encode()])
+    fields = {}
+    processors = [lambda _, __, event: fields.update(event) or ""]
+    formatter = ProcessorFormatter(processors=processors, foreign_pre_chain=[ExtraAdder()])
+    formatter.format(caplog.records[1])
+    assert (fields["event"], fields["node"]) == ("failed", 1)
+    assert "KeyError" in fields["exception"]
