@@ -311,7 +311,7 @@ class Observer:
 
 def _loss_of(record: Record, now: int) -> str | None:
     """Asking would make the expiry of a hold limit final, although a renewal that is under way still counts."""
-    return record.lost if record.hold_until <= now < record.covered_until else record.loss_now()
+    return (record.lost or SUSPENDED) if record.hold_until <= now < record.covered_until else record.loss_now()
 
 
 def _is_waiting(record: Record) -> bool:
