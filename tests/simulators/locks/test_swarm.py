@@ -14,11 +14,13 @@ from dlm.arguments import FLAGS
 from dlm.modes import EX
 from dlm.node.requests.verbs import VERBS
 from dlm.session.janitor import do
+from dlm.session.reporting.observer import Observer
 from dlm.table.lockspace_options import PLAIN, Options
 from tests.effort import FRESH_SEED, effort
 from tests.known_seeds import RARE, breaks_its_known_seed
 from tests.lab.locks.failure_rules import FailureRules
 from tests.lab.locks.programs.plugin import Programs
+from tests.lab.locks.programs.reports import level_of
 from tests.lab.locks.swarm import coverage
 from tests.lab.locks.swarm.budgets import TINY, shrunk
 from tests.lab.locks.swarm.command import PROG, main
@@ -50,6 +52,13 @@ def first_seeds() -> list[Outcome]:
 def test_the_first_seeds_break_no_rule(first_seeds: list[Outcome]) -> None:
     assert not broken(first_seeds)
     assert sum(each.granted for each in first_seeds) > 10 * len(first_seeds)
+
+
+@pytest.mark.parametrize("times", [0, 2])
+def test_a_report_that_is_missing_or_doubled_breaks_a_rule(monkeypatch: pytest.MonkeyPatch, times: int) -> None:
+    deliver = Observer._deliver
+    monkeypatch.setattr(Observer, "_deliver", lambda *args: [deliver(*args) for _ in range(times)])
+    assert "REPORT" in (run_seed(seed).rule for seed in range(1, 26) if level_of(seed))
 
 
 def never_sent(sent: Counter[str]) -> list[str]:

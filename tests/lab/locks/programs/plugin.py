@@ -52,6 +52,7 @@ class Programs(Plugin):
         self.granted = 0
         self.runs = ConfirmedRuns()
         self.is_restored = False  #: the present table was loaded from a file at some time
+        self.wants_reports = False  #: new programs register a callback, and the rule REPORT judges it
         self.over = False  #: the faults have ended
         self.doors: dict[int, Door] = {}  #: by node: that of its latest process
         self.ports: dict[int, ClientPort] = {}  #: the same, if handshakes take time

@@ -154,6 +154,8 @@ class Process:
 
     def worker(self, name: str, step: Callable[[], float | None]) -> Callable[[], None]:
         """Return a function that lets ``step`` run in a task of its own."""
+        if name == "dlm-log":
+            return self._log_worker(step)
         bell, rung = Signal(), [False]
 
         async def work() -> None:
@@ -176,6 +178,26 @@ class Process:
         then()
 
     # -- running
+
+    def _log_worker(self, step: Callable[[], float | None]) -> Callable[[], None]:
+        """It is no task, because each of their steps draws from the program's random stream."""
+        rng, due = Random("dlm-log"), [math.inf]
+
+        def work(at: int) -> None:
+            if self.alive and at == due[0]:
+                due[0] = math.inf
+                if self.stopped:
+                    self.on_resume[ring] = None
+                elif (rest := step()) is not None:
+                    ring(rest)
+
+        def ring(rest: float = 0.0) -> None:
+            at = self.scheduler.now + math.ceil(rest * SECOND) + rng.randint(1, WAKE_US)
+            if at < due[0]:
+                due[0] = at
+                self.scheduler.at(at, work, at)
+
+        return ring
 
     async def _sleep(self, limit: int | None, signals: tuple[Signal, ...]) -> None:
         task, asleep = self.owner(), True

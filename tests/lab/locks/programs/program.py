@@ -16,6 +16,7 @@ from dlm.session.handle import LockHandle
 from tests.lab.locks.programs.beliefs import Belief
 from tests.lab.locks.programs.channels import LocalChannel, RemoteChannel, Seat, SimChannel
 from tests.lab.locks.programs.process import Process
+from tests.lab.locks.programs.reports import Reports
 from tests.lab.ring.simulator.host import SimNode
 from vsync.service import Credentials
 
@@ -69,6 +70,7 @@ class Program:
         connection.keeper.keeps.batches.size = connection.keeper.moves.batches.size = world.habits.batch
         self.client = AsyncClient.__new__(AsyncClient)  # its own constructor would choose asyncio and a socket
         ClientBase.__init__(self.client, connection, "default", True)
+        self.reports = Reports(self) if world.wants_reports else None
 
     def with_new_client(self) -> Program:
         """Return another client of this process. It has sessions of its own, so the rules see another program."""
@@ -206,6 +208,8 @@ class Program:
 
     def kill(self) -> None:
         """End the process at once."""
+        if self.reports is not None and self.process.alive:
+            self.reports.judge()
         if self.channel is not None:
             self.channel.hang_up()
         self.process.end()

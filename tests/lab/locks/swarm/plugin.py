@@ -18,6 +18,7 @@ from tests.lab.locks.node_failures import sections
 from tests.lab.locks.programs.late.tasks import Judges
 from tests.lab.locks.programs.limit_rule import LimitRule
 from tests.lab.locks.programs.losses import LossRules
+from tests.lab.locks.programs.reports import level_of
 from tests.lab.locks.random_clients import LockOptions, RandomClients
 from tests.lab.locks.reply_rules import EXPECTED
 from tests.lab.locks.rules import Believed, contents_of
@@ -79,6 +80,7 @@ class SwarmPlugin(LockPlugin):
         self.recordings = Recordings(cluster, self._tables)
         cluster.trace.subscribe(Noted, self._noted)
         assert self.programs is not None
+        self.programs.wants_reports = bool(level_of(self.plan.seed))
         self._losses = LossRules(self.programs, self.plan.planned, self.health_rules)
         incidents = self._losses.incidents
         stop_rules = FullStopRules(self.programs, incidents)

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
+from tests.lab.locks.programs.reports import SHORT_POLLS, level_of, reporting
 from tests.lab.locks.swarm.budgets import SHORT_PAUSES, shrunk
 from tests.lab.locks.swarm.plan import Plan, draw_full_stop, draw_outages, draw_plan
 from tests.lab.locks.swarm.plugin import SwarmPlugin
@@ -61,11 +62,12 @@ def run_plan(plan: Plan) -> Outcome:
     """The same for a plan."""
     began, rule, text = time.process_time(), "", ""
     has_short_pauses = plan.ring.timing.keep and plan.overload is None  # that has the real timers
+    polls = SHORT_POLLS if plan.overload is None else {}
     with seldom_collected(), shrunk(SHORT_PAUSES if has_short_pauses else {}), shrunk(plan.budgets):
         swarm = SwarmPlugin(plan)
         cluster = SimCluster(options=plan.ring, plugins=[swarm], keep_events=1)
         try:
-            with watchdog(), no_logged_errors():
+            with watchdog(), no_logged_errors(), reporting(level_of(plan.seed)), shrunk(polls):
                 _run(cluster, swarm)
         except Violation as violation:
             rule, text = violation.rule, f"at {cluster.scheduler.now} µs: {violation}"
