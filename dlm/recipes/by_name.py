@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 from dlm.arguments import MAX_RECIPE_NAME
-from dlm.errors import InvalidRequest, PermissionDenied
+from dlm.errors import InvalidRequest
 from dlm.recipes.counter import SUFFIX as COUNTER_SUFFIX
 from dlm.session import breaking, inspection
 from dlm.session.lock_client import LockClient
@@ -130,7 +130,7 @@ async def break_lock(self: LockClient[Any], name: str | bytes, *, fence: int | N
     """
     key = name_bytes(name)
     if not (found := with_fence(await recipes_named(self, key, True), fence)):
-        return await breaking.take_away(self, key, fence)
+        return await breaking.take_away(self, [(key, fence)])
     kinds = [each.kind for each in found]
     # The tokens of a cluster are unique across names, so a token selects one holder.
     if fence is None and (await inspection.locked(self, key) or await inspection.suspended(self, key)):
@@ -138,11 +138,5 @@ async def break_lock(self: LockClient[Any], name: str | bytes, *, fence: int | N
     if len(kinds) > 1:
         text = f"{name_text(key)!r} is ambiguous: the {' and the '.join(kinds)} of that name have holders"
         raise InvalidRequest(f"{text}; select one holder by its fencing token", code=AMBIGUOUS)
-    broken: list[Holder] = []
-    refusal = None
-    for lock, holder in found[0].holders:  # the tokens spare a waiter that gets a permit in the meantime
-        try:
-            broken += await breaking.take_away(self, lock, holder.fence)
-        except PermissionDenied as error:
-            refusal = error
-    return breaking.result(tuple(broken), refusal)
+    # The tokens spare a waiter that gets a permit in the meantime.
+    return await breaking.take_away(self, [(lock, holder.fence) for lock, holder in found[0].holders])

@@ -1,7 +1,8 @@
-"""Takes one lock away from its holders. ``dlm.recipes.by_name`` decides which locks a name stands for."""
+"""Takes locks away from their holders. ``dlm.recipes.by_name`` decides which locks a name stands for."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
@@ -15,31 +16,31 @@ from dlm.types.names import NO_NAMES, name_text
 FIRST_PAUSE_S = 0.002
 
 
-async def take_away(self: LockClient[Any], key: bytes, fence: int | None) -> tuple[Holder, ...]:
-    """Do what ``Client.break_lock`` describes, for the lock with exactly this name."""
+async def take_away(self: LockClient[Any], locks: Iterable[tuple[bytes, int | None]]) -> tuple[Holder, ...]:
+    """Do what ``Client.break_lock`` describes, for each exact name and its token.
+
+    All breaks begin before the first wait, so that paused holders do not cost one lease each.
+    """
     broken: dict[int, Holder] = {}  # by fencing token
-    awaited: list[Holder] = []
+    awaited: dict[bytes, list[Holder]] = {}
     refusal: DLMError | None = None
-    await _expire_overdue(self, key, fence or 0)
-    for holder in await _holders(self, key):
-        if fence not in (None, holder.fence):
-            continue
-        try:
-            if await _ask(self, key, holder):
-                broken[holder.fence] = holder
-            if holder.fence in broken or await _any_has_escaped(self, key, [holder]):
-                awaited.append(holder)
-        except PermissionDenied as error:
-            error.args = (f"lock {name_text(key)!r} stays with {holder.who_with(NO_NAMES)}: {error}",)
-            refusal = error
-    await _until_released(self, key, awaited, broken)
-    return result(tuple(broken.values()), refusal)
-
-
-def result(broken: tuple[Holder, ...], refusal: DLMError | None) -> tuple[Holder, ...]:
-    """Return the holders that have lost their locks, or raise the refusal if one of the others has not."""
+    for key, fence in locks:
+        await _expire_overdue(self, key, fence or 0)
+        for holder in await _holders(self, key):
+            if fence not in (None, holder.fence):
+                continue
+            try:
+                if await _ask(self, key, holder):
+                    broken[holder.fence] = holder
+                if holder.fence in broken or await _any_has_escaped(self, key, [holder]):
+                    awaited.setdefault(key, []).append(holder)
+            except PermissionDenied as error:
+                error.args = (f"lock {name_text(key)!r} stays with {holder.who_with(NO_NAMES)}: {error}",)
+                refusal = error
+    for key, holders in awaited.items():
+        await _until_released(self, key, holders, broken)
     if refusal is None:
-        return broken
+        return tuple(broken.values())
     if broken:
         refusal.args = (f"{refusal}. It was taken from {len(broken)} of its holders",)
     raise refusal

@@ -1,8 +1,9 @@
-"""A timeout names the recipe that the program has called, and none of its internal locks."""
+"""Timeouts and breaks use the name of the recipe, and none of its internal locks."""
 
 import pytest
 
 import dlm
+from tests.dlm.keeping import FOREVER, KEEP_S, KeepStage
 
 CALLS = {
     "semaphore": lambda locks, name, timeout: locks.semaphore(name, 1).acquire(timeout),
@@ -38,3 +39,17 @@ def test_a_timeout_without_a_reply(locks, channel, kind):
     channel.welcome["version"] = dlm.__version__
     channel.script["lock"] = lambda args: channel.PENDING
     timeout_of(lambda: CALLS[kind](locks, "vendor", 0.01), kind, "vendor")
+
+
+def test_the_break_of_a_semaphore_waits_for_its_paused_holders_together():
+    stage = KeepStage()
+    holder, operator = stage.program(1), stage.program(2)
+    semaphore = holder.client.semaphore("s", 3, keep=True)
+    permits = [stage.call(holder, semaphore.acquire) for _ in range(3)]
+    holder.stop(FOREVER)
+    began = stage.cluster.now
+    call = stage.begin(operator, lambda: operator.client.break_lock("s"))
+    stage.cluster.advance(2 * KEEP_S)
+    assert call.ended()
+    assert call.ended_at > began + KEEP_S
+    assert [one.fence for one in call.result] == [permit.fence for permit in permits]
