@@ -106,7 +106,7 @@ def test_the_command_of_dlm_run_has_ended_before_the_lock_is_free(cluster, locks
 
 
 def advice_of_check(url, capsys):
-    cli.run(["check", "--json", "--url", url])
+    cli.run(["check", "--json", "--max-wait", "1", "--url", url])
     waits = [each for each in json.loads(capsys.readouterr().out)["findings"] if each["code"] == "long_wait"]
     return waits and waits[0]["steps"][-1]["command"]
 

@@ -322,7 +322,7 @@ def hold(machine, name):
 
 def confirm(machine, code, when, answer):
     """Run the command of a remedy with a terminal as its input, because it asks its question only there."""
-    found = json.loads(machine.run("vsync check --json").out)["findings"]
+    found = json.loads(machine.run("vsync check --json --max-wait 1").out)["findings"]
     (step,) = (step for row in found if row["code"] == code for step in steps_of(row, when))
     keyboard, terminal = os.openpty()
     try:

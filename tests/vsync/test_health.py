@@ -105,11 +105,11 @@ def test_groups_and_other_services_may_use_any_key(status):
     assert findings(status) == []
 
 
-def wait_behind(status, **holder):
+def wait_behind(status, limit_us=S, **holder):
     holder = {"node": 2, "pid": 7, "program": "web", "how": "holds", "fence": 81, "orphan": False, **holder}
     wait = {"space": "default", "name": "x", "waited_us": 50 * S, "by": [holder]}
     status["services"]["dlm"]["longest_blocked"] = wait
-    return longest_wait(status)
+    return longest_wait(status, limit_us)
 
 
 @pytest.mark.parametrize(("pid", "expected"), [(7, "process 7 (web) on b"), (0, "client web via b")])
@@ -126,6 +126,13 @@ def test_a_break_is_advised_with_its_token_and_a_kill_only_for_a_verified_proces
     found = wait_behind(status, **holder)
     assert [step.command for step in found.steps if step.command] == ["dlm break x --fence 81"] * breaks
     assert ("kill" in found.remedy) == kills
+
+
+@pytest.mark.parametrize("limit_us", [None, 60 * S])
+def test_neither_a_break_nor_a_kill_is_advised_for_a_wait_that_may_be_a_standby(status, limit_us):
+    found = wait_behind(status, limit_us)
+    assert [step.command for step in found.steps] == ["dlm show x"]
+    assert "kill" not in found.remedy
 
 
 def test_neither_a_break_nor_a_kill_is_advised_without_a_quorum(status):

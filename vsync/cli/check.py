@@ -54,7 +54,7 @@ class _Plugin(click.Command):
 @click.option(
     "--max-wait",
     type=time_type(0.001, 1_000_000_000),
-    help="Warn if a lock request has waited longer than this, such as 2m.",
+    help="Warn if a lock request has waited longer than this, such as 2m, and advise how to end the wait.",
 )
 @click.option(
     "-t",

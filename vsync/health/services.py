@@ -54,8 +54,8 @@ def check(status: Status) -> Iterator[Diagnosis]:
 def longest_wait(status: Status, limit_us: float | None = None, site: Site | None = None) -> Finding | None:
     """Return the request that has waited longest, if that is a second or more, or above the limit.
 
-    It is a warning only above the limit, because some programs hold a lock for hours. Standby candidates of
-    elections do not count.
+    Only above the limit is it a warning that advises a kill, because some programs hold a lock for hours. Standby
+    candidates of elections do not count.
     """
     locks = status["services"].get("dlm")
     wait = locks["longest_blocked"] if locks else None
@@ -79,7 +79,10 @@ def longest_wait(status: Status, limit_us: float | None = None, site: Site | Non
         details = Details(command=dlm_command("show", wait["name"]), hint="to see how long the job has run")
     else:
         cause = f"{waited} for {as_word(wait['name'])}, held by {_process(status, holder)}"
-        details = Details(command=break_command(wait["name"], holder["fence"]), holder=_kind_of(holder))
+        if level is Level.OK:  # the node cannot tell a standby from a blocked program, but the operator's limit can
+            details = Details(command=dlm_command("show", wait["name"]), hint="to see how long it has been held")
+        else:
+            details = Details(command=break_command(wait["name"], holder["fence"]), holder=_kind_of(holder))
     if not is_primary(status):  # the holder may have released the lock long ago, and nothing can be broken here
         details = Details()
     return with_remedy(Diagnosis(level, "locks", "long_wait", cause, (), details), site or Site.of(status))
