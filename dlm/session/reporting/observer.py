@@ -310,7 +310,7 @@ class Observer:
 
 
 def _loss_of(record: Record, now: int) -> str | None:
-    """Asking would make the expiry of a hold limit final, although a renewal that is under way still counts."""
+    """Asking would make the expiry of a hold limit final, although a renewal that is in flight still counts."""
     return (record.lost or SUSPENDED) if record.hold_until <= now < record.covered_until else record.loss_now()
 
 
