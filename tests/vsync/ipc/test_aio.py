@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import os
 import socket
@@ -43,8 +44,17 @@ async def answer(channel: LoopChannel, verb: str, args: dict[str, Any]) -> Any:
 
 @pytest.mark.parametrize("way", WAYS)
 @in_loop
-async def test_calls_posts_and_pushes_without_a_thread(way: str, served: Served) -> None:
-    threads = set(threading.enumerate())
+async def test_calls_posts_and_pushes_without_a_thread(way: str, served: Served, monkeypatch) -> None:
+    starters, start = [], _thread.start_new_thread  # clients of earlier tests may still start their own threads
+
+    def note_starter(*args):
+        starters.append(threading.get_ident())
+        return start(*args)
+
+    monkeypatch.setattr(_thread, "start_new_thread", note_starter)
+    monkeypatch.setattr(threading.Thread, "start", lambda thread, real=threading.Thread.start: (
+        starters.append(threading.get_ident()), real(thread)
+    ))  # fmt: skip
     channel = await open_channel(way, served)
     who = served.core.opened[channel.welcome["session"]]
     assert (who.pid, who.name) == (os.getpid(), "prog")
@@ -59,7 +69,7 @@ async def test_calls_posts_and_pushes_without_a_thread(way: str, served: Served)
     assert (0, "fake", "silence", {"x": 1}) in [request[1:] for request in served.core.requests]
     with pytest.raises(RequestFailed, match="refused"):
         await answer(channel, "refuse", {})
-    assert not set(threading.enumerate()) - threads
+    assert threading.get_ident() not in starters
     channel.close()
 
 

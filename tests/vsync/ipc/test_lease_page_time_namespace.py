@@ -21,7 +21,7 @@ from vsync.ipc.socket_channel import connect
 channel = connect(sys.argv[1])
 channel.call("fake", "echo", {}, 20)
 generation, deadline = channel.lease_deadline()
-print(generation, deadline - boot_us(), boot_us())
+print(generation, deadline - boot_us(), boot_us(), channel.lease_page.uncertainty)
 """
 
 
@@ -51,10 +51,11 @@ def test_a_client_in_a_time_namespace(served, seconds):
         timeout=60,
         check=True,
     )
-    generation, rest, clock = map(int, done.stdout.split())
+    generation, rest, clock, welcome_delay = map(int, done.stdout.split())
     assert abs(clock - boot_us()) > 500_000, "the clocks do not differ"
     assert generation == 1
-    assert now + LEASE_US - boot_us() <= rest <= LEASE_US
+    assert welcome_delay < boot_us() - now
+    assert now + LEASE_US - boot_us() - welcome_delay <= rest <= LEASE_US
 
 
 def test_the_id_of_a_clock_differs_only_in_another_time_namespace():
