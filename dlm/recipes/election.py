@@ -32,13 +32,13 @@ from dlm.errors import (
 from dlm.recipes.copying import ProcessBound
 from dlm.recipes.mistakes import ExplainsMissing, needs_client
 from dlm.recipes.notifier import Notifier
-from dlm.recipes.summary import summary_of
 from dlm.recipes.term import LEADER_HEAD, Term, TermBase, TermEnd, TermEndBase
 from dlm.session import inspection
 from dlm.session.blocks import Block
 from dlm.session.deadline import FOREVER, Deadline, Keep, Timeout, checked_keep, checked_max_hold
 from dlm.session.flows import Cancellation, Claims, Flow, blocking, blocking_call, run
 from dlm.session.handle import LockHandle
+from dlm.session.inspection import summary_of
 from dlm.session.lock_client import LockClient
 from dlm.session.owners.surroundings import server_is_exiting
 from dlm.session.replies import in_recipe_terms, recipe_name, with_holders

@@ -23,10 +23,10 @@ from typing import TYPE_CHECKING, Any
 
 from dlm.errors import LockCancelled, LockLost, NotHeld
 from dlm.permits import Size, permit_name
-from dlm.recipes.summary import Summary, summary_of
 from dlm.session.deadline import Deadline
 from dlm.session.flows import Claims
 from dlm.session.handle import LockHandle
+from dlm.session.inspection import Summary, summary_of
 from dlm.session.requests import LockRequest, first_answered
 from dlm.session.session import Session
 from dlm.types.locks import NO_FLAGS, Flag, LockInfo, Mode

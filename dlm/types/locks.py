@@ -7,7 +7,7 @@ from enum import IntEnum, IntFlag
 from typing import Any, ClassVar
 
 from dlm.modes import COMPATIBLE
-from dlm.types.names import NO_NAMES
+from dlm.types.names import NO_NAMES, name_text
 from dlm.types.rows import Row, frozen_row
 from vsync.helpers.text import as_word, process_at, process_text
 from vsync.status.recipes import ANCHOR_SESSION
@@ -239,3 +239,27 @@ class LockInfo(Row):
         found = [one for one in holding if one.mode is not None and not COMPATIBLE[one.mode][asked]]
         found += queue[:at]
         return tuple(one for one in dict.fromkeys(found) if one is not queue[at])
+
+
+class LockReport:
+    """What has become of one request for a lock. It is passed to the callbacks of :meth:`dlm.Client.on_report`."""
+
+    def __init__(self, kind: str, space: str, name: bytes) -> None:
+        #: ``"lock"``, ``"multi-lock"``, ``"permit"``, ``"term"`` or ``"job"``.
+        self.kind: str = kind
+        self.space: str = space  #: The name of the lockspace.
+        #: The name of the lock, semaphore, election or job, as text. A multi-lock's names are joined by ``" + "``.
+        self.name: str = name_text(name)
+        #: After a grant, ``"released"`` or ``"lost"``. Otherwise ``"timeout"``, ``"busy"`` if a call that does not
+        #: wait found the lock taken, ``"cancelled"``, or ``"error"``. It does not say whether the work succeeded.
+        self.outcome: str = ""
+        #: The ``reason`` of the :exc:`~dlm.LockLost` or :exc:`~dlm.LockTimeout`, the class name of any other
+        #: exception, or an empty string.
+        self.reason: str = ""
+        self.wait_s: float = 0.0  #: The seconds from the call until the grant or the failure.
+        #: The seconds from the grant until the release, or until the library noticed the loss. ``None`` if the lock
+        #: was not granted.
+        self.hold_s: float | None = None
+
+    def __repr__(self) -> str:
+        return f"<dlm.LockReport {' '.join(f'{key}={value!r}' for key, value in vars(self).items())}>"

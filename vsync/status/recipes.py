@@ -1,4 +1,4 @@
-"""How to recognize semaphores and elections among the locks, so that tools can speak of permits and leaders.
+"""How to recognize recipes among the locks, so that tools can speak of permits, leaders and jobs.
 
 The leader of an election holds ``NAME/leader``. The holders of a semaphore hold ``NAME/permits/0`` and so on. Its
 waiters queue for the *gate* ``NAME/permits``, whose exclusive holder, if any, is only the first waiter.
@@ -8,11 +8,12 @@ A program may give such names to plain locks, too. A name therefore counts only 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from collections.abc import Iterable, Mapping
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
-    from vsync.status.rows import Wait
+    from vsync.status.rows import NameRow, Wait
 
 ELECTION, SEMAPHORE = "election", "semaphore"
 SUFFIXES = {ELECTION: b"/leader", SEMAPHORE: b"/permits"}
@@ -23,6 +24,9 @@ ANCHOR_SESSION = 1 << 34
 _ANNOUNCEMENT_SIZE = 20  #: the bytes of term, node and session that a leader writes before its identity
 _WANTED = {ELECTION: "leadership", SEMAPHORE: "permit"}
 _PERMIT = re.compile(rb"(.*/permits)/(?:0|[1-9][0-9]{0,3})", re.DOTALL)
+MAX_NAME = 300  #: bytes, as for any lock
+JOB, COUNTER, GROUP = "periodic job", "counter", "tooz group"
+_RECORD = re.compile(rb"ran ([-\d]{10}T[:.\d]{15}Z)( \(unfinished\))?")
 
 
 def recipe_of(name: bytes, value: bytes | None, fences: Iterable[int]) -> tuple[str, bytes] | None:
@@ -73,3 +77,40 @@ def in_recipe_terms(waits: Iterable[Wait]) -> list[Wait]:
         asked = _WANTED[recipe["kind"]]
         rows.append({**row, "name": name, "asked": asked, "by": recipe["holders"], "others": recipe["others"]})
     return rows
+
+
+# -- periodic jobs and other pinned names
+
+
+class Run(NamedTuple):
+    """The run that a job has recorded."""
+
+    started: datetime  #: by the clock of the host that ran the job
+    has_succeeded: bool  #: an at-most-once job records its run before it starts
+
+
+def is_pin(lock: Mapping[str, Any]) -> bool:
+    """True for a pin or an anchor, which keep a value block. A parked lock has no node either, but a fence."""
+    return (lock["node"], lock.get("mode"), lock.get("fence")) == (0, "NL", 0)
+
+
+def pinned_for(row: NameRow) -> str | None:
+    """Return what uses this name, if it is pinned."""
+    pins = [lock for lock in row["holders"] or () if is_pin(lock) and lock.get("session") != ANCHOR_SESSION]
+    return stored_for(row["name"]) if pins else None
+
+
+def stored_for(name: bytes, value: bytes | None = None) -> str:
+    """Return what uses a pinned name. It decides as in ``pins.Purpose``, unless ``value`` is a job's record."""
+    if _RECORD.match(value or b""):
+        return JOB
+    return GROUP if name.startswith(b"tooz/group/") else COUNTER if name.endswith(b"/counter") else JOB
+
+
+def last_run(row: NameRow) -> Run | None:
+    """Return the recorded run. Any program can overwrite the value block, so it may contain something else."""
+    found = _RECORD.match(row.get("value") or b"")
+    try:
+        return Run(datetime.fromisoformat(found[1].decode()), not found[2]) if found else None
+    except ValueError:
+        return None

@@ -9,15 +9,16 @@ from vsync.errors import RequestFailed
 from vsync.helpers.clock import boot_us
 from vsync.helpers.text import duration
 from vsync.ipc.channel import Channel
-from vsync.status.jobs import is_pin, pinned_for
 from vsync.status.recipes import (
     MAX_PERMITS,
     SEMAPHORE,
     SUFFIXES,
     gate_of,
     in_recipe_terms,
+    is_pin,
     is_standby,
     permits_of,
+    pinned_for,
     recipe_of,
 )
 from vsync.status.rows import LockRow, NameRow, SpaceRow, Wait, Waits

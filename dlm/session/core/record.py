@@ -69,6 +69,16 @@ class Converting(Protocol):
         """Continue after a move, or fail after a loss."""
 
 
+class HoldLimit:
+    """The ``max_hold`` of one lock, and its renewals (``renewals.py``)."""
+
+    def __init__(self, us: int) -> None:
+        self.us = us
+        self.asked_until = 0  #: the most that the program has asked for. Each RESUME carries it
+        self.covered_until = 0  #: the same, but only after a request has been sent, or left to the next session
+        self.is_final = False  #: a node of 0.6.0 may have a timer for it, which no renewal would stop (H8)
+
+
 class Record:
     """One lock, or one use of a cached lock. The comments name the writers; ``states.py`` explains them."""
 
@@ -109,7 +119,7 @@ class Record:
     is_adopting = False  #: it is an orphan, and stays one if the caller gives up
     keeps_block = False  #: although it is NL, its client must not give it up to move to another node
     on_moved: Callable[[], object] | None = None  #: called in the reader of the new session
-    max_hold_us = 0  #: its hold limit; 0: none
+    limit: HoldLimit | None = None
 
     # -- the program's threads write these
     life: states.Life
@@ -150,10 +160,7 @@ class Record:
     kept: Kept | None  #: from the request for a ticket until the lock is ordinary again
     noticed_loss = ""  #: the reason in the log of losses, also if only its ticket knows or it has no handle
     is_loss_logged = False
-    hold_until = 0  #: when its hold limit expires. ``renewals.py`` explains this and the next two
-    renewed_until = 0
-    covered_until = 0
-    has_final_limit = False  #: a node of 0.6.0 may have a timer for it, which no renewal would stop (H8)
+    hold_until = 0  #: when its hold limit expires, as far as a node has confirmed it
 
     def __init__(self, session: BaseSession, name: bytes, mode: Mode, serial: int) -> None:
         """``Session.register`` adds the fields about its owner."""
@@ -256,8 +263,8 @@ class Record:
             self.value_valid = False
         if (entry := self.entry) is not None:
             entry.given = int(result.get("fences", 1))
-        if self.max_hold_us:
-            self.hold_until = self.session.clock_us() + self.max_hold_us  # at the latest, for a RESUME
+        if self.limit:
+            self.hold_until = self.session.clock_us() + self.limit.us  # at the latest, for a RESUME
         self.life = ENDED if self.life is ENDED else GRANTED
         if self.session.keeper.listens:
             self.session.keeper.wake()
@@ -339,7 +346,7 @@ class Record:
         Work that blocks the event loop, or holds the GIL, leaves that reply unread (H6). The wait at most doubles
         the time by which the caller is late, so a punctual one hears of a loss in time.
         """
-        asked, session = self.renewed_until, self.session
+        asked, session = self.limit.asked_until if self.limit else 0, self.session
         if asked > self.hold_until and not self.lost:
             patience_us = min(session.clock_us() - expired, LONGEST_READ_US)
             session.channel.catch_up_until(lambda: self.hold_until >= asked, patience_us)

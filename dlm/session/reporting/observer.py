@@ -24,7 +24,7 @@ from dlm.session.flows import Flow
 from dlm.session.keeping.verdicts import LONG_WAIT_US
 from dlm.session.loss_log import LOCKS_LOG, NAMES_PER_LINE, SESSIONS_LOG, describe, is_enabled
 from dlm.session.reporting.journal import Journal
-from dlm.types.locks import Mode
+from dlm.types.locks import LockReport, Mode
 from dlm.types.names import name_text
 from dlm.types.why import Why, holders_text
 
@@ -38,30 +38,6 @@ POLL_US = 1_000_000  #: between two polls, unless the lease expires earlier
 ALERT_POLL_US = 100_000  #: while a lock is suspended or has no lease, because no push tells of its return
 LOCKS_PER_POLL = 1000  #: more locks are polled less often
 WAITS_PER_POLL = 10  #: the node is asked about so many long waits at a time
-
-
-class LockReport:
-    """What has become of one request for a lock. It is passed to the callbacks of :meth:`dlm.Client.on_report`."""
-
-    def __init__(self, kind: str, space: str, name: bytes) -> None:
-        #: ``"lock"``, ``"multi-lock"``, ``"permit"``, ``"term"`` or ``"job"``.
-        self.kind: str = kind
-        self.space: str = space  #: The name of the lockspace.
-        #: The name of the lock, semaphore, election or job, as text. A multi-lock's names are joined by ``" + "``.
-        self.name: str = name_text(name)
-        #: After a grant, ``"released"`` or ``"lost"``. Otherwise ``"timeout"``, ``"busy"`` if a call that does not
-        #: wait found the lock taken, ``"cancelled"``, or ``"error"``. It does not say whether the work succeeded.
-        self.outcome: str = ""
-        #: The ``reason`` of the :exc:`~dlm.LockLost` or :exc:`~dlm.LockTimeout`, the class name of any other
-        #: exception, or an empty string.
-        self.reason: str = ""
-        self.wait_s: float = 0.0  #: The seconds from the call until the grant or the failure.
-        #: The seconds from the grant until the release, or until the library noticed the loss. ``None`` if the lock
-        #: was not granted.
-        self.hold_s: float | None = None
-
-    def __repr__(self) -> str:
-        return f"<dlm.LockReport {' '.join(f'{key}={value!r}' for key, value in vars(self).items())}>"
 
 
 class _Hold:
@@ -311,7 +287,8 @@ class Observer:
 
 def _loss_of(record: Record, now: int) -> str | None:
     """Asking would make the expiry of a hold limit final, although a renewal that is in flight still counts."""
-    return (record.lost or SUSPENDED) if record.hold_until <= now < record.covered_until else record.loss_now()
+    is_renewing = record.limit is not None and record.hold_until <= now < record.limit.covered_until
+    return (record.lost or SUSPENDED) if is_renewing else record.loss_now()
 
 
 def _is_waiting(record: Record) -> bool:

@@ -10,7 +10,7 @@ import pytest
 
 import dlm
 from dlm.recipes.former_semaphore import FormerRecipe
-from dlm.recipes.summary import summary_of
+from dlm.session.inspection import summary_of
 from dlm.testing.clusters import MemoryCluster
 from tests.waiting import until
 

@@ -63,7 +63,7 @@ def test_a_busy_loop_sends_few_requests_and_each_call_gets_nine_tenths(monkeypat
     assert 15 <= len(sent) <= 25
 
 
-@fails_with(reverted(renewals.renew, "record.covered_until = until", "record.hold_until = until"))
+@fails_with(reverted(renewals.renew, "limit.covered_until = until", "record.hold_until = until"))
 def test_an_unconfirmed_renewal_extends_nothing():
     stage = KeepStage()
     holder, held, end = limited(stage, remote=True, keep=True)
@@ -199,7 +199,7 @@ def test_a_renewal_between_two_sessions_counts_after_the_move():
 
 
 @fails_with(
-    reverted(Moves._resume, "max(record.hold_until, record.renewed_until)", "record.hold_until"),
+    reverted(Moves._resume, "max(record.hold_until, limit.asked_until)", "record.hold_until"),
     raises=(AssertionError, Violation),
 )
 def test_the_next_node_knows_of_a_renewal_whose_reply_is_read_after_the_move(monkeypatch):

@@ -102,7 +102,7 @@ def test_a_late_reply_without_proof_does_not_count():
 
 
 @pytest.mark.parametrize("keep", [None, True])
-@fails_with(reverted(Kept.check, "return self.check()", "return self.lost"))
+@fails_with(reverted(Kept.check, "proves nothing\n        return self.check()", "\n        return self.lost"))
 def test_a_check_that_overlaps_a_stale_late_reply_does_not_find_the_lock_valid(monkeypatch, keep):
     """The reply to RESUME stays unread while a rival gets the lock. Then the reader interrupts a check."""
     stage, _, held = holding(keep)

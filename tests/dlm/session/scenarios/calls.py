@@ -26,7 +26,7 @@ LEFT_OUT = {
     "it locks by acquire, and its handle stays within the call": """
         Client.once_per Client.reset_once""",
     "it changes no lock": """
-        Client.fileno Client.on_state Client.open HeldAll.count HeldAll.index Lockspace.fileno""",
+        Client.fileno Client.on_report Client.on_state Client.open HeldAll.count HeldAll.index Lockspace.fileno""",
     "only the other parts of the package call it": """
         Client.attempt Client.call Held.lease_rest_s Held.loss_error Held.loss_now Held.still_suspended
         Held.take_blocking HeldAll.lease_rest_s HeldAll.loss_error HeldAll.loss_now HeldAll.take_blocking
@@ -59,7 +59,7 @@ class Stage:
         self.blocks = [self.space.lock(Mode.PR, "block"), self.space.lock(Mode.PR, "queued")]
         self.lkid, self.queued = (block.lkid for block in self.blocks)
         self.held = self.view.acquire("held", Mode.PW, cache=False)
-        self.both = self.view.acquire_all("one", "two")
+        self.both = self.view.acquire_all("one", "two", max_hold=3600)
         self.used = self.view.acquire("used", cache=True)
         self.view.acquire("idle", cache=True).release()
         self.handles = [self.held, *self.both, self.used]
@@ -131,6 +131,11 @@ class Stage:
     def release(self):
         self.held.release()
         self.held.abandon()
+
+    @call("Held.renew HeldAll.renew")
+    def renew(self):
+        self.both["one"].renew()
+        self.both.renew()
 
     @call("Held.release")
     def release_cached(self):

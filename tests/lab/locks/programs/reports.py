@@ -23,7 +23,7 @@ from dlm.aio.recipes import AsyncElection, AsyncSemaphore
 from dlm.session.core.record import Record
 from dlm.session.flows import Flow
 from dlm.session.loss_log import LOCKS_LOG
-from dlm.session.reporting.observer import LockReport
+from dlm.types.locks import LockReport
 from vsync.testing.violation import Violation
 
 if TYPE_CHECKING:
