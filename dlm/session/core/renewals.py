@@ -30,7 +30,7 @@ def renew(record: Record) -> bool:
         text = f"lock {name_text(record.name)!r} has no hold limit to renew: request it with max_hold"
         raise InvalidRequest(text)
     until = session.clock_us() + limit.us
-    if until - SHARED * limit.us < limit.covered_until:
+    if until - SHARED * limit.us < limit.covered_until and not limit.is_final:
         return False
     if limit.is_final or not can_renew(session):
         raise InvalidRequest(
