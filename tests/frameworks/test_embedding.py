@@ -50,7 +50,7 @@ def test_sigterm_stops_the_node_in_the_lifespan_of_uvicorn_gracefully(programs, 
         server.terminate()
         server.wait(PATIENCE_S)
         assert re.search(
-            r"(?s)'prices' is closed\n.* node_stopped reason=left.*shutdown complete", server.log.read_text()
+            r"(?s)'prices' is closed\n.*:node_stopped reason=left.*shutdown complete", server.log.read_text()
         )
         assert "Traceback" not in server.log.read_text()
 
