@@ -94,7 +94,9 @@ def _dict_writes(stack: ExitStack, site: Site, seconds: float) -> Measure:
 
     def turn() -> Sample:
         before = site.daemons.spent()
-        _, times_us = members.ask(0, "repeat", "write", 1, seconds)
+        members.ask(0, "begin", "write")
+        time.sleep(seconds)
+        times_us = members.ask(0, "end")
         costs = site.daemons.spent_since(before).per_operation(len(times_us))
         return sample(times_us, len(times_us) / sum(times_us) * 1e6, **costs)
 
